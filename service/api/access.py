@@ -55,12 +55,14 @@ class Access:
         if params.datacenter and params.datacenter != self._datacenter:
             raise RequestRefused(500, "No path to datacenter")
 
-    def read(self, query: Query, params: Params, basis: CacheDependencies | None = None) -> Result:
+    def read(
+        self, query: Query, params: Params, dependencies: CacheDependencies | None = None
+    ) -> Result:
         """Evaluate a query with the consistency that the request asks for. If the request is a
         blocking query, wait for a result that the client does not know yet.
 
-        :param basis: in this object, the method records what the result depends on. The cache of
-            responses needs this information.
+        :param dependencies: in this object, the method records what the result depends on. The
+            cache of responses needs this information.
         :raises BackendError: when the barrier failed, or the state can't be read.
         """
         if params.available or params.max_stale_ms:
@@ -71,15 +73,18 @@ class Access:
             return structs.replace(result, local=local)
         if params.index:
             return self._read(query, params, Freshness(not params.stale, params.consistent))
-        if basis is None:
+        if dependencies is None:
             return self.reads.read(query, fresh=not params.stale, consistent=params.consistent)
-        basis.freshness = Freshness(not params.stale, params.consistent)
+        dependencies.freshness = Freshness(not params.stale, params.consistent)
         result = self.reads.read(
-            query, fresh=not params.stale, consistent=params.consistent, required=basis.required
+            query,
+            fresh=not params.stale,
+            consistent=params.consistent,
+            required=dependencies.required,
         )
-        basis.as_of = result.as_of
+        dependencies.as_of = result.as_of
         if result.row is not None:
-            basis.place = place_of(query.key)
+            dependencies.place = place_of(query.key)
         return result
 
     def _read(self, query: Query, params: Params, freshness: Freshness) -> Result:

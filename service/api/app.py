@@ -11,20 +11,20 @@ from typing import Any
 from wsgiref.types import StartResponse
 
 from flask import Blueprint, Flask, Response, make_response, request
+from flask.json.provider import JSONProvider
 from werkzeug.exceptions import HTTPException, MethodNotAllowed
 
 from kvorum.errors import UNKNOWN
 from service.api.acl import policy_routes, switch_routes, token_routes
 from service.api.acl import routes as acl
-from service.api.acl.guard import requirements_of
+from service.api.acl.guard import guarded, requirements_of
 from service.api.cluster import check, leadership, members, node
 from service.api.http import cluster_id, origins, paths
 from service.api.http.errors import OUTCOME, READ_METHODS, TEXT, RequestRefused, backend_failure
-from service.api.http.params import check_query, request_id
-from service.api.http.problem_json import JsonProvider
-from service.api.http.responses import REQUEST_ID, respond
+from service.api.http.params import check_query, parse, request_id
+from service.api.http.responses import REQUEST_ID, json, json_response, respond
 from service.api.http.routing import Application
-from service.api.http.types import Answer
+from service.api.http.types import ResponseTuple
 from service.api.keys import routes as keys
 from service.api.keys import scan
 from service.api.monitoring import health, log_routes, telemetry
@@ -54,6 +54,7 @@ CORE = (
     node.blueprint,
     members.blueprint,
     leadership.blueprint,
+    leadership.consul_blueprint,
     check.blueprint,
     health.blueprint,
     telemetry.blueprint,
@@ -78,12 +79,12 @@ def create_app(
     app.extensions[EXTENSION] = Services(backend, state, settings)
     for blueprint in (*CORE, *features):
         app.register_blueprint(blueprint)
-    _check_permissions(app)
+    _guard_views(app)
     app.refuse_other_methods()
     app.before_request(_check_query)
     app.before_request(_check_cluster)
     app.after_request(_finish)
-    app.register_error_handler(RequestRefused, lambda refused: refused.answer(request.method))
+    app.register_error_handler(RequestRefused, lambda refused: refused.response(request.method))
     app.register_error_handler(404, lambda _: (b"", 404))
     app.register_error_handler(MethodNotAllowed, _wrong_method)
     app.register_error_handler(HTTPException, lambda error: (error.description, error.code, [TEXT]))
@@ -92,13 +93,24 @@ def create_app(
     return app
 
 
-def _check_permissions(app: Flask) -> None:
+class JsonProvider(JSONProvider):
+    """Converts what a view returns or passes to ``jsonify``, with Go's escapes and ``?pretty``."""
+
+    def response(self, *args: Any, **kwargs: Any) -> Response:
+        """Create a response with status 200."""
+        body = json(self._prepare_response_obj(args, kwargs))
+        indent = parse(request.environ["QUERY_STRING"]).pretty
+        return make_response(json_response(body, indent=indent))
+
+
+def _guard_views(app: Flask) -> None:
     for rule in app.url_map.iter_rules():
         if not requirements_of(app.view_functions[rule.endpoint]):
             raise TypeError(
                 f"the route {rule.rule} does not name its permission; add @permission(...) below"
                 f" the route decorator of the view {rule.endpoint}"
             )
+    app.view_functions = {name: guarded(view) for name, view in app.view_functions.items()}
 
 
 def _check_query() -> None:
@@ -112,7 +124,7 @@ def _check_cluster() -> None:
         cluster_id.check(named, services().backend.node_state.cluster_id)
 
 
-def _wrong_method(error: MethodNotAllowed) -> Answer:
+def _wrong_method(error: MethodNotAllowed) -> ResponseTuple:
     """Respond in Consul's form to OPTIONS, and to a method that the path lacks."""
     allow = ("Allow", ",".join(error.valid_methods or ()))
     if request.method == "OPTIONS":
@@ -121,7 +133,7 @@ def _wrong_method(error: MethodNotAllowed) -> Answer:
     return text.encode(), 405, [allow, TEXT]
 
 
-def failure(error: Exception, method: str) -> Answer:
+def failure(error: Exception, method: str) -> ResponseTuple:
     """Create the response to a request that the agent did not carry out, or that has met a bug."""
     if isinstance(error, BackendError):
         return backend_failure(error, method)
@@ -136,8 +148,10 @@ def _finish(response: Response) -> Response:
     body = b"" if response.is_streamed else response.get_data()
     headers = [header for header in response.headers if header[0] != "Content-Length"]
     given = body, response.status_code, headers
-    answer = services().security_log.complete(environ, request.method, environ["PATH_INFO"], given)
-    finished = services().compression.apply(environ, answer)
+    completed = services().security_log.complete(
+        environ, request.method, environ["PATH_INFO"], given
+    )
+    finished = services().compression.apply(environ, completed)
     if finished is not given:
         response = make_response(finished)
     if named := request_id(environ):
@@ -175,13 +189,13 @@ class PathGuard:
             return start_response(status, headers, *rest)
 
         try:
-            answer = self._guard(environ, method, from_browser)
+            response = self._guard(environ, method, from_browser)
         except RequestRefused as refused:
-            answer = refused.answer(method)
-        body = self._app(environ, start) if answer is None else respond(environ, start, answer)
+            response = refused.response(method)
+        body = self._app(environ, start) if response is None else respond(environ, start, response)
         status, seconds = seen[-1] if seen else 500, perf_counter() - began
         if self._services.request_log.on:
-            self._services.request_log.note(method, target, status, seconds)
+            self._services.request_log.record(method, target, status, seconds)
         self._services.requests.count(
             method,
             status,
@@ -191,7 +205,9 @@ class PathGuard:
         )
         return body
 
-    def _guard(self, environ: dict[str, Any], method: str, from_browser: bool) -> Answer | None:
+    def _guard(
+        self, environ: dict[str, Any], method: str, from_browser: bool
+    ) -> ResponseTuple | None:
         settings, subtrees = self._services.settings, self._subtrees
         if from_browser and not self._services.permissions.enabled:
             origins.check_host(environ, settings)
@@ -212,4 +228,5 @@ class PathGuard:
         environ["QUERY_STRING"] = target.query
         environ["PATH_INFO"] = path.decode("latin-1")
         environ["SCRIPT_NAME"] = ""
-        return origins.check_content_type(environ)
+        origins.check_content_type(environ)
+        return None

@@ -1,15 +1,16 @@
 """The objects that all views of a worker share, and how a view finds them."""
 
 from collections.abc import Callable
+from typing import Any, TypeVar, cast
 
 import gevent
-from flask import current_app, request
+from flask import Blueprint, current_app, request
 from flask.sansio.app import App
 
 from service.api.access import Access
 from service.api.http.compression import Compression
 from service.api.http.params import Params, parse
-from service.api.http.types import Answer, Environ
+from service.api.http.types import Environ, ResponseTuple
 from service.api.keys.endpoints import KeyValue
 from service.api.monitoring.log_stream import Monitoring
 from service.api.monitoring.metrics import Requests, of_this_worker
@@ -17,6 +18,7 @@ from service.api.monitoring.request_log import RequestLog
 from service.api.monitoring.security_log import SecurityLog
 from service.api.monitoring.sizes import Sizes
 from service.api.txn.endpoints import Transactions
+from service.domain.acl.authorizer import Authorizer
 from service.domain.origin import Origin
 from service.ipc.client import AgentClient
 from service.ipc.protocol import Configured, NodeState
@@ -27,6 +29,8 @@ from service.store.reader import Reader
 
 EXTENSION = "kvorum"
 SHARE_SECONDS = 1.0
+
+Shared = TypeVar("Shared")
 
 
 class Services:
@@ -60,8 +64,9 @@ class Services:
         self.compression = Compression()
         self.request_log = RequestLog(backend)
         self.loops: list[Callable[[], None]] = [self._share_numbers]
-        self.file_servers: list[Callable[[Environ, str], Answer | None]] = []
-        self.fast_puts: dict[str, Callable[[str, Environ], Answer]] = {}
+        self.file_servers: list[Callable[[Environ, str], ResponseTuple | None]] = []
+        self.fast_puts: dict[str, Callable[[str, Environ], ResponseTuple]] = {}
+        self._instances: dict[object, Any] = {}
         backend.on_configured = self._configure
         backend.on_state = self._state_changed
 
@@ -69,6 +74,12 @@ class Services:
     def settings(self) -> Settings:
         """The settings in effect."""
         return self.live.now
+
+    def instance(self, create: Callable[["Services"], Shared]) -> Shared:
+        """Return this worker's only object of a feature's class. The first call creates it."""
+        if create not in self._instances:
+            self._instances[create] = create(self)
+        return cast("Shared", self._instances[create])
 
     def report(self) -> NodeReport:
         """Request the node's status from the agent.
@@ -107,6 +118,19 @@ def services(app: App = current_app) -> Services:
     """Return the shared objects of an application; by default those of the current request."""
     found: Services = app.extensions[EXTENSION]
     return found
+
+
+def on_start(blueprint: Blueprint) -> Callable[[Callable[[Services], None]], None]:
+    """Decorate a function that adds a feature's hooks to each new worker."""
+    return lambda set_up: blueprint.record_once(lambda state: set_up(services(state.app)))
+
+
+def local_rights() -> Authorizer:
+    """The permissions of the current request, from this node's own state.
+
+    :raises RequestRefused: when the token is unknown.
+    """
+    return services().permissions.local(request.environ)
 
 
 def request_origin(actor: str) -> Origin:

@@ -11,19 +11,18 @@ client repeats the creation of a session, the response contains the session id o
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
-from http import HTTPStatus
 from sqlite3 import Connection
 from typing import Any, NamedTuple
 
 import gevent
 import msgspec
 
-from kvorum.errors import REJECTED, UNKNOWN
+from kvorum.errors import UNKNOWN
 from service.api.go.numbers import parse_uint64
 from service.api.http import attribution
-from service.api.http.errors import OUTCOME, READ_METHODS, RequestRefused
-from service.api.http.responses import json
-from service.api.http.types import Answer, Headers
+from service.api.http.errors import RequestRefused
+from service.api.http.types import Headers
+from service.api.native.problems import Problem, type_of_status
 from service.api.reads.consistency import Freshness
 from service.api.reads.queries import StateReads
 from service.domain.codec import encode
@@ -44,7 +43,6 @@ from service.domain.quoting import quote
 from service.domain.results import UNCHECKED, OnceResult, Verdict, acl_moved, decode_once
 from service.errors import RequestRejected
 from service.ipc.client import AgentClient
-from service.ipc.membership import TYPE_PREFIX
 from service.settings.reloadable import ReloadableSettings
 from service.store.rows import idempotency
 from service.worker.shared import client_of
@@ -53,7 +51,9 @@ IDEMPOTENCY_KEY, SINCE = "HTTP_IDEMPOTENCY_KEY", "HTTP_X_KVORUM_SINCE"
 KEY_CHARACTERS_MAX = 255
 CHECKS_MAX = 5
 REPLAYED = ("Idempotency-Replayed", "true")
-_PROBLEM = ("Content-Type", "application/problem+json")
+_KEY_REUSED = type_of_status(422, "idempotency-key-reused")
+_RESULT_PURGED = type_of_status(410, "idempotency-result-purged")
+_KEY_FORGOTTEN = type_of_status(409, "idempotency-key-forgotten")
 
 Write = KeyCommand | SessionCreate | SessionDestroy
 
@@ -93,33 +93,6 @@ Review = Callable[[Connection, Sequence[tuple[bytes, bytes]]], Sequence[tuple[by
 """Gets keys with values, and returns the keys that break a rule, each with the rule. It must run in
 a thread.
 """
-
-
-class KeyRefused(RequestRefused):
-    """The request was refused because of its idempotency key: the key was used for a different
-    request, or the result of an earlier attempt may have been removed. This attempt has changed
-    nothing.
-
-    :param outcome: "rejected", or "unknown" if an earlier attempt may have been applied.
-    """
-
-    def __init__(self, status: HTTPStatus, kind: str, detail: str, outcome: str) -> None:
-        super().__init__(status, detail)
-        self._kind = kind
-        self._outcome = outcome
-
-    def answer(self, method: str) -> Answer:
-        """Create the error response (RFC 9457)."""
-        title = HTTPStatus(self.status).phrase
-        body = {
-            "type": TYPE_PREFIX + self._kind,
-            "title": title,
-            "status": int(self.status),
-            "detail": self.text,
-            "outcome": self._outcome,
-        }
-        headers = [_PROBLEM] if method in READ_METHODS else [_PROBLEM, (OUTCOME, self._outcome)]
-        return json(body), self.status, headers
 
 
 class PermissionOutdated(Exception):
@@ -239,7 +212,7 @@ def unwrap(once: Once | None, encoded: bytes, memo: bytes, headers: Headers) -> 
     """Return the result of a write, which ``once`` may have wrapped.
 
     :param encoded: the result of the whole command.
-    :raises KeyRefused: when the nodes have refused the idempotency key.
+    :raises Problem: when the nodes have refused the idempotency key.
     """
     if once is None:
         return Done(encoded, memo, headers)
@@ -253,20 +226,20 @@ def _check(key: str, result: OnceResult) -> None:
     if result.verdict is Verdict.OTHER:
         # The text does not name ``first_index``, because a restore shifts the stored indexes.
         text = f"Idempotency-Key {quote(key)} belongs to another request; nothing has changed"
-        raise KeyRefused(HTTPStatus.UNPROCESSABLE_ENTITY, "idempotency-key-reused", text, REJECTED)
+        raise Problem(_KEY_REUSED, text)
     if result.verdict is Verdict.AGAIN and not result.result:
         text = (
             f"the transaction with Idempotency-Key {quote(key)} was carried out earlier, and was"
             " not repeated; its result is gone, because it contained a value that was purged"
         )
         # "Rejected" would let a client believe that the transaction has had no effect.
-        raise KeyRefused(HTTPStatus.GONE, "idempotency-result-purged", text, UNKNOWN)
+        raise Problem(_RESULT_PURGED, text, outcome=UNKNOWN)
     if result.verdict is Verdict.FORGOTTEN:
         text = (
             "results of requests this old were deleted, so it is unknown whether the request with"
             f" Idempotency-Key {quote(key)} was carried out"
         )
-        raise KeyRefused(HTTPStatus.CONFLICT, "idempotency-key-forgotten", text, UNKNOWN)
+        raise Problem(_KEY_FORGOTTEN, text, outcome=UNKNOWN)
 
 
 def _key(text: str) -> str:

@@ -14,52 +14,34 @@ import msgspec
 from kvorum.addresses import parse_address
 from kvorum.errors import REJECTED
 from service.domain.redaction import Redacted
+from service.ipc.problems import TYPE_PREFIX, ProblemType
 from service.settings.addresses import NAME, NAME_RULE, PEER_PORT
 
 Reply = tuple[int, dict[str, Any]]
 
-TYPE_PREFIX = "urn:kvorum:problem:"
-MALFORMED = "malformed"
-NO_LEADER = "no-leader"
-NO_SUCH_MEMBER = "no-such-member"
-NAME_IN_USE = "name-in-use"
-MEMBER_ALIVE = "member-alive"
-SECOND_NODE = "second-node"
-LEADS_ALREADY = "leads-already"
-MEMBER_SILENT = "member-silent"
-REFUSED = "refused"
-UNREACHABLE = "unreachable"
-WRONG_CLUSTER = "wrong-cluster"
-NOT_EMPTY = "not-empty"
-SERVER_TOO_OLD = "server-too-old"
-LEVEL_TOO_LOW = "level-too-low"
-WRONG_CERTIFICATE = "wrong-certificate"
-INVITATION_REFUSED = "invitation-refused"
-DENIED = "permission-denied"
-WRONG_TYPE = "wrong-content-type"
-OUTCOME_UNKNOWN = "outcome-unknown"
-
-_KINDS = {
-    MALFORMED: (400, "The request is invalid"),
-    NO_LEADER: (503, "No leader is known"),
-    NO_SUCH_MEMBER: (404, "The member does not exist"),
-    NAME_IN_USE: (409, "The name is in use"),
-    MEMBER_ALIVE: (409, "The member to replace is still running"),
-    SECOND_NODE: (409, "Another node with that name is running"),
-    LEADS_ALREADY: (409, "The member is already the leader"),
-    MEMBER_SILENT: (409, "The member does not respond"),
-    REFUSED: (409, "The change is impossible"),
-    UNREACHABLE: (502, "The server can't be reached"),
-    WRONG_CLUSTER: (409, "The server belongs to another cluster"),
-    NOT_EMPTY: (409, "The server is not empty"),
-    SERVER_TOO_OLD: (409, "The server's version is too old for the cluster"),
-    LEVEL_TOO_LOW: (501, "The cluster can't do this before all its nodes have been upgraded"),
-    WRONG_CERTIFICATE: (403, "The certificate belongs to another node"),
-    INVITATION_REFUSED: (403, "The invitation can't be used"),
-    DENIED: (403, "Permission denied"),
-    WRONG_TYPE: (415, "The body has the wrong Content-Type"),
-    OUTCOME_UNKNOWN: (500, "The outcome is unknown"),
-}
+MALFORMED = ProblemType("malformed", 400, "The request is invalid")
+NO_LEADER = ProblemType("no-leader", 503, "No leader is known")
+NO_SUCH_MEMBER = ProblemType("no-such-member", 404, "The member does not exist")
+NAME_IN_USE = ProblemType("name-in-use", 409, "The name is in use")
+MEMBER_ALIVE = ProblemType("member-alive", 409, "The member to replace is still running")
+SECOND_NODE = ProblemType("second-node", 409, "Another node with that name is running")
+LEADS_ALREADY = ProblemType("leads-already", 409, "The member is already the leader")
+MEMBER_SILENT = ProblemType("member-silent", 409, "The member does not respond")
+REFUSED = ProblemType("refused", 409, "The change is impossible")
+UNREACHABLE = ProblemType("unreachable", 502, "The server can't be reached")
+WRONG_CLUSTER = ProblemType("wrong-cluster", 409, "The server belongs to another cluster")
+NOT_EMPTY = ProblemType("not-empty", 409, "The server is not empty")
+SERVER_TOO_OLD = ProblemType(
+    "server-too-old", 409, "The server's version is too old for the cluster"
+)
+LEVEL_TOO_LOW = ProblemType(
+    "level-too-low", 501, "The cluster can't do this before all its nodes have been upgraded"
+)
+WRONG_CERTIFICATE = ProblemType("wrong-certificate", 403, "The certificate belongs to another node")
+INVITATION_REFUSED = ProblemType("invitation-refused", 403, "The invitation can't be used")
+DENIED = ProblemType("permission-denied", 403, "Permission denied")
+WRONG_TYPE = ProblemType("wrong-content-type", 415, "The body has the wrong Content-Type")
+OUTCOME_UNKNOWN = ProblemType("outcome-unknown", 500, "The outcome is unknown")
 
 
 class Add(
@@ -183,26 +165,18 @@ def decode_keeping(data: bytes) -> Keep:
     return wanted
 
 
-def problem(kind: str, detail: str, outcome: str = REJECTED) -> Reply:
+def problem(kind: ProblemType, detail: str, outcome: str = REJECTED) -> Reply:
     """Create the result of an operation that failed.
 
     :param kind: one of the constants at the top of this module.
     """
-    status, title = _KINDS[kind]
-    return status, {
-        "type": TYPE_PREFIX + kind,
-        "title": title,
-        "status": status,
-        "detail": detail,
-        "outcome": outcome,
-    }
+    return kind.status, kind.document(detail, outcome)
 
 
-def kind_of(answer: dict[str, Any]) -> str:
-    """Return the kind of the problem that a result describes; empty if the result is not a
-    problem.
-    """
-    return str(answer.get("type", "")).removeprefix(TYPE_PREFIX)
+def kind_of(result: dict[str, Any]) -> ProblemType:
+    """Return the type of the problem in a result. Its name is empty if there is no problem."""
+    name = str(result.get("type", "")).removeprefix(TYPE_PREFIX)
+    return ProblemType(name, result.get("status", 500), result.get("title", ""))
 
 
 def _check_name(name: str) -> None:

@@ -7,18 +7,18 @@ After an invalid request, the server sends an error response. For a short time, 
 discards further data from the client, and only then closes the connection. If the server closed the
 connection at once, the client could get a write error before reading the response.
 
-An application can have a method ``fast(method, target, variables, body, recalled)``. The server
+An application can have a method ``fast(method, target, variables, body, looked_up)``. The server
 calls this method with the headers in WSGI's form and the whole body. ``fast`` returns a
 :class:`~service.worker.response.EncodedResponse`. If ``fast`` returns None instead, the server
 calls the application through WSGI.
 
-The application can also have a method ``recall(head)``, which looks for a cached response. The
-server calls this method before it parses the request. ``head`` contains the request line and the
-headers as bytes. If ``recall`` returns a complete response, the server sends this response.
-Otherwise the server passes the result of ``recall`` to ``fast``, as the parameter ``recalled``.
-With this value, ``fast`` can store the new response in the cache. ``recalled`` is None if the
-response must not be cached, because the request has a body or the connection ends after this
-request.
+The application can also have a method ``lookup_cached(head)``, which looks for a cached response.
+The server calls this method before it parses the request. ``head`` contains the request line and
+the headers as bytes. If ``lookup_cached`` returns a complete response, the server sends this
+response. Otherwise the server passes the result of ``lookup_cached`` to ``fast``, as the parameter
+``looked_up``. With this value, ``fast`` can store the new response in the cache. ``looked_up`` is
+None if the response must not be cached, because the request has a body or the connection ends after
+this request.
 """
 
 import io
@@ -85,7 +85,7 @@ class Connection(ShortPathChannel):
             keeps = True
             while keeps:
                 try:
-                    keeps = self._answer(self._next_head())
+                    keeps = self._handle(self._next_head())
                 except Refused as refused:
                     if refused.status != HTTPStatus.TOO_MANY_REQUESTS:  # these would fill the log
                         log.info("rejected a request with status %d: %s", refused.status, refused)
@@ -177,7 +177,7 @@ class Connection(ShortPathChannel):
         if not self._hold(size):
             raise Refused(HTTPStatus.TOO_MANY_REQUESTS, NO_ROOM)
 
-    def _answer(self, raw: bytes | None) -> bool:
+    def _handle(self, raw: bytes | None) -> bool:
         """Serve a request.
 
         :param raw: the request line and the headers, before they are parsed; None if there is no
@@ -190,34 +190,34 @@ class Connection(ShortPathChannel):
         if (size := len(raw) + len(self._buffer)) > SHORT_BYTES:
             self._require_room(COPIES * size)
         service = self._service
-        recalled, self._recalled = self._recalled, None
+        looked_up, self._recalled = self._recalled, None
         if service.admit is not None:
             service.admit(raw)
-        if recalled is None and service.recall is not None:
+        if looked_up is None and service.lookup_cached is not None:
             try:
-                recalled = service.recall(raw)
+                looked_up = service.lookup_cached(raw)
             except Exception:
                 log.exception("a request failed")
                 return self._send_last(FAILED)
-            if isinstance(recalled, EncodedResponse):
+            if isinstance(looked_up, EncodedResponse):
                 if log.isEnabledFor(logging.DEBUG):
                     _tell(*raw.decode("latin-1").split(" ", 2)[:2])
                 keeps = not service.is_last()
-                self._send(recalled.to_bytes(service.date, 1, keeps=keeps))
+                self._send(looked_up.to_bytes(service.date, 1, keeps=keeps))
                 return keeps or self._send_last(b"")
         head = parser.parse(raw)
         if len(head.fields.variables) > FEW_HEADERS:
             self._require_room(HEADER_BYTES * len(head.fields.variables))
         if log.isEnabledFor(logging.DEBUG):
             _tell(head.method, head.target)
-        body = self._take_body(head)
+        body = self._body_of(head)
         if isinstance(body, bytes) and service.fast is not None and head.method != "HEAD":
-            answered = self._answer_fast(head, body, recalled if head.stands_alone else None)
+            answered = self._handle_fast(head, body, looked_up if head.stands_alone else None)
             if answered is not None:
                 return answered
-        return self._answer_wsgi(head, body)
+        return self._handle_wsgi(head, body)
 
-    def _answer_fast(self, head: Head, body: bytes, recalled: Any) -> bool | None:
+    def _handle_fast(self, head: Head, body: bytes, looked_up: Any) -> bool | None:
         """Call the application's method ``fast``, and send its response.
 
         :returns: whether another request may follow, or None if ``fast`` does not handle the
@@ -225,20 +225,22 @@ class Connection(ShortPathChannel):
         """
         service = self._service
         try:
-            answer = service.fast(head.method, head.target, head.fields.variables, body, recalled)  # type: ignore[misc]  # the caller has checked that fast exists
-            if answer is None:
+            response = service.fast(
+                head.method, head.target, head.fields.variables, body, looked_up
+            )  # type: ignore[misc]  # the caller has checked that fast exists
+            if response is None:
                 return None
             keeps = head.keeps and not self._service.is_last()
-            data = answer.to_bytes(service.date, head.minor, keeps=keeps)
+            data = response.to_bytes(service.date, head.minor, keeps=keeps)
         except Exception:
             log.exception("a request failed")
             return self._send_last(FAILED)
         self._send(data)
-        if answer.spool is not None:
-            self._keep(answer.spool)
+        if response.spool is not None:
+            self._keep(response.spool)
         return keeps or self._end(head)
 
-    def _answer_wsgi(self, head: Head, body: bytes | Body) -> bool:
+    def _handle_wsgi(self, head: Head, body: bytes | Body) -> bool:
         service = self._service
         response = Response(head, service.date, self._send_piece, self._send, self._is_last)
         stream = io.BytesIO(body) if isinstance(body, bytes) else body.stream()
@@ -321,7 +323,7 @@ class Connection(ShortPathChannel):
 
     # -- bodies --
 
-    def _take_body(self, head: Head) -> bytes | Body:
+    def _body_of(self, head: Head) -> bytes | Body:
         """Return the body of a request: as bytes if it is short, and otherwise as a stream."""
         fields = head.fields
         if fields.expects and head.minor:

@@ -67,7 +67,7 @@ class Shares:
             before, last = last, time.thread_time()
             seconds[client_of(greenlets[0])] += last - before
 
-        self._service.admit = self._note
+        self._service.admit = self._record
         previous = greenlet.settrace(switched)
         try:
             while _is_overloaded():
@@ -84,7 +84,7 @@ class Shares:
             self._service.admit = None
         return None
 
-    def _note(self, head: bytes) -> None:
+    def _record(self, head: bytes) -> None:
         if not self._service.is_essential(head):
             self._asked_at[client_of(gevent.getcurrent())] = time.monotonic()
 
@@ -113,7 +113,7 @@ class Shares:
             return True
 
         def admit(head: bytes) -> None:
-            self._note(head)
+            self._record(head)
             if client_of(gevent.getcurrent()) == client and not is_spared(head):
                 over.wait()
                 raise Refused(HTTPStatus.TOO_MANY_REQUESTS, "the client uses too much time")

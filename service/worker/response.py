@@ -72,20 +72,20 @@ class Date:
         return self._lines
 
 
-class AnswerInvalid(ValueError):
+class ResponseInvalid(ValueError):
     """The application's response can't be sent, because clients could misinterpret it."""
 
 
 def check_headers(headers: Iterable[tuple[str, str]]) -> None:
     """Check the headers of a response.
 
-    :raises AnswerInvalid: when clients could misinterpret a header.
+    :raises ResponseInvalid: when clients could misinterpret a header.
     """
     for name, value in headers:
         if not (isinstance(name, str) and isinstance(value, str)):
-            raise AnswerInvalid("the name and value of a header must be text")
+            raise ResponseInvalid("the name and value of a header must be text")
         if not (_NAME.fullmatch(name) and _VALUE.fullmatch(value)):
-            raise AnswerInvalid(
+            raise ResponseInvalid(
                 f"the header {name!r} is invalid"
             )  # without the value, which may be a secret
 
@@ -99,7 +99,7 @@ class EncodedResponse:
         result of :meth:`to_bytes`. Such a response must not be cached.
     :ivar status: the status code with the reason phrase, as bytes.
     :ivar lines: the encoded header lines.
-    :raises AnswerInvalid: when clients could misinterpret a header.
+    :raises ResponseInvalid: when clients could misinterpret a header.
     """
 
     __slots__ = ("body", "lines", "spool", "status")
@@ -112,7 +112,7 @@ class EncodedResponse:
         self.status = status.encode("latin-1")
         lines = "".join([f"{name}: {value}\r\n" for name, value in headers])
         if lines.count("\n") != len(headers) or lines.count("\r") != len(headers):
-            raise AnswerInvalid("a header contains a line break")
+            raise ResponseInvalid("a header contains a line break")
         self.lines = lines.encode("latin-1")
 
     @property
@@ -214,14 +214,14 @@ class Response:
         """Set the status and the headers. The headers are sent together with the first piece of the
         body.
 
-        :raises AnswerInvalid: when the status or a header is invalid.
+        :raises ResponseInvalid: when the status or a header is invalid.
         """
         if exc_info and self.started and exc_info[1] is not None:
             raise exc_info[1]
         if self._status and not exc_info:
-            raise AnswerInvalid("start_response was called twice")
+            raise ResponseInvalid("start_response was called twice")
         if not isinstance(status, str) or not _STATUS.fullmatch(status):
-            raise AnswerInvalid(f"the status {status!r} is invalid")
+            raise ResponseInvalid(f"the status {status!r} is invalid")
         check_headers(headers)
         code = int(status[:3])
         self._bodiless = (
@@ -246,7 +246,7 @@ class Response:
         empty.
         """
         if not isinstance(data, bytes):
-            raise AnswerInvalid("the body must be of type bytes")
+            raise ResponseInvalid("the body must be of type bytes")
         piece = self._framed(data)
         if self._sent == self._length:
             self._send = self._send_end
@@ -290,7 +290,7 @@ class Response:
 
     def _send_first(self, piece: bytes) -> None:
         if not self._status:
-            raise AnswerInvalid("start_response was not called")
+            raise ResponseInvalid("start_response was not called")
         # Without a length and without chunks, the body ends with the connection.
         self.keeps = (
             self.keeps
@@ -313,5 +313,5 @@ class Response:
 def _length(value: str) -> int:
     text = value.strip(" \t")
     if not (text.isascii() and text.isdecimal()):
-        raise AnswerInvalid(f"the Content-Length {value!r} is invalid")
+        raise ResponseInvalid(f"the Content-Length {value!r} is invalid")
     return int(text)

@@ -27,14 +27,14 @@ class Service:
     date: Date = field(default_factory=Date)
     buffers: Buffers = field(default_factory=Buffers)
     fast: Callable[[str, str, Mapping[str, str], bytes, Any], EncodedResponse | None] | None = None
-    recall: Callable[[bytes], Any] | None = None
-    take: Callable[[bytes, Any], Any] | None = None
+    lookup_cached: Callable[[bytes], Any] | None = None
+    handle_short: Callable[[bytes, Any], Any] | None = None
     admit: Callable[[bytes], None] | None = None
 
     def __post_init__(self) -> None:
         self.fast = getattr(self.application, "fast", None)
-        self.recall = getattr(self.application, "recall", None)
-        self.take = getattr(self.application, "take", None)
+        self.lookup_cached = getattr(self.application, "lookup_cached", None)
+        self.handle_short = getattr(self.application, "handle_short", None)
 
     def is_essential(self, head: bytes) -> bool:
         """Whether a request should be served even at a limit. The application decides this with its

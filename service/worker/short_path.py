@@ -1,13 +1,14 @@
 """Serves simple requests in callbacks of the event loop, while the connection's greenlet sleeps.
 
 When data arrive on an idle connection, the server offers them to the application's method
-``take(data, caller)``, if the application has one. This method never blocks. It accepts the data
-only if they are exactly one HTTP/1.1 request after which the connection stays open. It returns:
+``handle_short(data, caller)``, if the application has one. This method never blocks. It accepts the
+data only if they are exactly one HTTP/1.1 request after which the connection stays open. It
+returns:
 
 * a :class:`~service.worker.response.EncodedResponse`, which the server sends at once;
 * :data:`PENDING`, if the response follows through :meth:`Caller.later`;
 * anything else to decline. The greenlet then serves the same data in the normal way. A value other
-  than None replaces the result of ``recall`` (see :mod:`service.worker.connection`).
+  than None replaces the result of ``lookup_cached`` (see :mod:`service.worker.connection`).
 
 The greenlet also does everything that must wait: it sends the rest of a response to a slow client,
 and it ends the connection. While the worker is at a limit or logs each request, it offers nothing.
@@ -57,10 +58,10 @@ class Caller(Protocol):
 
     def later(self, conclude: Callable[[Any], Any]) -> Callable[[Any], None]:
         """Return a callback that completes a pending request. The callback never blocks, and must
-        be called exactly once, after ``take`` has returned.
+        be called exactly once, after ``handle_short`` has returned.
 
-        :param conclude: gets the argument of the callback. Like ``take``, it returns the response
-            or declines. It may decline only if the request has had no effect.
+        :param conclude: gets the argument of the callback. Like ``handle_short``, it returns the
+            response or declines. It may decline only if the request has had no effect.
         """
 
 
@@ -107,7 +108,7 @@ class ShortPathChannel(Channel):
         if (
             self.state is not IDLE
             or self._overdue
-            or service.take is None
+            or service.handle_short is None
             or service.admit is not None
             or log.isEnabledFor(logging.DEBUG)
         ):
@@ -123,7 +124,7 @@ class ShortPathChannel(Channel):
             self._parked = False
             self._request, self.state, self.since = data, ANSWERING, monotonic()
             if len(data) <= SHORT_BYTES or self._hold(COPIES * len(data)):
-                self._consult(service.take, data, self)
+                self._consult(service.handle_short, data, self)
             else:
                 self._consult(lambda: None)  # the greenlet refuses the request
 

@@ -10,6 +10,7 @@ from raft.core.status import Status
 from service.agent.membership.bootstrap import Hello
 from service.ipc import membership as ask
 from service.ipc.membership import problem
+from service.ipc.problems import ProblemType
 
 
 class Refused(Exception):
@@ -18,7 +19,7 @@ class Refused(Exception):
     :param kind: see :mod:`service.ipc.membership`.
     """
 
-    def __init__(self, kind: str, detail: str) -> None:
+    def __init__(self, kind: ProblemType, detail: str) -> None:
         super().__init__(detail)
         self.reply = problem(kind, detail)
 

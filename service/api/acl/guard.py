@@ -2,7 +2,7 @@
 
     @blueprint.put("/v1/agent/reload")
     @permission(may_write("agent"))
-    def reload() -> Answer: ...
+    def reload() -> ResponseTuple: ...
 
 A node refuses to start if a view lacks this decorator (:func:`service.api.app.create_app`).
 """
@@ -15,7 +15,7 @@ from flask import Response, make_response, request
 
 from service.api.acl import recheck
 from service.api.http.errors import RequestRefused
-from service.api.http.types import View
+from service.api.http.types import ViewFunction
 from service.api.services import services
 from service.domain.acl.rules import READ, WRITE
 
@@ -58,30 +58,37 @@ def may_write(resource: str) -> Requirement:
     return Requirement(f"Needs {resource}:write.", partial(_check_rule, WRITE, resource))
 
 
-def view_checks(text: str) -> Requirement:
+def view_checks(text: str, first: Callable[[], object] = lambda: None) -> Requirement:
     """Leave the check to the view, because it filters its result or reads the request first.
 
     :param text: a sentence that says what the view checks.
+    :param first: a rough check, so that a client without rights can't make the node read a body.
     """
-    return Requirement(text)
+    return Requirement(text, first)
 
 
-def permission(first: Requirement, *more: Requirement) -> Callable[[View], View]:
+def permission(first: Requirement, *more: Requirement) -> Callable[[ViewFunction], ViewFunction]:
     """Let a view run only for requests that meet all given requirements. These checks and the
     view's own checks are repeated before data are sent (:mod:`service.api.acl.recheck`).
     """
-    requirements = (first, *more)
 
-    def decorate(view: View) -> View:
-        @wraps(view)
-        def guarded(**variables: Any) -> Response:
-            run = partial(_run, requirements, partial(view, **variables))
-            return run() if requirements == (OPEN,) else _run_guarded(run)
-
-        guarded.requirements = requirements  # type: ignore[attr-defined]  # read by requirements_of
-        return guarded
+    def decorate(view: ViewFunction) -> ViewFunction:
+        view.requirements = (first, *more)  # type: ignore[attr-defined]  # read by requirements_of
+        return view
 
     return decorate
+
+
+def guarded(view: ViewFunction) -> ViewFunction:
+    """Wrap a view with the checks that it has named. The application does this for all views."""
+    requirements = requirements_of(view)
+
+    @wraps(view)
+    def checked(**variables: Any) -> Response:
+        run = partial(_run, requirements, partial(view, **variables))
+        return run() if requirements == (OPEN,) else _run_guarded(run)
+
+    return checked
 
 
 def requirements_of(view: object) -> tuple[Requirement, ...]:
@@ -106,7 +113,7 @@ def _run_guarded(run: Callable[[], Response]) -> Response:
     return response if permissions.epoch == epoch else run()
 
 
-def _run(requirements: tuple[Requirement, ...], view: View) -> Response:
+def _run(requirements: tuple[Requirement, ...], view: ViewFunction) -> Response:
     environ = request.environ
     recheck.start_recording(environ)
     for requirement in requirements:

@@ -18,7 +18,7 @@ If access control is off, a check costs only one comparison.
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
+from typing import Literal, TypeVar
 
 from service.api.acl.recheck import check_and_record
 from service.api.acl.resolver import FORBIDDEN, Resolver, denied
@@ -67,7 +67,7 @@ class Permissions:
             self.epoch += 1
 
     @property
-    def default_policy(self) -> str:
+    def default_policy(self) -> Literal["allow", "deny"]:
         """What happens with requests without a matching rule: ``allow`` or ``deny``."""
         return "deny" if self._resolver.switch.denies else "allow"
 

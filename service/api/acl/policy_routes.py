@@ -24,8 +24,8 @@ from service.api.acl.records import (
 from service.api.acl.resolver import NOT_FOUND
 from service.api.http.errors import RequestRefused
 from service.api.http.params import Params
-from service.api.http.responses import json, json_answer
-from service.api.http.types import Answer
+from service.api.http.responses import json, json_response
+from service.api.http.types import ResponseTuple
 from service.domain.acl.records import MANAGEMENT_ID, POLICIES, ROLES, Policy, Role
 from service.store.rows.acl import Everything
 
@@ -37,7 +37,7 @@ blueprint.before_request(refuse_while_off)
 
 @blueprint.get("/policies")
 @permission(READS)
-def list_policies() -> Answer:
+def list_policies() -> ResponseTuple:
     """List all policies."""
     return read_records(
         POLICIES,
@@ -47,7 +47,7 @@ def list_policies() -> Answer:
 
 @blueprint.get("/policy/<text:id_>")
 @permission(READS)
-def show_policy(id_: str) -> Answer:
+def show_policy(id_: str) -> ResponseTuple:
     """Show a policy."""
     required_id(id_, "policy")
     return read_records(
@@ -57,7 +57,7 @@ def show_policy(id_: str) -> Answer:
 
 @blueprint.get("/policy/name/<text:name>")
 @permission(READS)
-def find_policy(name: str) -> Answer:
+def find_policy(name: str) -> ResponseTuple:
     """Find a policy by its name."""
     return read_records(
         POLICIES,
@@ -69,21 +69,21 @@ def find_policy(name: str) -> Answer:
 
 @blueprint.put("/policy")
 @permission(WRITES)
-def create_policy() -> Answer:
+def create_policy() -> ResponseTuple:
     """Create a policy."""
     return _put_policy("")
 
 
 @blueprint.put("/policy/<text:id_>")
 @permission(WRITES)
-def change_policy(id_: str) -> Answer:
+def change_policy(id_: str) -> ResponseTuple:
     """Change a policy."""
     return _put_policy(required_id(id_, "policy"))
 
 
 @blueprint.delete("/policy/<text:id_>")
 @permission(WRITES)
-def delete_policy(id_: str) -> Answer:
+def delete_policy(id_: str) -> ResponseTuple:
     """Delete a policy."""
     required_id(id_, "policy")
     actor = actor_of_change()
@@ -96,7 +96,7 @@ def delete_policy(id_: str) -> Answer:
 
 @blueprint.get("/roles")
 @permission(READS)
-def list_roles() -> Answer:
+def list_roles() -> ResponseTuple:
     """List all roles, or only the roles with a given policy."""
 
     def view(acl: Everything, params: Params) -> Any:
@@ -112,7 +112,7 @@ def list_roles() -> Answer:
 
 @blueprint.get("/role/<text:id_>")
 @permission(READS)
-def show_role(id_: str) -> Answer:
+def show_role(id_: str) -> ResponseTuple:
     """Show a role."""
     required_id(id_, "role")
     return _read_role(lambda acl: acl.roles.get(links.check_id(id_, "role")))
@@ -120,7 +120,7 @@ def show_role(id_: str) -> Answer:
 
 @blueprint.get("/role/name/<text:name>")
 @permission(READS)
-def find_role(name: str) -> Answer:
+def find_role(name: str) -> ResponseTuple:
     """Find a role by its name."""
     return _read_role(
         lambda acl: next((one for one in acl.roles.values() if one.name == name), None)
@@ -129,27 +129,27 @@ def find_role(name: str) -> Answer:
 
 @blueprint.put("/role")
 @permission(WRITES)
-def create_role() -> Answer:
+def create_role() -> ResponseTuple:
     """Create a role."""
     return _put_role("")
 
 
 @blueprint.put("/role/<text:id_>")
 @permission(WRITES)
-def change_role(id_: str) -> Answer:
+def change_role(id_: str) -> ResponseTuple:
     """Change a role."""
     return _put_role(required_id(id_, "role"))
 
 
 @blueprint.delete("/role/<text:id_>")
 @permission(WRITES)
-def delete_role(id_: str) -> Answer:
+def delete_role(id_: str) -> ResponseTuple:
     """Delete a role."""
     required_id(id_, "role")
     return delete_record(actor_of_change(), ROLES, links.check_id(id_, "role"))
 
 
-def _put_policy(id_: str) -> Answer:
+def _put_policy(id_: str) -> ResponseTuple:
     given = body.policy(change_body())
     if id_ and given.get("ID", id_) not in ("", id_):
         raise RequestRefused(400, "Bad request: Policy ID in URL and payload do not match")
@@ -162,7 +162,7 @@ def _put_policy(id_: str) -> Answer:
     return data, status, [*headers, *policies.skipped(given.get("Rules", ""))]
 
 
-def _read_role(find: Callable[[Everything], Role | None]) -> Answer:
+def _read_role(find: Callable[[Everything], Role | None]) -> ResponseTuple:
     try:
         return read_records(
             ROLES,
@@ -174,7 +174,7 @@ def _read_role(find: Callable[[Everything], Role | None]) -> Answer:
         return b"", 404, []
 
 
-def _put_role(id_: str) -> Answer:
+def _put_role(id_: str) -> ResponseTuple:
     given = body.role(change_body())
     if given.get("ID", id_) not in ("", id_):
         raise RequestRefused(400, "Bad request: Role ID in URL and payload do not match")
@@ -184,7 +184,7 @@ def _put_role(id_: str) -> Answer:
 def _put(
     build: Callable[[Everything], Policy | Role],
     document: Callable[[Any, Everything], Document],
-) -> Answer:
+) -> ResponseTuple:
     params = write_params()
     actor = actor_of_change()
     wanted: list[Policy | Role] = []
@@ -198,7 +198,7 @@ def _put(
     old: Policy | Role | None = (
         acl.policies.get(record.id) if isinstance(record, Policy) else acl.roles.get(record.id)
     )
-    return json_answer(json(document(as_stored(record, old, done), acl)), indent=params.pretty)
+    return json_response(json(document(as_stored(record, old, done), acl)), indent=params.pretty)
 
 
 def _shown(found: Policy | None) -> Document | None:

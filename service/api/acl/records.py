@@ -14,10 +14,10 @@ from service.api.acl.resolver import FORBIDDEN, NOT_FOUND
 from service.api.http import params as parameters
 from service.api.http.errors import TEXT, RequestRefused
 from service.api.http.params import Params
-from service.api.http.responses import JSON, OK, json, json_answer, pretty
-from service.api.http.types import Answer
+from service.api.http.responses import JSON, OK, json, json_response, pretty
+from service.api.http.types import ResponseTuple
 from service.api.reads.queries import Query
-from service.api.services import request_params, services
+from service.api.services import local_rights, request_params, services
 from service.domain.acl.records import POLICIES, ROLES, TOKENS, Token, complete_times, row_id
 from service.domain.acl.rules import READ, WRITE
 from service.domain.results import AclResult
@@ -28,7 +28,7 @@ READS = view_checks("Needs acl:read.")
 WRITES = view_checks("Needs acl:write.")
 
 
-def refuse_while_off() -> Answer | None:
+def refuse_while_off() -> ResponseTuple | None:
     """Respond that ACL support is disabled if access control is off."""
     return None if services().permissions.enabled else (b"ACL support disabled", 401, [TEXT])
 
@@ -65,14 +65,14 @@ def read_params() -> Params:
     return params
 
 
-def read_records(kind: str, view: Callable[[Everything, Params], Any]) -> Answer:
+def read_records(kind: str, view: Callable[[Everything, Params], Any]) -> ResponseTuple:
     """Respond with the part of the ACL that ``view`` returns. ``view`` returns None if the
     requested record does not exist.
     """
     params = read_params()
     try:
         services().access.check_datacenter(params)
-        services().permissions.local(request.environ)  # finds a new token even with ``?stale``
+        local_rights()  # finds a new token even with ``?stale``
         token = services().permissions.token(request.environ)
         result = services().access.read(Query(ACL, kind.encode(), token=token), params)
         services().permissions.require_local(request.environ, READ, "acl")
@@ -86,7 +86,7 @@ def read_records(kind: str, view: Callable[[Everything, Params], Any]) -> Answer
     return pretty(data) if params.pretty else data, OK, [JSON, *headers]
 
 
-def delete_record(actor: str, kind: str, id_: str) -> Answer:
+def delete_record(actor: str, kind: str, id_: str) -> ResponseTuple:
     """Delete a record. The request also succeeds if the record does not exist."""
 
     def build(acl: Everything) -> Draft | None:
@@ -94,7 +94,7 @@ def delete_record(actor: str, kind: str, id_: str) -> Answer:
         return Draft(deletes=[row_id(kind, id_)]) if id_ in known else None
 
     change_acl(actor, build)
-    return json_answer(b"true", indent=write_params().pretty)
+    return json_response(b"true", indent=write_params().pretty)
 
 
 def as_stored(record: Any, old: Any, done: AclResult | None) -> Any:

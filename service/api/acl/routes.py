@@ -14,9 +14,9 @@ from service.api.acl.records import BODY_BYTES_MAX, READS, refuse_while_off
 from service.api.acl.resolver import DENIED, FORBIDDEN, NOT_FOUND
 from service.api.http.errors import RequestRefused
 from service.api.http.params import parse_for_write
-from service.api.http.responses import json, json_answer
-from service.api.http.types import Answer
-from service.api.services import request_params, services
+from service.api.http.responses import json, json_response
+from service.api.http.types import ResponseTuple
+from service.api.services import local_rights, request_params, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import LIST, READ, SCALARS, WRITE
 from service.domain.quoting import quote
@@ -37,7 +37,7 @@ blueprint.before_request(refuse_while_off)
 
 @blueprint.get("/v1/acl/replication")
 @permission(OPEN)
-def replication() -> Answer:
+def replication() -> ResponseTuple:
     """Return the status of the ACL replication between datacenters. This replication is always off,
     because a kvorum cluster has only one datacenter.
     """
@@ -54,18 +54,18 @@ def replication() -> Answer:
         "SourceDatacenter": "",
         "ReplicationType": "",
     } | indexes
-    return json_answer(json(fields), indent=request_params(parse_for_write).pretty)
+    return json_response(json(fields), indent=request_params(parse_for_write).pretty)
 
 
 @blueprint.get("/v1/acl/auth-methods")
 @blueprint.get("/v1/acl/binding-rules")
 @permission(READS)
-def list_auth_methods() -> Answer:
+def list_auth_methods() -> ResponseTuple:
     """Return an empty list."""
     params = request_params()
     if not services().permissions.for_read(request.environ).may(READ, "acl"):
         raise RequestRefused(FORBIDDEN, DENIED, NO_INDEX)
-    data, status, headers = json_answer(b"[]", indent=params.pretty)
+    data, status, headers = json_response(b"[]", indent=params.pretty)
     return data, status, [*headers, *services().access.index_headers(1, params.stale)]
 
 
@@ -74,13 +74,13 @@ def list_auth_methods() -> Answer:
 @blueprint.route("/v1/acl/auth-method/<text:name>", methods=["GET", "PUT", "DELETE"])
 @blueprint.route("/v1/acl/binding-rule/<text:name>", methods=["GET", "PUT", "DELETE"])
 @permission(view_checks("GET needs acl:read, and other methods need acl:write."))
-def auth_method(**_path: str) -> Answer:
+def auth_method(**_path: str) -> ResponseTuple:
     """Respond as if no auth method or binding rule exists, and refuse to create one."""
     reads = request.method == "GET"
     services().permissions.require_local(request.environ, READ if reads else WRITE, "acl")
     if request.method == "PUT":
         raise RequestRefused(_NOT_HERE, _NO_METHODS)
-    return (b"", 404, []) if reads else json_answer(b"true", indent=False)
+    return (b"", 404, []) if reads else json_response(b"true", indent=False)
 
 
 @blueprint.post("/v1/acl/login")
@@ -114,13 +114,13 @@ def refuse_legacy(**_path: str) -> NoReturn:
 
 @blueprint.post("/v1/internal/acl/authorize")
 @permission(view_checks("Shows only the permissions of the request's own token."))
-def authorize() -> Answer:
+def authorize() -> ResponseTuple:
     """Respond whether the client's token grants the permissions in the request's body. The response
     contains a result for each permission.
     """
-    services().permissions.local(request.environ)  # refuse an unknown token before any work is done
+    local_rights()  # refuse an unknown token before any work is done
     asked = body.questions(read_body(request.environ, BODY_BYTES_MAX))
-    who = services().permissions.local(request.environ)
+    who = local_rights()
     fields = []
     for one in asked:
         segment = {"Segment": one["Segment"]} if one["Segment"] else {}
@@ -129,7 +129,7 @@ def authorize() -> Answer:
             | segment
             | {"Access": one["Access"], "Allow": _allows(who, one)}
         )
-    return json_answer(json(fields), indent=request_params(parse_for_write).pretty)
+    return json_response(json(fields), indent=request_params(parse_for_write).pretty)
 
 
 def _allows(who: Authorizer, question: dict[str, str]) -> bool:

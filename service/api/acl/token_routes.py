@@ -28,11 +28,11 @@ from service.api.acl.records import (
 from service.api.acl.resolver import FORBIDDEN, NOT_FOUND, is_expired, own_records
 from service.api.http.errors import RequestRefused
 from service.api.http.params import Params
-from service.api.http.responses import JSON, OK, json, json_answer, pretty
-from service.api.http.types import Answer
+from service.api.http.responses import JSON, OK, json, json_response, pretty
+from service.api.http.types import ResponseTuple
 from service.api.reads.consistency import Freshness
 from service.api.reads.queries import Query, Result, Source
-from service.api.services import services
+from service.api.services import local_rights, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.records import (
     ANONYMOUS_ID,
@@ -56,7 +56,7 @@ blueprint.before_request(refuse_while_off)
 
 @blueprint.put("/bootstrap")
 @permission(view_checks("Needs no token, but works only once."))
-def bootstrap() -> Answer:
+def bootstrap() -> ResponseTuple:
     """Create the first management token. This works only once, unless a file on this node
     allows another bootstrap.
 
@@ -78,7 +78,7 @@ def bootstrap() -> Answer:
     acl, done = change_acl(token.accessor, build)
     (services().settings.data_dir / RESET_FILE).unlink(missing_ok=True)
     fields = documents.token(as_stored(token, None, done), acl, secret)
-    return json_answer(json({"ID": secret} | fields), indent=params.pretty)
+    return json_response(json({"ID": secret} | fields), indent=params.pretty)
 
 
 def _check_bootstrap(changed_at: dict[str, int]) -> None:
@@ -99,7 +99,7 @@ def _check_bootstrap(changed_at: dict[str, int]) -> None:
 
 @blueprint.get("/tokens")
 @permission(READS)
-def list_tokens() -> Answer:
+def list_tokens() -> ResponseTuple:
     """List all tokens, or only the tokens with a given policy or role."""
 
     def view(acl: Everything, params: Params) -> Any:
@@ -124,7 +124,7 @@ def list_tokens() -> Answer:
 
 @blueprint.get("/token/self")
 @permission(view_checks("Shows only the token of the request."))
-def show_own_token() -> Answer:
+def show_own_token() -> ResponseTuple:
     """Return the token that the request was sent with."""
     params = read_params()
     secret = secret_of(request.environ)
@@ -148,7 +148,7 @@ _OWN_TOKEN = Source(_read_own_token, TABLE)
 
 @blueprint.get("/token/<text:accessor>")
 @permission(READS)
-def show_token(accessor: str) -> Answer:
+def show_token(accessor: str) -> ResponseTuple:
     """Show a token. Its secret is hidden, unless the client may change the ACL."""
     required_id(accessor, "token")
     services().permissions.for_read(request.environ)  # refuse an unknown token before it waits
@@ -157,7 +157,7 @@ def show_token(accessor: str) -> Answer:
         found = acl.tokens.get(links.check_id(accessor, "token"))
         if found is None or is_expired(found):
             return None
-        may_write = services().permissions.local(request.environ).may(WRITE, "acl")
+        may_write = local_rights().may(WRITE, "acl")
         return documents.token(
             found, acl, documents.shown_secret(found) if may_write else documents.HIDDEN
         )
@@ -167,14 +167,14 @@ def show_token(accessor: str) -> Answer:
 
 @blueprint.put("/token")
 @permission(WRITES)
-def create_token() -> Answer:
+def create_token() -> ResponseTuple:
     """Create a token."""
     return _put_token("")
 
 
 @blueprint.put("/token/<text:accessor>")
 @permission(WRITES)
-def change_token(accessor: str) -> Answer:
+def change_token(accessor: str) -> ResponseTuple:
     """Change a token, or clone it if the path ends with ``/clone``."""
     if accessor.endswith("/clone"):
         return _clone(accessor.removesuffix("/clone"))
@@ -183,7 +183,7 @@ def change_token(accessor: str) -> Answer:
 
 @blueprint.delete("/token/<text:accessor>")
 @permission(WRITES)
-def delete_token(accessor: str) -> Answer:
+def delete_token(accessor: str) -> ResponseTuple:
     """Delete a token."""
     required_id(accessor, "token")
     actor = actor_of_change()
@@ -197,7 +197,7 @@ def delete_token(accessor: str) -> Answer:
     return delete_record(actor, TOKENS, id_)
 
 
-def _put_token(accessor: str) -> Answer:
+def _put_token(accessor: str) -> ResponseTuple:
     params = write_params()
     given = body.token(change_body())
     if accessor and given.get("AccessorID", accessor) not in ("", accessor):
@@ -215,13 +215,13 @@ def _put_token(accessor: str) -> Answer:
 
     acl, done = change_acl(actor, build)
     token, secret = wanted[0]
-    return json_answer(
+    return json_response(
         json(documents.token(as_stored(token, acl.tokens.get(token.accessor), done), acl, secret)),
         indent=params.pretty,
     )
 
 
-def _clone(accessor: str) -> Answer:
+def _clone(accessor: str) -> ResponseTuple:
     """Create a token with the same permissions as an existing token."""
     params = write_params()
     given = body.token(change_body())
@@ -237,7 +237,7 @@ def _clone(accessor: str) -> Answer:
 
     acl, done = change_acl(actor, build)
     token, secret = wanted[0]
-    return json_answer(
+    return json_response(
         json(documents.token(as_stored(token, None, done), acl, secret)), indent=params.pretty
     )
 

@@ -8,9 +8,7 @@ from typing import Annotated
 
 import msgspec
 
-from service.api.openapi.annotations import (
-    one_of,
-)
+from service.api.openapi.annotations import one_of
 from service.ipc.report import NodeReport
 
 DOWN, BEHIND = "down", "behind"

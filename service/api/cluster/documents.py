@@ -2,13 +2,15 @@
 
 from typing import Annotated, Any, NotRequired, TypedDict
 
+import msgspec
+
 from service.api.cluster.diagnosis import Problem
 from service.api.openapi.annotations import note, one_of
 from service.ipc import membership
-from service.ipc.report import BackupReport, CacheReport
+from service.ipc.report import BackupReport, CacheReport, PeerReport
 
 
-class NodeStatus(TypedDict):
+class NodeStatus(msgspec.Struct):
     """The Raft state of a node."""
 
     name: str
@@ -35,20 +37,6 @@ class NodeStatus(TypedDict):
     waits_for: str
 
 
-class Peer(TypedDict):
-    """The leader's progress with a follower."""
-
-    id: str
-    name: str
-    address: str
-    voter: bool
-    match_index: int
-    next_index: int
-    state: str
-    inflight: int
-    last_contact_ms: int
-
-
 class Status(TypedDict):
     """A node's report on itself. Only the leader lists peers."""
 
@@ -57,7 +45,7 @@ class Status(TypedDict):
     problems: list[Problem]
     backup: BackupReport | None
     cache: CacheReport | None
-    peers: list[Peer]
+    peers: list[PeerReport]
 
 
 class Promotion(TypedDict):

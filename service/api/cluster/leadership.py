@@ -12,77 +12,63 @@ kvorum's path returns the members and the ``id`` of the current leader; errors a
 """
 
 from http import HTTPStatus
-from typing import Any
 
-import msgspec
 from flask import Blueprint, request
 from flask.typing import ResponseReturnValue
 
 from service.api.acl.guard import may_write, permission
 from service.api.cluster.documents import Members
+from service.api.cluster.members import ask_agent
 from service.api.http.errors import OUTCOME, TEXT
-from service.api.http.problem_json import failed, problem_answer
-from service.api.http.types import Answer
-from service.api.openapi.annotations import (
-    Parameter,
-    documented,
-)
-from service.api.services import local_params, request_params, services
+from service.api.http.types import ResponseTuple
+from service.api.native.problems import Problem, as_problem
+from service.api.native.views import NativeBlueprint
+from service.api.services import local_params
 from service.errors import BackendError, NoLeader
 from service.ipc import membership
 
-blueprint = Blueprint("leadership", __name__)
+blueprint = NativeBlueprint(__name__, any_datacenter=True)
+consul_blueprint = Blueprint("leadership", __name__)
 
 
 @blueprint.post("/v1/cluster/transfer")
 @permission(may_write("operator"))
-@documented(Members, query=[Parameter("to", "A name or an id. By default, the leader chooses.")])
-def transfer() -> ResponseReturnValue:
-    """Transfer leadership."""
-    status, fields = _transfer(request_params().query.get("to", ("",))[0])
-    return fields if status == HTTPStatus.OK else problem_answer(request.environ, status, fields)
+def transfer(*, to: bytes = b"") -> Members:
+    """Transfer leadership.
+
+    :param to: a name or an id. By default, the leader chooses.
+    """
+    return _transfer(to.decode(errors="surrogateescape"))
 
 
-@blueprint.route("/v1/operator/raft/transfer-leader", methods=["PUT", "POST"])
+@consul_blueprint.route("/v1/operator/raft/transfer-leader", methods=["PUT", "POST"])
 @permission(may_write("operator"))
 def transfer_like_consul() -> ResponseReturnValue:
     """Transfer leadership, and respond in Consul's form."""
     wanted = local_params().query.get("id", ("",))[0]
-    status, fields = _transfer(wanted)
-    return (
-        {"Success": _leads(fields, wanted)} if status == HTTPStatus.OK else _plain(status, fields)
-    )
+    try:
+        found = _transfer(wanted)
+    except (Problem, BackendError) as error:
+        return _plain(as_problem(error, request.method))
+    names = [one["name"] for one in found["members"] if one["id"] == found["id"]]
+    return {"Success": wanted in {"", found["id"], *names}}
 
 
-def _transfer(member: str) -> membership.Reply:
+def _transfer(member: str) -> Members:
     """Send the transfer to the agent.
 
     :param member: a name or id; empty for any voter.
     """
     if not member.isprintable():
-        return membership.problem(
-            membership.MALFORMED, f"{member!r} is neither a name nor an id of a member"
-        )
-    try:
-        status, body = services().backend.members(membership.encode(membership.Transfer(member)))
-    except BackendError as error:
-        return failed(error)
-    return status, msgspec.json.decode(body, type=dict[str, Any])
+        raise Problem(400, f"{member!r} is neither a name nor an id of a member")
+    return ask_agent(membership.Transfer(member))
 
 
-def _leads(fields: dict[str, Any], wanted: str) -> bool:
-    """Whether the member with this name or id is the leader now."""
-    leader: dict[str, Any] = next(
-        (member for member in fields["members"] if member["id"] == fields["id"]), {}
-    )
-    return wanted in {"", fields["id"], leader.get("name")}
-
-
-def _plain(status: int, fields: dict[str, Any]) -> Answer:
+def _plain(problem: Problem) -> ResponseTuple:
     """Convert an error (RFC 9457) to plain text, because Consul's routes return plain text. If the
     cluster has no leader, the text is the same as in Consul.
     """
-    text = str(fields["detail"])
-    if membership.kind_of(fields) == membership.NO_LEADER:
+    status, text = problem.status, problem.text
+    if problem.kind == membership.NO_LEADER:
         status, text = HTTPStatus.INTERNAL_SERVER_ERROR, str(NoLeader())
-    return text.encode(), status, [TEXT, (OUTCOME, str(fields["outcome"]))]
+    return text.encode(), status, [TEXT, (OUTCOME, problem.outcome)]

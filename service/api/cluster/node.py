@@ -11,8 +11,8 @@ from service.api.acl.guard import OPEN, may_read, may_write, permission
 from service.api.cluster.gossip import CONSUL_VERSION, COORDINATE, member
 from service.api.http.errors import RequestRefused
 from service.api.http.params import check_headers
-from service.api.http.responses import json, json_answer
-from service.api.http.types import Answer
+from service.api.http.responses import json, json_response
+from service.api.http.types import ResponseTuple
 from service.api.services import local_params, services
 from service.domain.servers import Server
 from service.errors import BackendError
@@ -50,9 +50,9 @@ def show_configuration() -> Response:
 
 @blueprint.get("/v1/agent/self")
 @permission(may_read("agent"))
-def describe_node() -> Answer:
+def describe_node() -> ResponseTuple:
     """Show the settings and the state of this node."""
-    return json_answer(json(_self()), indent="pretty" in request.environ["QUERY_STRING"])
+    return json_response(json(_self()), indent="pretty" in request.environ["QUERY_STRING"])
 
 
 @blueprint.put("/v1/agent/reload")

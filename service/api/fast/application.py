@@ -24,7 +24,7 @@ from service.api.http.errors import RequestRefused
 from service.api.http.origins import is_browser
 from service.api.http.params import NO_PARAMS, parse
 from service.api.http.responses import complete, respond
-from service.api.http.types import Environ, LongAnswer
+from service.api.http.types import Environ, LongResponse
 from service.api.monitoring.metrics import is_traffic
 from service.api.monitoring.security_log import REFUSALS
 from service.api.reads.response_cache import CacheDependencies, ResponseCache
@@ -67,24 +67,26 @@ class FastPath:
 
     def __call__(self, environ: dict[str, Any], start_response: StartResponse) -> Iterable[bytes]:
         """Handle a request through WSGI."""
-        answer = self._answer(environ["REQUEST_METHOD"], environ.get("RAW_URI", ""), environ, None)
+        response = self._respond(
+            environ["REQUEST_METHOD"], environ.get("RAW_URI", ""), environ, None
+        )
         return (
             self._app(environ, start_response)
-            if answer is None
-            else respond(environ, start_response, answer)
+            if response is None
+            else respond(environ, start_response, response)
         )
 
-    def take(self, data: bytes, caller: Caller) -> object:
+    def handle_short(self, data: bytes, caller: Caller) -> object:
         """Serve a plain write or a cached read without a greenlet, or decline; see
         :mod:`service.worker.short_path`.
         """
         if self._log.on:
             return None
         if data.startswith(b"GET "):
-            return self._cache.take(data, self._epoch(), caller)
-        return self._plain_writes.take(data, caller)
+            return self._cache.handle_short(data, self._epoch(), caller)
+        return self._plain_writes.handle_short(data, caller)
 
-    def recall(self, head: bytes) -> EncodedResponse | CacheDependencies | None:
+    def lookup_cached(self, head: bytes) -> EncodedResponse | CacheDependencies | None:
         """Find the cached response to an identical earlier request. This does not require parsing
         the request.
 
@@ -103,7 +105,7 @@ class FastPath:
         found = self._cache.find(head, epoch)
         if isinstance(found, EncodedResponse):
             target = head.split(b" ", 2)[1].decode("latin-1")
-            self._log.note("GET", target, int(found.status[:3]), perf_counter() - began)
+            self._log.record("GET", target, int(found.status[:3]), perf_counter() - began)
         return found
 
     def _epoch(self) -> int:
@@ -116,7 +118,7 @@ class FastPath:
         target: str,
         variables: Mapping[str, str],
         body: bytes,
-        basis: CacheDependencies | None = None,
+        dependencies: CacheDependencies | None = None,
     ) -> EncodedResponse | None:
         """Create the response to a request directly instead of through WSGI. Return None if the
         fast path does not support the request. The web server must then call :meth:`__call__`.
@@ -124,10 +126,10 @@ class FastPath:
         :param target: the request target as it arrived, decoded as Latin-1.
         :param variables: the headers, with the names of WSGI's environment variables.
         :param body: the whole body.
-        :param basis: the result of :meth:`recall`.
+        :param dependencies: the result of :meth:`lookup_cached`.
         """
         if method == "GET":
-            return self._get(target, variables, basis)
+            return self._get(target, variables, dependencies)
         if method != "PUT":
             return None
         environ = {
@@ -135,26 +137,30 @@ class FastPath:
             "QUERY_STRING": target.partition("?")[2],
             "wsgi.input": io.BytesIO(body),
         }
-        answer = self._answer(method, target, environ, None)
-        return None if answer is None else EncodedResponse(*complete(environ, answer))
+        response = self._respond(method, target, environ, None)
+        return None if response is None else EncodedResponse(*complete(environ, response))
 
     def _get(
-        self, target: str, variables: Mapping[str, str], basis: CacheDependencies | None
+        self, target: str, variables: Mapping[str, str], dependencies: CacheDependencies | None
     ) -> EncodedResponse | None:
         environ = (
             {**variables, "QUERY_STRING": target.partition("?")[2]} if "?" in target else variables
         )
-        answer = self._answer("GET", target, environ, basis)
-        if answer is None:
+        response = self._respond("GET", target, environ, dependencies)
+        if response is None:
             return None
-        made = EncodedResponse(*complete(environ, answer))
-        if basis is not None:
-            self._cache.store(basis, made, answer[1], variables)
+        made = EncodedResponse(*complete(environ, response))
+        if dependencies is not None:
+            self._cache.store(dependencies, made, response[1], variables)
         return made
 
-    def _answer(
-        self, method: str, target: str, environ: Mapping[str, Any], basis: CacheDependencies | None
-    ) -> LongAnswer | None:
+    def _respond(
+        self,
+        method: str,
+        target: str,
+        environ: Mapping[str, Any],
+        dependencies: CacheDependencies | None,
+    ) -> LongResponse | None:
         """Respond to a request if the fast path supports it. Otherwise, return None."""
         path, _, query = target.partition("?")
         is_key = method in ("GET", "PUT") and _is_plain(path)
@@ -176,30 +182,30 @@ class FastPath:
         was_open = not self._permissions.enabled
         try:
             if put:
-                answer = put(environ)
+                response = put(environ)
             else:
                 key = path[len(_PREFIX) :].encode("ascii")
-                answer = self._kv.handle(method, key, params, environ, basis)
+                response = self._kv.handle(method, key, params, environ, dependencies)
                 if was_open and self._permissions.enabled and method == "GET":
                     # Access control was turned on while the request waited.
-                    answer = self._kv.handle(method, key, params, environ)
+                    response = self._kv.handle(method, key, params, environ)
         except Exception as error:  # noqa: BLE001 - Flask also handles every exception of a view
-            answer = failure(error, method)
-        if answer[1] in REFUSALS:
-            answer = self._security_log.complete(environ, method, path, answer)  # type: ignore[arg-type]  # a refusal is never in a file
-        answer = self._compress(environ, self._with_cluster(answer) if named else answer)
+            response = failure(error, method)
+        if response[1] in REFUSALS:
+            response = self._security_log.complete(environ, method, path, response)  # type: ignore[arg-type]  # a refusal is never in a file
+        response = self._compress(environ, self._with_cluster(response) if named else response)
         if self._log.on:
-            self._log.note(method, target, answer[1], perf_counter() - began)
+            self._log.record(method, target, response[1], perf_counter() - began)
         waited, traffic = "index=" in query, is_key or is_traffic(path)
-        self._count(method, answer[1], perf_counter() - began, waited=waited, traffic=traffic)
-        return answer
+        self._count(method, response[1], perf_counter() - began, waited=waited, traffic=traffic)
+        return response
 
-    def _with_cluster(self, answer: LongAnswer) -> LongAnswer:
-        body, status, headers = answer
+    def _with_cluster(self, response: LongResponse) -> LongResponse:
+        body, status, headers = response
         own = cluster_id.HEADER, self._backend.node_state.cluster_id
-        return (body, status, [*headers, own]) if status == 200 and own not in headers else answer
+        return (body, status, [*headers, own]) if status == 200 and own not in headers else response
 
-    def _other_put(self, path: str, target: str) -> Callable[[Environ], LongAnswer] | None:
+    def _other_put(self, path: str, target: str) -> Callable[[Environ], LongResponse] | None:
         """The function for a PUT that is not that of a key; None if only Flask can handle it."""
         if path == _TXN:
             return self._txn.put

@@ -21,7 +21,7 @@ from service.api.http.errors import RequestRefused, backend_failure
 from service.api.http.origins import is_browser
 from service.api.http.params import NO_PARAMS
 from service.api.http.responses import OK, complete
-from service.api.http.types import Answer, Environ, Headers
+from service.api.http.types import Environ, Headers, ResponseTuple
 from service.api.keys.conditions import INDEX, written
 from service.api.services import Services
 from service.api.writes import IDEMPOTENCY_KEY, SINCE, unwrap
@@ -88,7 +88,7 @@ class PlainWrites:
         self._writes = services.access.writes
         self._count = services.requests.count
 
-    def take(self, data: bytes, caller: Caller) -> object:
+    def handle_short(self, data: bytes, caller: Caller) -> object:
         """Submit the write if ``data`` is a plain write; see :mod:`service.worker.short_path`."""
         try:
             command = self._command(data, caller.client)
@@ -146,18 +146,18 @@ class PlainWrites:
             try:
                 outcome, _, headers = unwrap(once, outcome, b"", headers)
             except RequestRefused as refused:
-                return self._response(caller, refused.answer("PUT"))
+                return self._response(caller, refused.response("PUT"))
         result = decode(outcome)
         if result.error:
-            return self._response(caller, RequestRefused(500, result.error).answer("PUT"))
+            return self._response(caller, RequestRefused(500, result.error).response("PUT"))
         if result.modify_index or headers or not result.ok:
             return self._response(caller, written(result, NO_PARAMS, headers))
         self._count("PUT", OK, monotonic() - caller.since)
         return _TRUE.replacing(_NO_INDEX, _INDEX_LINE % result.index)
 
-    def _response(self, caller: Caller, answer: Answer) -> EncodedResponse:
-        self._count("PUT", answer[1], monotonic() - caller.since)
-        return EncodedResponse(*complete({}, answer))
+    def _response(self, caller: Caller, response: ResponseTuple) -> EncodedResponse:
+        self._count("PUT", response[1], monotonic() - caller.since)
+        return EncodedResponse(*complete({}, response))
 
 
 def _headers(lines: bytes) -> _Headers | None:

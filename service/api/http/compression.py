@@ -10,7 +10,7 @@ import zlib
 
 import gevent
 
-from service.api.http.types import Environ, LongAnswer
+from service.api.http.types import Environ, LongResponse
 
 BYTES_MIN = 1_400
 """A shorter body fits into one network packet anyway."""
@@ -32,9 +32,9 @@ class Compression:
     def __init__(self) -> None:
         self._paid_at = 0.0  # the time at which the budget has covered all work so far
 
-    def apply(self, environ: Environ, answer: LongAnswer) -> LongAnswer:
+    def apply(self, environ: Environ, response: LongResponse) -> LongResponse:
         """Return the compressed response, or ``answer`` if compression does not pay."""
-        body, status, headers = answer
+        body, status, headers = response
         if (
             not isinstance(body, bytes)
             or len(body) < BYTES_MIN
@@ -44,12 +44,12 @@ class Compression:
             # The compressed length could reveal a secret that stands beside an attacker's text.
             or environ.get("PATH_INFO", "").startswith("/v1/acl/")
         ):
-            return answer
+            return response
         middle = len(body) // 2
         if len(body) > ON_HUB_BYTES_MAX and not self._pack(body[middle : middle + SAMPLE_BYTES]):
-            return answer
+            return response
         packed = self._pack(body)
-        return (packed, status, [*headers, *_HEADERS]) if packed else answer
+        return (packed, status, [*headers, *_HEADERS]) if packed else response
 
     def _pack(self, data: bytes) -> bytes | None:
         """Compress data. Return None if the budget is used up, or if the result is too long."""

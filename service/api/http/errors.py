@@ -6,7 +6,7 @@ from http import HTTPStatus
 
 from kvorum.errors import REJECTED, UNKNOWN
 from kvorum.text import escaped
-from service.api.http.types import Answer
+from service.api.http.types import ResponseTuple
 from service.errors import BackendError, LevelTooLow, NoLeader
 from service.worker.body import NO_ROOM
 
@@ -33,7 +33,7 @@ class RequestRefused(Exception):
         self.text = text
         self.headers = headers
 
-    def answer(self, method: str) -> Answer:
+    def response(self, method: str) -> ResponseTuple:
         """Create the response. The response to a write has a header with the outcome "rejected",
         which means that nothing has changed.
         """
@@ -54,7 +54,7 @@ def no_room() -> RequestRefused:
     return RequestRefused(HTTPStatus.TOO_MANY_REQUESTS.value, NO_ROOM, (("Retry-After", "1"),))
 
 
-def backend_failure(error: BackendError, method: str) -> Answer:
+def backend_failure(error: BackendError, method: str) -> ResponseTuple:
     """Create the response to a request that the agent did not carry out. The response to a write
     has a header with the outcome. "rejected" means that the write has no effect, now or later.
     "unknown" means that the write may have been applied, or may still be applied.

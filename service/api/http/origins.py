@@ -22,8 +22,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from service.api.http.errors import RequestRefused
-from service.api.http.problem_json import problem_answer
-from service.api.http.types import Answer
+from service.api.native.problems import Problem
 from service.ipc import membership
 from service.settings import Settings
 
@@ -91,20 +90,20 @@ def check_site(environ: Mapping[str, Any], path: bytes, allowed: str) -> None:
         )
 
 
-def check_content_type(environ: Mapping[str, Any]) -> Answer | None:
+def check_content_type(environ: Mapping[str, Any]) -> None:
     """Refuse a POST to kvorum's own routes if its body is not JSON.
 
     :param environ: the request, with the decoded path that the router uses.
-    :returns: the response; None if the request is allowed.
+    :raises Problem: with the status 415.
     """
     if environ["REQUEST_METHOD"] != "POST" or not environ["PATH_INFO"].startswith(_OWN):
-        return None
+        return
     given = environ.get("CONTENT_TYPE", "")
     has_body = environ.get("CONTENT_LENGTH", "0") != "0" or "HTTP_TRANSFER_ENCODING" in environ
     if not (given or has_body) or given.partition(";")[0].strip().lower() == _JSON:
-        return None
+        return
     detail = f"expected the Content-Type {_JSON}, but it is {given[:200] or 'missing'}"
-    return problem_answer(environ, *membership.problem(membership.WRONG_TYPE, detail))
+    raise Problem(membership.WRONG_TYPE, detail)
 
 
 def _is_known(origin: str, environ: Mapping[str, Any], allowed: str) -> bool:

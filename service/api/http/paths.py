@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
 from service.api.http.errors import RequestRefused
-from service.api.http.types import Answer
+from service.api.http.types import ResponseTuple
 
 MALFORMED_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _UNCLEAN = re.compile(rb"//|/\.\.?(/|\Z)")
@@ -100,7 +100,7 @@ def lacks_slash(path: bytes, subtrees: Container[bytes]) -> bool:
     return not path.endswith(b"/") and clean(path, subtrees) in subtrees
 
 
-def redirect(path: bytes, query: str, method: str) -> Answer:
+def redirect(path: bytes, query: str, method: str) -> ResponseTuple:
     """Create the response that redirects a request to ``path``.
 
     :param query: the query, including its question mark; empty if the request has no query.

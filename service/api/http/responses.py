@@ -10,7 +10,7 @@ from msgspec import UNSET, Raw, UnsetType
 
 from service.api.http.errors import reason_phrase
 from service.api.http.params import request_id
-from service.api.http.types import Answer, Headers, LongAnswer
+from service.api.http.types import Headers, LongResponse, ResponseTuple
 from service.domain.entries import Row, Session
 from service.worker.buffers import hold_file
 from service.worker.spool import Spool
@@ -163,25 +163,25 @@ def pretty(data: bytes) -> bytes:
         return data + b"\n"
 
 
-def json_answer(data: bytes, *, indent: bool) -> Answer:
+def json_response(data: bytes, *, indent: bool) -> ResponseTuple:
     """Create a response with status 200 and a JSON body."""
     return pretty(data) if indent else data, OK, JSON_HEADERS
 
 
 def respond(
-    environ: Mapping[str, Any], start_response: StartResponse, answer: LongAnswer
+    environ: Mapping[str, Any], start_response: StartResponse, response: LongResponse
 ) -> Iterable[bytes]:
     """Return a response through WSGI."""
-    status, headers, body = complete(environ, answer)
+    status, headers, body = complete(environ, response)
     start_response(status, headers)
     return [body] if isinstance(body, bytes) else _from_file(environ, body)
 
 
 def for_flask(
-    environ: Mapping[str, Any], answer: LongAnswer
+    environ: Mapping[str, Any], response: LongResponse
 ) -> tuple[bytes | Iterator[bytes], int, Headers]:
     """Convert a response whose body may be in a file, so that a view can return it."""
-    body, status, headers = answer
+    body, status, headers = response
     if isinstance(body, bytes):
         return body, status, headers
     return _from_file(environ, body), status, [*headers, ("Content-Length", str(len(body)))]
@@ -193,11 +193,13 @@ def _from_file(environ: Mapping[str, Any], body: Spool) -> Iterator[bytes]:
     return iter(body)
 
 
-def complete(environ: Mapping[str, Any], answer: LongAnswer) -> tuple[str, Headers, bytes | Spool]:
+def complete(
+    environ: Mapping[str, Any], response: LongResponse
+) -> tuple[str, Headers, bytes | Spool]:
     """Complete a response for the web server: add the reason phrase to the status, and add the
     missing headers.
     """
-    body, status, headers = answer
+    body, status, headers = response
     sent = headers if status == NOT_MODIFIED else [*headers, ("Content-Length", str(len(body)))]
     if "HTTP_X_REQUEST_ID" in environ and (named := request_id(environ)):
         sent = [*sent, (REQUEST_ID, named)]

@@ -8,23 +8,21 @@ write.
 
 import re
 from collections.abc import Mapping
-from http import HTTPStatus
 from typing import Any
 
-from kvorum.errors import REJECTED
-from service.api.http.errors import OUTCOME, RequestRefused
+from service.api.http.errors import RequestRefused
 from service.api.http.params import Params
-from service.api.http.responses import JSON, OK, json, pretty
-from service.api.http.types import Answer, Headers
+from service.api.http.responses import JSON, OK
+from service.api.http.types import Headers, ResponseTuple
+from service.api.native.problems import Problem, type_of_status
 from service.domain.commands import KvConditional, KvDelete, KvLock, KvPut
 from service.domain.conditions import ABSENT, Condition
 from service.domain.quoting import quote
 from service.domain.results import WriteResult
-from service.ipc.membership import TYPE_PREFIX
 
 IF_MATCH, IF_NONE_MATCH = "HTTP_IF_MATCH", "HTTP_IF_NONE_MATCH"
 INDEX = "X-Kvorum-Index"
-PROBLEM = ("Content-Type", "application/problem+json")
+_UNMET = type_of_status(412, "precondition-failed")
 
 _NAMES = {IF_MATCH: "If-Match", IF_NONE_MATCH: "If-None-Match"}
 _ANY = "*"
@@ -90,26 +88,17 @@ def refuse(environ: Mapping[str, Any]) -> None:
             )
 
 
-def failed(result: WriteResult, params: Params) -> Answer:
+def failed(result: WriteResult, params: Params) -> ResponseTuple:
     """Create the response to a write whose condition did not hold. The body is an error object (RFC
     9457) with the key's current ModifyIndex, or 0 if the key does not exist.
     """
     found = result.modify_index
     detail = f"the key's ModifyIndex is {found}" if found else "the key does not exist"
-    body = json(
-        {
-            "type": TYPE_PREFIX + "precondition-failed",
-            "title": HTTPStatus.PRECONDITION_FAILED.phrase,
-            "status": int(HTTPStatus.PRECONDITION_FAILED),
-            "detail": f"the condition does not hold: {detail}; nothing has changed",
-            "outcome": REJECTED,
-            "modify_index": found,
-        }
-    )
-    headers = [PROBLEM, (OUTCOME, REJECTED), (INDEX, str(result.index))]
+    text = f"the condition does not hold: {detail}; nothing has changed"
+    headers = [(INDEX, str(result.index))]
     if found:
         headers.append(entity_tag(found))
-    return pretty(body) if params.pretty else body, HTTPStatus.PRECONDITION_FAILED, headers
+    return Problem(_UNMET, text, headers, modify_index=found).response("PUT", indent=params.pretty)
 
 
 def _if_match(text: str) -> Condition:
@@ -176,7 +165,7 @@ def _tags(text: str) -> list[tuple[bool, str]] | None:
     return None
 
 
-def written(result: WriteResult, params: Params, more: Headers) -> Answer:
+def written(result: WriteResult, params: Params, more: Headers) -> ResponseTuple:
     """The response to a write: ``true``, or ``false`` if a condition such as ``?cas`` did not hold.
     The headers contain the index of the write, and the new entity tag of the key.
 

@@ -21,7 +21,7 @@ from service.api.http.responses import (
     entries,
     pretty,
 )
-from service.api.http.types import Answer, Environ, Headers, LongAnswer
+from service.api.http.types import Environ, Headers, LongResponse, ResponseTuple
 from service.api.keys.conditions import (
     IF_MATCH,
     IF_NONE_MATCH,
@@ -44,7 +44,7 @@ from service.store.reader import Reader
 
 _OfKeys = KvPut | KvDelete | KvDeleteTree | KvLock
 
-Handler = Callable[[bytes, Params, Environ], LongAnswer | None]
+Handler = Callable[[bytes, Params, Environ], LongResponse | None]
 """A feature's function for a request to ``/v1/kv/``. It gets the key, the parameters and the WSGI
 environment, and returns the response, or None to decline. It must check the permission itself.
 """
@@ -92,45 +92,49 @@ class KeyValue:
         key: bytes,
         params: Params,
         environ: Environ,
-        basis: CacheDependencies | None = None,
-    ) -> LongAnswer:
+        dependencies: CacheDependencies | None = None,
+    ) -> LongResponse:
         """Respond to a GET, PUT or DELETE.
 
-        :param basis: in this object, a read records what its response depends on. The cache of
-            responses needs this information.
+        :param dependencies: in this object, a read records what its response depends on. The cache
+            of responses needs this information.
         """
         try:
-            if params.query and (answer := self._ask_features(method, key, params, environ)):
-                return answer
+            if params.query and (response := self._ask_features(method, key, params, environ)):
+                return response
             if method == "GET":
                 get = self.get_many if params.keys or params.recurse else self.get_one
-                return get(key, params, environ, basis)
+                return get(key, params, environ, dependencies)
             write = self.put_one if method == "PUT" else self.delete
             result, headers = write(key, params, environ)
             return written(result, params, headers)
         except RequestRefused as refused:
-            return refused.answer(method)
+            return refused.response(method)
         except BackendError as error:
             return backend_failure(error, method)
 
     def _ask_features(
         self, method: str, key: bytes, params: Params, environ: Environ
-    ) -> LongAnswer | None:
+    ) -> LongResponse | None:
         for wanted, parameter, handler in self._handlers:
             asked = wanted == method and parameter in params.query
-            if asked and (answer := handler(key, params, environ)):
-                return answer
+            if asked and (response := handler(key, params, environ)):
+                return response
         return None
 
     # -- GET --
 
     def get_one(
-        self, key: bytes, params: Params, environ: Environ, basis: CacheDependencies | None = None
-    ) -> Answer:
+        self,
+        key: bytes,
+        params: Params,
+        environ: Environ,
+        dependencies: CacheDependencies | None = None,
+    ) -> ResponseTuple:
         """Return a key with its metadata, or only the value with ``?raw``."""
         self.check_read(key, params, environ)
         query = Query(KEY, key, token=self._access.permissions.token(environ))
-        result = self._access.read(query, params, basis)
+        result = self._access.read(query, params, dependencies)
         return self.show(result, self._access.headers(result, params), params, environ)
 
     def check_read(self, key: bytes, params: Params, environ: Environ) -> None:
@@ -140,7 +144,9 @@ class KeyValue:
         parameters.check_namespace(environ, params)
         self._access.check_datacenter(params)
 
-    def show(self, found: Result, headers: Headers, params: Params, environ: Environ) -> Answer:
+    def show(
+        self, found: Result, headers: Headers, params: Params, environ: Environ
+    ) -> ResponseTuple:
         """Create the response to a read of one key."""
         row = found.row
         if row is None:
@@ -161,8 +167,8 @@ class KeyValue:
         prefix: bytes,
         params: Params,
         environ: Environ,
-        basis: CacheDependencies | None = None,
-    ) -> LongAnswer:
+        dependencies: CacheDependencies | None = None,
+    ) -> LongResponse:
         """List all keys with a prefix. With ``?keys``, the list contains only the names of the
         keys. With ``?recurse``, the list also contains the values.
         """
@@ -173,7 +179,7 @@ class KeyValue:
         query = Query(
             source, prefix, separator, token=token, exact=params.exact_keys, pretty=params.pretty
         )
-        result = self._access.read(query, params, basis)
+        result = self._access.read(query, params, dependencies)
         headers = self._access.headers(result, params)
         if result.body is None:
             return b"", NOT_FOUND, headers

@@ -14,5 +14,5 @@ blueprint = Blueprint("keys", __name__)
 @permission(view_checks("Needs key:read or key:write. A listing shows only readable keys."))
 def key_value(key: bytes) -> ResponseReturnValue:
     """Read, list, set or delete keys."""
-    answer = services().kv.handle(request.method, key, request_params(), request.environ)
-    return for_flask(request.environ, answer)
+    response = services().kv.handle(request.method, key, request_params(), request.environ)
+    return for_flask(request.environ, response)

@@ -1,16 +1,10 @@
 """Endpoints for monitoring: ``/livez``, ``/readyz`` and ``/metrics``."""
 
-from flask import Blueprint, request
-
 from service.api.acl.guard import OPEN, permission
 from service.api.http.errors import TEXT
-from service.api.http.types import Answer
 from service.api.monitoring.metrics import CONTENT_TYPE, exposition
-from service.api.openapi.annotations import (
-    PLAIN,
-    Parameter,
-    documented,
-)
+from service.api.native.requests import Flag
+from service.api.native.views import NativeBlueprint, PlainText
 from service.api.services import Services, services
 from service.errors import BackendError
 from service.ipc.report import WorkerNumbers
@@ -19,26 +13,27 @@ BARRIER_SECONDS = 2.0
 """A node is ready only if the leader confirms a read within this time."""
 
 
-blueprint = Blueprint("health", __name__)
+blueprint = NativeBlueprint(__name__, any_datacenter=True)
 
 
 @blueprint.route("/livez", methods=["GET", "HEAD"])
 @permission(OPEN)
-@documented(media=PLAIN)
-def livez() -> Answer:
+def livez() -> PlainText:
     """Check that the web server responds."""
     return b"ok\n", 200, [TEXT]
 
 
 @blueprint.route("/readyz", methods=["GET", "HEAD"])
 @permission(OPEN)
-@documented(query=[Parameter("verbose", "If present, each check is listed.")], media=PLAIN)
-def readyz() -> Answer:
-    """Check that the node can serve requests."""
+def readyz(*, verbose: Flag = False) -> PlainText:
+    """Check that the node can serve requests.
+
+    :param verbose: if present, each check is listed.
+    """
     checks = _checks(services())
     ready = not any(checks.values())
     warnings = services().backend.node_state.warnings
-    if "verbose" in request.environ["QUERY_STRING"]:
+    if verbose:
         lines = [
             f"[-] {name}: {problem}" if problem else f"[+] {name}"
             for name, problem in checks.items()
@@ -53,8 +48,7 @@ def readyz() -> Answer:
 
 @blueprint.route("/metrics", methods=["GET", "HEAD"])
 @permission(OPEN)
-@documented(media=PLAIN)
-def metrics() -> Answer:
+def metrics() -> PlainText:
     """Show the metrics for Prometheus."""
     node = services()
     try:

@@ -48,7 +48,7 @@ class Follower:
             self._missed += 1
         self._came.set()
 
-    def take(self, seconds: float) -> bytes:
+    def receive(self, seconds: float) -> bytes:
         """Wait for lines, and return all queued lines."""
         self._came.wait(seconds)
         self._came.clear()
@@ -91,7 +91,7 @@ class Monitoring:
             with suppress(BackendError, RequestRefused):  # the permission has ended
                 yield b""
                 while not (self._backend.node_state.quitting or is_over()):
-                    yield follower.take(LOOK_SECONDS)
+                    yield follower.receive(LOOK_SECONDS)
         finally:
             self._followers.discard(follower)
             self._ask()

@@ -69,7 +69,7 @@ class Requests:
 
         :param waited: True for a blocking query. Its duration is not measured, because it mostly
             consists of waiting for a change.
-        :param traffic: whether the request counts for :meth:`take_traffic`.
+        :param traffic: whether the request counts for :meth:`pop_traffic`.
         """
         key = (method if method in _KNOWN_METHODS else "other", status)
         self.counts[key] = self.counts.get(key, 0) + 1
@@ -88,14 +88,12 @@ class Requests:
             made.counts[bisect_left(BUCKETS_SECONDS, bound)] += sum(counts)
         return made
 
-    def take_traffic(self) -> Traffic:
+    def pop_traffic(self) -> Traffic:
         """The requests since the previous call, without blocking queries."""
-        return Traffic(
-            _take(self._reads, self._reads_taken), _take(self._writes, self._writes_taken)
-        )
+        return Traffic(_pop(self._reads, self._reads_taken), _pop(self._writes, self._writes_taken))
 
 
-def _take(counts: list[int], taken: list[int]) -> Histogram:
+def _pop(counts: list[int], taken: list[int]) -> Histogram:
     added = {at: count - taken[at] for at, count in enumerate(counts) if count > taken[at]}
     taken[:] = counts
     return added

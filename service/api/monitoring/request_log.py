@@ -33,7 +33,7 @@ class RequestLog:
     """The request log of a worker.
 
     :ivar on: whether any client follows the log at the level debug. Callers check this variable
-        before they call :meth:`note`.
+        before they call :meth:`record`.
     """
 
     def __init__(self, backend: AgentClient) -> None:
@@ -41,7 +41,7 @@ class RequestLog:
         self._backend = backend
         self._lines = 0
 
-    def note(self, method: str, target: str, status: int, seconds: float) -> None:
+    def record(self, method: str, target: str, status: int, seconds: float) -> None:
         """Report a finished request. Never blocks.
 
         :param target: the path and the query as they arrived, decoded as Latin-1.

@@ -13,9 +13,9 @@ import gevent
 from service.api.acl.permissions import Permissions, secret_of
 from service.api.acl.resolver import DENIED, FORBIDDEN, NOT_FOUND
 from service.api.http.errors import READ_METHODS
-from service.api.http.problem_json import PROBLEM
 from service.api.http.responses import json
-from service.api.http.types import Answer
+from service.api.http.types import ResponseTuple
+from service.api.native.problems import AS_PROBLEM, PROBLEM
 from service.ipc import membership
 from service.process.logs import ALWAYS, BUDGET
 
@@ -32,9 +32,6 @@ _DETAILS = {
     UNKNOWN: "The token of the request does not exist or has expired.",
     INSUFFICIENT: "The token of the request does not permit this.",
 }
-AS_PROBLEM = "kvorum.as_problem"
-"""A feature sets this variable of a request, so that a refusal becomes problem+json."""
-_OWN = ("/v1/cluster/", "/v1/scan", "/v1/ui/")
 _CHANGES = ("/v1/acl/", "/v1/cluster/", "/v1/operator/", "/v1/history/", "/v1/retention")
 _DENIED_OPERATION = f'"{DENIED}"'.encode()
 _SNAPSHOT = "/v1/snapshot"
@@ -49,34 +46,36 @@ class SecurityLog:
         self._permissions = permissions
 
     def complete(
-        self, environ: Mapping[str, Any], method: str, path: str, answer: Answer
-    ) -> Answer:
+        self, environ: Mapping[str, Any], method: str, path: str, response: ResponseTuple
+    ) -> ResponseTuple:
         """Log refused requests, snapshots, and changes of the ACL or the members. If the request
         lacked a permission, add the reason to the response.
         """
-        if answer[1] == FORBIDDEN or (answer[1] in REFUSALS and _DENIED_OPERATION in answer[0]):
-            return self._refused(environ, method, path, answer)
-        if answer[1] < 300 and (
+        if response[1] == FORBIDDEN or (
+            response[1] in REFUSALS and _DENIED_OPERATION in response[0]
+        ):
+            return self._refused(environ, method, path, response)
+        if response[1] < 300 and (
             path == _SNAPSHOT or (method not in READ_METHODS and path.startswith(_CHANGES))
         ):
             log.info(
                 "carried out %s %.500s for %s", method, path, self._client(environ), extra=ALWAYS
             )
-        return answer
+        return response
 
     def _refused(
-        self, environ: Mapping[str, Any], method: str, path: str, answer: Answer
-    ) -> Answer:
-        body, status, headers = answer
+        self, environ: Mapping[str, Any], method: str, path: str, response: ResponseTuple
+    ) -> ResponseTuple:
+        body, status, headers = response
         if body == NOT_FOUND.encode():
             reason = UNKNOWN
         elif DENIED.encode() in body and b"bootstrap" not in body:
             reason = INSUFFICIENT if secret_of(environ) else MISSING
         else:
-            return answer
+            return response
         log.info("refused %s %s for %s: %s", method, path, self._client(environ), reason)
         headers = [*headers, (REASON, reason)]
-        if path.startswith(_OWN) or AS_PROBLEM in environ:
+        if AS_PROBLEM in environ:
             _, problem = membership.problem(membership.DENIED, _DETAILS[reason])
             headers = [PROBLEM, *(one for one in headers if one[0] != "Content-Type")]
             body = json(problem)

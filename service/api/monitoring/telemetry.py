@@ -12,8 +12,8 @@ from flask import Blueprint
 
 from service.api.acl.guard import may_read, permission
 from service.api.http.params import parse_for_write
-from service.api.http.responses import json, json_answer
-from service.api.http.types import Answer
+from service.api.http.responses import json, json_response
+from service.api.http.types import ResponseTuple
 from service.api.monitoring.metric_names import COUNTER, GAUGE, METRICS
 from service.api.services import request_params, services
 from service.ipc.report import NodeReport
@@ -38,7 +38,7 @@ blueprint = Blueprint("telemetry", __name__)
 
 @blueprint.get("/v1/agent/metrics")
 @permission(may_read("agent"))
-def metrics() -> Answer:
+def metrics() -> ResponseTuple:
     """Show the metrics of this node."""
     params = request_params(parse_for_write)
     gauges = _gauges(services().report())
@@ -52,7 +52,7 @@ def metrics() -> Answer:
         "Counters": [],
         "Samples": [],
     }
-    return json_answer(json(fields), indent=params.pretty)
+    return json_response(json(fields), indent=params.pretty)
 
 
 def _for_prometheus(name: str, value: float) -> str:

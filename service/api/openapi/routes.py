@@ -1,37 +1,39 @@
 """``/v1/openapi.json``: describes the routes that Consul does not have, in OpenAPI 3.1.
 
-The document is generated from the views that have the decorator
-:func:`~service.api.openapi.annotations.documented`: from their routes, permissions, docstrings and
-types. The first paragraph of a docstring is shown, and so is each ``:param`` line.
+The document is generated from the views of each :class:`~service.api.native.views.NativeBlueprint`:
+from their routes, permissions, signatures and docstrings. The first paragraph of a docstring is
+shown, and so is each ``:param`` line.
 """
 
 import inspect
 import re
+from collections.abc import Iterator
 from importlib.metadata import version
-from typing import Annotated, Any, TypedDict
+from types import UnionType
+from typing import Annotated, Any, TypedDict, get_args, get_origin
 
 import msgspec
-from flask import Blueprint, Flask, current_app
+from flask import Flask, current_app
 from werkzeug.routing import Rule
 
 from service.api.acl.guard import OPEN, permission, requirements_of
-from service.api.http.problem_json import PROBLEM, errors_as_problems
-from service.api.openapi.annotations import (
-    JSON,
-    PLAIN,
-    Description,
-    description_of,
-    documented,
-    one_of,
-)
+from service.api.native.problems import PROBLEM
+from service.api.native.views import JsonResponse, Media, NativeBlueprint, NativeView, marker_of
+from service.api.openapi.annotations import one_of
+from service.api.services import Services, services
 
 Schema = dict[str, Any]
 
 _REFERENCE = "#/components/schemas/{name}"
 _VARIABLE = re.compile(r"<(?:\w+:)?(\w+)>")
+_JSON = "application/json"
 _TEXT = {"type": "string"}
+_READ_PARAMETERS = {
+    "stale": "If present, the node responds without asking the leader.",
+    "consistency": "With available, the node also responds without a leader.",
+}
 
-blueprint = Blueprint("openapi", __name__)
+blueprint = NativeBlueprint(__name__, any_datacenter=True)
 
 
 class Error(TypedDict):
@@ -46,14 +48,13 @@ class Error(TypedDict):
 
 @blueprint.get("/v1/openapi.json")
 @permission(OPEN)
-@documented()
-@errors_as_problems
 def describe() -> Schema:
     """Show this description."""
-    if __name__ not in current_app.extensions:  # any client may ask, so do the work only once
-        current_app.extensions[__name__] = document(current_app)
-    found: Schema = current_app.extensions[__name__]
-    return found
+    return services().instance(_current_document)  # any client may ask, so do the work only once
+
+
+def _current_document(_shared: Services) -> Schema:
+    return document(current_app)
 
 
 def document(app: Flask) -> Schema:
@@ -61,12 +62,12 @@ def document(app: Flask) -> Schema:
     schemas: Schema = {}
     paths: dict[str, Schema] = {}
     for rule in app.url_map.iter_rules():
-        view = app.view_functions[rule.endpoint]
-        if description := description_of(view):
+        view = getattr(app.view_functions[rule.endpoint], "__wrapped__", None)  # without its guard
+        if isinstance(view, NativeView):
             operations = paths.setdefault(_VARIABLE.sub(r"{\1}", rule.rule), {})
             for method in sorted(set(rule.methods or ()) - {"HEAD"}):
-                operations[method.lower()] = _operation(rule, view, description, schemas)
-    errors = {PROBLEM[1]: {"schema": _schema(Error, schemas)}, PLAIN: {"schema": _TEXT}}
+                operations[method.lower()] = _operation(rule, view, schemas)
+    errors = {PROBLEM[1]: {"schema": _schema(Error, schemas)}, "text/plain": {"schema": _TEXT}}
     return {
         "openapi": "3.1.0",
         "info": {
@@ -87,34 +88,45 @@ def document(app: Flask) -> Schema:
     }
 
 
-def _operation(rule: Rule, view: object, description: Description, schemas: Schema) -> Schema:
+def _operation(rule: Rule, view: NativeView, schemas: Schema) -> Schema:
     summary, notes = _parse_docstring(inspect.getdoc(view) or "")
-    in_path = [
-        _parameter(name, "path", notes.get(name, ""), _TEXT, required=True)
-        for name in _VARIABLE.findall(rule.rule)
-    ]
-    in_query = [
-        _parameter(one.name, "query", one.text, _schema(one.type, schemas), required=one.required)
-        for one in description.query
-    ]
-    results = [_schema(one, schemas) for one in description.results]
-    result = {"schema": results[0] if len(results) == 1 else {"anyOf": results}} if results else {}
+    result = _content(view.signature.return_annotation, schemas)
     operation: Schema = {
         "summary": summary.removesuffix("."),
         "description": " ".join(one.text for one in requirements_of(view)),
-        "parameters": in_path + in_query,
+        "parameters": list(_parameters(rule, view, notes)),
         "responses": {
-            "200": {
-                "description": "The request has succeeded.",
-                "content": {description.media: result},
-            },
+            "200": {"description": "The request has succeeded.", "content": result},
             "default": {"$ref": "#/components/responses/Error"},
         },
     }
-    if description.body:
-        content = {JSON: {"schema": _schema(description.body, schemas)}}
-        operation["requestBody"] = {"required": True, "content": content}
+    if body := view.signature.parameters.get("body"):
+        operation["requestBody"] = {"required": True, "content": _content(body.annotation, schemas)}
     return operation
+
+
+def _content(kind: Any, schemas: Schema) -> Schema:
+    """Describe the type of a body or of a result."""
+    if get_origin(kind) is JsonResponse:
+        (kind,) = get_args(kind)
+    # msgspec can't describe a union of several objects.
+    options = get_args(kind) if isinstance(kind, UnionType) else (kind,)
+    media = marker_of(kind, Media(_JSON, options))
+    found = [_schema(one, schemas) for one in media.documents] or [_TEXT]
+    return {media.content_type: {"schema": found[0] if len(found) == 1 else {"anyOf": found}}}
+
+
+def _parameters(rule: Rule, view: NativeView, notes: dict[str, str]) -> Iterator[Schema]:
+    for name in _VARIABLE.findall(rule.rule):
+        yield _parameter(name, "path", notes.get(name, ""), _TEXT, required=True)
+    for name, (one, parser) in view.query.items():
+        texts = notes.get(one.name), marker_of(one.annotation, msgspec.Meta()).description
+        text = " ".join(filter(None, texts))
+        schema = parser.schema | ({"default": one.default} if type(one.default) is int else {})
+        yield _parameter(name, "query", text, schema, required=one.default is one.empty)
+    if "params" in view.signature.parameters:
+        for name, text in _READ_PARAMETERS.items():
+            yield _parameter(name, "query", text, _TEXT, required=False)
 
 
 def _parameter(name: str, place: str, text: str, schema: Schema, *, required: bool) -> Schema:

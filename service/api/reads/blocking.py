@@ -74,7 +74,7 @@ class _Waiter:
     index: int
     greenlet: Any
     client: str = ""
-    answer: Latch[Result] = field(default_factory=Latch)
+    response: Latch[Result] = field(default_factory=Latch)
 
 
 @dataclass(slots=True, eq=False)
@@ -179,10 +179,10 @@ class Blocking:
                 return first
             first = _to_keep(first)
             if needs_leader:
-                self.alarm.subscribe(waiter.answer.fail)
-            waiter.answer.wait(wait_seconds * (1 + random.random() * JITTER_FRACTION))  # noqa: S311 - spreads load, guards nothing
-            latest = _newer(waiter.answer.value or group.latest or first, first)
-            if latest is waiter.answer.value:
+                self.alarm.subscribe(waiter.response.fail)
+            waiter.response.wait(wait_seconds * (1 + random.random() * JITTER_FRACTION))  # noqa: S311 - spreads load, guards nothing
+            latest = _newer(waiter.response.value or group.latest or first, first)
+            if latest is waiter.response.value:
                 return latest
             if query.source.single or latest.found is _NOT_KEPT:
                 return self._reads.read(query, fresh=False)
@@ -205,12 +205,12 @@ class Blocking:
         waiter = self._enter(_ENDLESS)
         try:
             self._subscribe()
-            self.alarm.subscribe(waiter.answer.fail)
+            self.alarm.subscribe(waiter.response.fail)
             if self.quitting:
-                waiter.answer.set(None)
-            yield waiter.answer
+                waiter.response.set(None)
+            yield waiter.response
         finally:
-            waiter.answer.set(None)
+            waiter.response.set(None)
             self._leave(waiter)
 
     def follow(self, feed: Feed) -> None:
@@ -240,7 +240,7 @@ class Blocking:
             raise RequestRefused(429, text, (("Retry-After", str(RETRY_AFTER_SECONDS)),))
         oldest = next(iter(waiting))
         self._forget_client(oldest)
-        oldest.answer.set(None)
+        oldest.response.set(None)
 
     def _enter(self, index: int) -> _Waiter:
         greenlet = gevent.getcurrent()
@@ -249,7 +249,7 @@ class Blocking:
         return waiter
 
     def _leave(self, waiter: _Waiter) -> None:
-        self.alarm.unsubscribe(waiter.answer.fail)
+        self.alarm.unsubscribe(waiter.response.fail)
         del self._waiters[waiter.greenlet]
         self._forget_client(waiter)
         if not self._waiters and self._subscribed:
@@ -272,7 +272,7 @@ class Blocking:
         :param greenlet: the greenlet that handles the request.
         """
         if waiter := self._waiters.get(greenlet):
-            waiter.answer.set(None)
+            waiter.response.set(None)
 
     def refuse_unchecked(self) -> None:
         """Refuse all waiting requests whose permission was not checked, because access control was
@@ -282,7 +282,7 @@ class Blocking:
         for group in list(self._groups.values()):
             if group.query.token is None:
                 for waiter in group.waiters:
-                    waiter.answer.fail(refused)
+                    waiter.response.fail(refused)
 
     def permissions_changed(self) -> None:
         """Evaluate all queries again that depend on permissions. A client that has lost its
@@ -299,7 +299,7 @@ class Blocking:
         self._mark(self._groups.values(), forced=True)
         for waiter in self._waiters.values():
             if waiter.index == _ENDLESS:
-                waiter.answer.set(None)
+                waiter.response.set(None)
 
     # -- called with the agent's messages --
 
@@ -364,20 +364,20 @@ class Blocking:
                 self._subscriptions.update(group.query)
                 result = self._reads.local(group.query)
                 group.latest = _to_keep(result)
-                self._answer(group, result, forced=forced)
+                self._respond(group, result, forced=forced)
         except RequestRefused as refused:
             for waiter in group.waiters:
-                waiter.answer.fail(refused)
+                waiter.response.fail(refused)
         except Exception as error:  # noqa: BLE001 - after any error, the waiting requests must get a response
             log.warning(
                 "the blocking query for %s could not be evaluated: %s", group.query.key, error
             )
             for waiter in group.waiters:
-                waiter.answer.fail(error)
+                waiter.response.fail(error)
         finally:
             group.evaluating = False
 
-    def _answer(self, group: _Group, result: Result, *, forced: bool) -> None:
+    def _respond(self, group: _Group, result: Result, *, forced: bool) -> None:
         """Send a new result to the waiting requests. After each group of :data:`WOKEN_AT_ONCE`
         requests, pause so that the worker can handle other requests.
         """
@@ -390,7 +390,7 @@ class Blocking:
             if start:
                 gevent.sleep(0)
             for waiter in waiting[start : start + WOKEN_AT_ONCE]:
-                waiter.answer.set(result)
+                waiter.response.set(result)
 
     # -- the tables --
 

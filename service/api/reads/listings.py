@@ -54,7 +54,7 @@ class Turns:
         return own is not None and own.locked()
 
     @contextmanager
-    def take(self, seconds: float | None = None) -> Iterator[None]:
+    def acquire(self, seconds: float | None = None) -> Iterator[None]:
         """Wait for a turn.
 
         :raises RequestRefused: when there was no turn within ``seconds``.
@@ -111,7 +111,7 @@ class Threads:
     def _run(self, read: Callable[..., Read], arguments: tuple[Any, ...], key: Any = None) -> Read:
         with ExitStack() as turn:
             try:
-                turn.enter_context(self._turns.take())
+                turn.enter_context(self._turns.acquire())
             finally:
                 self._waiting.pop(key, None)
             began = time.monotonic()

@@ -137,7 +137,7 @@ class ResponseCache:
             return self._failure(entry, error, began)
         return self._reuse(entry, required, began) or CacheDependencies(head, epoch, required)
 
-    def take(self, data: bytes, epoch: int, caller: Caller) -> object:
+    def handle_short(self, data: bytes, epoch: int, caller: Caller) -> object:
         """Like :meth:`find`, but never block; see :mod:`service.worker.short_path`.
 
         :param data: all bytes that have arrived.
@@ -193,7 +193,7 @@ class ResponseCache:
 
     def store(
         self,
-        basis: CacheDependencies,
+        dependencies: CacheDependencies,
         response: EncodedResponse,
         status: int,
         variables: Mapping[str, str],
@@ -205,14 +205,18 @@ class ResponseCache:
         :param variables: the headers of the request. For identical header lines, the web server
             always provides the same object.
         """
-        if not basis.as_of or basis.epoch != self._epoch or response.spool is not None:
+        if (
+            not dependencies.as_of
+            or dependencies.epoch != self._epoch
+            or response.spool is not None
+        ):
             return
         if self._clients.get(id(variables)) is not variables:
             if len(self._clients) >= CLIENTS_MAX:
                 self._clients.clear()
             self._clients[id(variables)] = variables
             return
-        head = basis.head
+        head = dependencies.head
         size = _size(head, response)
         if size > RESPONSE_BYTES_MAX:
             return
@@ -221,14 +225,14 @@ class ResponseCache:
         if self._bytes > BYTES_MAX:
             self._by_head.clear()
             self._bytes = size
-        found = None if basis.freshness.fresh else _ANY_CONTACT.search(response.lines)
+        found = None if dependencies.freshness.fresh else _ANY_CONTACT.search(response.lines)
         self._by_head[head] = Entry(
             response,
             status,
             request_id(variables),
-            basis.as_of,
-            basis.freshness,
-            basis.place,
+            dependencies.as_of,
+            dependencies.freshness,
+            dependencies.place,
             found[0] if found else b"",
         )
 

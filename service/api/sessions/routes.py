@@ -12,8 +12,8 @@ from service.api.acl.resolver import DENIED, FORBIDDEN
 from service.api.http import params as parameters
 from service.api.http.errors import RequestRefused
 from service.api.http.params import Params
-from service.api.http.responses import JSON, OK, json, json_answer, pretty, sessions
-from service.api.http.types import Answer, Headers
+from service.api.http.responses import JSON, OK, json, json_response, pretty, sessions
+from service.api.http.types import Headers, ResponseTuple
 from service.api.keys.conditions import INDEX, written
 from service.api.reads.queries import SESSIONS_TABLE, Query, Result, Source
 from service.api.services import request_origin, request_params, services
@@ -35,7 +35,7 @@ _WRITES = view_checks("Needs session:write for the session's node.")
 
 @blueprint.get("/info/<bytes:name>")
 @permission(_FILTERED)
-def show_session(name: bytes) -> Answer:
+def show_session(name: bytes) -> ResponseTuple:
     """Return an array with the session; an empty array if the session does not exist."""
     params, id_ = _options(), _required(name, "Missing session")
     return _read(params, lambda: Query(_SESSION, _canonical(id_).encode()))
@@ -43,7 +43,7 @@ def show_session(name: bytes) -> Answer:
 
 @blueprint.get("/node/<bytes:name>")
 @permission(_FILTERED)
-def list_sessions_of_node(name: bytes) -> Answer:
+def list_sessions_of_node(name: bytes) -> ResponseTuple:
     """List the sessions of a node."""
     params, node = _options(), _required(name, "Missing node name")
     return _read(params, lambda: Query(_SESSIONS, node.lower().encode("utf-8", "surrogateescape")))
@@ -51,14 +51,14 @@ def list_sessions_of_node(name: bytes) -> Answer:
 
 @blueprint.get("/list")
 @permission(_FILTERED)
-def list_sessions() -> Answer:
+def list_sessions() -> ResponseTuple:
     """List all sessions."""
     return _read(_options(), lambda: Query(_SESSIONS))
 
 
 @blueprint.put("/create")
 @permission(_WRITES)
-def create() -> Answer:
+def create() -> ResponseTuple:
     """Create a session, and return its id."""
     params, environ = _few_options(), request.environ
     access, settings = services().access, services().settings
@@ -82,13 +82,13 @@ def create() -> Answer:
     result = decode(done.result)
     if not result.ok:
         raise RequestRefused(500, f"the id {session.id} is in use; try again")
-    answer = json_answer(json({"ID": done.memo.decode()}), indent=params.pretty)
-    return _applied(result.index, answer, done.headers)
+    response = json_response(json({"ID": done.memo.decode()}), indent=params.pretty)
+    return _applied(result.index, response, done.headers)
 
 
 @blueprint.put("/destroy/<bytes:name>")
 @permission(_WRITES)
-def destroy(name: bytes) -> Answer:
+def destroy(name: bytes) -> ResponseTuple:
     """End a session. The request also succeeds if the session does not exist."""
     params, id_ = _few_options(), _required(name, "Missing session")
     access, environ = services().access, request.environ
@@ -105,7 +105,7 @@ def destroy(name: bytes) -> Answer:
 
 @blueprint.put("/renew/<bytes:name>")
 @permission(_WRITES)
-def renew(name: bytes) -> Answer:
+def renew(name: bytes) -> ResponseTuple:
     """Renew a session, and return it. The response is sent after the renewal was committed."""
     params, id_ = _options(), _required(name, "Missing session")
     services().access.check_datacenter(params)
@@ -113,12 +113,12 @@ def renew(name: bytes) -> Answer:
     if not gone_at:
         result = decode_session(services().backend.propose(encode(SessionRenew(_canonical(id_)))))
         if result.session is not None:
-            answer = json_answer(sessions([result.session]), indent=params.pretty)
-            return _applied(result.index, answer, [])
+            response = json_response(sessions([result.session]), indent=params.pretty)
+            return _applied(result.index, response, [])
     raise RequestRefused(404, f"Session id '{id_}' not found")
 
 
-def _read(params: Params, make_query: Callable[[], Query]) -> Answer:
+def _read(params: Params, make_query: Callable[[], Query]) -> ResponseTuple:
     """Return the sessions that the client may read."""
     access = services().access
     try:
@@ -179,11 +179,11 @@ def _is_node(name: str) -> bool:
     return any(member.name.lower() == name.lower() for member in services().report().members)
 
 
-def _applied(index: int, answer: Answer, more: Headers) -> Answer:
+def _applied(index: int, response: ResponseTuple, more: Headers) -> ResponseTuple:
     """Add headers to the response to a write: the index of the write, and the headers in
     ``more``.
     """
-    body, status, headers = answer
+    body, status, headers = response
     return body, status, [*headers, (INDEX, str(index)), *more]
 
 

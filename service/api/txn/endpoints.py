@@ -22,7 +22,7 @@ from service.api.http import params as parameters
 from service.api.http.errors import RequestRefused, backend_failure
 from service.api.http.params import Params
 from service.api.http.responses import FILTERED, JSON, each_entry, pretty, text
-from service.api.http.types import Environ, Headers, LongAnswer
+from service.api.http.types import Environ, Headers, LongResponse
 from service.api.keys.conditions import INDEX
 from service.api.reads.consistency import ASKED, contact, effective, evaluate
 from service.api.reads.listings import Turns, gather
@@ -74,7 +74,7 @@ class Transactions:
         self._live = live
         self._few_values, self._many_values = Turns(16, 8), Turns(2, 1)
 
-    def put(self, environ: Environ) -> LongAnswer:
+    def put(self, environ: Environ) -> LongResponse:
         """PUT: carry out a transaction, and return the results of all operations. If any operation
         fails, return only the failures.
         """
@@ -95,7 +95,7 @@ class Transactions:
             with self._turn(operations):
                 return self._write(operations, environ)
         except RequestRefused as refused:
-            return refused.answer("PUT")
+            return refused.response("PUT")
         except BackendError as error:
             return backend_failure(error, "PUT")
 
@@ -105,18 +105,18 @@ class Transactions:
         if not verbs:
             return nullcontext()
         many = len(verbs) > FEW_VALUES or "get-tree" in verbs
-        return (self._many_values if many else self._few_values).take(REQUEST_SECONDS_MAX)
+        return (self._many_values if many else self._few_values).acquire(REQUEST_SECONDS_MAX)
 
-    def _write(self, operations: list[TxnOperation], environ: Environ) -> LongAnswer:
+    def _write(self, operations: list[TxnOperation], environ: Environ) -> LongResponse:
         params = parameters.parse_for_write(environ["QUERY_STRING"])
         self._access.check_datacenter(params)
         if not all(self._access.resolver.switch) and any(one.verb in GETTING for one in operations):
             self._access.reads.barrier()  # this node may not know yet that the cluster denies
 
-        def write(who: Authorizer, seen_index: int | None) -> LongAnswer:
+        def write(who: Authorizer, seen_index: int | None) -> LongResponse:
             # With seen_index, execute has already checked these permissions.
             if seen_index is None and (objections := _objections(who, operations)):
-                return _answer(_CONFLICT, _object(_failures(objections)), params, [])
+                return _response(_CONFLICT, _object(_failures(objections)), params, [])
             requested = Txn(operations, self._access.writes.origin(environ, who.accessor))
             narrowed = _narrow(who, operations)
             # The positions are stored with the result, because a repeated request gets the failures
@@ -130,9 +130,9 @@ class Transactions:
             if result.failures:
                 positions = msgspec.msgpack.decode(done.memo) if done.memo else None
                 failed = _object(_failures(result.failures, positions))
-                return _answer(_CONFLICT, failed, params, headers)
+                return _response(_CONFLICT, failed, params, headers)
             results = _object(_results(_seen(who, operations, result.rows)))
-            return _answer(_DONE, results, params, headers)
+            return _response(_DONE, results, params, headers)
 
         return self._access.permissions.execute(
             environ, lambda who: not _objections(who, operations), write
@@ -149,7 +149,7 @@ class Transactions:
             return BoundedTxn(narrowed.operations, requested.origin, narrowed.readable)
         return Txn(narrowed.operations, requested.origin)
 
-    def _read(self, operations: list[TxnOperation], environ: Environ) -> LongAnswer:
+    def _read(self, operations: list[TxnOperation], environ: Environ) -> LongResponse:
         params = parameters.parse(environ["QUERY_STRING"])
         parameters.check_cache_control(environ)
         self._access.check_datacenter(params)
@@ -173,7 +173,7 @@ class Transactions:
             body += about
         else:
             body.write(about)
-        return _answer(status, body, params, [*headers, *more])
+        return _response(status, body, params, [*headers, *more])
 
 
 def _evaluate(
@@ -304,7 +304,7 @@ def _object(parts: Iterable[bytes]) -> bytes:
     return b"".join([b"{", *parts, b"}"])
 
 
-def _answer(status: int, body: bytes | Spool, params: Params, headers: Headers) -> LongAnswer:
+def _response(status: int, body: bytes | Spool, params: Params, headers: Headers) -> LongResponse:
     """Create the response to a transaction. A body in a file is not indented."""
     if params.pretty and isinstance(body, bytes):
         body = pretty(body)

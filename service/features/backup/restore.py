@@ -24,7 +24,7 @@ from kvorum.archive.errors import ArchiveInvalid
 from kvorum.errors import KvorumError
 from service.api.acl.recheck import check_again
 from service.api.http.errors import SKIPPED, RequestRefused, no_room
-from service.api.http.types import Answer, Environ
+from service.api.http.types import Environ, ResponseTuple
 from service.domain.codec import encode
 from service.domain.commands import RestoreAbandon, RestoreBegin, RestoreCommit
 from service.domain.levels import needed
@@ -70,7 +70,7 @@ _FAILED = 500
 
 def restore_archive(
     backend: AgentClient, settings: Settings, environ: Environ, origin: Origin, *, tables: bool
-) -> Answer:
+) -> ResponseTuple:
     """Restore the archive in the body of a request. The response has no body. A header contains the
     number of records that were skipped because kvorum can't store them.
 

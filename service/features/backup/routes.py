@@ -6,8 +6,8 @@ from kvorum.archive.state_bin import FORMATS
 from service.api.acl.guard import MANAGEMENT, permission
 from service.api.http.errors import RequestRefused
 from service.api.http.params import Params, parse_for_write
-from service.api.http.types import Answer, Stream
-from service.api.services import local_params, request_origin, services
+from service.api.http.types import ResponseTuple, Stream
+from service.api.services import local_params, local_rights, request_origin, services
 from service.features.backup.restore import restore_archive
 from service.features.backup.save import save_archive
 
@@ -24,10 +24,10 @@ def save() -> Stream:
 
 @blueprint.put("/v1/snapshot")
 @permission(MANAGEMENT)
-def restore() -> Answer:
+def restore() -> ResponseTuple:
     """Replace the state with an archive."""
     tables = _has_tables(local_params(parse_for_write), "kvorum")
-    origin = request_origin(services().permissions.local(request.environ).accessor)
+    origin = request_origin(local_rights().accessor)
     shared = services()
     return restore_archive(shared.backend, shared.settings, request.environ, origin, tables=tables)
 

@@ -7,16 +7,16 @@ responses say what to do instead.
 
 from typing import NoReturn
 
-from flask import Blueprint, request
+from flask import Blueprint
 
 from service.api.acl.guard import ANY_TOKEN, OPEN, may_read, may_write, permission, view_checks
 from service.api.cluster.gossip import member
 from service.api.http.errors import TEXT, RequestRefused
 from service.api.http.params import Params, parse_for_write
-from service.api.http.responses import JSON, json, json_answer
-from service.api.http.types import Answer
+from service.api.http.responses import JSON, json, json_response
+from service.api.http.types import ResponseTuple
 from service.api.reads.queries import Query
-from service.api.services import request_params, services
+from service.api.services import local_rights, request_params, services
 from service.domain.acl.rules import READ
 from service.domain.servers import Server
 from service.features.catalog.queries import NODES
@@ -39,16 +39,16 @@ blueprint = Blueprint("agent", __name__)
 
 @blueprint.get("/v1/agent/members")
 @permission(view_checks("Shows only the members for which the token has node:read."))
-def list_members() -> Answer:
+def list_members() -> ResponseTuple:
     """List the members."""
     params, settings = request_params(parse_for_write), services().settings
     if params.query.get("segment", ("",))[0] not in ("", "_all"):
         raise RequestRefused(500, "Network segments are not supported in this version of Consul")
-    who = services().permissions.local(request.environ)
+    who = local_rights()
     listed = [member(one, settings) for one in _servers() if who.may(READ, "node", one.name)]
     if params.query.get("wan", ("",))[0]:
         listed = [one | {"Name": f"{one['Name']}.{settings.datacenter}"} for one in listed]
-    return json_answer(json(listed), indent=params.pretty)
+    return json_response(json(listed), indent=params.pretty)
 
 
 def _servers() -> list[Server]:
@@ -65,21 +65,21 @@ def _servers() -> list[Server]:
 @blueprint.get("/v1/agent/services")
 @blueprint.get("/v1/agent/checks")
 @permission(ANY_TOKEN)
-def list_nothing() -> Answer:
+def list_nothing() -> ResponseTuple:
     """Return an empty object, because nothing can be registered."""
-    return json_answer(b"{}", indent=request_params(parse_for_write).pretty)
+    return json_response(b"{}", indent=request_params(parse_for_write).pretty)
 
 
 @blueprint.get("/v1/agent/service/<path:name>")
 @permission(may_read("agent"))
-def show_service(name: str) -> Answer:
+def show_service(name: str) -> ResponseTuple:
     """Respond that the service does not exist."""
     return b"unknown service ID: " + name.encode("latin-1"), 404, [TEXT]
 
 
 @blueprint.get("/v1/agent/health/service/name/<path:name>")
 @permission(may_read("agent"))
-def show_service_health(name: str) -> Answer:
+def show_service_health(name: str) -> ResponseTuple:
     """Respond that the service does not exist."""
     return b"[]", 404, [JSON, ("X-Consul-Reason", f"ServiceName {name} Not Found")]
 

@@ -19,7 +19,7 @@ from service.api.http import params as parameters
 from service.api.http.errors import OUTCOME, TEXT, RequestRefused
 from service.api.http.params import Params
 from service.api.http.responses import JSON, json, pretty
-from service.api.http.types import Answer
+from service.api.http.types import ResponseTuple
 from service.api.keys.conditions import written
 from service.api.reads.queries import Query
 from service.api.services import local_params, request_origin, services
@@ -45,7 +45,7 @@ blueprint = Blueprint("operator", __name__)
 
 @blueprint.get("/v1/operator/autopilot/health")
 @permission(may_read("operator"))
-def show_health() -> Answer:
+def show_health() -> ResponseTuple:
     """Show the health of the servers."""
     params = local_params()
     status, fields = _ask(membership.Health())
@@ -66,7 +66,7 @@ def show_autopilot() -> dict[str, Any]:
 
 @blueprint.put("/v1/operator/autopilot/configuration")
 @permission(view_checks("Needs operator:write."))
-def configure_autopilot() -> Answer:
+def configure_autopilot() -> ResponseTuple:
     """Change the configuration of the autopilot."""
     params, environ = local_params(parameters.parse_for_write), request.environ
     actor = services().permissions.require(environ, WRITE, "operator").accessor
@@ -85,7 +85,7 @@ def configure_autopilot() -> Answer:
 
 @blueprint.delete("/v1/operator/raft/peer")
 @permission(view_checks("Needs operator:write."))
-def remove_peer() -> Answer:
+def remove_peer() -> ResponseTuple:
     """Remove the member with the id or address in the query."""
     params = local_params()
     given = [name for name in ("id", "address") if name in params.query]
@@ -122,7 +122,7 @@ def _ask(operation: membership.Operation) -> membership.Reply:
     return status, msgspec.json.decode(body, type=dict[str, Any])
 
 
-def _plain(fields: dict[str, Any], *headers: tuple[str, str]) -> Answer:
+def _plain(fields: dict[str, Any], *headers: tuple[str, str]) -> ResponseTuple:
     """Convert an error (RFC 9457) to plain text, because Consul's routes return plain text."""
     known = (
         str(NoLeader())

@@ -16,7 +16,7 @@ from service.api.acl.resolver import DENIED, FORBIDDEN
 from service.api.http.errors import RequestRefused
 from service.api.http.params import Params, check_cache_control
 from service.api.http.responses import JSON, json, pretty
-from service.api.http.types import Answer
+from service.api.http.types import ResponseTuple
 from service.api.reads.queries import Query, Source
 from service.api.services import request_params, services
 from service.domain.acl.rules import READ
@@ -75,7 +75,7 @@ class _Found:
         exists = service == catalog.SERVICE and "tag" not in self.params.query
         return self.servers if exists and self.sees_service and self.has_meta() else []
 
-    def answer(self, document: Any, *, with_consistency: bool = True) -> Answer:
+    def response(self, document: Any, *, with_consistency: bool = True) -> ResponseTuple:
         """Create the response, by default with a header that names the consistency mode."""
         headers = [JSON, *services().access.headers(self.result, self.params)]
         if with_consistency:
@@ -103,117 +103,121 @@ def list_datacenter_coordinates() -> list[dict[str, Any]]:
 
 @blueprint.get("/v1/catalog/nodes")
 @permission(_FILTERED)
-def list_nodes() -> Answer:
+def list_nodes() -> ResponseTuple:
     """List the nodes."""
     found = _Found(NODES)
     servers = found.servers if found.has_meta() else []
-    return found.answer([catalog.node(one, found.datacenter) for one in servers])
+    return found.response([catalog.node(one, found.datacenter) for one in servers])
 
 
 @blueprint.get("/v1/catalog/services")
 @permission(_FILTERED)
-def list_services() -> Answer:
+def list_services() -> ResponseTuple:
     """List the only service."""
     found = _Found(NODES)
     exists = found.result.found and found.sees_service and found.has_meta()
-    return found.answer({catalog.SERVICE: []} if exists else {})
+    return found.response({catalog.SERVICE: []} if exists else {})
 
 
 @blueprint.get("/v1/catalog/node/<text:name>")
 @permission(_FILTERED)
-def show_node(name: str) -> Answer:
+def show_node(name: str) -> ResponseTuple:
     """Show a node, and its services by their ids."""
     _require(name, _MISSING_NODE)
     found = _Found(NODES)
     if not (servers := found.named(name)):
-        return found.answer(None)
+        return found.response(None)
     provided = {catalog.SERVICE: catalog.service(servers[-1])} if found.sees_service else {}
-    return found.answer({"Node": catalog.node(servers[-1], found.datacenter), "Services": provided})
+    return found.response(
+        {"Node": catalog.node(servers[-1], found.datacenter), "Services": provided}
+    )
 
 
 @blueprint.get("/v1/catalog/node-services/<text:name>")
 @permission(_FILTERED)
-def list_services_of_node(name: str) -> Answer:
+def list_services_of_node(name: str) -> ResponseTuple:
     """Show a node, and its services as a list."""
     _require(name, _MISSING_NODE)
     found = _Found(NODES)
     if not (servers := found.named(name)):
-        return found.answer({"Node": None, "Services": None})
+        return found.response({"Node": None, "Services": None})
     provided = [catalog.service(servers[-1])] if found.sees_service else []
-    return found.answer({"Node": catalog.node(servers[-1], found.datacenter), "Services": provided})
+    return found.response(
+        {"Node": catalog.node(servers[-1], found.datacenter), "Services": provided}
+    )
 
 
 @blueprint.get("/v1/catalog/service/<text:name>")
 @permission(_FILTERED)
-def list_nodes_of_service(name: str) -> Answer:
+def list_nodes_of_service(name: str) -> ResponseTuple:
     """List the nodes of a service."""
     _require(name, _MISSING_SERVICE)
     found = _Found(NODES)
-    return found.answer(
+    return found.response(
         [catalog.service_node(one, found.datacenter) for one in found.providing(name)]
     )
 
 
 @blueprint.get("/v1/health/node/<text:name>")
 @permission(_FILTERED)
-def list_checks_of_node(name: str) -> Answer:
+def list_checks_of_node(name: str) -> ResponseTuple:
     """List the checks of a node."""
     _require(name, _MISSING_NODE)
     found = _Found(CHECKS)
-    return found.answer(list(map(catalog.check, found.named(name))))
+    return found.response(list(map(catalog.check, found.named(name))))
 
 
 @blueprint.get("/v1/health/service/<text:name>")
 @permission(_FILTERED)
-def show_health_of_service(name: str) -> Answer:
+def show_health_of_service(name: str) -> ResponseTuple:
     """List the nodes of a service with their checks; with ``?passing``, only the healthy nodes."""
     _require(name, _MISSING_SERVICE)
     found = _Found(HEALTH)
     servers = [
         one for one in found.providing(name) if one.alive or "passing" not in found.params.query
     ]
-    return found.answer([catalog.health(one, found.datacenter) for one in servers])
+    return found.response([catalog.health(one, found.datacenter) for one in servers])
 
 
 @blueprint.get("/v1/health/checks/<text:name>")
 @permission(_FILTERED)
-def list_checks_of_service(name: str) -> Answer:
+def list_checks_of_service(name: str) -> ResponseTuple:
     """Return an empty list, because no service has checks."""
     _require(name, _MISSING_SERVICE)
     found = _Found(CHECKS)
-    return found.answer([])
+    return found.response([])
 
 
 @blueprint.get("/v1/health/connect/<text:name>")
 @permission(_FILTERED)
-def list_proxies_of_service(name: str) -> Answer:
+def list_proxies_of_service(name: str) -> ResponseTuple:
     """Return an empty list, because no service has proxies."""
     _require(name, _MISSING_SERVICE)
     found = _Found(NODES)
-    return found.answer([])
+    return found.response([])
 
 
 @blueprint.get("/v1/health/state/<text:name>")
 @permission(_FILTERED)
-def list_checks_in_state(name: str) -> Answer:
+def list_checks_in_state(name: str) -> ResponseTuple:
     """List the checks that have a state, such as ``passing`` or ``any``."""
     _require(name, "Missing check state")
     found = _Found(CHECKS)
     servers = [one for one in found.servers if name in ("any", catalog.status(one))]
-    return found.answer(list(map(catalog.check, servers)))
+    return found.response(list(map(catalog.check, servers)))
 
 
 @blueprint.get("/v1/coordinate/nodes")
 @permission(_FILTERED)
-def list_coordinates() -> Answer:
+def list_coordinates() -> ResponseTuple:
     """List the coordinates of the nodes."""
     found = _Found(NODES)
-    return found.answer(list(map(catalog.coordinate, found.servers)), with_consistency=False)
+    return found.response(list(map(catalog.coordinate, found.servers)), with_consistency=False)
 
 
 @blueprint.get("/v1/coordinate/node/<text:name>")
 @permission(_FILTERED)
-def show_coordinate(name: str) -> Answer:
+def show_coordinate(name: str) -> ResponseTuple:
     """Show the coordinate of a node."""
     _require(name, _MISSING_NODE)
     found = _Found(NODES)
@@ -221,7 +225,7 @@ def show_coordinate(name: str) -> Answer:
         raise RequestRefused(FORBIDDEN, DENIED, NO_INDEX)
     if not (servers := found.named(name)):
         return b"", 404, []
-    return found.answer(list(map(catalog.coordinate, servers)), with_consistency=False)
+    return found.response(list(map(catalog.coordinate, servers)), with_consistency=False)
 
 
 def _require(name: str, missing: str) -> None:

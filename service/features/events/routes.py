@@ -17,8 +17,8 @@ from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import DENIED
 from service.api.http import params as parameters
 from service.api.http.errors import RequestRefused
-from service.api.http.responses import JSON, json_answer, pretty, text
-from service.api.http.types import Answer, Environ
+from service.api.http.responses import JSON, json_response, pretty, text
+from service.api.http.types import Environ, ResponseTuple
 from service.api.reads.queries import Query, Result, Source
 from service.api.services import local_params, request_origin, request_params, services
 from service.domain.acl.authorizer import Authorizer
@@ -52,7 +52,7 @@ blueprint = Blueprint("events", __name__)
 
 @blueprint.put("/v1/event/fire/<bytes:name>")
 @permission(view_checks("Needs event:write for the name."))
-def fire(name: bytes) -> Answer:
+def fire(name: bytes) -> ResponseTuple:
     """Fire an event, and return the event."""
     if not name:
         raise RequestRefused(400, "Missing name")
@@ -66,14 +66,14 @@ def fire(name: bytes) -> Answer:
         event = msgspec.structs.replace(event, origin=request_origin(who.accessor))
     _check_filters(event)
     decode(services().backend.propose(encode(event)))
-    return json_answer(
+    return json_response(
         _json(Event(0, event.id, name, body, node, service, tag)), indent=params.pretty
     )
 
 
 @blueprint.get("/v1/event/list")
 @permission(view_checks("Shows only events for which the token has event:read."))
-def list_events() -> Answer:
+def list_events() -> ResponseTuple:
     """Return the stored events, from the oldest to the newest."""
     params = request_params(parameters.parse_local_query)
     name = params.query.get("name", ("",))[0].encode("utf-8", "surrogateescape")

@@ -35,7 +35,7 @@ def refusable(execute: Callable[[Transaction, int, int, Any], int]) -> Apply:
         try:
             return HistoryResult(index, execute(transaction, index, stamp_ms, command))
         except Refused as refused:
-            return HistoryResult(index, refusal=(refused.kind, refused.keys, refused.oldest))
+            return HistoryResult(index, refusal=(refused.kind, refused.keys, refused.index))
 
     return apply
 

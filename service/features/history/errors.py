@@ -22,9 +22,9 @@ class Refused(Exception):
 
     :param kind: one of this module's constants.
     :param keys: the first keys that cause the refusal.
-    :param oldest: the oldest index for which the question can be answered.
+    :param index: the index that the refusal names, such as the oldest one that works.
     """
 
-    def __init__(self, kind: str, keys: Sequence[bytes] = (), oldest: int | None = None) -> None:
+    def __init__(self, kind: str, keys: Sequence[bytes] = (), index: int | None = None) -> None:
         super().__init__(kind)
-        self.kind, self.keys, self.oldest = kind, list(keys[:KEYS_NAMED_MAX]), oldest
+        self.kind, self.keys, self.index = kind, list(keys[:KEYS_NAMED_MAX]), index

@@ -111,7 +111,7 @@ def index_at(connection: Connection, time_ms: int) -> int:
     index = max(found, ledger.floor if ledger.floor_ms <= time_ms else 0)
     query = "SELECT min(at) FROM restores WHERE at > ? AND saved_ms < ?"
     if restored := connection.execute(query, (index, time_ms)).fetchone()[0]:
-        raise Refused(TRIMMED, oldest=max(restored, ledger.floor))
+        raise Refused(TRIMMED, index=max(restored, ledger.floor))
     return index
 
 
@@ -167,7 +167,7 @@ def check_complete(connection: Connection, ranges: Sequence[Range], index: int) 
     if index < max(ledger.floor, ledger.trimmed, restored):
         oldest = max(_oldest_complete(connection, ranges), restored)
         if index < oldest:
-            raise Refused(TRIMMED, oldest=oldest)
+            raise Refused(TRIMMED, index=oldest)
 
 
 def is_readable(connection: Connection, ranges: Sequence[Range], index: int) -> bool:
@@ -185,7 +185,7 @@ def is_readable(connection: Connection, ranges: Sequence[Range], index: int) -> 
 def check_readable(connection: Connection, ranges: Sequence[Range], index: int) -> None:
     """Refuse an index unless :func:`is_readable`. The error names a later index that works."""
     if not is_readable(connection, ranges, index):
-        raise Refused(TRIMMED, oldest=oldest_readable(connection, ranges, index))
+        raise Refused(TRIMMED, index=oldest_readable(connection, ranges, index))
 
 
 def _was_replaced_later(connection: Connection, ranges: Sequence[Range], index: int) -> bool:

@@ -65,7 +65,7 @@ def explained(connection: Connection, command: Revert | Rollback, refused: Refus
     """Add the oldest index that works to a refusal of :func:`plan`. Only workers do this, because
     the search would delay all later entries.
     """
-    if refused.kind not in (errors.TRIMMED, errors.PURGED) or refused.oldest is not None:
+    if refused.kind not in (errors.TRIMMED, errors.PURGED) or refused.index is not None:
         return refused
     if isinstance(command, Revert):
         oldest = past.oldest_readable(connection, [Range.only(refused.keys[0])]) + 1
@@ -86,16 +86,16 @@ def check_change(connection: Connection, index: int) -> None:
         (index, ledger.floor),
     ).fetchone()
     if restored or changes.is_trimmed(connection, change):
-        raise Refused(errors.TRIMMED, oldest=max(ledger.floor, ledger.trimmed) + 1)
+        raise Refused(errors.TRIMMED, index=max(ledger.floor, ledger.trimmed) + 1)
 
 
 def unknown_change(connection: Connection, index: int) -> Refused:
     """The error for an index at which a client sees no change."""
     ledger = rows.read_ledger(connection)
     if 0 < index <= (complete := max(ledger.floor, ledger.trimmed)):
-        return Refused(errors.TRIMMED, oldest=complete + 1)
+        return Refused(errors.TRIMMED, index=complete + 1)
     if restored := past.replaced_by(connection, index):
-        return Refused(errors.TRIMMED, oldest=restored + 1)
+        return Refused(errors.TRIMMED, index=restored + 1)
     return Refused(errors.NO_SUCH_CHANGE)
 
 

@@ -12,7 +12,7 @@ from time import time_ns
 
 from service.api.http.errors import RequestRefused
 from service.api.http.params import Params, max_age_seconds
-from service.api.http.types import Answer, Environ
+from service.api.http.types import Environ, ResponseTuple
 from service.api.reads.consistency import Freshness, as_available, contact
 from service.api.reads.queries import KEY, Query, Result
 from service.api.services import Services
@@ -38,7 +38,7 @@ class Cache:
         self._entries_of = cache(partial(Entries, shared.settings.redis_url))
         shared.counters.update(dict.fromkeys(METRICS.values(), 0))
 
-    def get(self, key: bytes, params: Params, environ: Environ) -> Answer | None:
+    def get(self, key: bytes, params: Params, environ: Environ) -> ResponseTuple | None:
         """Respond to a read of one key. Decline listings, stale reads, blocking queries, and keys
         about which another feature has data, such as a TTL.
         """

@@ -1,16 +1,14 @@
 """Takes over ``GET /v1/kv/KEY?cached`` on nodes that have the setting ``redis_url``."""
 
 from flask import Blueprint
-from flask.blueprints import BlueprintSetupState
 
-from service.api.services import services
+from service.api.services import Services, on_start
 
 blueprint = Blueprint("redis_cache", __name__)
 
 
-@blueprint.record_once
-def _set_up(setup: BlueprintSetupState) -> None:
-    shared = services(setup.app)
+@on_start(blueprint)
+def _set_up(shared: Services) -> None:
     if shared.settings.redis_url:
         from service.features.redis_cache.reads import Cache  # noqa: PLC0415 - slow to import, and only nodes with Redis need it
 

@@ -159,9 +159,9 @@ def end(transaction: Transaction, index: int, stamp_ms: int, command: EndRollout
 def _active(transaction: Transaction, id_: int, expected: tuple[str, int] | None = None) -> Rollout:
     rollout = rows.find(transaction.open(), id_)
     if rollout is None:
-        raise Refused(plan.NO_SUCH_ROLLOUT, oldest=id_)
+        raise Refused(plan.NO_SUCH_ROLLOUT, index=id_)
     if not rollout.is_active or expected not in (None, (rollout.state, rollout.step)):
-        raise Refused(plan.ROLLOUT_ENDED, oldest=id_)
+        raise Refused(plan.ROLLOUT_ENDED, index=id_)
     return rollout
 
 

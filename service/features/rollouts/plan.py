@@ -97,7 +97,7 @@ def check_start(connection: Connection, command: StartRollout, keys: Sequence[Ne
     others = [one for one in rows.active(connection) if one.id not in command.withdraws]
     for other in others:
         if rows.overlap(other.prefix, prefix):
-            raise Refused(ROLLOUT_ACTIVE, oldest=other.id)
+            raise Refused(ROLLOUT_ACTIVE, index=other.id)
     if len(others) >= ACTIVE_MAX:
         raise Refused(TOO_MANY_ROLLOUTS)
     if (key := without_old_value(connection, prefix, keys)) is not None:

@@ -7,15 +7,14 @@ from functools import partial
 from typing import Any
 
 from flask import Blueprint
-from flask.blueprints import BlueprintSetupState
 
 from service.api.go.numbers import parse_duration
 from service.api.http.errors import RequestRefused
 from service.api.http.params import Params, refuse_conflicts
-from service.api.http.types import Answer, Environ, Headers
+from service.api.http.types import Environ, Headers, ResponseTuple
 from service.api.keys.conditions import written
 from service.api.keys.endpoints import KeyValue
-from service.api.services import services
+from service.api.services import Services, on_start
 from service.domain.commands import TTL_MS_MAX, TTL_MS_MIN, KvExpiring
 from service.domain.quoting import quote_start
 from service.domain.results import ExpiringResult
@@ -27,14 +26,14 @@ _EPOCH = datetime.fromtimestamp(0, UTC)
 blueprint = Blueprint("ttl", __name__)
 
 
-@blueprint.record_once
-def _set_up(setup: BlueprintSetupState) -> None:
-    kv = services(setup.app).kv
+@on_start(blueprint)
+def _set_up(shared: Services) -> None:
+    kv = shared.kv
     kv.add_handler("PUT", "ttl", partial(put, kv))
     kv.add_key_headers(rows.TABLE, "at_ms", rows.LEVEL, deadline_headers)
 
 
-def put(kv: KeyValue, key: bytes, params: Params, environ: Environ) -> Answer:
+def put(kv: KeyValue, key: bytes, params: Params, environ: Environ) -> ResponseTuple:
     """Write a key with a TTL. The permission and all conditions are those of any other PUT."""
     refuse_conflicts(params.query, "ttl", "acquire", "release")
     ttl_ms = parse_ttl(params.query["ttl"][0])

@@ -6,20 +6,16 @@ Both routes work without a quorum.
 
 from functools import partial
 from importlib.metadata import version
-from typing import Any
 
-from flask import Blueprint, request
+from flask import request
 
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import Grants, denied
-from service.api.http.errors import RequestRefused
-from service.api.http.problem_json import bytes_of, errors_as_problems, text_of
-from service.api.openapi.annotations import (
-    Parameter,
-    documented,
-)
+from service.api.acl.switch_routes import AclSwitch
+from service.api.native.problems import Problem
+from service.api.native.views import NativeBlueprint
 from service.api.reads.consistency import Freshness, as_available
-from service.api.services import request_params, services
+from service.api.services import local_rights, request_params, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.records import ANONYMOUS_ID
 from service.domain.acl.rules import LEVELS, READ, WRITE, Rule
@@ -31,23 +27,15 @@ _VERDICTS = {
     (True, False): "The token may read this key, but not change it.",
     (False, False): "The token may neither read nor change this key.",
 }
-_OFF = {
-    "read": True,
-    "write": True,
-    "decided_by": "acl-off",
-    "explanation": "Access control is off, so every client may read and change this key.",
-    "rules": [],
-}
+_OFF = "Access control is off, so every client may read and change this key."
 
 
-blueprint = Blueprint("access", __name__)
+blueprint = NativeBlueprint(__name__, any_datacenter=True)
 
 
 @blueprint.get("/v1/ui/context")
 @permission(view_checks("Shows only the token of the request."))
-@documented(documents.Context)
-@errors_as_problems
-def context() -> dict[str, Any]:
+def context() -> documents.Context:
     """Describe this node and the token."""
     permissions, settings = services().permissions, services().settings
     who = permissions.local(request.environ)
@@ -56,41 +44,38 @@ def context() -> dict[str, Any]:
         "version": version("kvorum-server"),
         "datacenter": settings.datacenter,
         "value_bytes_max": settings.kv_value_bytes_max,
-        "acl": {"enabled": permissions.enabled, "default_policy": permissions.default_policy},
+        "acl": AclSwitch(permissions.enabled, permissions.default_policy),
         "token": _token(_grants(who.accessor, Freshness(False))) if permissions.enabled else None,
         "may": {
-            f"{resource}_{level}": who.may(level, resource)
-            for resource in ("operator", "acl")
-            for level in (READ, WRITE)
+            "operator_read": who.may(READ, "operator"),
+            "operator_write": who.may(WRITE, "operator"),
+            "acl_read": who.may(READ, "acl"),
+            "acl_write": who.may(WRITE, "acl"),
         },
     }
 
 
 @blueprint.get("/v1/ui/access")
 @permission(view_checks("Needs acl:read for another token."))
-@documented(
-    documents.Access,
-    query=[
-        Parameter("key", "The key, which need not exist."),
-        Parameter("accessor", "The accessor id of a token other than that of the request."),
-    ],
-)
-@errors_as_problems
-def explain() -> dict[str, Any]:
-    """Explain what a token may do with a key."""
-    permissions, params = services().permissions, request_params()
-    shown = {"key": text_of(params, "key")}
+def explain(*, key: bytes = b"", accessor: str = "") -> documents.Access:
+    """Explain what a token may do with a key.
+
+    :param key: the key, which need not exist.
+    :param accessor: the accessor id of a token other than that of the request.
+    """
+    permissions, shown = services().permissions, key.decode(errors="replace")
     if not permissions.enabled:
-        return shown | _OFF
-    other = text_of(params, "accessor")
-    accessor = other or permissions.local(request.environ).accessor
-    found, _ = as_available(services().backend, params, partial(_grants, accessor))
-    who = permissions.local(request.environ)  # after the barrier, which may revoke the token
-    if accessor != who.accessor and not who.may(READ, "acl"):
+        return documents.Access(
+            key=shown, read=True, write=True, decided_by="acl-off", explanation=_OFF, rules=[]
+        )
+    subject = accessor or local_rights().accessor
+    found, _ = as_available(services().backend, request_params(), partial(_grants, subject))
+    who = local_rights()  # after the barrier, which may revoke the token
+    if subject != who.accessor and not who.may(READ, "acl"):
         raise denied(READ, "acl")
-    if other and found.token is None:
-        raise RequestRefused(400, f"no valid token has the accessor id {other!r}")
-    return shown | _decision(found, bytes_of(params, "key"), permissions.default_policy)
+    if accessor and found.token is None:
+        raise Problem(400, f"no valid token has the accessor id {accessor!r}")
+    return _decision(found, key, permissions.default_policy)
 
 
 def _grants(accessor: str, freshness: Freshness) -> Grants:
@@ -100,7 +85,7 @@ def _grants(accessor: str, freshness: Freshness) -> Grants:
     )
 
 
-def _token(grants: Grants) -> dict[str, Any]:
+def _token(grants: Grants) -> documents.Token:
     token = grants.token
     accessor = token.accessor if token else ANONYMOUS_ID
     return {
@@ -111,7 +96,7 @@ def _token(grants: Grants) -> dict[str, Any]:
     }
 
 
-def _decision(grants: Grants, key: bytes, default_policy: str) -> dict[str, Any]:
+def _decision(grants: Grants, key: bytes, default_policy: str) -> documents.Access:
     matching = sorted(
         (
             (rule, policy)
@@ -130,6 +115,7 @@ def _decision(grants: Grants, key: bytes, default_policy: str) -> dict[str, Any]
         if len(matching) > 1:
             reason += f" {_precedence(rule, matching[1][0])}"
     return {
+        "key": key.decode(errors="replace"),
         "read": may[0],
         "write": may[1],
         "decided_by": "rule" if matching else "default-policy",

@@ -9,26 +9,22 @@ import re
 from collections.abc import Callable
 from functools import partial
 from sqlite3 import Connection
-from typing import Any
+from typing import Annotated, Any, cast
 from urllib.parse import quote
 
-from flask import Blueprint, request
+from flask import request
 
 from service.api.acl.guard import permission, view_checks
-from service.api.http.errors import RequestRefused
-from service.api.http.params import Params
-from service.api.http.problem_json import bytes_of, errors_as_problems, limit_of
-from service.api.openapi.annotations import (
-    Parameter,
-    documented,
-    paging,
-)
+from service.api.native.paging import Limit, Start, next_text
+from service.api.native.problems import Problem
+from service.api.native.requests import Prefix, between
+from service.api.native.views import NativeBlueprint
 from service.api.reads.consistency import as_available
-from service.api.services import local_params, request_params, services
+from service.api.services import request_params, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ, WRITE
-from service.features.ui import documents
 from service.features.ui import rows as browsing
+from service.features.ui.documents import Keys, Tree
 
 LIMIT_DEFAULT = 100
 LIMIT_MAX = 500
@@ -38,83 +34,62 @@ SEARCH_BYTES_MAX = 256
 _BINARY = re.compile(r"[\x00-\x08\x0e-\x1f]")
 
 Document = dict[str, Any]
-Read = Callable[[Authorizer, Connection], Document]
-Place = tuple[bytes, bytes, int]
-"""The parameters ``prefix``, ``start`` and ``limit``."""
 
 
-blueprint = Blueprint("browse", __name__)
+blueprint = NativeBlueprint(__name__)
 
-_PAGING = paging(LIMIT_DEFAULT, 1, LIMIT_MAX)
-_PART = Parameter("q", "A part of the name. The case of ASCII letters is ignored.", required=True)
+_Limit = Annotated[Limit, between(1, LIMIT_MAX)]
 _FILTERED = view_checks("Shows only keys that the token may read.")
 
 
 @blueprint.get("/v1/ui/tree")
 @permission(_FILTERED)
-@documented(documents.Tree, query=_PAGING)
-@errors_as_problems
-def tree() -> Document:
+def tree(*, prefix: Prefix = b"", start: Start = b"", limit: _Limit = LIMIT_DEFAULT) -> Tree:
     """List a folder."""
-    return _read(partial(_tree, _place(request_params())))
+
+    def query(who: Authorizer, connection: Connection) -> Document:
+        return {
+            **_page(browsing.folder(connection, who, prefix, start, limit)),
+            **_count(browsing.count(connection, who, prefix, COUNT_MAX + 1), COUNT_MAX),
+            "filtered": not who.may_on_all(READ, prefix),
+            "writable": who.may(WRITE, "key", prefix),
+        }
+
+    return cast("Tree", _read(query))
 
 
 @blueprint.get("/v1/ui/search")
 @permission(_FILTERED)
-@documented(documents.Keys, query=[_PART, *_PAGING])
-@errors_as_problems
-def search() -> Document:
-    """Search keys by name."""
-    params = request_params()
-    part = bytes_of(params, "q")
-    if not 0 < len(part) <= SEARCH_BYTES_MAX:
-        raise RequestRefused(400, f"q has {len(part)} bytes; expected 1 to {SEARCH_BYTES_MAX}")
-    return _read(partial(_search, _place(params), part))
+def search(
+    *, q: bytes, prefix: Prefix = b"", start: Start = b"", limit: _Limit = LIMIT_DEFAULT
+) -> Keys:
+    """Search keys by name.
+
+    :param q: a part of the name. The case of ASCII letters is ignored.
+    """
+    if not 0 < len(q) <= SEARCH_BYTES_MAX:
+        raise Problem(400, f"q has {len(q)} bytes; expected 1 to {SEARCH_BYTES_MAX}")
+    return _read(lambda who, db: _page(browsing.search(db, who, prefix, start, limit, part=q)))
 
 
 @blueprint.get("/v1/ui/locks")
 @permission(_FILTERED)
-@documented(documents.Keys, query=_PAGING)
-@errors_as_problems
-def locks() -> Document:
+def locks(*, prefix: Prefix = b"", start: Start = b"", limit: _Limit = LIMIT_DEFAULT) -> Keys:
     """List locked keys."""
-    return _read(partial(_locks, _place(request_params())))
+    return _read(lambda who, db: _page(browsing.locks(db, who, prefix, start, limit)))
 
 
-def _read(read: Read) -> Document:
+def _read(read: Callable[[Authorizer, Connection], Document]) -> Keys:
     token = partial(services().permissions.token, request.environ)
     as_client = partial(services().access.reads.in_transaction_as, token, read)
-    found, stale = as_available(services().backend, local_params(), as_client)
-    return found | {"stale": stale}
-
-
-def _place(params: Params) -> Place:
-    limit = limit_of(params, LIMIT_DEFAULT, 1, LIMIT_MAX)
-    return bytes_of(params, "prefix"), bytes_of(params, "start"), limit
-
-
-def _tree(place: Place, who: Authorizer, connection: Connection) -> Document:
-    prefix = place[0]
-    return {
-        **_page(browsing.folder(connection, who, *place)),
-        **_count(browsing.count(connection, who, prefix, COUNT_MAX + 1), COUNT_MAX),
-        "filtered": not who.may_on_all(READ, prefix),
-        "writable": who.may(WRITE, "key", prefix),
-    }
-
-
-def _search(place: Place, part: bytes, who: Authorizer, connection: Connection) -> Document:
-    return _page(browsing.search(connection, who, *place, part=part))
-
-
-def _locks(place: Place, who: Authorizer, connection: Connection) -> Document:
-    return _page(browsing.locks(connection, who, *place))
+    found, stale = as_available(services().backend, request_params(), as_client)
+    return cast("Keys", found | {"stale": stale})
 
 
 def _page(page: browsing.Page) -> Document:
     return {
         "entries": [_entry(entry) for entry in page.entries],
-        "next": None if page.next is None else quote(page.next, safe=""),
+        "next": next_text(page.next),
     }
 
 

@@ -4,7 +4,8 @@ from typing import Annotated, NotRequired, TypedDict
 
 from service.api.acl.switch_routes import AclSwitch
 from service.api.cluster.diagnosis import Margin, Problem
-from service.api.openapi.annotations import Next, Time, note, one_of
+from service.api.native.paging import Next
+from service.api.openapi.annotations import Time, note, one_of
 
 _ROLES = ("leader", "follower", "pre-candidate", "candidate", "learner")
 _Rate = Annotated[float, note("Requests per second.")]
@@ -204,7 +205,7 @@ class Access(TypedDict):
     rules: list[MatchingRule]
 
 
-class Verdict(TypedDict):
+class SyntaxCheck(TypedDict):
     """The result of a syntax check. Lines and columns begin at 1."""
 
     valid: Annotated[bool | None, note("Null if the text is too large or complex.")]

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from werkzeug.http import parse_accept_header, parse_etags
 
 from service.api.http.errors import TEXT
-from service.api.http.types import Answer, Environ
+from service.api.http.types import Environ, ResponseTuple
 
 FOLDER = Path(__file__).parent / "static"
 BASE = b'<base href="%b">'
@@ -53,7 +53,7 @@ class _Content(NamedTuple):
     tag: str
 
 
-def serve(environ: Environ, target: str) -> Answer | None:
+def serve(environ: Environ, target: str) -> ResponseTuple | None:
     """Respond to a request for the web UI. Return None for all other requests.
 
     :param target: the request target as it arrived. It is not decoded or cleaned, because the
@@ -71,7 +71,7 @@ def serve(environ: Environ, target: str) -> Answer | None:
     return _file(environ, "index.html", depth=path.removeprefix(_ROOT).count("/"))
 
 
-def _file(environ: Environ, name: str, depth: int) -> Answer:
+def _file(environ: Environ, name: str, depth: int) -> ResponseTuple:
     file = FOLDER / name
     if not _NAME.fullmatch(name) or file.suffix not in _TYPES:
         return _NOT_FOUND, 404, [TEXT]

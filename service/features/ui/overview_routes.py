@@ -5,23 +5,18 @@ nodes, as one response or as a stream, and the effect of a change. They work wit
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 
 import gevent
-from flask import Blueprint, current_app
-from flask.blueprints import BlueprintSetupState
 
 from service.api.acl.guard import may_read, permission
 from service.api.http.errors import RequestRefused
-from service.api.http.problem_json import choice_of, errors_as_problems, text_of
 from service.api.http.responses import json, stream_headers
 from service.api.http.types import Stream
-from service.api.openapi.annotations import (
-    Parameter,
-    documented,
-    one_of,
-)
-from service.api.services import Services, request_params, services
+from service.api.native.problems import Problem
+from service.api.native.requests import choice
+from service.api.native.views import Media, NativeBlueprint
+from service.api.services import Services, services
 from service.errors import BackendError
 from service.features.ui import documents
 from service.features.ui.model import STEPS_KEPT, AskNews, News
@@ -35,51 +30,42 @@ RECENT_STEPS = 3
 """The number of traffic steps in each overview of a stream, except in the first one."""
 
 _CHANGES = ("role", "leader", "members")
-_PREVIEW = (
-    Parameter("action", "The change.", Annotated[str, one_of(*EFFECTS)], required=True),
-    Parameter("member", "A name or an id; for add, the name of the new node."),
-    Parameter("voter", "For add: whether the node gets a vote, which is the default.", bool),
-)
+_EVENTS = Media("application/x-ndjson", (documents.Overview, documents.RaftEvents))
+_Action = Annotated[str, choice(*EFFECTS)]
+_Voter = Annotated[str, choice("true", "false", if_empty="true")]
 
 
-blueprint = Blueprint("overview", __name__)
-
-
-@blueprint.record_once
-def _set_up(setup: BlueprintSetupState) -> None:
-    setup.app.extensions[__name__] = _Streams(services(setup.app))
+blueprint = NativeBlueprint(__name__, any_datacenter=True)
 
 
 @blueprint.get("/v1/cluster/overview")
 @permission(may_read("operator"))
-@documented(documents.Overview)
-@errors_as_problems
-def overview() -> dict[str, Any]:
+def overview() -> documents.Overview:
     """Show all nodes, problems and traffic."""
-    return _overview(services(), _news(services(), 0, STEPS_KEPT)).document()
+    cluster = _overview(services(), _news(services(), 0, STEPS_KEPT))
+    return cast("documents.Overview", cluster.document())
 
 
 @blueprint.get("/v1/cluster/events")
 @permission(may_read("operator"))
-@documented(documents.Overview, documents.RaftEvents, media="application/x-ndjson")
-@errors_as_problems
-def events() -> Stream:
+def events() -> Annotated[Stream, _EVENTS]:
     """Stream overviews and Raft events."""
-    streams: _Streams = current_app.extensions[__name__]
-    return streams.open()
+    return services().instance(_Streams).open()
 
 
 @blueprint.get("/v1/cluster/preview")
 @permission(may_read("operator"))
-@documented(documents.Preview, query=_PREVIEW)
-@errors_as_problems
-def preview_change() -> documents.Preview:
-    """Predict the effect of a change of the members."""
-    params = request_params()
-    action = choice_of(params, "action", EFFECTS)
-    voter = choice_of(params, "voter", ("true", "false"), "true") == "true"
+def preview_change(
+    *, action: _Action, member: str = "", voter: _Voter = "true"
+) -> documents.Preview:
+    """Predict the effect of a change of the members.
+
+    :param action: the change.
+    :param member: a name or an id; for add, the name of the new node.
+    :param voter: for add: whether the node gets a vote, which is the default.
+    """
     cluster = _overview(services(), _news(services(), 0, 1))
-    return preview(cluster, action, text_of(params, "member"), voter=voter)
+    return preview(cluster, action, member, voter=voter == "true")
 
 
 class _Streams:
@@ -96,8 +82,8 @@ class _Streams:
         first = _news(self._node, 0, STEPS_KEPT)
         if self._count >= STREAMS_MAX:
             text = f"Too many requests follow the events; the limit is {STREAMS_MAX}."
-            raise RequestRefused(429, text, (("Retry-After", "1"),))
-        return self._counted(self._lines(first)), 200, stream_headers("application/x-ndjson")
+            raise Problem(429, text, (("Retry-After", "1"),))
+        return self._counted(self._lines(first)), 200, stream_headers(_EVENTS.content_type)
 
     def _counted(self, lines: Iterator[bytes]) -> Iterator[bytes]:
         self._count += 1

@@ -3,9 +3,8 @@
 from functools import partial
 
 from flask import Blueprint
-from flask.blueprints import BlueprintSetupState
 
-from service.api.services import services
+from service.api.services import Services, on_start
 from service.features.ui import access_routes, browse_routes, files, overview_routes, syntax_routes
 from service.features.ui.traffic import report_traffic
 
@@ -16,8 +15,7 @@ blueprint.register_blueprint(syntax_routes.blueprint)
 blueprint.register_blueprint(overview_routes.blueprint)
 
 
-@blueprint.record_once
-def _set_up(setup: BlueprintSetupState) -> None:
-    shared = services(setup.app)
+@on_start(blueprint)
+def _set_up(shared: Services) -> None:
     shared.file_servers.append(files.serve)
     shared.loops.append(partial(report_traffic, shared.requests, shared.backend))

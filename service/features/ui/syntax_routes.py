@@ -2,25 +2,20 @@
 
 import json
 import sys
-from typing import Any, Literal
+from typing import Annotated, Any, Literal, cast
 
 import msgspec
-from flask import Blueprint, current_app, request
-from flask.blueprints import BlueprintSetupState
 from gevent import subprocess
 from gevent.lock import BoundedSemaphore
 from gevent.threadpool import ThreadPool
 
-from service.api.access import read_body
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import DENIED, FORBIDDEN
 from service.api.http.errors import RequestRefused
-from service.api.http.problem_json import errors_as_problems
-from service.api.http.types import Environ
-from service.api.openapi.annotations import (
-    documented,
-)
-from service.api.services import services
+from service.api.native.problems import Problem
+from service.api.native.requests import Body
+from service.api.native.views import NativeBlueprint
+from service.api.services import Services, local_rights, services
 from service.features.ui import documents
 
 BODY_BYTES_MAX = 2 * 1024 * 1024
@@ -44,42 +39,37 @@ class _Limits:
     wait in line behind them.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, _shared: Services) -> None:
         self.thread = ThreadPool(1)
         self.places = BoundedSemaphore(WAITING_MAX)
         self.one_child = BoundedSemaphore(1)
 
 
-blueprint = Blueprint("syntax", __name__)
+blueprint = NativeBlueprint(__name__, any_datacenter=True)
 
 
-@blueprint.record_once
-def _set_up(setup: BlueprintSetupState) -> None:
-    setup.app.extensions[__name__] = _Limits()
+def _check_reader() -> None:
+    if not local_rights().ranges(b""):
+        raise RequestRefused(FORBIDDEN, DENIED)
 
 
 @blueprint.post("/v1/ui/validate")
-@permission(view_checks("Needs access to any key."))
-@documented(documents.Verdict, body=Text)
-@errors_as_problems
-def validate() -> dict[str, Any]:
+@permission(view_checks("Needs access to any key.", first=_check_reader))
+def validate(body: Annotated[Text, Body(BODY_BYTES_MAX)]) -> documents.SyntaxCheck:
     """Check the syntax of a text."""
     from service.features.ui import syntax  # noqa: PLC0415 - PyYAML would slow down each start
 
-    if not services().permissions.local(request.environ).ranges(b""):
-        raise RequestRefused(FORBIDDEN, DENIED)
-    body = _read(request.environ)
-    limits: _Limits = current_app.extensions[__name__]
+    limits = services().instance(_Limits)
     if limits.places.locked():
         text = f"Too many texts wait for a check; the limit is {WAITING_MAX}."
-        raise RequestRefused(429, text, (("Retry-After", "1"),))
+        raise Problem(429, text, (("Retry-After", "1"),))
     with limits.places:
         if len(body.text) <= THREAD_CHARACTERS_MAX[body.format]:
             fields = limits.thread.apply(syntax.check, (body.text, body.format))
         else:
             with limits.one_child:
                 fields = _check_in_child(syntax.__file__, body)
-    return syntax.SyntaxResult(*fields)._asdict()
+    return cast("documents.SyntaxCheck", syntax.SyntaxResult(*fields)._asdict())
 
 
 def _check_in_child(program: str, body: Text) -> Any:
@@ -90,14 +80,3 @@ def _check_in_child(program: str, body: Text) -> Any:
         return json.loads(done.stdout)
     except (OSError, ValueError, subprocess.TimeoutExpired):
         return None, "the node could not complete the check"
-
-
-def _read(environ: Environ) -> Text:
-    try:
-        return msgspec.json.decode(read_body(environ, BODY_BYTES_MAX), type=Text)
-    except ValueError as error:
-        raise RequestRefused(400, f"the body can't be used: {error}") from None
-    except RequestRefused as refused:
-        if refused.status == 413:  # the usual text names a setting that does not apply here
-            raise RequestRefused(413, f"The body is longer than {BODY_BYTES_MAX} bytes.") from None
-        raise

@@ -14,5 +14,5 @@ def report_traffic(requests: Requests, backend: AgentClient) -> None:
     while True:
         step, passed_ms = divmod(now_ms(), STEP_MS)
         gevent.sleep((STEP_MS - passed_ms) / 1000)
-        if (traffic := requests.take_traffic()).reads or traffic.writes:
+        if (traffic := requests.pop_traffic()).reads or traffic.writes:
             backend.notify_feature(Served(step, traffic))

@@ -433,7 +433,9 @@ def test_a_stopped_server_rejects_requests(monkeypatch: pytest.MonkeyPatch) -> N
         await world.servers["a"].stop()
         members = world.members["a"]
         status, body = await members.handle_peer(b'{"operation": {"type": "members"}}')
-        assert (status, ask.NO_LEADER.encode() in body) == (503, True)
-        assert kind(await members.handle(ask.encode(ask.Members()), forwarded=True)) == "no-leader"
+        assert (status, ask.NO_LEADER.name.encode() in body) == (503, True)
+        assert (
+            kind(await members.handle(ask.encode(ask.Members()), forwarded=True)) == ask.NO_LEADER
+        )
 
     run(scenario)

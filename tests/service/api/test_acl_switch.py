@@ -136,14 +136,14 @@ def test_a_worker_follows_the_switch(worker: Any) -> None:
     head = b"GET /v1/kv/a HTTP/1.1\r\nHost: x"
     variables = {"HTTP_HOST": "x"}
     for _ in range(3):
-        basis = worker.fast.recall(head)
-        if not hasattr(basis, "head"):
+        dependencies = worker.fast.lookup_cached(head)
+        if not hasattr(dependencies, "head"):
             break
-        worker.fast.fast("GET", "/v1/kv/a", variables, b"", basis)
+        worker.fast.fast("GET", "/v1/kv/a", variables, b"", dependencies)
     else:
         raise AssertionError("the response was not cached")
     worker.client.on_configured(Configured({"acl_enabled": True}))
-    assert hasattr(worker.fast.recall(head), "head")
+    assert hasattr(worker.fast.lookup_cached(head), "head")
     assert worker.call("GET", "/v1/acl/tokens").status == 403
     worker.client.on_configured(Configured({"acl_enabled": False}))
     assert worker.call("GET", "/v1/acl/tokens").status == 401

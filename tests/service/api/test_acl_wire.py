@@ -11,7 +11,6 @@ import gevent
 import pytest
 from flask import Blueprint
 
-from service.api.acl.guard import MANAGEMENT, permission
 from service.api.app import create_app
 from service.domain.acl.records import POLICIES, TOKENS, Policy, row_id
 from service.domain.codec import encode, stamp
@@ -339,15 +338,10 @@ def test_cluster_routes_need_operator_or_agent_rules(
     )
 
 
-@pytest.mark.parametrize("misplaced", [False, True])
-def test_a_route_must_name_its_permission(misplaced: bool) -> None:
-    """The application can't be created, so the node does not start. A decorator above the route
-    would never run, so it does not count.
-    """
+def test_a_route_must_name_its_permission() -> None:
+    """The application can't be created, so the node does not start."""
     feature = Blueprint("new", __name__)
-    view = feature.get("/v1/new")(lambda: "secret")
-    if misplaced:
-        permission(MANAGEMENT)(view)
+    feature.get("/v1/new")(lambda: "secret")
     with pytest.raises(TypeError, match="/v1/new does not name its permission"):
         create_app(MagicMock(), MagicMock(), load({}), [feature])
 

@@ -34,8 +34,8 @@ def test_cache_separates_compressed_and_plain_responses(worker: Any) -> None:
     for variables, decode in ((GZIP, gzip.decompress), ({}, bytes)):
         head = b"GET /v1/kv/a?raw HTTP/1.1" + b"\r\nAccept-Encoding: gzip" * len(variables)
         for _ in range(2):
-            worker.fast.fast("GET", "/v1/kv/a?raw", variables, b"", worker.fast.recall(head))
-        cached = worker.fast.recall(head)
+            worker.fast.fast("GET", "/v1/kv/a?raw", variables, b"", worker.fast.lookup_cached(head))
+        cached = worker.fast.lookup_cached(head)
         assert isinstance(cached, EncodedResponse)
         assert decode(cached.body) == TEXT
 

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from service.ipc import membership, protocol
+from service.ipc.problems import ProblemType
 
 NATIVE = "/v1/cluster/transfer"
 CONSUL = "/v1/operator/raft/transfer-leader"
@@ -69,7 +70,7 @@ def test_native_route_returns_the_agents_response(worker: Any, query: str, membe
     ],
 )
 def test_failed_transfer_says_whether_leadership_may_have_moved(
-    worker: Any, kind: str, outcome: str
+    worker: Any, kind: ProblemType, outcome: str
 ) -> None:
     """A problem keeps its status and says whether leadership may have moved: as problem+json, and
     as plain text on Consul's path.

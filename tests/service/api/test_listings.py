@@ -62,7 +62,9 @@ def test_listing_sent_from_a_file_is_not_cached(
     worker.put("k")
     head, variables = b"GET /v1/kv/k?recurse HTTP/1.1", {}
     for _ in range(3):
-        made = worker.fast.fast("GET", "/v1/kv/k?recurse", variables, b"", worker.fast.recall(head))
+        made = worker.fast.fast(
+            "GET", "/v1/kv/k?recurse", variables, b"", worker.fast.lookup_cached(head)
+        )
         assert json.loads(b"".join(made.spool))[0]["Key"] == "k"
 
 
@@ -107,7 +109,7 @@ def test_waiting_requests_keep_no_long_results(worker: Any, query: str) -> None:
         uri = f"/v1/kv/k?{query}index={index}"
         waiting = [gevent.spawn(worker.call, "GET", uri) for _ in range(30)]
         waiters = worker.blocking._waiters
-        worker.until(lambda: sum(bool(one.answer._greenlet) for one in waiters.values()) == 30)
+        worker.until(lambda: sum(bool(one.response._greenlet) for one in waiters.values()) == 30)
         used = tracemalloc.get_traced_memory()[0]
     finally:
         tracemalloc.stop()

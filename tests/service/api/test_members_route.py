@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 from service.ipc import membership, protocol
+from service.ipc.problems import ProblemType
 
 MEMBERS = "/v1/cluster/members"
 PROBLEM = "application/problem+json"
@@ -84,9 +85,15 @@ def test_invalid_body_never_reaches_the_agent(worker: Any, body: bytes, text: st
 
 @pytest.mark.parametrize(
     ("kind", "outcome"),
-    [("member-alive", "rejected"), ("no-such-member", "rejected"), ("outcome-unknown", "unknown")],
+    [
+        (membership.MEMBER_ALIVE, "rejected"),
+        (membership.NO_SUCH_MEMBER, "rejected"),
+        (membership.OUTCOME_UNKNOWN, "unknown"),
+    ],
 )
-def test_agent_errors_keep_their_status_and_detail(worker: Any, kind: str, outcome: str) -> None:
+def test_agent_errors_keep_their_status_and_detail(
+    worker: Any, kind: ProblemType, outcome: str
+) -> None:
     """The agent's problems keep status, type and detail; the header says what became of the change,
     but not of a list.
     """

@@ -7,7 +7,7 @@ import shutil
 import socket
 import subprocess
 from contextlib import closing
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 from msgspec import structs
@@ -193,7 +193,8 @@ def test_every_stream_tells_proxies_not_to_buffer(
     found = {}
     for rule in worker.app.url_map.iter_rules():
         view = worker.app.view_functions[rule.endpoint]
-        if getattr(view, "__annotations__", {}).get("return") == Stream:
+        result = view.__annotations__["return"]
+        if Stream in (result, *get_args(result)):
             started: list[Any] = []
             with closing(worker._start(started, "GET", rule.rule, None)) as pieces:
                 next(iter(pieces))

@@ -46,7 +46,7 @@ def test_unprintable_characters_are_refused(escape: str) -> None:
     """Control characters and what else Go calls unprintable are refused without a word."""
     with pytest.raises(RequestRefused) as refused:
         paths.parse(f"/v1/kv/a{escape}b")
-    assert refused.value.answer("GET") == (b"", 400, [])
+    assert refused.value.response("GET") == (b"", 400, [])
 
 
 @pytest.mark.parametrize("raw", ["/v1/kv/%zz", "/v1/kv/a%", "/v1/kv/%4"])

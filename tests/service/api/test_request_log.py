@@ -27,9 +27,9 @@ def test_requests_are_reported_only_while_a_monitor_listens(worker: Any) -> None
     head, variables = b"GET /v1/kv/a HTTP/1.1", {"HTTP_HOST": "x"}
     worker.put("a")
     for _ in range(2):
-        worker.fast.fast("GET", "/v1/kv/a", variables, b"", worker.fast.recall(head))
+        worker.fast.fast("GET", "/v1/kv/a", variables, b"", worker.fast.lookup_cached(head))
     switch(worker, on=True)
-    worker.fast.recall(head)
+    worker.fast.lookup_cached(head)
     worker.agent.failing = "no-leader"
     worker.call("PUT", "/v1/kv/a?cas=4", b"value")
     worker.call("GET", "/no%0Athing")
@@ -64,7 +64,7 @@ def test_log_line_has_no_token_or_session_id(worker: Any, target: str) -> None:
 def test_requests_above_the_rate_limit_are_only_counted(worker: Any) -> None:
     """Above the limit, the agent gets only the number of requests."""
     for _ in range(LINES_A_SECOND_MAX + 7):
-        worker.app.extensions["kvorum"].request_log.note("GET", "/", 200, 0.0)
+        worker.app.extensions["kvorum"].request_log.record("GET", "/", 200, 0.0)
     worker.until(lambda: len(worker.agent.received(protocol.Logged)) > LINES_A_SECOND_MAX, 60)
     assert lines(worker)[LINES_A_SECOND_MAX:] == [
         "7 more requests in the last second are not shown"

@@ -32,10 +32,10 @@ def head(uri: str, client: Any) -> bytes:
 
 def answer(worker: Any, uri: str = "/v1/kv/a", client: Any = CLIENT) -> EncodedResponse:
     """The answer to a GET that needs no environment, as the web server asks for it."""
-    recalled = worker.fast.recall(head(uri, client))
-    if isinstance(recalled, EncodedResponse):
-        return recalled
-    found: EncodedResponse = worker.fast.fast("GET", uri, client, b"", recalled)
+    looked_up = worker.fast.lookup_cached(head(uri, client))
+    if isinstance(looked_up, EncodedResponse):
+        return looked_up
+    found: EncodedResponse = worker.fast.fast("GET", uri, client, b"", looked_up)
     return found
 
 
@@ -51,10 +51,10 @@ def cached(worker: Any, uri: str, client: Any) -> Entry | None:
 
 
 def based_on(asked: bytes, connection: int) -> CacheDependencies:
-    """The basis of a response that depends on the first entry only."""
-    basis = CacheDependencies(asked, connection)
-    basis.as_of = 1
-    return basis
+    """The dependencies of a response that depends on the first entry only."""
+    dependencies = CacheDependencies(asked, connection)
+    dependencies.as_of = 1
+    return dependencies
 
 
 def make_cache() -> ResponseCache:
@@ -171,7 +171,7 @@ def test_writes_and_requests_with_a_body_are_not_cached(worker: Any, reads: list
     for _ in range(4):
         assert worker.fast.fast("GET", "/v1/kv/a?raw", CLIENT, b"body").body == b"v"
     assert len(reads) == 4
-    assert worker.fast.recall(b"PUT /v1/kv/a HTTP/1.1") is None
+    assert worker.fast.lookup_cached(b"PUT /v1/kv/a HTTP/1.1") is None
 
 
 @pytest.mark.usefixtures("page")

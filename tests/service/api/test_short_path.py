@@ -46,7 +46,7 @@ class Client:
     def __init__(self, worker: Any, stack: ExitStack) -> None:
         self.server, self.normal = Own(worker.fast), 0
         self.server.service.fast = self._counting(worker.fast.fast)
-        self.server.service.recall = self._counting(worker.fast.recall)
+        self.server.service.lookup_cached = self._counting(worker.fast.lookup_cached)
         self.sock = stack.enter_context(connected(self.server.serve))
         self._stream = stack.enter_context(self.sock.makefile("rb"))
 
@@ -114,9 +114,9 @@ def release(worker: Any, number: int) -> None:
 def both_paths(worker: Any, request: bytes) -> list[tuple[bytes, list[Any]]]:
     """Return the responses and the commands, with the short path and without it."""
     found = []
-    for take in (worker.fast.take, None):
+    for take in (worker.fast.handle_short, None):
         server, commands = Own(worker.fast), []
-        server.service.take, worker.agent.on_command = take, commands.append
+        server.service.handle_short, worker.agent.on_command = take, commands.append
         found.append((NUMBERS.sub(b"", exchange(server, [request])), commands))
     return found
 
@@ -224,7 +224,7 @@ def test_a_write_is_answered_with_the_agents_result(worker: Any, client: Client)
     release(worker, number)
     short = client.response()
     assert client.normal == 0
-    client.server.service.take = None
+    client.server.service.handle_short = None
     release(worker, held(worker, client))
     assert client.response() == short
     assert worker.app.extensions["kvorum"].requests.counts == {("PUT", 200): 2}

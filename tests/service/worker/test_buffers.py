@@ -57,7 +57,7 @@ class Application:
         try:
             answer = b"%d" % len(read_body(environ, len(LONG))), 200, []
         except RequestRefused as refused:
-            answer = refused.answer("PUT")
+            answer = refused.response("PUT")
         return respond(environ, start_response, answer)
 
 

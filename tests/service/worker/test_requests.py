@@ -208,10 +208,12 @@ def test_pipelined_requests_are_answered_in_order() -> None:
     """Requests in one piece, each as if it came alone, the slow one first."""
 
     class Slow(Application):
-        def fast(self, method: str, target: str, variables: Any, body: bytes, recalled: Any) -> Any:
+        def fast(
+            self, method: str, target: str, variables: Any, body: bytes, looked_up: Any
+        ) -> Any:
             if target == "/slow":
                 gevent.sleep(0.05)
-            return super().fast(method, target, variables, body, recalled)
+            return super().fast(method, target, variables, body, looked_up)
 
     application = Slow()
     targets = ["/slow", "/c", "/part", "/lazy", "/b"]
@@ -245,7 +247,7 @@ def test_repeated_request_head_is_not_parsed_again() -> None:
             known + b"GET /b HTTP/1.1\r\nHost: x\r\n\r\n" + known,
         ],
     )
-    assert application.recalled == 3
+    assert application.looked_up == 3
     assert application.seen == [
         Seen("GET", "/a", b""),
         Seen("GET", "/a", b""),
@@ -294,7 +296,7 @@ def test_cached_response_closes_the_connection_at_shutdown() -> None:
     answered = exchange(server, [NEXT + NEXT])
     assert statuses(answered) == [200]
     assert b"\r\nConnection: close\r\n" in answered
-    assert application.recalled == 1
+    assert application.looked_up == 1
 
 
 def test_failed_cache_lookup_is_answered_and_closes_the_connection(
@@ -303,7 +305,7 @@ def test_failed_cache_lookup_is_answered_and_closes_the_connection(
     """It is answered for, and the connection ends."""
 
     class Broken(Application):
-        def recall(self, _head: bytes) -> Any:
+        def lookup_cached(self, _head: bytes) -> Any:
             raise ZeroDivisionError
 
     assert statuses(exchange(Own(Broken()), [NEXT + NEXT])) == [500]

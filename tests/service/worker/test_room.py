@@ -35,12 +35,12 @@ class Waiting(Application):
         self.go_on = gevent.event.Event()
 
     def fast(
-        self, method: str, target: str, variables: Any, body: bytes, recalled: Any = None
+        self, method: str, target: str, variables: Any, body: bytes, looked_up: Any = None
     ) -> Any:
         """As the others, later."""
         if target == "/wait":
             self.go_on.wait(PATIENCE_SECONDS)
-        return super().fast(method, target, variables, body, recalled)
+        return super().fast(method, target, variables, body, looked_up)
 
 
 class Serving:

@@ -19,6 +19,7 @@ from service.agent.membership.identity import Cluster
 from service.agent.membership.member_requests import MemberRequests
 from service.domain.levels import FIRST
 from service.ipc import membership as ask
+from service.ipc.problems import ProblemType
 
 OURS = "c1"
 
@@ -108,7 +109,7 @@ def run(scenario: Callable[[MembershipCluster], Coroutine[Any, Any, None]]) -> N
     asyncio.run(asyncio.wait_for(whole(), 60))
 
 
-def kind(reply: ask.Reply) -> str:
+def kind(reply: ask.Reply) -> ProblemType:
     """The kind of a problem, its outcome and status checked."""
     status, answer = reply
     assert status == answer["status"] != 200

@@ -93,31 +93,31 @@ class Remembering(Application):
     """Gives the same answer to the same head, without a second look at it.
 
     :ivar known: for each head what was seen of the request, its connection, and its answer.
-    :ivar recalled: how often one was found.
+    :ivar looked_up: how often one was found.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self.known: dict[bytes, tuple[Seen, str, EncodedResponse]] = {}
-        self.recalled = 0
+        self.looked_up = 0
 
-    def recall(self, head: bytes) -> EncodedResponse | bytes:
+    def lookup_cached(self, head: bytes) -> EncodedResponse | bytes:
         """The same answer as before, or the head, to keep the next one under."""
         if (known := self.known.get(head)) is None:
             return head
         seen, connection, answer = known
-        self.recalled += 1
+        self.looked_up += 1
         self.seen.append(seen)
         self.connections.append(connection)
         return answer
 
     def fast(
-        self, method: str, target: str, variables: Any, body: bytes, recalled: Any = None
+        self, method: str, target: str, variables: Any, body: bytes, looked_up: Any = None
     ) -> EncodedResponse | None:
         """As before, and kept where the server says that it may be."""
         answer = super().fast(method, target, variables, body)
-        if answer is not None and recalled is not None:
-            self.known[recalled] = (self.seen[-1], self.connections[-1], answer)
+        if answer is not None and looked_up is not None:
+            self.known[looked_up] = (self.seen[-1], self.connections[-1], answer)
         return answer
 
 

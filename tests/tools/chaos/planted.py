@@ -117,7 +117,7 @@ BUGS: tuple[Bug, ...] = (
         "half-change",
         Promise.SETTINGS,
         "An event of the watch has only the first key of its change.",
-        "service/features/history/routes/events.py",
+        "service/features/history/web/events.py",
         "documents.part(part, ",
         "documents.part(part._replace(differences=part.differences[:1]), ",
         "kill",

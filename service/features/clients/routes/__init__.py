@@ -3,9 +3,7 @@
 from flask import Blueprint
 
 from service.features.clients.routes import fetchers, listing, reports, settings
-from service.features.history.routes import problems
 
 blueprint = Blueprint("clients", __name__)
-problems.use_in(blueprint)
 for _part in (settings, reports, listing, fetchers):
     blueprint.register_blueprint(_part.blueprint)

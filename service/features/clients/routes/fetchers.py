@@ -10,17 +10,15 @@ from hashlib import blake2s
 
 import gevent
 from flask import Blueprint
-from flask.blueprints import BlueprintSetupState
-from flask.sansio.app import App
 
+from service.api.native.requests import PREFIXES_MAX
 from service.api.reads.queries import KEY, KEYS_TABLE
-from service.api.services import services
+from service.api.services import Services, on_start
 from service.domain.acl.authorizer import Range
 from service.domain.acl.rules import READ
 from service.features.clients.model import BATCH_MAX, Entry, Fetcher, Store
 from service.features.clients.routes.reports import PREFIX_BYTES_MAX
-from service.features.history.routes import watch
-from service.features.history.routes.common import PREFIXES_MAX
+from service.features.history.web.feeds import Feeds
 
 PAUSE_SECONDS = 1.0
 REPEAT_AFTER = 10
@@ -32,17 +30,16 @@ _Waiting = tuple[str, str | None, bytes, bool]
 """An address, a token's secret, a key or a prefix, and whether it is a single key."""
 
 
-@blueprint.record
-def _set_up(setup: BlueprintSetupState) -> None:
-    services(setup.app).loops.append(Fetchers(setup.app).run)
+@on_start(blueprint)
+def _set_up(shared: Services) -> None:
+    shared.loops.append(Fetchers(shared).run)
 
 
 class Fetchers:
     """See the module's docstring."""
 
-    def __init__(self, app: App) -> None:
-        self._app = app
-        self._shared = services(app)
+    def __init__(self, shared: Services) -> None:
+        self._shared = shared
         self._sent: dict[_Waiting, int] = {}
 
     def run(self) -> None:
@@ -66,7 +63,7 @@ class Fetchers:
         for (query, address), index in self._shared.access.blocking.queries().items():
             if query.source.table == KEYS_TABLE:
                 yield (address, query.token, query.key, query.source is KEY), index
-        for stream in self._app.extensions[watch.EXTENSION].streams():
+        for stream in self._shared.instance(Feeds).streams():
             if not stream.reports:
                 for prefix in stream.topic.prefixes:
                     yield (stream.address, stream.token, prefix, False), stream.cursor.after

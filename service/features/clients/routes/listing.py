@@ -7,23 +7,21 @@ from functools import cache, partial
 from sqlite3 import Connection
 from typing import Annotated, NamedTuple, TypedDict
 
-import gevent
 import msgspec
-from flask import Blueprint, current_app, request
-from flask.blueprints import BlueprintSetupState
+from flask import request
 
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
-from service.api.http.errors import RequestRefused
-from service.api.http.problem_json import bytes_of
-from service.api.http.responses import FILTERED, JSON, OK, json, pretty
-from service.api.http.types import Answer, Headers
-from service.api.openapi.annotations import Parameter, documented, note, one_of
-from service.api.services import local_params, services
+from service.api.http.params import Params
+from service.api.http.responses import FILTERED
+from service.api.native.problems import Problem
+from service.api.native.views import JsonResponse, NativeBlueprint
+from service.api.openapi.annotations import note, one_of
+from service.api.services import services
 from service.domain.acl.authorizer import Authorizer, Range
 from service.domain.acl.rules import READ
-from service.features.clients.model import AskSurvey, Fetcher, Survey
-from service.features.clients.routes.batches import Batches
+from service.features.clients.model import Fetcher
+from service.features.clients.queries import current_view
 from service.features.clients.routes.reports import UNKNOWN_MAX
 from service.features.clients.states import (
     BEHIND,
@@ -38,13 +36,9 @@ from service.features.clients.states import (
     View,
     ranges_of,
 )
-from service.features.history.routes import common
-from service.ipc.client import AgentClient
+from service.features.history.web import queries
 
-PAUSE_SECONDS = 0.1
-"""The pause between two surveys. It limits the work that requests can cause in the agents."""
-
-blueprint = Blueprint("listing", __name__)
+blueprint = NativeBlueprint(__name__)
 
 
 class Instance(msgspec.Struct, rename="pascal"):
@@ -91,60 +85,37 @@ class Instances(TypedDict):
     Clients: list[Instance]
 
 
-@blueprint.record
-def _set_up(setup: BlueprintSetupState) -> None:
-    survey = partial(_survey, services(setup.app).backend)
-    setup.app.extensions[__name__] = Batches(survey, PAUSE_SECONDS)
-
-
-def current_view() -> View:
-    """Ask all members for their clients. The requests of a worker share their surveys."""
-    view: View = current_app.extensions[__name__].submit(None)
-    return view
-
-
-def _survey(backend: AgentClient, requests: list[None]) -> list[View]:
-    survey = backend.ask_feature(AskSurvey(), Survey)
-    view = View(survey.unreachable)
-    for page in survey.pages:
-        view.add(page)
-        gevent.sleep(0)
-    return [view] * len(requests)
-
-
 @blueprint.get("/v1/clients")
 @permission(view_checks("Needs the right to read the key, or every key below the prefix."))
-@documented(
-    Instances,
-    query=[
-        Parameter("prefix", "The clients that use any key with this prefix."),
-        Parameter("key", "Instead of prefix: the clients that use this key."),
-    ],
-)
-def list_clients() -> Answer:
-    """List the instances that use some keys, with the revision that each one runs."""
-    shared, environ, params = services(), request.environ, local_params()
-    is_single = "key" in params.query
-    if is_single and "prefix" in params.query:
-        raise RequestRefused(400, "the request has both key and prefix; name only one of them")
-    name = bytes_of(params, "key" if is_single else "prefix")
+def list_clients(
+    params: Params, *, prefix: bytes | None = None, key: bytes | None = None
+) -> JsonResponse[Instances]:
+    """List the instances that use some keys, with the revision that each one runs.
+
+    :param prefix: the clients that use any key with this prefix.
+    :param key: instead of prefix: the clients that use this key.
+    """
+    shared, environ, is_single = services(), request.environ, key is not None
+    if is_single and prefix is not None:
+        raise Problem(400, "the request has both key and prefix; name only one of them")
+    name = key or prefix or b""
 
     def check(who: Authorizer) -> None:
         if not (who.may(READ, "key", name) if is_single else who.may_on_all(READ, name)):
             raise denied(READ, "key" if is_single else "key_prefix", name)
 
-    def query(who: Authorizer, connection: Connection) -> tuple[bytes, Headers]:
+    def query(who: Authorizer, connection: Connection) -> JsonResponse[Instances]:
         check(who)
         revisions = Revisions(connection, shared.backend.node_state.cluster_id)
         listing = _Listing(who, Range.only(name) if is_single else Range.below(name), revisions)
-        return json(listing.document(view)), [FILTERED] if listing.is_filtered else []
+        return JsonResponse(listing.document(view), [FILTERED] if listing.is_filtered else [])
 
     check(shared.permissions.local(environ))  # a refused client must not cause a survey
     view = current_view()
     # The keys are read after the reports, so they are at least as new.
     mode = replace(params, available=not (params.consistent or params.stale))
-    (body, filtered), headers = common.read(shared, environ, mode, query)
-    return pretty(body) if params.pretty else body, OK, [JSON, *headers, *filtered]
+    response, headers = queries.read(shared, environ, mode, query)
+    return response.with_headers(headers)
 
 
 class _Scope(NamedTuple):

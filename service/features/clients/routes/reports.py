@@ -1,35 +1,28 @@
 """``PUT /v1/clients/ID``: a process reports the revision that it uses."""
 
 import re
-from collections.abc import Callable
-from typing import Annotated, TypedDict, cast
+from typing import Annotated
 
-import msgspec
-from flask import Blueprint, request
-from flask.blueprints import BlueprintSetupState
-from flask.sansio.app import App
+from flask import request
 from msgspec.structs import replace
 
-from service.api.access import read_body
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
 from service.api.http import cluster_id
 from service.api.http.errors import RequestRefused
-from service.api.http.responses import JSON, OK, json
-from service.api.http.types import Answer, Environ
-from service.api.monitoring.security_log import AS_PROBLEM
-from service.api.openapi.annotations import documented, note
-from service.api.services import Services, local_params, services
+from service.api.http.types import Environ, ResponseTuple
+from service.api.native.problems import Problem, problem_response
+from service.api.native.requests import PREFIXES_MAX, Body
+from service.api.native.views import JsonResponse, NativeBlueprint
+from service.api.services import Services, on_start, services
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import READ
 from service.domain.quoting import quote_start
 from service.errors import BackendError, NoLeader
+from service.features.clients.batches import Batches
 from service.features.clients.model import Entry, Process, Rejection, Report, Store
-from service.features.clients.routes.batches import Batches
-from service.features.history.routes import problems
-from service.features.history.routes.common import PREFIXES_MAX
+from service.features.clients.receipts import Receipt, Receipts, ReceiptSource
 
-BODY_BYTES_MAX = 64 * 1024
 NAME_CHARACTERS_MAX = 256
 PREFIX_BYTES_MAX = 1024
 TEXT_CHARACTERS_MAX = 256
@@ -39,59 +32,24 @@ PAUSE_SECONDS = 0.1
 
 _PATH = "/v1/clients/"
 _ID = re.compile(r"[A-Za-z0-9_-]{8,64}")
-_REPORT = msgspec.json.Decoder(Report)
+_BODY = Body(64 * 1024)
 
-blueprint = Blueprint("reports", __name__)
-
-
-class NewKey(TypedDict):
-    """A key of a candidate."""
-
-    Key: str
-    New: Annotated[bytes | None, note("Null deletes the key.")]
+blueprint = NativeBlueprint(__name__)
 
 
-class Candidate(TypedDict, total=False):
-    """The change that a process shall try."""
-
-    Rollout: str
-    Base: Annotated[int, note("The stored keys must be from this index or a later one.")]
-    Keys: Annotated[list[NewKey], note("Left out if the report already names this rollout.")]
-
-
-class Receipt(TypedDict, total=False):
-    """The response to a report."""
-
-    Index: Annotated[int, note("A receipt with a lower index than an earlier one is outdated.")]
-    Next: Annotated[float, note("Report again after at most this number of seconds.")]
-    Trial: Candidate
-
-
-Receipts = Callable[[Report], Receipt]
-
-
-def answer_with(app: App, prepare: Callable[[], Receipts]) -> None:
-    """Let another feature fill the receipts. ``prepare`` is called for each batch of reports."""
-    app.extensions[__name__].prepare = prepare
-
-
-@blueprint.record
-def _set_up(setup: BlueprintSetupState) -> None:
-    shared = services(setup.app)
-    reports = setup.app.extensions[__name__] = _Reports(shared)
-    shared.fast_puts[_PATH] = reports.put
+@on_start(blueprint)
+def _set_up(shared: Services) -> None:
+    shared.fast_puts[_PATH] = shared.instance(_Reports).put
 
 
 @blueprint.put(_PATH + "<text:process>")
 @permission(view_checks("Needs the right to read every key below the prefixes of the report."))
-@documented(Receipt, body=Report)
-def put_report(process: str) -> Answer:
+def put_report(process: str, body: Annotated[Report, _BODY]) -> JsonResponse[Receipt]:
     """Report which revision of its settings a process uses.
 
     :param process: a random id, which is new for each start of a process.
     """
-    local_params()
-    return services().fast_puts[_PATH](process, request.environ)
+    return services().instance(_Reports).store(process, body, request.environ)
 
 
 class _Reports:
@@ -99,30 +57,27 @@ class _Reports:
 
     def __init__(self, shared: Services) -> None:
         self._shared = shared
-        self.prepare: Callable[[], Receipts] = lambda: lambda _: {}
         self._batches = Batches(self._pass_on, PAUSE_SECONDS)
 
-    def put(self, id_: str, environ: Environ) -> Answer:
+    def put(self, id_: str, environ: Environ) -> ResponseTuple:
+        """Do the work of :func:`put_report` without Flask."""
         try:
-            receipt = self._store(id_, environ)
+            return self.store(id_, _BODY.read(environ, Report), environ).response()
         except (RequestRefused, BackendError) as error:
-            cast("dict[str, object]", environ)[AS_PROBLEM] = True  # a PUT has its own dictionary
-            return problems.answer({"REQUEST_METHOD": "PUT"}, error)
-        cluster = cluster_id.HEADER, self._shared.backend.node_state.cluster_id
-        return json(receipt), OK, [JSON, cluster]
+            return problem_response(error, "PUT", environ)
 
     def _pass_on(self, entries: list[Entry]) -> list[Receipts | None]:
         stored = self._shared.backend.ask_feature(Store(entries), list[bool])
-        receipts = self.prepare()
+        receipts = self._shared.instance(ReceiptSource).prepare()
         self._shared.access.reads.await_switch()
         return [receipts if has_room else None for has_room in stored]
 
-    def _store(self, id_: str, environ: Environ) -> Receipt:
+    def store(self, id_: str, report: Report, environ: Environ) -> JsonResponse[Receipt]:
         shared = self._shared
         if not _ID.fullmatch(id_):
             expected = "expected 8 to 64 letters, digits, hyphens or underscores"
-            raise RequestRefused(400, f"the id is {quote_start(id_)}; {expected}")
-        report = _parse(read_body(environ, BODY_BYTES_MAX))
+            raise Problem(400, f"the id is {quote_start(id_)}; {expected}")
+        _clean(report)
         if not (shared.backend.node_state.leader_known or report.goodbye):
             raise NoLeader(shared.backend.node_state.reason)
         epoch, who = shared.permissions.epoch, _authorize(shared, environ, report)
@@ -131,11 +86,12 @@ class _Reports:
         receipts = self._batches.submit(Process(owner, id_, address, 0.0, 0.0, report))
         if receipts is None:
             text = "this node has no room for more reports from this token and this address"
-            raise RequestRefused(429, text, (("Retry-After", "10"),))
+            raise Problem(429, text, (("Retry-After", "10"),))
         # A receipt can contain a candidate, which may be newer than the switch of access control.
         if shared.permissions.epoch != epoch:
             _authorize(shared, environ, report)
-        return receipts(report)
+        cluster = cluster_id.HEADER, shared.backend.node_state.cluster_id
+        return JsonResponse(receipts(report), [cluster])
 
 
 def _authorize(shared: Services, environ: Environ, report: Report) -> Authorizer:
@@ -155,12 +111,8 @@ def _hidden(who: Authorizer, report: Report) -> str | None:
     return next((one for one in report.prefixes if not who.may_on_all(READ, one.encode())), None)
 
 
-def _parse(body: bytes) -> Report:
-    """Decode a report. Long explanations are cut, because a refused process would look lost."""
-    try:
-        report = _REPORT.decode(body)
-    except (ValueError, RecursionError) as error:
-        raise RequestRefused(400, f"the body can't be used: {str(error)[:200]}") from None
+def _clean(report: Report) -> None:
+    """Check a report. Long explanations are cut, because a refused process would look lost."""
     _check_size("Name", len(report.name), "characters", 1, NAME_CHARACTERS_MAX)
     _check_size("Prefixes", len(report.prefixes), "entries", 1, PREFIXES_MAX)
     for prefix in report.prefixes:
@@ -175,7 +127,6 @@ def _parse(body: bytes) -> Report:
         report.trial = replace(trial, rejected=_plain_rejection(trial.rejected))
     if check := report.check:
         report.check = replace(check, problem=_plain(check.problem))
-    return report
 
 
 def _plain_rejection(found: Rejection | None) -> Rejection | None:
@@ -184,7 +135,7 @@ def _plain_rejection(found: Rejection | None) -> Rejection | None:
 
 def _check_size(what: str, size: int, unit: str, minimum: int, maximum: int) -> None:
     if not minimum <= size <= maximum:
-        raise RequestRefused(400, f"{what} has {size} {unit}; expected {minimum} to {maximum}")
+        raise Problem(400, f"{what} has {size} {unit}; expected {minimum} to {maximum}")
 
 
 def _plain(text: str) -> str:

@@ -2,17 +2,8 @@
 
 from flask import Blueprint
 
-from service.features.history.routes import (
-    heads,
-    listing,
-    past_reads,
-    problems,
-    settings,
-    undoing,
-    watch,
-)
+from service.features.history.routes import heads, listing, past_reads, settings, undoing, watch
 
 blueprint = Blueprint("history", __name__)
-problems.use_in(blueprint)
 for _part in (heads, listing, past_reads, undoing, settings, watch):
     blueprint.register_blueprint(_part.blueprint)

@@ -8,18 +8,17 @@ from collections.abc import Iterator, Sequence
 from sqlite3 import Connection
 from typing import Annotated, TypedDict
 
-from flask import Blueprint
-
 from service.api.acl.guard import permission, view_checks
-from service.api.http.errors import RequestRefused
-from service.api.http.problem_json import bytes_of, limit_of
-from service.api.http.types import Answer
-from service.api.openapi.annotations import STALE, Next, Parameter, documented, note, one_of, paging
-from service.api.services import local_params
+from service.api.http.params import Params
+from service.api.native.paging import Limit, Next, Start, next_text, page
+from service.api.native.problems import Problem
+from service.api.native.requests import Flag, Prefix, between
+from service.api.native.views import JsonResponse, NativeBlueprint
+from service.api.openapi.annotations import note, one_of
 from service.domain.acl.authorizer import Authorizer, Range
 from service.domain.keys import fold, upper_bound
 from service.features.history import changes, past, rows
-from service.features.history.routes import common, documents
+from service.features.history.web import documents, queries
 
 LIMIT_DEFAULT, LIMIT_MAX = 100, 500
 EXAMINED_MAX = 20_000
@@ -46,48 +45,48 @@ class HeadPage(TypedDict):
     next: Next
 
 
-blueprint = Blueprint("heads", __name__)
+blueprint = NativeBlueprint(__name__)
 
 
 @blueprint.get("/v1/heads")
 @permission(view_checks("Shows only keys that the token may read."))
-@documented(
-    HeadPage,
-    query=[
-        Parameter("deleted", "If present, list deleted keys, and the subfolders that have some."),
-        Parameter("q", "List the deleted keys with this text in their name, also in subfolders."),
-        *paging(LIMIT_DEFAULT, 1, LIMIT_MAX),
-        STALE,
-    ],
-)
-def list_heads() -> Answer:
-    """List the keys of a folder, each with its newest change."""
-    params = local_params()
-    prefix, start, part = (bytes_of(params, name) for name in ("prefix", "start", "q"))
-    limit = limit_of(params, LIMIT_DEFAULT, 1, LIMIT_MAX)
-    if len(part) > SEARCH_BYTES_MAX:
-        raise RequestRefused(400, f"q has {len(part)} bytes; the limit is {SEARCH_BYTES_MAX}")
-    separator = b"" if part else b"/"
+def list_heads(
+    params: Params,
+    *,
+    prefix: Prefix = b"",
+    start: Start = b"",
+    limit: Annotated[Limit, between(1, LIMIT_MAX)] = LIMIT_DEFAULT,
+    deleted: Flag = False,
+    q: bytes = b"",
+) -> JsonResponse[HeadPage]:
+    """List the keys of a folder, each with its newest change.
+
+    :param deleted: if present, list deleted keys, and the subfolders that have some.
+    :param q: list the deleted keys with this text in their name, also in subfolders.
+    """
+    if len(q) > SEARCH_BYTES_MAX:
+        raise Problem(400, f"q has {len(q)} bytes; the limit is {SEARCH_BYTES_MAX}")
+    separator = b"" if q else b"/"
 
     def query(who: Authorizer, connection: Connection) -> HeadPage:
         ranges, end = past.starting_at(who.ranges(prefix), start), None
         source = "kv WHERE"
-        if part or "deleted" in params.query:
+        if q or deleted:
             ranges, end = _examined(connection, ranges)
             source = _DELETED
-        names = _names(connection, source, ranges, (prefix, separator, part))
-        found, following = common.page(names, limit, len)
+        names = _names(connection, source, ranges, (prefix, separator, q))
+        found, following = page(names, limit, len)
         if following is None and end is not None and found and is_folder(found[-1]):
             # The next page must not list this folder again.
             end = upper_bound(found[-1]) if end.startswith(found[-1]) else end
         return {
             "Keys": [head(connection, name) for name in found],
             "KeptValues": _kept_values(connection, who, prefix),
-            "next": common.next_text(following or end),
+            "next": next_text(following or end),
         }
 
     def is_folder(name: bytes) -> bool:
-        return not part and name != prefix and name.endswith(b"/")
+        return not q and name != prefix and name.endswith(b"/")
 
     def head(connection: Connection, name: bytes) -> Head:
         return Head(
@@ -96,7 +95,7 @@ def list_heads() -> Answer:
             Change=None if is_folder(name) else _newest_change(connection, name),
         )
 
-    return common.show(params, [prefix], query)
+    return queries.show(params, [prefix], query)
 
 
 _DELETED = (

@@ -2,124 +2,103 @@
 
 import re
 from sqlite3 import Connection
-
-from flask import Blueprint
+from typing import Annotated
 
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
-from service.api.http.errors import RequestRefused
 from service.api.http.params import Params
-from service.api.http.problem_json import bytes_of, limit_of, text_of
-from service.api.http.types import Answer
-from service.api.openapi.annotations import STALE, Parameter, documented
-from service.api.services import local_params
+from service.api.native.paging import LIMIT_MAX, PAGE_BYTES, Limit, Start, next_text, page
+from service.api.native.problems import Problem
+from service.api.native.requests import INDEX_MAX, Prefix, between
+from service.api.native.views import JsonResponse, NativeBlueprint
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ
 from service.domain.quoting import quote_start
 from service.features.history import changes, past
-from service.features.history.changes import Part, Revision, Selection
-from service.features.history.routes import common, documents
-from service.features.history.routes.common import (
-    FOLDER_BYTES_MAX,
-    INDEX_MAX,
-    LIMIT_MAX,
-    MOMENT,
-    PREFIX,
-)
+from service.features.history.changes import Part, Revision
+from service.features.history.web import documents, queries
+from service.features.history.web.documents import ChangePage, RevisionPage
+from service.features.history.web.queries import MomentParameter, select
 
 LIMIT_DEFAULT = 100
 _START = re.compile(rb"([0-9]{1,19})(?::(.*))?", re.DOTALL)
-_PAGING = [
-    Parameter("start", "The value of next in the previous page."),
-    Parameter("limit", f"The maximum number of entries; {LIMIT_DEFAULT} by default.", int),
-    STALE,
-]
+_Limit = Annotated[Limit, between(1, LIMIT_MAX)]
 
-blueprint = Blueprint("listing", __name__)
+blueprint = NativeBlueprint(__name__)
 
 
 @blueprint.get("/v1/history/<bytes:key>")
 @permission(view_checks("Needs the right to read the key."))
-@documented(documents.RevisionPage, query=_PAGING)
-def list_revisions(key: bytes) -> Answer:
+def list_revisions(
+    key: bytes, params: Params, *, start: Start = b"", limit: _Limit = LIMIT_DEFAULT
+) -> JsonResponse[RevisionPage]:
     """List the revisions of a key."""
-    params = local_params()
-    limit, (start, _) = limit_of(params, LIMIT_DEFAULT, 1, LIMIT_MAX), _start(params)
+    newest, _ = _parse_start(start)
     if not key:
-        raise RequestRefused(400, "the path has no key; /v1/changes lists the changes of all keys")
+        raise Problem(400, "the path has no key; /v1/changes lists the changes of all keys")
 
-    def query(who: Authorizer, connection: Connection) -> documents.RevisionPage:
+    def query(who: Authorizer, connection: Connection) -> RevisionPage:
         if not who.may(READ, "key", key):
             raise denied(READ, "key", key)
-        found, following = common.page(changes.revisions(connection, key, start), limit, _size)
+        found, following = page(changes.revisions(connection, key, newest), limit, _size)
         return {
             "revisions": [documents.revision(one) for one in found],
             "next": None if following is None else str(following.index),
         }
 
-    return common.show(params, (), query)
+    return queries.show(params, (), query)
 
 
 @blueprint.get("/v1/changes")
 @permission(view_checks("Shows what the token may read. Kinds without a prefix need management."))
-@documented(
-    documents.ChangePage,
-    query=[
-        PREFIX,
-        Parameter("author", "Only changes with this X-Change-Author."),
-        Parameter("since", f"Only later changes. {MOMENT}"),
-        *_PAGING,
-    ],
-)
-def list_changes() -> Answer:
-    """List changes."""
-    params = local_params()
-    prefix, since = bytes_of(params, "prefix"), common.moment_of(params, "since")
-    limit, (start, start_key) = limit_of(params, LIMIT_DEFAULT, 1, LIMIT_MAX), _start(params)
+def list_changes(
+    params: Params,
+    *,
+    prefix: Prefix = b"",
+    author: str = "",
+    since: MomentParameter = None,
+    start: Start = b"",
+    limit: _Limit = LIMIT_DEFAULT,
+) -> JsonResponse[ChangePage]:
+    """List changes.
 
-    def query(who: Authorizer, connection: Connection) -> documents.ChangePage:
-        selection = select(who, prefix)._replace(author=text_of(params, "author"))
+    :param author: only changes with this X-Change-Author.
+    :param since: only later changes.
+    """
+    newest, key = _parse_start(start)
+
+    def query(who: Authorizer, connection: Connection) -> ChangePage:
+        selection = select(who, prefix)._replace(author=author)
         after = 0
         if since is not None and (selection.ranges or selection.other_kinds):
             after = since.resolve(connection)
             past.check_complete(connection, selection.ranges, after)
-        parts = changes.parts(
-            connection, selection, (after + 1, start), start_key, newest_first=True
-        )
-        found, following = common.page(parts, limit, _size)
+        parts = changes.parts(connection, selection, (after + 1, newest), key, newest_first=True)
+        found, following = page(parts, limit, _size)
         return {
             "changes": [documents.part(one, exact=params.exact_keys) for one in found],
             "next": None if following is None else _start_of(following, found[-1]),
         }
 
-    return common.show(params, [prefix], query)
-
-
-def select(who: Authorizer, prefix: bytes) -> Selection:
-    """The changes below a prefix that a client may see. The schemas and the rollouts of the folders
-    around the prefix belong to it. Changes without keys and folder belong only to the empty prefix.
-    """
-    around = (prefix[: slash.end()] for slash in re.finditer(b"/", prefix[:FOLDER_BYTES_MAX]))
-    folders = tuple(one for one in around if who.may_on_all(READ, one))
-    return Selection(who.ranges(prefix), not prefix and who.may_manage(), folders=folders)
+    return queries.show(params, [prefix], query)
 
 
 def _size(item: Part | Revision) -> int:
     if isinstance(item, Revision):
         return 256 + (len(item.content.value or b"") if item.content else 0)
     if item.next is not None:
-        return common.PAGE_BYTES  # a page has only one part of a change
+        return PAGE_BYTES  # a page has only one part of a change
     return 256 + len(item.change.reason) + sum(one.size for one in item.differences)
 
 
 def _start_of(part: Part, before: Part) -> str | None:
     key = b"" if before.next is None else b":" + before.next
-    return common.next_text(b"%d%b" % (part.change.index, key))
+    return next_text(b"%d%b" % (part.change.index, key))
 
 
-def _start(params: Params) -> tuple[int, bytes]:
+def _parse_start(start: bytes) -> tuple[int, bytes]:
     """Parse ``start``: the index at which a page begins, and the first key of this change."""
-    text = bytes_of(params, "start") or b"%d" % INDEX_MAX
+    text = start or b"%d" % INDEX_MAX
     if (found := _START.fullmatch(text)) is None:
-        raise RequestRefused(400, f"start is {quote_start(text)}; expected the value of next")
+        raise Problem(400, f"start is {quote_start(text)}; expected the value of next")
     return min(int(found[1]), INDEX_MAX), found[2] or b""

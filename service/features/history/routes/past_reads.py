@@ -2,55 +2,50 @@
 
 from collections.abc import Iterator, Sequence
 from functools import partial
-from http import HTTPStatus
 from itertools import groupby
 from pathlib import Path
 from sqlite3 import Connection
-from typing import cast
-
-from flask import Blueprint
-from flask.blueprints import BlueprintSetupState
+from typing import Annotated
 
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
 from service.api.http import params as parameters
 from service.api.http.errors import RequestRefused
 from service.api.http.params import Params
-from service.api.http.problem_json import bytes_of, limit_of
 from service.api.http.responses import FILTERED, JSON, NOT_FOUND, OK, RAW_HEADERS, entries, texts
-from service.api.http.types import Answer, Environ, Headers, LongAnswer
-from service.api.monitoring.security_log import AS_PROBLEM
-from service.api.openapi.annotations import STALE, Parameter, documented, paging
+from service.api.http.types import Environ, Headers, LongResponse
+from service.api.native.paging import LIMIT_MAX, Limit, Start, next_text, page
+from service.api.native.problems import Problem, problem_response
+from service.api.native.requests import Prefix, between
+from service.api.native.views import JsonResponse, NativeBlueprint
 from service.api.reads import listings
-from service.api.services import Services, local_params, services
+from service.api.services import Services, on_start
 from service.domain.acl.authorizer import Authorizer, Range
 from service.domain.acl.rules import READ
 from service.domain.entries import Row
 from service.domain.keys import fold
 from service.errors import BackendError
 from service.features.history import past
-from service.features.history.errors import Refused
 from service.features.history.past import Difference
-from service.features.history.routes import common, documents, problems
-from service.features.history.routes.common import LIMIT_MAX, MOMENT, Moment
+from service.features.history.web import documents, queries
+from service.features.history.web.documents import DifferencePage
+from service.features.history.web.queries import Moment, MomentParameter
 from service.store.rows.scans import pieces
 from service.worker.spool import Spool
 
 AT = "X-Kvorum-At"
 LIMIT_DEFAULT = 1_000
 
-blueprint = Blueprint("past_reads", __name__)
+blueprint = NativeBlueprint(__name__)
 
 
-@blueprint.record_once
-def _set_up(setup: BlueprintSetupState) -> None:
-    shared = services(setup.app)
+@on_start(blueprint)
+def _set_up(shared: Services) -> None:
     shared.kv.add_handler("GET", "at", partial(get_at, shared))
 
 
-def get_at(shared: Services, key: bytes, params: Params, environ: Environ) -> LongAnswer:
+def get_at(shared: Services, key: bytes, params: Params, environ: Environ) -> LongResponse:
     """Read a key or a prefix as it was, in Consul's format."""
-    cast("dict[str, object]", environ)[AS_PROBLEM] = True  # a request with a query has its own
     try:
         moment = Moment.parse("at", params.query["at"][0])
         if params.keys or params.recurse:
@@ -59,9 +54,9 @@ def get_at(shared: Services, key: bytes, params: Params, environ: Environ) -> Lo
         else:
             shared.kv.check_read(key, params, environ)
         query = partial(_read_at, key, params, moment, directory=shared.state.data_dir)
-        (body, own), headers = common.read(shared, environ, params, query)
-    except (Refused, RequestRefused, BackendError) as error:
-        return problems.answer({"REQUEST_METHOD": "GET"}, error)
+        (body, own), headers = queries.read(shared, environ, params, query)
+    except (RequestRefused, BackendError) as error:
+        return problem_response(error, "GET", environ)
     return (b"", NOT_FOUND, headers + own) if body is None else (body, OK, headers + own)
 
 
@@ -106,43 +101,41 @@ def _read_at(
 
 @blueprint.get("/v1/diff")
 @permission(view_checks("Shows only keys that the token may read."))
-@documented(
-    documents.DifferencePage,
-    query=[
-        Parameter("from", f"The moment of Old. {MOMENT} With other, the default is now."),
-        Parameter("to", f"The moment of New; now by default. {MOMENT}"),
-        Parameter("other", "The prefix of New. The keys are then relative to their prefixes."),
-        *paging(LIMIT_DEFAULT, 1, LIMIT_MAX),
-        STALE,
-    ],
-)
-def diff() -> Answer:
-    """Compare two moments or two prefixes."""
-    params = local_params()
-    prefix, start = bytes_of(params, "prefix"), bytes_of(params, "start")
-    moments = common.moment_of(params, "from"), common.moment_of(params, "to")
-    limit = limit_of(params, LIMIT_DEFAULT, 1, LIMIT_MAX)
-    if moments[0] is None and "other" not in params.query:
-        text = "from and other are missing; name an index or a time, or another prefix"
-        raise RequestRefused(HTTPStatus.BAD_REQUEST, text)
+def diff(
+    params: Params,
+    *,
+    prefix: Prefix = b"",
+    from_: MomentParameter = None,
+    to: MomentParameter = None,
+    other: bytes | None = None,
+    start: Start = b"",
+    limit: Annotated[Limit, between(1, LIMIT_MAX)] = LIMIT_DEFAULT,
+) -> JsonResponse[DifferencePage]:
+    """Compare two moments or two prefixes.
 
-    prefixes = [prefix, bytes_of(params, "other")] if "other" in params.query else [prefix]
+    :param from_: the moment of Old; with other, now by default.
+    :param to: the moment of New; now by default.
+    :param other: the prefix of New. The keys are then relative to their prefixes.
+    """
+    if from_ is None and other is None:
+        raise Problem(400, "from and other are missing; name an index or a time, or another prefix")
+    prefixes = [prefix] if other is None else [prefix, other]
 
-    def query(who: Authorizer, connection: Connection) -> documents.DifferencePage:
+    def query(who: Authorizer, connection: Connection) -> DifferencePage:
         if not who.ranges(prefix):
             return {"Keys": [], "next": None}
-        indexes = [one.resolve(connection) if one else past.now(connection) for one in moments]
-        if "other" in params.query:
+        indexes = [one.resolve(connection) if one else past.now(connection) for one in (from_, to)]
+        if other is not None:
             found = _between_prefixes(connection, who, prefixes, indexes, start)
         else:
             found = _between_moments(connection, who.ranges(prefix), indexes, start)
-        taken, following = common.page(found, limit, lambda one: one.size)
+        taken, following = page(found, limit, lambda one: one.size)
         return {
             "Keys": [documents.difference(one, exact=params.exact_keys) for one in taken],
-            "next": common.next_text(following and following.key),
+            "next": next_text(following and following.key),
         }
 
-    return common.show(params, prefixes, query)
+    return queries.show(params, prefixes, query)
 
 
 def _between_moments(

@@ -4,21 +4,21 @@ from sqlite3 import Connection
 from typing import Annotated, TypedDict
 
 import msgspec
-from flask import Blueprint, request
 
 from service.api.acl.guard import MANAGEMENT, may_read, permission
-from service.api.http.errors import RequestRefused
-from service.api.http.params import parse_for_write, refuse_conflicts
-from service.api.http.problem_json import text_of
-from service.api.http.types import Answer
-from service.api.openapi.annotations import STALE, Parameter, documented, note
-from service.api.services import local_params, request_origin, services
+from service.api.http.params import Params, refuse_conflicts
+from service.api.native.problems import Problem
+from service.api.native.requests import INDEX_MAX, Flag, Parser
+from service.api.native.views import JsonResponse, NativeBlueprint
+from service.api.openapi.annotations import note
+from service.api.services import local_rights, request_origin, request_params, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.codec import encode
 from service.domain.history import Purge, SetRetention
 from service.features.history import rows
-from service.features.history.routes import common
-from service.features.history.routes.common import INDEX_MAX, Moment
+from service.features.history.errors import Refused
+from service.features.history.web import queries
+from service.features.history.web.queries import Moment
 
 DAYS_MAX = 36_500
 BYTES_MIN, BYTES_MAX = 64 * 1024, 2**40
@@ -59,13 +59,21 @@ class HistoryChanged(TypedDict):
     Count: int
 
 
-blueprint = Blueprint("settings", __name__)
+def _revision(name: str, value: bytes) -> int:
+    moment = Moment.parse(name, value.decode(errors="replace"))
+    if moment.is_time:
+        raise Problem(400, f"{name} is a time; expected the index of a revision")
+    return min(moment.number, INDEX_MAX)
+
+
+_Revision = Annotated[int | None, Parser(_revision, type="integer", minimum=0)]
+
+blueprint = NativeBlueprint(__name__)
 
 
 @blueprint.get("/v1/retention")
 @permission(may_read("operator"))
-@documented(Retention, query=[STALE])
-def show_retention() -> Answer:
+def show_retention(params: Params) -> JsonResponse[Retention]:
     """Show what the history keeps."""
 
     def query(who: Authorizer, connection: Connection) -> Retention:
@@ -79,47 +87,35 @@ def show_retention() -> Answer:
             Days=ledger.days, Bytes=ledger.bytes_max, UsedBytes=ledger.bytes, Values=rules
         )
 
-    return common.show(local_params(), (), query)
+    return queries.show(params, (), query)
 
 
 @blueprint.put("/v1/retention")
 @permission(MANAGEMENT)
-@documented(HistoryChanged, body=RetentionChange)
-def set_retention() -> HistoryChanged:
+def set_retention(body: RetentionChange) -> HistoryChanged:
     """Change what the history keeps."""
-    local_params(parse_for_write)
-    asked = common.body_as(RetentionChange)
-    rules = {rule.prefix.encode(): rule.keep for rule in asked.values}
-    return _propose(SetRetention(asked.days, asked.bytes, rules))
+    rules = {rule.prefix.encode(): rule.keep for rule in body.values}
+    return _propose(SetRetention(body.days, body.bytes, rules))
 
 
 @blueprint.delete("/v1/history/<bytes:key>")
 @permission(MANAGEMENT)
-@documented(
-    HistoryChanged,
-    query=[
-        Parameter("revision", "Purge only the value that was written at this index.", int),
-        Parameter("recurse", "If present, the key is a prefix."),
-    ],
-)
-def purge(key: bytes) -> HistoryChanged:
-    """Remove the old values of a key or a prefix for good."""
-    params = local_params()
-    refuse_conflicts(params.query, "revision", "recurse")
-    if not (key or params.recurse):
-        raise RequestRefused(400, "the path has no key; to purge all keys, add ?recurse")
-    revision = None
-    if "revision" in params.query:
-        moment = Moment.parse("revision", text_of(params, "revision"))
-        if moment.is_time:
-            raise RequestRefused(400, "revision is a time; expected the index of a revision")
-        revision = min(moment.number, INDEX_MAX)
-    return _propose(Purge(key, params.recurse, revision))
+def purge(key: bytes, *, revision: _Revision = None, recurse: Flag = False) -> HistoryChanged:
+    """Remove the old values of a key or a prefix for good.
+
+    :param revision: purge only the value that was written at this index.
+    :param recurse: if present, the key is a prefix.
+    """
+    refuse_conflicts(request_params().query, "revision", "recurse")
+    if not (key or recurse):
+        raise Problem(400, "the path has no key; to purge all keys, add ?recurse")
+    return _propose(Purge(key, recurse, revision))
 
 
 def _propose(command: Purge | SetRetention) -> HistoryChanged:
-    shared = services()
-    origin = request_origin(shared.permissions.local(request.environ).accessor)
-    encoded = encode(msgspec.structs.replace(command, origin=origin))
-    result = common.outcome(shared.backend.propose(encoded))
+    signed = msgspec.structs.replace(command, origin=request_origin(local_rights().accessor))
+    try:
+        result = queries.outcome(services().backend.propose(encode(signed)))
+    except Refused as refused:
+        raise queries.problem_of(refused) from None
     return HistoryChanged(Index=result.index, Count=result.count)

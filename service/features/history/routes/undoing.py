@@ -6,17 +6,18 @@ from sqlite3 import Connection
 from typing import Annotated, NotRequired, TypedDict
 
 import msgspec
-from flask import Blueprint, request
+from flask import request
 
 from service.api import shares
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
 from service.api.http.errors import RequestRefused
-from service.api.http.params import NO_PARAMS, Params, parse_for_write
-from service.api.http.responses import JSON, OK, json
-from service.api.http.types import Answer
-from service.api.openapi.annotations import documented, note
-from service.api.services import local_params, request_origin, services
+from service.api.native.paging import page
+from service.api.native.problems import Problem
+from service.api.native.requests import ExactKeys
+from service.api.native.views import JsonResponse, NativeBlueprint
+from service.api.openapi.annotations import note
+from service.api.services import local_rights, request_origin, services
 from service.api.writes import PermissionOutdated
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ, WRITE
@@ -27,8 +28,8 @@ from service.errors import BackendError, RequestRejected
 from service.features.history import changes, errors, past, rows, undo
 from service.features.history.errors import Refused
 from service.features.history.past import Difference
-from service.features.history.routes import common, documents
-from service.features.history.routes.common import Moment
+from service.features.history.web import documents, queries
+from service.features.history.web.queries import Moment
 from service.store.rows import acl as acl_rows
 
 KEYS_SHOWN_MAX = 1_000
@@ -86,61 +87,57 @@ class Undone(TypedDict):
     ]
 
 
-blueprint = Blueprint("undoing", __name__)
+blueprint = NativeBlueprint(__name__)
 
 
 @blueprint.post("/v1/revert")
 @permission(view_checks("Needs the right to write all keys of the change."))
-@documented(Undone, body=RevertRequest)
-def revert() -> Answer:
+def revert(body: RevertRequest, *, exact_keys: ExactKeys = False) -> JsonResponse[Undone]:
     """Undo one change, and keep later ones."""
-    params, asked = local_params(parse_for_write), common.body_as(RevertRequest)
-    moment = Moment.parse("Index", str(asked.index))
+    moment = Moment.parse("Index", str(body.index))
 
     def prepare(who: Authorizer, connection: Connection) -> Revert:
         if not who.may_on_any(WRITE, "key"):
             raise denied(WRITE, "key")
         index = moment.resolve(connection)
         if moment.is_time and index < (trimmed := rows.read_ledger(connection).trimmed):
-            raise Refused(errors.TRIMMED, oldest=trimmed + 1)  # it may stand for a later change
+            raise Refused(errors.TRIMMED, index=trimmed + 1)  # it may stand for a later change
         _check_change(who, connection, index)
-        return Revert(index, asked.force)
+        return Revert(index, body.force)
 
-    return _dry_run(params, prepare) if asked.dry_run else _execute(params, prepare)
+    return _dry_run(prepare, exact_keys) if body.dry_run else _execute(prepare, exact_keys)
 
 
 @blueprint.post("/v1/rollback")
 @permission(view_checks("Needs the right to write the key or the whole prefix."))
-@documented(Undone, body=RollbackRequest)
-def rollback() -> Answer:
+def rollback(body: RollbackRequest, *, exact_keys: ExactKeys = False) -> JsonResponse[Undone]:
     """Return a key or a prefix to a moment."""
-    params, asked = local_params(parse_for_write), common.body_as(RollbackRequest)
-    name, tree = _keys(asked)
-    if not (asked.dry_run or asked.force or asked.seen is not None):
+    name, tree = _keys(body)
+    if not (body.dry_run or body.force or body.seen is not None):
         text = 'the body needs "DryRun": true, "Seen" with the Index of a dry run, or "Force": true'
-        raise RequestRefused(400, text)
-    to = Moment.parse("To", str(asked.to))
-    seen = None if asked.seen is None else Moment.parse("Seen", str(asked.seen))
+        raise Problem(400, text)
+    to = Moment.parse("To", str(body.to))
+    seen = None if body.seen is None else Moment.parse("Seen", str(body.seen))
 
     def prepare(who: Authorizer, connection: Connection) -> Rollback:
         if not (who.may_on_all(WRITE, name) if tree else who.may(WRITE, "key", name)):
             raise denied(WRITE, "key_prefix" if tree else "key", name)
-        guard = None if seen is None or asked.force else seen.resolve(connection)
+        guard = None if seen is None or body.force else seen.resolve(connection)
         return Rollback(name, tree, to.resolve(connection), guard)
 
-    return _dry_run(params, prepare) if asked.dry_run else _execute(params, prepare)
+    return _dry_run(prepare, exact_keys) if body.dry_run else _execute(prepare, exact_keys)
 
 
-def _keys(asked: RollbackRequest) -> tuple[bytes, bool]:
+def _keys(body: RollbackRequest) -> tuple[bytes, bool]:
     """Return the key or the prefix of a rollback, and whether it is a prefix."""
-    if asked.key and asked.prefix is None:
-        return asked.key.encode(), False
-    if asked.key is not None or asked.prefix is None:
-        raise RequestRefused(400, 'the body needs either a "Prefix" or a "Key" that is not empty')
+    if body.key and body.prefix is None:
+        return body.key.encode(), False
+    if body.key is not None or body.prefix is None:
+        raise Problem(400, 'the body needs either a "Prefix" or a "Key" that is not empty')
     # A rollback of everything would also rewind the data of programs such as Vault.
-    if not asked.prefix.endswith("/"):
-        raise RequestRefused(400, f'Prefix is {quote_start(asked.prefix)}; it must end in "/"')
-    return asked.prefix.encode(), True
+    if not body.prefix.endswith("/"):
+        raise Problem(400, f'Prefix is {quote_start(body.prefix)}; it must end in "/"')
+    return body.prefix.encode(), True
 
 
 def _check_change(who: Authorizer, connection: Connection, index: int) -> None:
@@ -166,14 +163,14 @@ def _check_size(who: Authorizer, connection: Connection, command: Revert | Rollb
     keys, size = undo.measure(connection, command, TEAM_KEYS_MAX + 1)
     if keys > TEAM_KEYS_MAX:
         advice = "roll back smaller folders, or use a token that may write all keys"
-        raise RequestRefused(413, f"more than {TEAM_KEYS_MAX} keys have changed; {advice}")
+        raise Problem(413, f"more than {TEAM_KEYS_MAX} keys have changed; {advice}")
     return keys > SMALL_KEYS_MAX or size > SMALL_BYTES_MAX
 
 
-def _dry_run(params: Params, prepare: Prepare) -> Answer:
+def _dry_run(prepare: Prepare, exact: bool) -> JsonResponse[Undone]:
     review = services().access.writes.review
 
-    def query(who: Authorizer, connection: Connection) -> bytes:
+    def query(who: Authorizer, connection: Connection) -> JsonResponse[Undone]:
         command = prepare(who, connection)
         _check_size(who, connection, command)
         try:
@@ -185,16 +182,16 @@ def _dry_run(params: Params, prepare: Prepare) -> Answer:
             for step in steps
         )
         shown = _first(found)
-        document = _document(params, past.now(connection), len(steps), shown)
+        document = _document(past.now(connection), len(steps), shown, exact)
         values = [(one.key, one.new.value or b"") for one in shown if one.new is not None]
         if broken := review(connection, values):
             document["Warnings"] = [
                 SchemaWarning(Key=key.decode(errors="replace"), Rule=rule) for key, rule in broken
             ]
-        return json(document)
+        return JsonResponse(document)
 
-    with shares.turn(services().permissions.local(request.environ).accessor, "plans"):
-        return common.read(services(), request.environ, NO_PARAMS, query)[0], OK, [JSON]
+    with shares.turn(local_rights().accessor, "plans"):
+        return queries.read_fresh(query)
 
 
 def _current(connection: Connection, key: bytes) -> past.Content | None:
@@ -202,7 +199,7 @@ def _current(connection: Connection, key: bytes) -> past.Content | None:
     return past.content(*row) if row else None
 
 
-def _execute(params: Params, prepare: Prepare) -> Answer:
+def _execute(prepare: Prepare, exact: bool) -> JsonResponse[Undone]:
     shared, environ = services(), request.environ
 
     def check(who: Authorizer, connection: Connection) -> tuple[Revert | Rollback, str, int, bool]:
@@ -211,46 +208,46 @@ def _execute(params: Params, prepare: Prepare) -> Answer:
         return command, who.accessor, acl_index, _check_size(who, connection, command)
 
     for _ in range(ATTEMPTS):
-        command, actor, acl_index, is_large = common.read(shared, environ, NO_PARAMS, check)[0]
+        command, actor, acl_index, is_large = queries.read_fresh(check)
         command = msgspec.structs.replace(command, origin=request_origin(actor))
         with suppress(PermissionOutdated), shares.paced(actor) if is_large else nullcontext():
             done = shared.access.writes.propose(command, environ, seen_index=acl_index)
             result = _outcome(command, done.result)
-            return _report(params, result.index, result.count), OK, [JSON, *done.headers]
+            return _report(result.index, result.count, exact).with_headers(done.headers)
     raise RequestRejected(f"the ACL has changed {ATTEMPTS} times during this request; try again")
 
 
 def _outcome(command: Revert | Rollback, encoded: bytes) -> HistoryResult:
     try:
-        return common.outcome(encoded)
+        return queries.outcome(encoded)
     except Refused as error:
         refused = error
 
     def explain(_who: Authorizer, connection: Connection) -> Refused:
         return undo.explained(connection, command, refused)
 
-    raise common.read(services(), request.environ, NO_PARAMS, explain)[0]
+    raise queries.problem_of(queries.read_fresh(explain))
 
 
-def _report(params: Params, index: int, count: int) -> bytes:
+def _report(index: int, count: int, exact: bool) -> JsonResponse[Undone]:
     """Describe a change that was just made. It must not look as if it had failed, so the list of
     keys stays empty if it can't be read.
     """
 
-    def query(who: Authorizer, connection: Connection) -> bytes:
+    def query(who: Authorizer, connection: Connection) -> JsonResponse[Undone]:
         found = changes.differences(connection, index, who.ranges(b""))
-        return json(_document(params, index, count, _first(found)))
+        return JsonResponse(_document(index, count, _first(found), exact))
 
     with suppress(BackendError, RequestRefused):
-        return common.read(services(), request.environ, NO_PARAMS, query)[0]
-    return json(_document(params, index, count, []))
+        return queries.read_fresh(query)
+    return JsonResponse(_document(index, count, [], exact))
 
 
 def _first(found: Iterable[Difference]) -> list[Difference]:
     # Values of a usual size must not shorten the list, so it can be as long as a part of a change.
-    return common.page(found, KEYS_SHOWN_MAX, lambda one: one.size, changes.PART_BYTES)[0]
+    return page(found, KEYS_SHOWN_MAX, lambda one: one.size, changes.PART_BYTES)[0]
 
 
-def _document(params: Params, index: int, count: int, shown: list[Difference]) -> Undone:
-    keys = [documents.difference(one, exact=params.exact_keys) for one in shown]
+def _document(index: int, count: int, shown: list[Difference], exact: bool) -> Undone:
+    keys = [documents.difference(one, exact=exact) for one in shown]
     return Undone(Index=index, Count=count, Keys=keys)

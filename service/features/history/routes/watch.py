@@ -3,11 +3,10 @@
 from collections.abc import Callable, Iterator
 from functools import partial
 from sqlite3 import Connection
-from typing import Any
+from typing import Annotated, Any
 
 import gevent
-from flask import Blueprint, current_app, request
-from flask.blueprints import BlueprintSetupState
+from flask import request
 
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
@@ -15,54 +14,46 @@ from service.api.http import cluster_id, types
 from service.api.http.errors import RequestRefused
 from service.api.http.params import NO_PARAMS
 from service.api.http.responses import FILTERED, stream_headers
-from service.api.openapi.annotations import Parameter, documented
+from service.api.native.problems import Problem
+from service.api.native.requests import Prefixes
+from service.api.native.views import Media, NativeBlueprint
 from service.api.reads.blocking import Blocking
 from service.api.reads.latch import Latch
-from service.api.services import local_params, services
+from service.api.services import request_params, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ
 from service.errors import BackendError, NoLeader
 from service.features.history import errors, past
 from service.features.history.errors import Refused
-from service.features.history.routes import common, documents, events
-from service.features.history.routes.common import MOMENT, PREFIXES, Moment
-from service.features.history.routes.events import Cursor, Restored
-from service.features.history.routes.feeds import Feeds, Stream, Topic
+from service.features.history.web import documents, events, queries
+from service.features.history.web.events import Cursor, Restored
+from service.features.history.web.feeds import Feeds, Stream, Topic
+from service.features.history.web.queries import Moment, MomentParameter
 from service.worker.response import OUTLET
 from service.worker.shared import client_of
 
-EXTENSION = "kvorum.feeds"
-"""The name of the worker's :class:`Feeds` in ``app.extensions``."""
 MEDIA = "text/event-stream"
 
-blueprint = Blueprint("watch", __name__)
-
-
-@blueprint.record
-def _add_feeds(state: BlueprintSetupState) -> None:
-    state.app.extensions[EXTENSION] = Feeds(services(state.app))
+blueprint = NativeBlueprint(__name__)
 
 
 @blueprint.get("/v1/watch")
 @permission(view_checks("Shows only keys that the token may read; other kinds need management."))
-@documented(
-    documents.ChangePart,
-    query=[
-        PREFIXES,
-        Parameter("since", f"Only later changes; Last-Event-ID overrides it. {MOMENT}"),
-        Parameter("cluster", "The id of the cluster. Any other cluster responds with 410."),
-    ],
-    media=MEDIA,
-)
-def watch() -> types.Stream:
-    """Stream changes as server-sent events."""
-    shared, environ, params = services(), request.environ, local_params()
-    prefixes, token = common.prefixes_of(params), shared.permissions.token(environ)
+def watch(
+    *, prefix: Prefixes = (b"",), since: MomentParameter = None, cluster: str = ""
+) -> Annotated[types.Stream, Media(MEDIA, (documents.ChangePart,))]:
+    """Stream changes as server-sent events.
+
+    :param since: only later changes; Last-Event-ID overrides it.
+    :param cluster: the id of the cluster. Any other cluster responds with 410.
+    """
+    shared, environ, params = services(), request.environ, request_params()
+    prefixes, token = prefix, shared.permissions.token(environ)
     if params.index:
-        raise RequestRefused(400, "this request has no parameter index; use since")
-    cluster_id.check(params.query.get("cluster", ("",))[0], shared.backend.node_state.cluster_id)
-    last = environ.get("HTTP_LAST_EVENT_ID")
-    since = Moment.parse("Last-Event-ID", last) if last else common.moment_of(params, "since")
+        raise Problem(400, "this request has no parameter index; use since")
+    cluster_id.check(cluster, shared.backend.node_state.cluster_id)
+    if last := environ.get("HTTP_LAST_EVENT_ID"):
+        since = Moment.parse("Last-Event-ID", last)
 
     def topic_of(who: Authorizer) -> Topic:
         topic = Topic.of(who, prefixes, exact=params.exact_keys)
@@ -77,16 +68,16 @@ def watch() -> types.Stream:
         return after
 
     # Always with a barrier: the client's position may come from a node that is further ahead.
-    after, _ = common.read(shared, environ, NO_PARAMS, start, ("watch", prefixes, since))
+    after, _ = queries.read(shared, environ, NO_PARAMS, start, ("watch", prefixes, since))
     who = shared.permissions.local(environ)
     topic = topic_of(who)
     shared.access.blocking.make_room()
     address = client_of(gevent.getcurrent())
     outlet, reports = environ.get(OUTLET), "HTTP_X_KVORUM_PROCESS" in environ
     create = partial(Stream, topic, address, token, who, Cursor(after), outlet, reports)
-    pieces = _pieces(shared.access.blocking, current_app.extensions[EXTENSION], create)
+    pieces = _pieces(shared.access.blocking, shared.instance(Feeds), create)
     headers = stream_headers(MEDIA)
-    is_whole = all(who.may_on_all(READ, prefix) for prefix in prefixes)
+    is_whole = all(who.may_on_all(READ, one) for one in prefixes)
     return pieces, 200, headers if is_whole else [*headers, FILTERED]
 
 

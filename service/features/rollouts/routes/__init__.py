@@ -2,10 +2,8 @@
 
 from flask import Blueprint
 
-from service.features.history.routes import problems
-from service.features.rollouts.routes import receipts, starting, steering
+from service.features.rollouts.routes import control, receipts, starting
 
 blueprint = Blueprint("rollouts", __name__)
-problems.use_in(blueprint)
-for _part in (starting, steering, receipts):
+for _part in (starting, control, receipts):
     blueprint.register_blueprint(_part.blueprint)

@@ -7,10 +7,10 @@ from typing import Annotated
 import msgspec
 
 from service.api.go.numbers import parse_duration
-from service.api.http.errors import RequestRefused
+from service.api.native.problems import Problem
+from service.api.native.requests import INDEX_MAX, folder_of
 from service.domain.quoting import quote_start
 from service.domain.rollouts import NewValue, StartRollout
-from service.features.history.routes import common
 from service.features.rollouts.routes.documents import KEYS_MAX
 
 BYTES_MAX = 8 * 1024 * 1024
@@ -47,7 +47,7 @@ class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, re
     steps: list[str | int] | None = None
     bake: str = "2m"
     confirm: str | None = None
-    seen: Annotated[int, msgspec.Meta(ge=0, le=common.INDEX_MAX)] | None = None
+    seen: Annotated[int, msgspec.Meta(ge=0, le=INDEX_MAX)] | None = None
     prune: bool = False
     dry_run: bool = False
 
@@ -55,20 +55,20 @@ class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, re
 def command_of(asked: RolloutRequest, value_bytes_max: int) -> StartRollout:
     """Convert a request. The command has no instances and no origin yet.
 
-    :raises RequestRefused: when the request is invalid.
+    :raises Problem: when the request is invalid.
     """
-    prefix = common.folder_of("Prefix", asked.prefix.encode())
+    prefix = folder_of("Prefix", asked.prefix.encode())
     if asked.prune and not asked.keys:
-        raise RequestRefused(400, "Keys is empty, so Prune would delete every key below the prefix")
+        raise Problem(400, "Keys is empty, so Prune would delete every key below the prefix")
     check_count(len(asked.keys))
     keys: dict[bytes, NewValue] = {}
     for one in asked.keys:
         new = _new_value(one, prefix, value_bytes_max)
         if keys.setdefault(new.name, new) is not new:
-            raise RequestRefused(400, f"Keys contains {quote_start(one.key)} twice")
+            raise Problem(400, f"Keys contains {quote_start(one.key)} twice")
     steps = _steps(list(map(str, asked.steps or [])))
     if asked.confirm is not None and not steps:
-        raise RequestRefused(400, "Confirm needs Steps; without steps, no instance is watched")
+        raise Problem(400, "Confirm needs Steps; without steps, no instance is watched")
     bake_ms = _duration_ms("Bake", asked.bake)
     confirm_ms = 0 if asked.confirm is None else _duration_ms("Confirm", asked.confirm)
     values = [keys[name] for name in sorted(keys)]
@@ -78,29 +78,29 @@ def command_of(asked: RolloutRequest, value_bytes_max: int) -> StartRollout:
 def check_count(count: int, what: str = "Keys has") -> None:
     """Refuse too many keys."""
     if count > KEYS_MAX:
-        raise RequestRefused(413, f"{what} {count} keys; the limit is {KEYS_MAX}")
+        raise Problem(413, f"{what} {count} keys; the limit is {KEYS_MAX}")
 
 
 def _new_value(one: KeyRequest, prefix: bytes, value_bytes_max: int) -> NewValue:
     key = one.key.encode()
     if not key.startswith(prefix):
-        raise RequestRefused(400, f"{quote_start(key)} is not below {quote_start(prefix)}")
+        raise Problem(400, f"{quote_start(key)} is not below {quote_start(prefix)}")
     if (size := len(one.new or b"")) > value_bytes_max:
         text = f"the value of {quote_start(key)} has {size} bytes; the limit is {value_bytes_max}"
-        raise RequestRefused(413, text)
+        raise Problem(413, text)
     if not 0 <= (one.flags or 0) < 2**64:
         text = f"the flags of {quote_start(key)} must be from 0 to {2**64 - 1}"
-        raise RequestRefused(400, text)
+        raise Problem(400, text)
     return NewValue(key.removeprefix(prefix), one.new, one.flags)
 
 
 def _steps(steps: list[str]) -> list[str]:
     if len(steps) > STEPS_MAX:
-        raise RequestRefused(400, f"there are {len(steps)} steps; the limit is {STEPS_MAX}")
+        raise Problem(400, f"there are {len(steps)} steps; the limit is {STEPS_MAX}")
     for step in steps:
         if not _STEP.fullmatch(step):
             expected = "expected a number of instances from 1, or a percentage from 1% to 100%"
-            raise RequestRefused(400, f"a step is {quote_start(step)}; {expected}")
+            raise Problem(400, f"a step is {quote_start(step)}; {expected}")
     return steps
 
 
@@ -109,4 +109,4 @@ def _duration_ms(name: str, text: str) -> int:
         if len(text) < 100 and BAKE_MS_MIN <= (ms := parse_duration(text) // 10**6) <= BAKE_MS_MAX:
             return ms
     expected = "expected a duration from 1s to 24h, such as 30s or 2m"
-    raise RequestRefused(400, f"{name} is {quote_start(text)}; {expected}")
+    raise Problem(400, f"{name} is {quote_start(text)}; {expected}")

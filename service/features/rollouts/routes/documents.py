@@ -7,19 +7,14 @@ from typing import Annotated, NotRequired, TypedDict
 from msgspec.structs import replace
 
 from service.api.go.numbers import format_duration
+from service.api.native.paging import page
 from service.api.openapi.annotations import note, one_of
 from service.domain.acl.authorizer import Range
 from service.domain.rollouts import Progress
 from service.features.history import changes, past
 from service.features.history.past import Content, Difference
-from service.features.history.routes import common
-from service.features.history.routes.documents import (
-    KeyDifference,
-    difference,
-    key_text,
-    time_text,
-)
 from service.features.history.rows import has_shares
+from service.features.history.web.documents import KeyDifference, difference, key_text, time_text
 from service.features.rollouts import rows
 from service.features.rollouts.rows import CONFIRMING, DONE, STATES, TRYING, UNCONFIRMED, Rollout
 
@@ -145,5 +140,5 @@ def keys_of(connection: Connection, rollout: Rollout) -> list[KeyDifference] | N
 
 def shown(found: Iterable[Difference]) -> list[KeyDifference]:
     """Describe as many differences as fit into a response."""
-    page, _ = common.page(found, KEYS_MAX, lambda one: one.size, changes.PART_BYTES)
-    return [difference(one, exact=False) for one in page]
+    first, _ = page(found, KEYS_MAX, lambda one: one.size, changes.PART_BYTES)
+    return [difference(one, exact=False) for one in first]

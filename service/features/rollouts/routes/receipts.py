@@ -5,13 +5,11 @@ from sqlite3 import Connection
 from typing import NamedTuple
 
 from flask import Blueprint
-from flask.blueprints import BlueprintSetupState
 
-from service.api.services import services
+from service.api.services import Services, on_start
 from service.errors import RequestRejected, StateUnreadable
 from service.features.clients.model import Report
-from service.features.clients.routes import reports
-from service.features.clients.routes.reports import Candidate, NewKey, Receipt, Receipts
+from service.features.clients.receipts import Candidate, NewKey, Receipt, Receipts, ReceiptSource
 from service.features.history import past
 from service.features.rollouts import rows
 from service.features.rollouts.rows import TRYING, Rollout
@@ -24,9 +22,9 @@ INSTANCES_PER_SECOND = 500
 blueprint = Blueprint("receipts", __name__)
 
 
-@blueprint.record
-def _set_up(setup: BlueprintSetupState) -> None:
-    reports.answer_with(setup.app, _Active(services(setup.app).state).prepare)
+@on_start(blueprint)
+def _set_up(shared: Services) -> None:
+    shared.instance(ReceiptSource).prepare = _Active(shared.state).prepare
 
 
 class _Offer(NamedTuple):

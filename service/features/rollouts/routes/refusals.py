@@ -1,16 +1,12 @@
 """Converts the refusals of rollouts to problem+json (RFC 9457)."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-
 from service.api import shares
-from service.api.http.errors import RequestRefused
-from service.api.http.problem_json import problem_answer
-from service.api.http.types import Answer
+from service.api.native.problems import Problem
 from service.domain.quoting import quote_start
 from service.features.history.errors import Refused
-from service.features.history.routes import problems
+from service.features.history.web import queries
 from service.features.rollouts import plan
+from service.ipc.problems import ProblemType
 
 _KINDS = {
     plan.ROLLOUT_ACTIVE: (
@@ -38,33 +34,14 @@ _KINDS = {
 }
 
 
-class Refusal(RequestRefused):
-    """A refusal of a rollout, or of the history.
+def problem_of(refused: Refused, more: str = "") -> Problem:
+    """Put a refusal of a rollout or of the history into words.
 
-    :param more: a sentence that is added to the usual text.
+    :param more: a sentence that is added to the usual text of a rollout's refusal.
     """
-
-    def __init__(self, refused: Refused, more: str = "") -> None:
-        super().__init__(409, refused.kind)
-        self._refused, self._more = refused, more
-
-    def answer(self, method: str) -> Answer:
-        """Create the response."""
-        refused, plain = self._refused, {"REQUEST_METHOD": method, "QUERY_STRING": ""}
-        if refused.kind not in _KINDS:
-            return problems.answer(plain, refused)
-        status, title, text = _KINDS[refused.kind]
-        text = text.format(id=refused.oldest, keys=", ".join(map(quote_start, refused.keys)))
-        detail = ". ".join(filter(None, (text, self._more)))
-        return problem_answer(
-            plain, status, problems.problem_of(refused.kind, title, status, detail)
-        )
-
-
-@contextmanager
-def converted() -> Iterator[None]:
-    """Raise a :class:`Refusal` for each refusal within a ``with`` block."""
-    try:
-        yield
-    except Refused as refused:
-        raise Refusal(refused) from None
+    if refused.kind not in _KINDS:
+        return queries.problem_of(refused)
+    status, title, text = _KINDS[refused.kind]
+    # The id of a rollout is the index of its start.
+    text = text.format(id=refused.index, keys=", ".join(map(quote_start, refused.keys)))
+    return Problem(ProblemType(refused.kind, status, title), f"{text}. {more}" if more else text)

@@ -8,19 +8,19 @@ from itertools import chain
 from sqlite3 import Connection
 from typing import Annotated, NamedTuple, NotRequired, TypedDict, TypeVar
 
-from flask import Blueprint, request
+from flask import request
 from msgspec.structs import replace
 
 from service.api import shares
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
 from service.api.http.errors import RequestRefused
-from service.api.http.params import NO_PARAMS, parse_for_write
-from service.api.http.responses import JSON, OK, json
-from service.api.http.types import Answer
-from service.api.openapi.annotations import documented, note
+from service.api.native.problems import Problem
+from service.api.native.requests import Body
+from service.api.native.views import JsonResponse, NativeBlueprint
+from service.api.openapi.annotations import note
 from service.api.reads.consistency import Freshness
-from service.api.services import local_params, request_origin, services
+from service.api.services import local_rights, request_origin, services
 from service.api.writes import IDEMPOTENCY_KEY, Passed, Write
 from service.domain.acl.authorizer import Authorizer, Range
 from service.domain.acl.rules import READ, WRITE
@@ -28,23 +28,23 @@ from service.domain.codec import encode
 from service.domain.effects import Checks
 from service.domain.rollouts import Instance, NewValue, StartRollout, TrialRole
 from service.errors import BackendError
-from service.features.clients.routes.listing import current_view
+from service.features.clients.queries import current_view
 from service.features.clients.states import View
 from service.features.history import past
 from service.features.history.errors import CHANGED_SINCE, Refused
 from service.features.history.past import Difference
-from service.features.history.routes import common
-from service.features.history.routes.documents import KeyDifference
+from service.features.history.web import queries
+from service.features.history.web.documents import KeyDifference
 from service.features.rollouts import audience, plan, rows
 from service.features.rollouts.fleet import Fleet, FleetSnapshot
-from service.features.rollouts.routes import body, documents, refusals
-from service.features.rollouts.routes.body import RolloutRequest
+from service.features.rollouts.routes import documents, refusals
+from service.features.rollouts.routes.body import BYTES_MAX, RolloutRequest, check_count, command_of
 from service.features.rollouts.routes.documents import KEYS_MAX, RolloutDocument
 from service.features.rollouts.witnesses import Witness
 from service.features.schemas import checking
 from service.features.schemas import rows as schema_rows
 from service.features.schemas.checking import Violation
-from service.features.schemas.routes.refusals import refused, warning_headers
+from service.features.schemas.documents import BrokenRule, broken_rules, refused, warning_headers
 from service.store.disk import engine
 
 ATTEMPTS = 5
@@ -53,23 +53,16 @@ WRAPPERS_BYTES = 4096
 
 Found = TypeVar("Found")
 
-blueprint = Blueprint("starting", __name__)
+blueprint = NativeBlueprint(__name__)
 
 
-class Warned(TypedDict):
-    """A value that a schema in the mode warn does not allow."""
-
-    Key: str
-    Rule: str
-
-
-class Plan(TypedDict):
+class RolloutPlan(TypedDict):
     """What a request would do."""
 
     Index: Annotated[int, note("The value for Seen.")]
     Count: Annotated[int, note("The keys that differ, now or after something pending.")]
     Keys: Annotated[list[KeyDifference], note("Fewer than Count if the values are large.")]
-    Warnings: list[Warned]
+    Warnings: list[BrokenRule]
     Deadlines: Annotated[list[str], note("Keys that keep their values, but no longer expire.")]
     Withdraws: Annotated[list[str], note("Rollouts whose candidates are Old in some of Keys.")]
     Active: Annotated[list[str], note("The other active rollouts below the prefix.")]
@@ -79,26 +72,32 @@ class Plan(TypedDict):
     Untried: NotRequired[Annotated[int, note("Clients that don't report, or have opted out.")]]
 
 
+def _check_reader() -> None:
+    if not services().permissions.fresh(request.environ).may_on_any(READ, "key"):
+        raise denied(WRITE, "key")
+
+
 @blueprint.post("/v1/rollouts")
-@permission(view_checks("Needs the right to read the whole prefix, and to write the keys."))
-@documented(RolloutDocument, Plan, body=RolloutRequest)
-def start_rollout() -> Answer:
+@permission(
+    view_checks("Needs the right to read the whole prefix, and to write the keys.", _check_reader)
+)
+def start_rollout(
+    body: Annotated[RolloutRequest, Body(BYTES_MAX)],
+) -> JsonResponse[RolloutDocument | RolloutPlan]:
     """Write many keys as one change. With steps, chosen instances try the change first."""
     shared, environ = services(), request.environ
-    local_params(parse_for_write)
-    if not (who := shared.permissions.fresh(environ)).may_on_any(READ, "key"):
-        raise denied(WRITE, "key")  # before the body costs anything
-    asked = common.body_as(RolloutRequest, body.BYTES_MAX)
-    requested = body.command_of(asked, shared.settings.kv_value_bytes_max)
-    planner = _Planner(requested, prune=asked.prune, dry_run=asked.dry_run)
-    with shares.turn(who.accessor, "plans"):
-        if asked.dry_run:
+    requested = command_of(body, shared.settings.kv_value_bytes_max)
+    planner = _Planner(requested, prune=body.prune, dry_run=body.dry_run)
+    with shares.turn(local_rights().accessor, "plans"):
+        if body.dry_run:
             planner.check_permission(shared.permissions.local(environ))
-            return json(planner.read(planner.describe)), OK, [JSON]
+            return JsonResponse(planner.read(planner.describe))
         return shared.permissions.execute(environ, planner.is_permitted, partial(_execute, planner))
 
 
-def _execute(planner: "_Planner", who: Authorizer, seen_index: int | None) -> Answer:
+def _execute(
+    planner: "_Planner", who: Authorizer, seen_index: int | None
+) -> JsonResponse[RolloutDocument]:
     shared, environ = services(), request.environ
     planner.check_permission(who)
     command = planner.command = replace(planner.command, origin=request_origin(who.accessor))
@@ -111,17 +110,17 @@ def _execute(planner: "_Planner", who: Authorizer, seen_index: int | None) -> An
             command, environ, seen_index=seen_index, requested=requested, check=planner.check
         )
         try:
-            result = common.outcome(done.result)
+            result = queries.outcome(done.result)
             break
         except Refused as error:
             if error.kind not in (CHANGED_SINCE, plan.NO_INSTANCES) or not left:
-                raise refusals.Refusal(error) from None
+                raise refusals.problem_of(error) from None
     # The change has been made, so the request must not fail even if the state can't be read.
     rollout = plan.started(planner.last, result.index, time.time_ns() // 10**6, result.count)
     with suppress(BackendError):
         find = partial(rows.find, id_=result.index)
         rollout = shared.access.reads.in_transaction(find, Freshness(fresh=True)) or rollout
-    return json(documents.describe(rollout)), OK, [JSON, *done.headers]
+    return JsonResponse(documents.describe(rollout), done.headers)
 
 
 class _Planned(NamedTuple):
@@ -184,26 +183,26 @@ class _Planner:
 
         def permitted(who: Authorizer, connection: Connection) -> Found:
             self.check_permission(who)
-            with refusals.converted():
+            try:
                 if self.command.steps:
                     _check_share(who, connection, self.command.prefix)
                 return query(connection)
+            except Refused as error:
+                raise refusals.problem_of(error) from None
 
         if self.command.steps:
             self._view = current_view()
-        return common.read(services(), request.environ, NO_PARAMS, permitted)[0]
+        return queries.read_fresh(permitted)
 
-    def describe(self, connection: Connection) -> Plan:
+    def describe(self, connection: Connection) -> RolloutPlan:
         command, keys, _, warnings, expiring, reversals, members, untried = self._plan(connection)
         prefix, active = command.prefix, rows.active(connection)
         dated = [prefix + one.name for one in expiring]
-        found = Plan(
+        found = RolloutPlan(
             Index=past.now(connection),
             Count=len(keys) + len({*dated, *(one.key for one in reversals)}),
             Keys=documents.shown(chain(plan.differences(connection, prefix, keys), reversals)),
-            Warnings=[
-                {"Key": one.key.decode(errors="replace"), "Rule": one.rule} for one in warnings
-            ],
+            Warnings=broken_rules(warnings),
             Deadlines=[key.decode(errors="replace") for key in dated],
             Withdraws=list(map(str, command.withdraws)),
             Active=[
@@ -222,10 +221,10 @@ class _Planner:
         command, checks, now = self.command, schema_rows.checks(connection), past.now(connection)
         prefix, members, untried = command.prefix, list[Witness](), 0
         if command.seen is not None:
-            common.Moment("Seen", command.seen).resolve(connection)
+            queries.Moment("Seen", command.seen).resolve(connection)
         wanted = [*command.keys, *self._pruned(connection)]
         keys = plan.changing(connection, prefix, sorted(wanted, key=lambda one: one.name))
-        body.check_count(len(keys), "the change has")
+        check_count(len(keys), "the change has")
         expiring = plan.expiring(connection, prefix, command.keys)
         contradicted = self._contradicted(connection, keys)
         # What was decided from the stored keys holds only while they stay as they are.
@@ -259,7 +258,7 @@ class _Planner:
 
         found = plan.contradicted(connection, is_kept, prefix)
         if seen is not None and (newest := max(found, default=0)) > seen:
-            raise Refused(plan.ROLLOUT_ACTIVE, oldest=newest)  # the plan has not shown it
+            raise Refused(plan.ROLLOUT_ACTIVE, index=newest)  # the plan has not shown it
         return found
 
     def _members(self, connection: Connection, users: audience.Audience) -> list[Witness]:
@@ -279,7 +278,7 @@ class _Planner:
         names = (key[len(prefix) :] for (key,) in connection.execute(query, parameters))
         pruned = [NewValue(name, None) for name in names if name not in kept]
         if len(pruned) > KEYS_MAX:
-            raise RequestRefused(413, f"Prune would delete more than {KEYS_MAX} keys")
+            raise Problem(413, f"Prune would delete more than {KEYS_MAX} keys")
         return pruned
 
     def _check_size(self, command: StartRollout) -> None:
@@ -287,7 +286,7 @@ class _Planner:
         if size > limit:
             problem = f"the change needs {size} bytes, but must fit into a log entry of {limit}"
             advice = "split it, or increase KVORUM_RAFT_PROPOSAL_BYTES_MAX"
-            raise RequestRefused(413, f"{problem}; {advice}")
+            raise Problem(413, f"{problem}; {advice}")
 
 
 def _check_share(who: Authorizer, connection: Connection, prefix: bytes) -> None:

@@ -7,43 +7,50 @@ from sqlite3 import Connection
 from typing import Annotated, TypedDict, TypeVar
 
 import msgspec
-from flask import Blueprint, current_app, request
-from flask.blueprints import BlueprintSetupState
+from flask import request
 from gevent.threadpool import ThreadPool
 
 from service.api import shares
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
 from service.api.http.errors import RequestRefused
+from service.api.http.params import Params
 from service.api.http.threads import call_in_thread
-from service.api.openapi.annotations import STALE, documented, note
+from service.api.native.requests import Body
+from service.api.native.views import NativeBlueprint
+from service.api.openapi.annotations import note
 from service.api.reads.consistency import Freshness
-from service.api.reads.queries import StateReads
-from service.api.services import local_params, services
+from service.api.services import Services, local_rights, on_start, services
 from service.api.writes import Passed, Write
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ
 from service.domain.commands import Txn, origin_of
 from service.domain.effects import unchecked_values
-from service.features.history.routes import common
+from service.features.history.web import queries
 from service.features.schemas import checking
 from service.features.schemas.checking import Rules, Values, Violation
-from service.features.schemas.routes import refusals
-from service.features.schemas.routes.refusals import BrokenRule
+from service.features.schemas.documents import (
+    VIOLATED,
+    BrokenRule,
+    broken_rules,
+    sentence,
+    warning_headers,
+)
 
 THREADS = 4
 _LEVELS_MAX = 16
 _BELOW = "SELECT key FROM kv WHERE key > ? AND key < ? LIMIT ?"
+_BODY = Body(lambda: 2 * services().settings.kv_value_bytes_max + 65_536)
 _Result = TypeVar("_Result")
 
-blueprint = Blueprint("writes", __name__)
+blueprint = NativeBlueprint(__name__)
 
 
 class Checker:
     """Runs checks in its own threads, of which each token gets only one."""
 
-    def __init__(self, reads: StateReads) -> None:
-        self._reads = reads
+    def __init__(self, shared: Services) -> None:
+        self._reads = shared.access.reads
         self._pool: ThreadPool | None = None
 
     def run(self, accessor: str, work: Callable[[], _Result]) -> _Result:
@@ -68,8 +75,8 @@ class Checker:
             rules, doubled = self._reads.in_transaction(read, freshness)
             verdict = self.run(actor, partial(rules.check_each, values, doubled))
         if verdict.refusals:
-            raise RequestRefused(refusals.STATUS, refusals.sentence(verdict.refusals))
-        return Passed(rules.checks, refusals.warning_headers(verdict.warnings))
+            raise RequestRefused(VIOLATED.status, sentence(verdict.refusals))
+        return Passed(rules.checks, warning_headers(verdict.warnings))
 
 
 def _newly_doubled(connection: Connection, rules: Rules, command: Write) -> Iterator[bytes]:
@@ -98,15 +105,13 @@ def _newly_doubled(connection: Connection, rules: Rules, command: Write) -> Iter
 
 def checker() -> Checker:
     """The checker of the current request's worker."""
-    found: Checker = current_app.extensions[__name__]
-    return found
+    return services().instance(Checker)
 
 
-@blueprint.record_once
-def _set_up(setup: BlueprintSetupState) -> None:
-    access = services(setup.app).access
-    made = setup.app.extensions[__name__] = Checker(access.reads)
-    access.writes.check, access.writes.review = made.check, _review
+@on_start(blueprint)
+def _set_up(shared: Services) -> None:
+    shared.access.writes.check = shared.instance(Checker).check
+    shared.access.writes.review = _review
 
 
 def _review(connection: Connection, values: Values) -> list[Violation]:
@@ -132,29 +137,25 @@ class CheckResult(TypedDict):
 
 
 @blueprint.post("/v1/schemas/check")
-@permission(view_checks("Needs the right to read the key."))
-@documented(CheckResult, body=CheckRequest, query=[STALE])
-def check_value() -> CheckResult:
+@permission(view_checks("Needs the right to read the key.", first=local_rights))
+def check_value(body: Annotated[CheckRequest, _BODY], params: Params) -> CheckResult:
     """Check a value without writing it, and describe the rule for its key."""
-    shared, params = services(), local_params()
-    actor = shared.permissions.local(request.environ).accessor  # an unknown token causes no work
-    asked = common.body_as(CheckRequest, 2 * shared.settings.kv_value_bytes_max + 65_536)
-    key = asked.key.encode()
+    actor, key = local_rights().accessor, body.key.encode()
 
     def read(who: Authorizer, connection: Connection) -> Rules:
         if not who.may(READ, "key", key):
             raise denied(READ, "key", key)
         return Rules.read(connection, [key])
 
-    rules, _headers = common.read(shared, request.environ, params, read)
+    rules, _headers = queries.read(services(), request.environ, params, read)
     if (binding := rules.of(key)) is None:
         return CheckResult(Prefix="", Mode="", Rule="", Description="", Violations=[])
     rule, description = checker().run(actor, partial(checking.describe, binding, key))
-    verdict = checker().run(actor, partial(rules.check_each, [(key, asked.value or b"")]))
+    verdict = checker().run(actor, partial(rules.check_each, [(key, body.value or b"")]))
     return CheckResult(
         Prefix=binding.prefix.decode(errors="replace"),
         Mode=binding.mode,
         Rule=rule,
         Description=description,
-        Violations=refusals.documents(verdict.refusals + verdict.warnings),
+        Violations=broken_rules(verdict.refusals + verdict.warnings),
     )

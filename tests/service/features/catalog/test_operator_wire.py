@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from service.ipc import membership, protocol
+from service.ipc.problems import ProblemType
 
 PEER = "/v1/operator/raft/peer"
 CONFIGURATION = "/v1/operator/autopilot/configuration"
@@ -75,7 +76,7 @@ def test_unknown_peer_is_not_removed(worker: Any, query: str, status: int, body:
     ],
 )
 def test_failed_removal_reports_reason_and_outcome(
-    worker: Any, kind: str, outcome: str, text: str
+    worker: Any, kind: ProblemType, outcome: str, text: str
 ) -> None:
     """What the leader says is passed on, with the outcome."""
     status, told = membership.problem(kind, "because", outcome)

@@ -2,7 +2,8 @@
 
 import pytest
 
-from service.features.clients.routes import listing, reports
+from service.features.clients import queries
+from service.features.clients.routes import reports
 from tests.support.acl_keeper import Keeper
 from tests.support.api_worker import Worker
 from tests.support.reporting import Agents
@@ -10,7 +11,7 @@ from tests.support.reporting import Agents
 
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listing, "PAUSE_SECONDS", 0)
+    monkeypatch.setattr(queries, "PAUSE_SECONDS", 0)
     monkeypatch.setattr(reports, "PAUSE_SECONDS", 0)
 
 

@@ -6,9 +6,11 @@ from typing import Any
 import gevent
 import pytest
 
+from service.api.services import services
 from service.features.clients import table
 from service.features.clients.model import Process, Report, Store
 from service.features.clients.routes.fetchers import Fetchers
+from service.features.history.web.feeds import Feeds
 from tests.support.acl_keeper import Keeper
 from tests.support.reporting import Agents, run
 
@@ -234,9 +236,9 @@ def test_waiting_clients_are_listed_as_fetched(guarded: Agents, acl: Keeper) -> 
     ]
     for one in waiting:
         one.client = "10.0.0.7"
-    streams = worker.app.extensions["kvorum.feeds"].streams
+    streams = services(worker.app).instance(Feeds).streams
     worker.until(lambda: len(streams()) == len(worker.blocking.queries()) == 2)
-    Fetchers(worker.app).look()
+    Fetchers(services(worker.app)).look()
     gevent.killall(waiting)
     guarded.wait(29)
     guarded.at = guarded.nodes[1]

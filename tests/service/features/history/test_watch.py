@@ -12,9 +12,10 @@ import gevent.socket
 import pytest
 
 from service.api.reads import cut_off
+from service.api.services import services
 from service.domain import codec, commands
 from service.domain.history import SetRetention, TrimHistory
-from service.features.history.routes import events, feeds, watch
+from service.features.history.web import events, feeds
 from service.ipc import protocol
 from service.worker.buffers import Buffers
 from service.worker.connection import Connection
@@ -35,7 +36,7 @@ class Server:
         worker.raise_level()
         self.worker = worker
         self.buffers = Buffers(worker.reader.data_dir)
-        self.feeds: feeds.Feeds = worker.app.extensions[watch.EXTENSION]
+        self.feeds = services(worker.app).instance(feeds.Feeds)
         self.served: list[Any] = []
         self._watchers: list[Watcher] = []
         self._service = Service(

@@ -2,7 +2,8 @@
 
 import pytest
 
-from service.features.clients.routes import listing, reports
+from service.features.clients import queries
+from service.features.clients.routes import reports
 from service.features.rollouts import last_check
 from tests.support.acl_keeper import Keeper
 from tests.support.api_worker import Worker
@@ -11,7 +12,7 @@ from tests.support.simulated_fleet import Fleet
 
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listing, "PAUSE_SECONDS", 0)
+    monkeypatch.setattr(queries, "PAUSE_SECONDS", 0)
     monkeypatch.setattr(last_check, "WAIT_SECONDS", None)  # a check takes no simulated time
     monkeypatch.setattr(reports, "PAUSE_SECONDS", 0)
 

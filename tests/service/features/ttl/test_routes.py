@@ -99,15 +99,15 @@ def test_a_cached_response_has_no_old_deadline(worker: Any, query: str) -> None:
     """The value and the ModifyIndex stay the same."""
     raise_level(worker)
 
-    def recall() -> Any:
-        return worker.fast.recall(b"GET /v1/kv/k HTTP/1.1\r\nHost: x")
+    def lookup_cached() -> Any:
+        return worker.fast.lookup_cached(b"GET /v1/kv/k HTTP/1.1\r\nHost: x")
 
     old = put(worker, "ttl=1h").headers[EXPIRES]
-    while not isinstance(cached := recall(), EncodedResponse):
+    while not isinstance(cached := lookup_cached(), EncodedResponse):
         worker.fast.fast("GET", "/v1/kv/k", CLIENT, b"", cached)
     assert old.encode() in cached.lines
     new = put(worker, query).headers.get(EXPIRES)
-    assert not isinstance(recall(), EncodedResponse)
+    assert not isinstance(lookup_cached(), EncodedResponse)
     assert worker.call("GET", "/v1/kv/k").headers.get(EXPIRES) == new != old
 
 

@@ -130,7 +130,7 @@ def test_one_slow_request_changes_no_percentile() -> None:
     for seconds in [0.001] * 150 + [0.019] * 48 + [7.0, 500.0]:
         requests.count("PUT", 200, seconds)
         expected.add(seconds)
-    survey = Survey(FOLLOWER, seen_by_b().members, {1: requests.take_traffic()})
+    survey = Survey(FOLLOWER, seen_by_b().members, {1: requests.pop_traffic()})
     (point,) = Overview(survey, load({})).document()["traffic"]["points"]
     assert (point["write_p50_ms"], point["write_p99_ms"], point["read_p50_ms"]) == (1, 20, None)
     assert requests.durations == expected
@@ -142,6 +142,6 @@ def test_only_requests_of_clients_are_traffic(worker: Any) -> None:
     for path in ("/v1/kv/a", "/v1/kv/%61", "/v1/kv/a?index=1", "/readyz", "/v1/ui/tree", "/ui/"):
         worker.call("GET", path)
     requests = worker.app.extensions["kvorum"].requests
-    traffic = requests.take_traffic()
+    traffic = requests.pop_traffic()
     assert (sum(traffic.reads.values()), sum(traffic.writes.values())) == (2, 1)
-    assert requests.take_traffic() == Traffic()
+    assert requests.pop_traffic() == Traffic()

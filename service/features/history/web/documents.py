@@ -6,7 +6,8 @@ from typing import Annotated, Any, NotRequired, TypedDict, cast
 import msgspec
 
 from service.api.http.responses import text
-from service.api.openapi.annotations import Next, note, one_of
+from service.api.native.paging import Next
+from service.api.openapi.annotations import note, one_of
 from service.features.history.changes import Change, Part, Revision
 from service.features.history.past import Content, Difference
 

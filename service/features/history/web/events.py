@@ -8,7 +8,7 @@ from service.api.http.responses import json
 from service.features.history import changes, errors, past
 from service.features.history.changes import Selection
 from service.features.history.errors import Refused
-from service.features.history.routes import documents
+from service.features.history.web import documents
 from service.worker.spool import PIECE_BYTES, Spool
 
 BATCH_BYTES = 48 * 1024
@@ -45,7 +45,7 @@ def check_resumable(connection: Connection, selection: Selection, after: int) ->
     restored = past.last_restore(connection)
     past.check_complete(connection, selection.ranges, max(restored, after))
     if after < restored:
-        raise Restored(errors.TRIMMED, oldest=restored)
+        raise Restored(errors.TRIMMED, index=restored)
 
 
 def read(

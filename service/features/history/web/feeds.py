@@ -26,9 +26,9 @@ from service.errors import BackendError, RequestRejected
 from service.features.history import past, rows
 from service.features.history.changes import Selection
 from service.features.history.errors import Refused
-from service.features.history.routes import events
-from service.features.history.routes.events import Batch, Cursor
-from service.features.history.routes.listing import select
+from service.features.history.web import events
+from service.features.history.web.events import Batch, Cursor
+from service.features.history.web.queries import select
 from service.process.logs import BUDGET
 from service.store.reader import Reader
 from service.worker.response import Outlet
@@ -128,12 +128,12 @@ class Feeds:
             gevent.spawn(feed.run)
         feed.streams.add(stream)
         try:
-            feed.take(stream)
+            feed.resume(stream)
             while not stream.ended.ready:
                 stream.ended.wait(_PARKED_SECONDS)
                 if stream.unsent is not None:
                     yield from stream.drain()
-                    feed.take(stream)
+                    feed.resume(stream)
             stream.ended.wait(0)  # raises the error
         finally:
             feed.streams.remove(stream)
@@ -171,7 +171,7 @@ class _Feed:
         self._dirty = True
         self._pause.interrupt()
 
-    def take(self, stream: Stream) -> None:
+    def resume(self, stream: Stream) -> None:
         """Send further events to a stream. Never blocks."""
         self._ready.setdefault(stream.cursor, []).append(stream)
         if stream.cursor.after > self._head.after:

@@ -1,0 +1,1 @@
+"""What the routes that Consul lacks have in common. Begin with ``views.py``."""

@@ -1,0 +1,35 @@
+"""Splits a long list into pages. A client sends the ``next`` of one page as ``start``."""
+
+from collections.abc import Callable, Iterable
+from typing import Annotated, TypeVar
+from urllib.parse import quote
+
+from service.api.openapi.annotations import note
+
+LIMIT_MAX = 10_000
+PAGE_BYTES = 1024 * 1024
+"""A page ends with the item that reaches this size."""
+
+Item = TypeVar("Item")
+Start = Annotated[bytes, note("Where the page begins: the value of next in the previous page.")]
+Limit = Annotated[int, note("The maximum number of entries.")]
+Next = Annotated[str | None, note("The start of the next page, already percent-encoded.")]
+
+
+def page(
+    items: Iterable[Item], limit: int, size: Callable[[Item], int], size_max: int = PAGE_BYTES
+) -> tuple[list[Item], Item | None]:
+    """Return the items of a page, and the first item of the next page."""
+    found: list[Item] = []
+    total = 0
+    for item in items:
+        if len(found) == limit or total >= size_max:
+            return found, item
+        found.append(item)
+        total += size(item)
+    return found, None
+
+
+def next_text(start: bytes | None) -> str | None:
+    """The value of ``next`` for the parameter ``start`` of the next page."""
+    return None if start is None else quote(start, safe="")

@@ -1,0 +1,79 @@
+"""The error that kvorum's own routes raise, and its response in problem+json (RFC 9457)."""
+
+from collections.abc import Iterable
+from http import HTTPStatus
+from typing import cast
+
+from kvorum.errors import REJECTED, UNKNOWN
+from service.api.http.errors import OUTCOME, READ_METHODS, RequestRefused
+from service.api.http.responses import json, pretty
+from service.api.http.types import Environ, ResponseTuple
+from service.errors import BackendError, LevelTooLow
+from service.ipc.membership import LEVEL_TOO_LOW, MALFORMED, NO_LEADER, OUTCOME_UNKNOWN
+from service.ipc.problems import ProblemType
+
+PROBLEM = ("Content-Type", "application/problem+json")
+AS_PROBLEM = "kvorum.as_problem"
+"""If a request has this variable, the security log reports a missing permission as a problem."""
+
+
+class Problem(RequestRefused):
+    """The request has failed.
+
+    :param kind: a declared type, or only an HTTP status if clients need to know no more.
+    :param detail: a sentence that names the invalid value and the limit.
+    :param outcome: "unknown" if the request may have had an effect.
+    :param fields: further fields of the JSON object.
+    """
+
+    def __init__(
+        self,
+        kind: ProblemType | int,
+        detail: str,
+        headers: Iterable[tuple[str, str]] = (),
+        outcome: str = REJECTED,
+        **fields: object,
+    ) -> None:
+        self.kind = kind if isinstance(kind, ProblemType) else type_of_status(kind)
+        self.outcome, self.fields = outcome, fields
+        super().__init__(self.kind.status, detail.encode(errors="replace").decode(), tuple(headers))
+
+    def response(self, method: str, *, indent: bool = False) -> ResponseTuple:
+        """Create the response. The response to a write also has the outcome in a header."""
+        body = json(self.kind.document(self.text, self.outcome) | self.fields)
+        outcome = [] if method in READ_METHODS else [(OUTCOME, self.outcome)]
+        return pretty(body) if indent else body, self.status, [PROBLEM, *outcome, *self.headers]
+
+
+def type_of_status(status: int, name: str = "") -> ProblemType:
+    """The type whose title is the standard text of a status. By default, so is its name."""
+    if status == MALFORMED.status and not name:
+        return MALFORMED
+    title = HTTPStatus(status).phrase
+    return ProblemType(name or title.lower().replace(" ", "-"), status, title)
+
+
+def as_problem(error: RequestRefused | BackendError, method: str) -> Problem:
+    """Convert an error from the agent, or from code that Consul's routes use too."""
+    if isinstance(error, Problem):
+        return error
+    if isinstance(error, RequestRefused):
+        return Problem(error.status, error.text, error.headers)
+    if isinstance(error, LevelTooLow):
+        return Problem(LEVEL_TOO_LOW, str(error))
+    is_unknown = error.outcome == UNKNOWN and method not in READ_METHODS
+    return Problem(OUTCOME_UNKNOWN if is_unknown else NO_LEADER, str(error), outcome=error.outcome)
+
+
+def problem_response(
+    error: RequestRefused | BackendError, method: str, environ: Environ
+) -> ResponseTuple:
+    """Create the response to any error of kvorum's own routes.
+
+    :param environ: is changed, so it must belong to this request alone.
+    """
+    cast("dict[str, object]", environ)[AS_PROBLEM] = True
+    if type(error) is RequestRefused and error.status == HTTPStatus.FORBIDDEN:
+        return error.response(method)  # the security log finds the reason in this text
+    names = (one.partition("=")[0] for one in environ.get("QUERY_STRING", "").split("&"))
+    return as_problem(error, method).response(method, indent="pretty" in names)

@@ -1,0 +1,127 @@
+"""The types for the query parameters and the body of a view.
+
+A parameter is ``bytes``, ``str``, or ``Annotated`` with a :class:`Parser`. msgspec decodes only
+bodies: a query can contain any bytes, and its errors must name the invalid value.
+"""
+
+from collections.abc import Callable, Collection
+from http import HTTPStatus
+from typing import Annotated, Any, NamedTuple
+
+import msgspec
+
+from service.api.access import read_body
+from service.api.http.errors import RequestRefused
+from service.api.http.types import Environ
+from service.api.native.problems import Problem
+from service.api.openapi.annotations import note
+from service.domain.quoting import quote_start
+
+INDEX_MAX = 2**63 - 1
+PREFIXES_MAX = 16
+FOLDER_BYTES_MAX = 1024
+
+
+class Parser:
+    """Converts a parameter of the query.
+
+    :param convert: gets the name and the bytes of the first value, which are empty if a required
+        parameter is missing. For the type ``array``, it gets a list of all values.
+    :param schema: the JSON Schema for the OpenAPI document; a string by default.
+    """
+
+    def __init__(self, convert: Callable[[str, Any], object], **schema: object) -> None:
+        self._convert = convert
+        self.schema = {"type": "string", **schema}
+
+    def parse(self, name: str, texts: Collection[str]) -> object:
+        """Convert the values that a request has for a name, or raise a :class:`Problem`."""
+        values = [text.encode("utf-8", "surrogateescape") for text in texts]
+        is_array = self.schema["type"] == "array"
+        return self._convert(name, values if is_array else next(iter(values), b""))
+
+
+def between(minimum: int, maximum: int) -> Parser:
+    """A whole number within these limits."""
+
+    def convert(name: str, value: bytes) -> int:
+        if value.isdigit() and len(value) <= len(str(maximum)) and minimum <= int(value) <= maximum:
+            return int(value)
+        text = value.decode(errors="replace")
+        raise Problem(400, f"{name} is {text!r}; expected a number from {minimum} to {maximum}")
+
+    return Parser(convert, type="integer", minimum=minimum, maximum=maximum)
+
+
+def choice(*choices: str, if_empty: str = "") -> Parser:
+    """One of several texts."""
+
+    def convert(name: str, value: bytes) -> str:
+        if (text := value.decode(errors="replace") or if_empty) not in choices:
+            raise Problem(400, f"{name} is {text!r}; expected one of {', '.join(choices)}")
+        return text
+
+    return Parser(convert, enum=choices)
+
+
+def folder_of(name: str, prefix: bytes) -> bytes:
+    """Make a folder of a prefix. So ``app`` means ``app/``, and does not include ``app-dev/``.
+
+    :param name: the parameter, for error messages.
+    :raises Problem: when the prefix is empty or too long.
+    """
+    folder = prefix.removesuffix(b"/") + b"/"
+    if not 1 < len(folder) <= FOLDER_BYTES_MAX:
+        expected = f"expected a folder such as shop/prod/, with at most {FOLDER_BYTES_MAX} bytes"
+        raise Problem(400, f"{name} is {quote_start(prefix)}; {expected}")
+    return folder
+
+
+def _prefixes(name: str, given: list[bytes]) -> tuple[bytes, ...]:
+    if not given:
+        raise Problem(400, f"{name} is missing; name at least one prefix")
+    if len(given) > PREFIXES_MAX:
+        raise Problem(400, f"there are {len(given)} prefixes; the limit is {PREFIXES_MAX}")
+    found: list[bytes] = []
+    for prefix in sorted(given):
+        if not (found and prefix.startswith(found[-1])):
+            found.append(prefix)
+    return tuple(found)
+
+
+BYTES = Parser(lambda _name, value: value)
+TEXT = Parser(lambda _name, value: value.decode(errors="replace"))
+_PREFIXES = Parser(_prefixes, type="array", items=TEXT.schema, maxItems=PREFIXES_MAX)
+
+Flag = Annotated[bool, Parser(lambda _name, _value: True)]
+"""True if the query has the parameter, with any value."""
+Prefix = Annotated[bytes, note("Only keys that begin with this prefix.")]
+Prefixes = Annotated[tuple[bytes, ...], _PREFIXES, note("Only keys with one of these prefixes.")]
+"""A repeated parameter. It is sorted, and leaves out each prefix that another one includes."""
+ExactKeys = Annotated[Flag, note("If present, keys that are not UTF-8 keep their bytes.")]
+
+
+class Body(NamedTuple):
+    """How to read a JSON body, as an argument of ``Annotated``.
+
+    :param bytes_max: the limit of its length, or a function that returns the present limit.
+    :param decode: replaces msgspec. It raises ``ValueError`` for an invalid body.
+    :param status: replaces the HTTP status for a body that is too long or can't be read.
+    """
+
+    bytes_max: int | Callable[[], int] = 256 * 1024
+    decode: Callable[[bytes], object] | None = None
+    status: int | None = None
+
+    def read(self, environ: Environ, kind: Any) -> Any:
+        """Read the body of a request, and refuse it unless it has the type ``kind``."""
+        limit = self.bytes_max() if callable(self.bytes_max) else self.bytes_max
+        try:
+            data = read_body(environ, limit)
+            return self.decode(data) if self.decode else msgspec.json.decode(data, type=kind)
+        except (ValueError, RecursionError) as error:
+            raise Problem(400, f"the body can't be used: {str(error)[:200]}") from None
+        except RequestRefused as refused:
+            if self.status is None or refused.status == HTTPStatus.FORBIDDEN:
+                raise
+            raise Problem(self.status, refused.text) from None

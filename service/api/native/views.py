@@ -1,0 +1,140 @@
+"""The blueprint for the routes that Consul lacks. The signature of a view describes its route::
+
+    @blueprint.post("/v1/things/<name>")
+    @permission(may_write("operator"))
+    def add_thing(name: str, body: NewThing, *, force: Flag = False) -> Thing: ...
+
+* The keyword-only parameters come from the query; :mod:`service.api.native.requests` has their
+  types. In the query, ``exact_keys`` is spelled ``exact-keys``, and ``from_`` is spelled ``from``.
+* ``body`` gets the decoded JSON body.
+* ``params`` gets the parameters that all reads have, such as ``stale``.
+* The result is sent as JSON. To add headers, wrap it in a :class:`JsonResponse`.
+* For an error, raise :class:`~service.api.native.problems.Problem`.
+
+The OpenAPI document is generated from the same signature.
+"""
+
+import inspect
+from collections.abc import Callable
+from copy import copy
+from functools import update_wrapper
+from typing import Annotated, Any, Generic, NamedTuple, Self, TypeVar
+
+from flask import Blueprint, request
+
+from service.api.http.errors import RequestRefused
+from service.api.http.params import Params, parse, parse_for_write
+from service.api.http.responses import JSON, OK, json, pretty
+from service.api.http.types import Headers, ResponseTuple
+from service.api.native.problems import problem_response
+from service.api.native.requests import BYTES, TEXT, Body, Parser
+from service.api.services import request_params, services
+from service.errors import BackendError
+
+Document_co = TypeVar("Document_co", covariant=True)
+Marker = TypeVar("Marker")
+
+
+class JsonResponse(Generic[Document_co]):
+    """A document with headers. It is encoded at once, so a thread can do this work, and many
+    requests can share the bytes.
+    """
+
+    def __init__(self, document: Document_co, headers: Headers | None = None) -> None:
+        self._body, self._headers = json(document), headers or []
+
+    def with_headers(self, headers: Headers) -> Self:
+        """Return a copy with additional headers."""
+        made = copy(self)
+        made._headers = [*headers, *self._headers]  # noqa: SLF001 - an object of this class
+        return made
+
+    def response(self, *, indent: bool = False) -> ResponseTuple:
+        """Create the response."""
+        return pretty(self._body) if indent else self._body, OK, [JSON, *self._headers]
+
+
+class Media(NamedTuple):
+    """Marks the result of a view that encodes its own response, as an argument of ``Annotated``.
+
+    :param documents: the possible types of the JSON objects in the response.
+    """
+
+    content_type: str
+    documents: tuple[type, ...] = ()
+
+
+PlainText = Annotated[ResponseTuple, Media("text/plain")]
+
+
+def marker_of(annotation: object, default: Marker) -> Marker:
+    """Return the argument of an ``Annotated`` type that has the same class as ``default``."""
+    markers = getattr(annotation, "__metadata__", ())
+    return next((one for one in markers if isinstance(one, type(default))), default)
+
+
+class NativeView:
+    """Calls a view with the arguments that its signature asks for, and encodes its result.
+
+    :ivar query: the keyword-only parameters with their parsers, by their names in the query.
+    """
+
+    def __init__(self, view: Callable[..., Any], any_datacenter: bool) -> None:
+        update_wrapper(self, view)
+        self._view, self._any_datacenter = view, any_datacenter
+        self.signature = inspect.signature(view)
+        # Probes and scrapers may send any parameters, so Consul's rules don't apply to them.
+        self._is_text = self.signature.return_annotation is PlainText
+        self.query: dict[str, tuple[inspect.Parameter, Parser]] = {}
+        for name, one in self.signature.parameters.items():
+            if one.kind is one.KEYWORD_ONLY:
+                parser = marker_of(one.annotation, TEXT if one.annotation is str else BYTES)
+                self.query[name.rstrip("_").replace("_", "-")] = one, parser
+
+    def __call__(self, **variables: object) -> Any:
+        """Handle the current request. ``variables`` are those of the path."""
+        reads = request.method == "GET" or "params" in self.signature.parameters
+        params = request_params(parse if reads and not self._is_text else parse_for_write)
+        if not self._any_datacenter:
+            services().access.check_datacenter(params)
+        result = self._view(**variables, **self._arguments(params))
+        if isinstance(result, tuple):
+            return result
+        encoded = result if isinstance(result, JsonResponse) else JsonResponse(result)
+        return encoded.response(indent=params.pretty)
+
+    def _arguments(self, params: Params) -> dict[str, object]:
+        found = {
+            one.name: parser.parse(name, params.query.get(name, ()))
+            for name, (one, parser) in self.query.items()
+            if name in params.query or one.default is one.empty
+        }
+        if "params" in self.signature.parameters:
+            found["params"] = params
+        if body := self.signature.parameters.get("body"):
+            reader = marker_of(body.annotation, Body())
+            found["body"] = reader.read(request.environ, body.annotation)
+        return found
+
+
+class NativeBlueprint(Blueprint):
+    """A blueprint whose views follow the rules of this module.
+
+    :param module: the ``__name__`` of the module with the views.
+    :param any_datacenter: ignore ``?dc``, and don't refuse a request for another datacenter.
+    """
+
+    def __init__(self, module: str, *, any_datacenter: bool = False) -> None:
+        super().__init__(module.replace(".", "_"), module)
+        self._any_datacenter = any_datacenter
+        for kind in (RequestRefused, BackendError):
+            self.register_error_handler(kind, _handle_error)
+
+    def route(self, rule: str, **options: Any) -> Callable[[Any], Any]:
+        """Decorate a view. Flask's ``get``, ``put``, ``post`` and ``delete`` call this method."""
+        add = super().route(rule, **options)
+        return lambda view: add(NativeView(view, self._any_datacenter))
+
+
+def _handle_error(error: RequestRefused | BackendError) -> ResponseTuple:
+    return problem_response(error, request.method, request.environ)

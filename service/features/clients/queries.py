@@ -1,0 +1,32 @@
+"""How the views of all features learn about the clients of the cluster."""
+
+from functools import partial
+
+import gevent
+
+from service.api.services import Services, services
+from service.features.clients.batches import Batches
+from service.features.clients.model import AskSurvey, Survey
+from service.features.clients.states import View
+from service.ipc.client import AgentClient
+
+PAUSE_SECONDS = 0.1
+"""The pause between two surveys. It limits the work that requests can cause in the agents."""
+
+
+def current_view() -> View:
+    """Ask all members for their clients. The requests of a worker share their surveys."""
+    return services().instance(_surveys).submit(None)
+
+
+def _surveys(shared: Services) -> Batches[None, View]:
+    return Batches(partial(_survey, shared.backend), PAUSE_SECONDS)
+
+
+def _survey(backend: AgentClient, requests: list[None]) -> list[View]:
+    survey = backend.ask_feature(AskSurvey(), Survey)
+    view = View(survey.unreachable)
+    for page in survey.pages:
+        view.add(page)
+        gevent.sleep(0)
+    return [view] * len(requests)

@@ -1,0 +1,44 @@
+"""The responses to reports. Another feature can fill them."""
+
+from collections.abc import Callable
+from typing import Annotated, TypedDict
+
+from service.api.openapi.annotations import note
+from service.api.services import Services
+from service.features.clients.model import Report
+
+
+class NewKey(TypedDict):
+    """A key of a candidate."""
+
+    Key: str
+    New: Annotated[bytes | None, note("Null deletes the key.")]
+
+
+class Candidate(TypedDict, total=False):
+    """The change that a process shall try."""
+
+    Rollout: str
+    Base: Annotated[int, note("The stored keys must be from this index or a later one.")]
+    Keys: Annotated[list[NewKey], note("Left out if the report already names this rollout.")]
+
+
+class Receipt(TypedDict, total=False):
+    """The response to a report."""
+
+    Index: Annotated[int, note("A receipt with a lower index than an earlier one is outdated.")]
+    Next: Annotated[float, note("Report again after at most this number of seconds.")]
+    Trial: Candidate
+
+
+Receipts = Callable[[Report], Receipt]
+
+
+class ReceiptSource:
+    """Where a worker gets its receipts. They are empty unless a feature replaces ``prepare``.
+
+    :ivar prepare: is called for each batch of reports.
+    """
+
+    def __init__(self, _shared: Services) -> None:
+        self.prepare: Callable[[], Receipts] = lambda: lambda _report: {}

@@ -1,0 +1,1 @@
+"""What the routes of the history share with the routes of other features."""

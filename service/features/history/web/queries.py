@@ -1,0 +1,214 @@
+"""How the views of all features read the history, and how they report its refusals."""
+
+import re
+from collections.abc import Callable, Hashable, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from sqlite3 import Connection
+from typing import Annotated, NamedTuple, TypeVar, cast
+
+import msgspec
+from flask import request
+
+from service.api.http import cluster_id
+from service.api.http.params import NO_PARAMS, Params
+from service.api.http.responses import FILTERED
+from service.api.http.types import Environ, Headers
+from service.api.native.problems import Problem
+from service.api.native.requests import FOLDER_BYTES_MAX, Parser
+from service.api.native.views import JsonResponse
+from service.api.openapi.annotations import note
+from service.api.reads.consistency import effective, evaluate
+from service.api.services import Services, services
+from service.domain.acl.authorizer import Authorizer
+from service.domain.acl.rules import READ
+from service.domain.quoting import quote_start
+from service.domain.results import HistoryResult
+from service.errors import LevelTooLow
+from service.features.history import errors, past, rows, undo
+from service.features.history.changes import Selection
+from service.features.history.errors import Refused
+from service.ipc.problems import ProblemType
+from service.store.disk import engine
+
+_EPOCH = datetime.fromtimestamp(0, UTC)
+_INDEX = re.compile(r"[0-9]{1,19}")
+# An unescaped plus sign in a query arrives as a space.
+_TIME = re.compile(
+    r"(\d{4}-\d\d-\d\d)[Tt ](\d\d:\d\d:\d\d(?:\.\d{1,9})?)([Zz]|[-+ ]\d\d:\d\d)", re.ASCII
+)
+
+_REFUSALS = {
+    errors.TRIMMED: (
+        410,
+        "The history does not reach back this far",
+        "the history does not reach back this far; the oldest index that works is {index}",
+    ),
+    errors.PURGED: (
+        410,
+        "An old value is not kept",
+        "the old value of {keys} is not kept; the oldest index that works is {index}",
+    ),
+    errors.NO_SUCH_CHANGE: (404, "The change does not exist", "no change of keys has this index"),
+    errors.CHANGED_SINCE: (
+        409,
+        "A key has changed since",
+        "changed since: {keys}; nothing was written",
+    ),
+    errors.LOCKED: (409, "A key is locked", "locked by a session: {keys}; nothing was written"),
+    errors.TOO_MANY_KEYS: (
+        413,
+        "The change is too large",
+        f"more than {undo.KEYS_MAX} keys would change; roll back smaller prefixes",
+    ),
+    errors.CURRENT_VALUE: (
+        409,
+        "The value is the current one",
+        "this revision is the current value of {keys}; replace or delete the key first",
+    ),
+    errors.TOO_MANY_RULES: (
+        400,
+        "There are too many rules",
+        f"at most {errors.RULES_MAX} prefixes can have a rule for their old values",
+    ),
+}
+"""The status, the title and the text for each kind of refusal."""
+
+Found = TypeVar("Found")
+
+
+class Moment(NamedTuple):
+    """An index or a time that a client has named.
+
+    :param name: the parameter, for error messages.
+    :param number: an index, or milliseconds since 1970.
+    """
+
+    name: str
+    number: int
+    is_time: bool = False
+
+    @classmethod
+    def parse(cls, name: str, text: str) -> "Moment":
+        """Parse an index or a time.
+
+        :raises Problem: when the text is neither.
+        """
+        if _INDEX.fullmatch(text):
+            return cls(name, int(text))
+        if found := _TIME.fullmatch(text):
+            zone = found[3].upper().replace(" ", "+")
+            with suppress(ValueError, OverflowError):
+                time = datetime.fromisoformat(f"{found[1]}T{found[2]}{zone}")
+                return cls(name, (time - _EPOCH) // timedelta(milliseconds=1), is_time=True)
+        expected = "expected an index, or a time such as 2026-01-31T14:30:00Z"
+        raise Problem(400, f"{name} is {quote_start(text)}; {expected}")
+
+    def resolve(self, connection: Connection) -> int:
+        """Return the index.
+
+        :raises Problem: when the index is in the future.
+        """
+        if self.is_time:
+            return past.index_at(connection, self.number)
+        if self.number > (now := past.now(connection)):
+            text = f"{self.name} is {self.number}, which is in the future; the last index is {now}"
+            raise Problem(400, text)
+        return self.number
+
+
+MomentParameter = Annotated[
+    Moment | None,
+    Parser(lambda name, value: Moment.parse(name, value.decode(errors="surrogateescape"))),
+    note("An index, or an RFC 3339 time for the last change at or before it."),
+]
+
+
+def select(who: Authorizer, prefix: bytes) -> Selection:
+    """The changes below a prefix that a client may see. The schemas and the rollouts of the folders
+    around the prefix belong to it. Changes without keys and folder belong only to the empty prefix.
+    """
+    around = (prefix[: slash.end()] for slash in re.finditer(b"/", prefix[:FOLDER_BYTES_MAX]))
+    folders = tuple(one for one in around if who.may_on_all(READ, one))
+    return Selection(who.ranges(prefix), not prefix and who.may_manage(), folders=folders)
+
+
+def read(
+    shared: Services,
+    environ: Environ,
+    params: Params,
+    query: Callable[[Authorizer, Connection], Found],
+    name: Hashable = None,
+) -> tuple[Found, Headers]:
+    """Read the history in a thread, with the permissions and the consistency of a request.
+
+    :param name: see :meth:`service.api.reads.queries.StateReads.in_transaction_as`.
+    :returns: the result of ``query``, and the headers of the response.
+    :raises LevelTooLow: when the history has not begun yet.
+    """
+    if params.index:
+        raise Problem(400, "this request does not wait for changes; use GET /v1/watch")
+
+    def checked(who: Authorizer, connection: Connection) -> tuple[Found, int]:
+        if (level := engine.level(connection)) < rows.LEVEL:
+            raise LevelTooLow(rows.LEVEL, level)
+        try:
+            return query(who, connection), past.now(connection)
+        except Refused as refused:
+            raise problem_of(refused) from None
+
+    access, token = shared.access, partial(shared.permissions.token, environ)
+    run = partial(access.reads.in_transaction_as, token, checked, name=name)
+    (found, index), local = evaluate(shared.backend, params, run)
+    # These responses name their cluster even if the client has not asked.
+    cast("dict[str, str]", environ).setdefault(cluster_id.VARIABLE, cluster_id.ANY)
+    return found, [*access.index_headers(index, local), *effective(local)]
+
+
+def read_fresh(query: Callable[[Authorizer, Connection], Found]) -> Found:
+    """Run a query on an up-to-date state, with the permissions of the current request."""
+    return read(services(), request.environ, NO_PARAMS, query)[0]
+
+
+def show(
+    params: Params,
+    prefixes: Sequence[bytes],
+    query: Callable[[Authorizer, Connection], Found],
+    name: Hashable = None,
+) -> JsonResponse[Found]:
+    """Respond to the current request with the JSON document that a query returns.
+
+    :param prefixes: the keys that the request asks for, if the result is filtered by the ACL.
+    :param name: see :func:`read`.
+    """
+
+    def encoded(who: Authorizer, connection: Connection) -> JsonResponse[Found]:
+        is_filtered = not all(who.may_on_all(READ, prefix) for prefix in prefixes)
+        return JsonResponse(query(who, connection), [FILTERED] if is_filtered else [])
+
+    response, headers = read(services(), request.environ, params, encoded, name)
+    return response.with_headers(headers)
+
+
+def outcome(encoded: bytes) -> HistoryResult:
+    """Decode the result of a command.
+
+    :raises Refused: when the command was refused.
+    """
+    result = msgspec.msgpack.decode(encoded, type=HistoryResult)
+    if result.refusal is not None:
+        raise Refused(*result.refusal)
+    return result
+
+
+def problem_of(refused: Refused) -> Problem:
+    """Put a refusal of the history into words."""
+    status, title, text = _REFUSALS[refused.kind]
+    detail = text.format(keys=", ".join(map(quote_start, refused.keys)), index=refused.index)
+    problem = Problem(ProblemType(refused.kind, status, title), detail)
+    if refused.keys:
+        problem.fields["keys"] = [key.decode(errors="replace") for key in refused.keys]
+    if refused.index is not None:
+        problem.fields["oldest"] = refused.index
+    return problem
