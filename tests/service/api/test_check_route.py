@@ -24,6 +24,8 @@ class Backend:
     :ivar error: raised instead of an answer.
     """
 
+    met = False
+
     def __init__(self, error: BackendError | None = None) -> None:
         self.error = error
         self.asked: list[object] = []
