@@ -28,6 +28,11 @@ _REFERENCE = "#/components/schemas/{name}"
 _VARIABLE = re.compile(r"<(?:\w+:)?(\w+)>")
 _JSON = "application/json"
 _TEXT = {"type": "string"}
+# These come before the router, as in Consul. OpenAPI can't say that a body is optional.
+_PATH_RESPONSES = {
+    "301": {"description": "The path contains //, /./ or /../. Location has the clean path."},
+    "400": {"description": "An Error, or no body if the path has unprintable characters."},
+}
 _READ_PARAMETERS = {
     "stale": "If present, the node responds without asking the leader.",
     "consistency": "With available, the node also responds without a leader.",
@@ -100,6 +105,8 @@ def _operation(rule: Rule, view: NativeView, schemas: Schema) -> Schema:
             "default": {"$ref": "#/components/responses/Error"},
         },
     }
+    if rule.arguments:
+        operation["responses"] |= _PATH_RESPONSES
     if body := view.signature.parameters.get("body"):
         operation["requestBody"] = {"required": True, "content": _content(body.annotation, schemas)}
     return operation
