@@ -73,7 +73,7 @@ def index(response: requests.Response) -> int:
 
 
 def expires(headers: Mapping[str, str]) -> datetime | None:
-    """Return the deadline that a response names; None if it names none."""
+    """Return the time at which a key expires, from the response's headers; None without a TTL."""
     told = headers.get(EXPIRES_HEADER)
     try:
         return None if told is None else datetime.fromisoformat(told)
@@ -135,14 +135,16 @@ def problem(response: requests.Response) -> dict[str, Any]:
 
 
 def error_class(status: int, details: Mapping[str, Any]) -> type[ClientError]:
-    """The class of the error for a request that had no effect; ``details`` is its problem."""
+    """Choose the exception class for a rejected request, from the HTTP status and the JSON error
+    body ``details``.
+    """
     if status == 422 and (not details or "violations" in details):
         return errors.SchemaViolated
     return _ERRORS.get(status, ClientError)
 
 
 def log_warning(response: requests.Response) -> None:
-    """Log the warning of a schema about a written value. For an apply, the plan has it."""
+    """Log the node's warning that a PUT has written a value which does not match its schema."""
     if (warning := response.headers.get(WARNING_HEADER)) and response.request.method == "PUT":
         logging.getLogger("kvorum").warning("warning: %s", escaped(warning))
 

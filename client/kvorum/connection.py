@@ -72,7 +72,7 @@ class Closable(Protocol):
     """Something that ends when its client is closed."""
 
     def close(self) -> None:
-        """End it."""
+        """Stop this object's work, because its client is being closed."""
 
 
 class _Latest(threading.local):
@@ -189,12 +189,12 @@ class Connection:
         process.session.close()
 
     def record_write(self, index: int) -> None:
-        """Raise :attr:`index` to the index of a write."""
+        """Set :attr:`index` to the index of a write, if that index is higher."""
         with self._process().lock:
             self.index = max(self.index, index)
 
     def write_headers(self, once: Once | None, author: str, reason: str) -> Headers:
-        """The headers of a write that the node can recognize if it is repeated."""
+        """Build the headers of a write: its idempotency key, its author and its reason."""
         return (once or Once.new()).headers | attribution(author, reason)
 
     def found(self, response: requests.Response) -> requests.Response:
@@ -289,14 +289,17 @@ class Connection:
         return request._replace(answer_seconds=min(self._answer_seconds, FAILOVER_SECONDS))
 
     def avoid(self, url: str) -> None:
-        """Begin later requests with the node after this one."""
+        """Send later requests first to the node that follows ``url`` in the list of addresses."""
         if url == self._preferred:
             self._preferred = self.urls[(self.urls.index(url) + 1) % len(self.urls)]
 
     def _conclude(
         self, url: str, request: Request, doubt: ClientError | None, since: Headers
     ) -> requests.Response:
-        """Make one attempt. Return the response if it decides the request, and raise otherwise."""
+        """Send a request to one node. Return the response if it is final, and raise a
+        :class:`ClientError` otherwise. ``doubt`` is the error of an earlier attempt that may have
+        taken effect.
+        """
         if doubt is not None:
             self._check_kvorum(url)
             # A first attempt needs no index, and an old index would make the node refuse it.
@@ -311,7 +314,9 @@ class Connection:
         return response
 
     def _check_kvorum(self, url: str) -> None:
-        """Refuse to repeat a write at Consul, which ignores the idempotency key."""
+        """Raise an error unless the server is kvorum. Consul ignores idempotency keys, so it could
+        apply a repeated write twice.
+        """
         if not self._is_kvorum:
             request = Request("GET", "/livez")
             response = self.attempt(url, request)
@@ -483,7 +488,7 @@ def _summary(failures: Sequence[ClientError], doubt: ClientError | None) -> Clie
 
 
 def attribution(author: str, reason: str) -> dict[str, str]:
-    """The headers that say who makes a change, and why. A header has only one line."""
+    """Build the headers that say who makes a change, and why. Each text is put on one line."""
     texts = {"X-Change-Author": author, "X-Change-Reason": reason}
     lines = {name: escaped(" ".join(text.split())) for name, text in texts.items()}
     return {name: _as_sent(line) for name, line in lines.items() if line}

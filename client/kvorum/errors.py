@@ -87,7 +87,7 @@ class Conflict(ClientError):
 
     @property
     def keys(self) -> list[str]:
-        """The first keys that are in the way."""
+        """The keys that have caused the conflict; only the first ones if there are many."""
         return list(self.problem.get("keys", ()))
 
 
@@ -96,7 +96,7 @@ class HistoryGone(ClientError):
 
     @property
     def oldest(self) -> int | None:
-        """The oldest index that works; None if the node has named none."""
+        """The oldest index at which the history can still be read; None if the node gave none."""
         return self.problem.get("oldest")
 
 

@@ -41,14 +41,12 @@ class TlsAdapter(HTTPAdapter):
         super().__init__(**pools)
 
     def build_connection_pool_key_attributes(self, request: Any, *given: Any, **named: Any) -> Any:
-        """See the base class. Requests with the same attributes share a pool of connections."""
+        """Return the host and TLS settings by which ``requests`` selects a connection pool."""
         host, _ = super().build_connection_pool_key_attributes(request, *given, **named)
         return host, self._tls
 
     def cert_verify(self, conn: Any, url: str, verify: Any, cert: Any) -> None:
-        """See the base class. Does nothing, because the TLS context already contains all
-        settings.
-        """
+        """Skip the certificate setup of ``requests``, because the TLS context has all settings."""
 
 
 def adapters(variables: Variables) -> Callable[..., HTTPAdapter]:

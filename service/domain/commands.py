@@ -100,7 +100,8 @@ class Txn(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=6):
 
 
 class BoundedTxn(Txn, frozen=True, tag=13):
-    """A transaction whose reads have the limit of :mod:`service.store.rows.txn_reads`.
+    """A transaction that reads only permitted keys, and fails if its results exceed the size limit
+    in :mod:`service.store.rows.txn_reads`.
 
     :param readable: maps a prefix of ``get-tree`` to the ranges of keys that the client may read.
         The client may read all keys of any other prefix.
@@ -247,8 +248,8 @@ class SwitchAcl(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=32):
 
 
 class KeepNote(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=33):
-    """Store a value that only the nodes use. If a value with this name exists, nothing changes. So
-    a name can also mark something that may happen only once.
+    """Store a named internal value, which clients can't see. An existing value is never
+    overwritten, so the name can also record that a one-time action has happened.
     """
 
     name: str
@@ -440,7 +441,8 @@ class Once(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=41):
 
 
 class Checked(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=78):
-    """Apply a command whose values a worker has checked, unless the rules have changed since.
+    """Wraps a command whose values a worker has validated against their schemas. The command is
+    applied only if these schemas have not changed since.
 
     :param version: see :class:`service.domain.effects.Checks`.
     """

@@ -120,10 +120,12 @@ def _of_operations(operations: Sequence[TxnOperation]) -> Effects:
 
 
 class Checks(NamedTuple):
-    """The prefixes whose values a worker must check before they enter the log. The nodes can't
-    check a value when they apply it, because the leader may have acknowledged it
-    (docs/design/consensus.md). So they apply such a value only within a
-    :class:`service.domain.commands.Checked`.
+    """The prefixes that have a schema, and the versions of these schemas.
+
+    A worker validates values before they enter the log. Validating them while they are applied
+    would be too late, because the leader may already have acknowledged the write
+    (docs/design/consensus.md). So nodes apply a value below these prefixes only if its command is
+    wrapped in :class:`service.domain.commands.Checked`.
 
     :param version: the index at which the rules for the values have last changed.
     :param indexes: for each prefix, the index at which its rules were set.
@@ -136,13 +138,15 @@ class Checks(NamedTuple):
     has_digests: bool = False
 
     def version_for(self, names: list[bytes]) -> int:
-        """A number that stands for the rules of some keys and folders. If it is a digest, a change
-        of other rules does not outdate it.
+        """Return a version number for the schemas that apply to these keys and folders. With
+        ``has_digests``, it depends only on these schemas; otherwise it changes with any schema.
         """
         return self._digest(names) if self.has_digests else self.version
 
     def is_current(self, version: int, names: list[bytes]) -> bool:
-        """Whether the rules are still those for which :meth:`version_for` has returned a number."""
+        """Whether the schemas of ``names`` are unchanged since :meth:`version_for` returned
+        ``version``.
+        """
         return version == self.version or version == self._digest(names)
 
     def _digest(self, names: list[bytes]) -> int:
@@ -154,7 +158,9 @@ class Checks(NamedTuple):
         return int.from_bytes(digest.digest())
 
     def stops(self, command: Command) -> bool:
-        """Whether a command has a value that needs a check, and does not say that it had one."""
+        """Whether a command must be refused, because it writes below a prefix with a schema and is
+        not marked as validated.
+        """
         if not self.prefixes:
             return False
         return any(key.startswith(self.prefixes) for key, _ in unchecked_values(command))
@@ -164,7 +170,7 @@ NO_CHECKS = Checks()
 
 
 def checked_names(command: Command) -> list[bytes]:
-    """The keys or the folder on whose rules the check of a command depends."""
+    """Return the keys whose schemas apply to a command; for a rollout, return its prefix."""
     inner = command.command if isinstance(command, commands.Once) else command
     if isinstance(inner, StartRollout):
         return [inner.prefix]

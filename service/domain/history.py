@@ -1,4 +1,6 @@
-"""The commands of the history; see :mod:`service.domain.commands`. All indexes are data indexes."""
+"""The commands that undo changes, purge old values and limit the history. Their indexes are those
+that clients see (:mod:`service.store.index_offset`).
+"""
 
 from typing import Annotated
 

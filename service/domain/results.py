@@ -129,8 +129,8 @@ class AclMoved(Redacted, msgspec.Struct, array_like=True, frozen=True):
 
 
 class Unchecked(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=0):
-    """The result of a command whose values were not checked against the present rules; see
-    :class:`service.domain.effects.Checks`. The command was not applied.
+    """The result of a command that was not applied, because its values were not validated against
+    the current schemas; see :class:`service.domain.effects.Checks`.
     """
 
 

@@ -12,7 +12,7 @@ from service.domain.redaction import Redacted
 
 
 class NewValue(Redacted, msgspec.Struct, array_like=True, frozen=True):
-    """What a change makes of a key.
+    """The new value of one key in a rollout, or the deletion of the key.
 
     :param name: the key without the prefix of the rollout.
     :param value: None deletes the key.
@@ -25,7 +25,7 @@ class NewValue(Redacted, msgspec.Struct, array_like=True, frozen=True):
 
 
 class Instance(Redacted, msgspec.Struct, array_like=True, frozen=True):
-    """All processes with one name.
+    """A running application in a rollout: all client processes that report the same name.
 
     :param processes: a short digest of the id of each process.
     """
@@ -35,7 +35,9 @@ class Instance(Redacted, msgspec.Struct, array_like=True, frozen=True):
 
 
 class TrialRole(enum.IntEnum):
-    """Whether an instance gets the candidate, and whether it is the first one of its group."""
+    """Whether an instance was chosen to try a rollout's values, and if so, whether it is the first
+    in its group to try them.
+    """
 
     NONE = 0
     CHOSEN = 1
@@ -43,7 +45,9 @@ class TrialRole(enum.IntEnum):
 
 
 class Standing(enum.IntEnum):
-    """Whether the failures of an instance count."""
+    """Whether a rollout blames an instance's failures on the change. For example, it does not if
+    the instance was already unhealthy before.
+    """
 
     NEW = 0  # it has been neither healthy nor unhealthy yet
     COUNTS = 1
@@ -52,11 +56,11 @@ class Standing(enum.IntEnum):
 
 
 class WitnessRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=0):
-    """An instance that uses the changed keys.
+    """What a rollout stores about one application instance that uses the changed keys.
 
     :param group: the id of its group.
-    :param process: the digest of its oldest process; empty if none runs. So a new leader misses the
-        instance even if the node with its reports has died too.
+    :param process: the digest of its oldest process; empty if none runs. With it, a new leader
+        notices that the instance has vanished, even if the node with its reports has died too.
     :param failure: why it is failing, as a sentence without the name; empty if it is not.
     :param failures: how often it has recently begun to fail.
     :param crashes: how often it has crashed with the change.
@@ -74,7 +78,9 @@ class WitnessRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=
 
 
 class GroupState(enum.IntEnum):
-    """How far the first instance of a group is. The last four say why the group was skipped."""
+    """The progress of a group's first trial, in which one instance tests the change. ``EMPTY``,
+    ``UNHEALTHY``, ``SHORT_LIVED`` and ``LATE`` are reasons why the rollout has skipped the group.
+    """
 
     PENDING = 0
     TRYING = 1
@@ -86,9 +92,10 @@ class GroupState(enum.IntEnum):
 
 
 class GroupRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=1):
-    """Instances that should react alike.
+    """What a rollout stores about a group: the instances with the same prefixes, settings model and
+    label, which should react to a change in the same way.
 
-    :param tries: how many first instances it has had.
+    :param tries: how many instances were chosen, one after another, to try the change first.
     """
 
     id: bytes
@@ -107,7 +114,7 @@ class Progress(Redacted, msgspec.Struct, array_like=True, frozen=True):
     :param baseline: the number of healthy instances at its start; None before the first look.
     :param passed: the number of steps that have passed.
     :param total: the number of instances that use the changed keys now.
-    :param waiting: continues "waiting for".
+    :param waiting: what the rollout waits for, as the text that follows "waiting for".
     """
 
     confirm_ms: Natural
@@ -143,10 +150,11 @@ class StartRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=7
 
 
 class UpdateRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=84):
-    """Store what the leader has found and chosen. Only the leader proposes this command.
+    """Store a rollout's progress, and its changed records of instances and groups. Only the leader
+    proposes this command.
 
     :param version: change nothing unless the rollout has had exactly this number of updates.
-    :param removed: the ids of records.
+    :param removed: the ids of the records to delete.
     """
 
     id: Natural
@@ -173,8 +181,8 @@ class WriteRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=8
 
     :param watched: at level 4, the healthy instances that use the keys.
     :param acl_index: change nothing unless this is still the index of the ACL's last change.
-    :param checks_version: the same for the rules for values.
-    :param origin: that of the rollout.
+    :param checks_version: change nothing unless the schemas still have this version.
+    :param origin: who has started the rollout.
     """
 
     id: Natural

@@ -50,7 +50,8 @@ class Base(Protocol):
         ...
 
     def count(self, key: bytes, value: bytes) -> None:
-        """Count a result that comes from an earlier operation instead of the state.
+        """Count a returned key towards the response's size limit. This is for keys that the
+        transaction itself has written, which are not read from the state.
 
         :raises OperationFailed: when the results are too large for a response.
         """

@@ -87,7 +87,8 @@ def execute(
 
 @dataclass(slots=True)
 class _Group:
-    """Consecutive commands; see :data:`service.store.registry.Observer`.
+    """Consecutive commands that are applied together: either writes whose keys are known in
+    advance, or one other command. See :data:`service.store.registry.Observer`.
 
     :ivar start: the position of the first command in the batch.
     :ivar compared: the keys whose ModifyIndex the conditions need.

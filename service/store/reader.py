@@ -349,7 +349,7 @@ def _open_current(data_dir: Path) -> _Connections:
 
 
 def _point_read(read: statements.KeyRead, key: bytes, opened: _Connections) -> Found:
-    """Read a key in a way that also works before all tables exist."""
+    """Read a key with a statement for the file's feature level, which may lack newer tables."""
     with opened.borrow() as connection:
         _position(opened, connection)
         statement = read.at_level(engine.level(connection))

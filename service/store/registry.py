@@ -78,7 +78,7 @@ class Registry:
         self._checks = next((part.checks for part in parts if part.checks), None)
 
     def checks(self, connection: Connection) -> Checks:
-        """Read which values need a check."""
+        """Read the prefixes that have a schema, and the versions of these schemas."""
         return NO_CHECKS if self._checks is None else self._checks(connection)
 
     def apply(

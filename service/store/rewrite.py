@@ -23,8 +23,8 @@ SYNC_SECONDS = 0.05
 
 
 class Rewrite:
-    """One attempt. Call :meth:`prepare`, :meth:`finish` and :meth:`KvMachine.adopt`, and in any
-    case :meth:`close`.
+    """One attempt to copy the state into a fresh file. Call :meth:`prepare`, :meth:`finish` and
+    :meth:`KvMachine.adopt` in this order, and in any case :meth:`close`.
 
     :ivar cancelled: any thread may set this to True, so that :meth:`prepare` fails soon.
     """
@@ -113,7 +113,7 @@ class Rewrite:
             copying.result()
 
     def _catch_up(self, copy: KvMachine) -> None:
-        """Apply the entries that are waiting now."""
+        """Apply to the copy the queued entries that the live state has already applied."""
         remaining = len(self._entries)
         while remaining:
             if self.cancelled:

@@ -86,7 +86,8 @@ class RecordKind(NamedTuple):
 
 @dataclass(frozen=True)
 class Archived:
-    """Says that archives in kvorum's format contain a table, and which rows a restore refuses.
+    """Marks a table as part of backups in kvorum's format, and defines which of its rows a restore
+    refuses as invalid.
 
     An archive can be crafted. Types and constraints are always checked. In addition, refuse each
     row that could make a command fail or a task repeat itself for ever.

@@ -82,12 +82,12 @@ class _Contents:
         self.items = self.containers = 0
 
     def take_list(self, items: list[Value]) -> list[Value]:
-        """Count a list."""
+        """Add the items of a decoded list to the count, and return the list."""
         self._count(len(items))
         return items
 
     def take_map(self, pairs: list[tuple[Value, Value]]) -> dict[bytes, Value]:
-        """Count a map, and check its names."""
+        """Add the entries of a decoded map to the count, validate its keys, and return the map."""
         self._count(2 * len(pairs))
         found: dict[bytes, Value] = {}
         for name, value in pairs:

@@ -1,4 +1,6 @@
-"""The names of scheduled backups. A name says enough to choose a backup without reading it."""
+"""Creates and parses the file names of scheduled backups. A name contains the cluster, the index,
+the time and the number of keys, so a backup can be chosen without opening it.
+"""
 
 import calendar
 import re
@@ -39,7 +41,7 @@ def cluster_tag(cluster_id: str) -> str:
 
 
 def backups_among(names: Iterable[str]) -> list[Backup]:
-    """The backups among some names of files, sorted by cluster and index."""
+    """Parse the file names that belong to backups. Sort the result by cluster and index."""
     return sorted(filter(None, map(_parse, names)))
 
 

@@ -16,7 +16,9 @@ PARTIAL = ".partial"
 
 
 class Place(Protocol):
-    """Contains files. All methods raise :class:`kvorum.archive.errors.PlaceFailed`."""
+    """A storage location for backup files. Each method raises
+    :class:`kvorum.archive.errors.PlaceFailed` if it fails.
+    """
 
     def sizes(self) -> dict[str, int]:
         """Map the name of each file to its size in bytes. Folders are not searched."""
@@ -55,7 +57,7 @@ class Directory:
         self._path = path
 
     def sizes(self) -> dict[str, int]:
-        """See :class:`Place`. A missing directory has no files."""
+        """Map the name of each file to its size in bytes; empty if the directory is missing."""
         found = {}
         with self._explained("list"), suppress(FileNotFoundError):
             for path in self._path.iterdir():
@@ -66,13 +68,13 @@ class Directory:
 
     @contextmanager
     def open(self, name: str) -> Iterator[BinaryIO]:
-        """See :class:`Place`."""
+        """Open a file of the directory for reading."""
         with self._explained("read from"), (self._path / name).open("rb") as file:
             yield file
 
     def store(self, name: str, content: IO[bytes]) -> None:
-        """See :class:`Place`. The directory is created, but not its parents: a missing parent
-        usually means that a disk is not mounted.
+        """Write a file atomically and durably. The directory is created, but not its parents: a
+        missing parent usually means that a disk is not mounted.
         """
         partial = self._path / (name + PARTIAL)
         with self._explained("write to"):
@@ -91,7 +93,7 @@ class Directory:
             self._sync()
 
     def remove(self, name: str) -> None:
-        """See :class:`Place`."""
+        """Remove a file from the directory, if it exists."""
         with self._explained("delete from"):
             (self._path / name).unlink(missing_ok=True)
 

@@ -43,7 +43,7 @@ class Bucket:
             )
 
     def sizes(self) -> dict[str, int]:
-        """See :class:`kvorum.archive.places.Place`."""
+        """Map the name of each file directly below the prefix to its size in bytes."""
         with self._explained("list"):
             return {
                 one["path"]: one["size"] for one in self._store.list_with_delimiter()["objects"]
@@ -51,7 +51,7 @@ class Bucket:
 
     @contextmanager
     def open(self, name: str) -> Iterator[BinaryIO]:
-        """See :class:`kvorum.archive.places.Place`. The stream needs no temporary file."""
+        """Open a file of the bucket as a seekable stream, which downloads bytes on demand."""
         with self._explained(f"read {name} from"):
             size = self._store.head(name)["size"]
         with io.BufferedReader(_Object(self, name, size), PIECE_BYTES) as stream:
@@ -63,12 +63,12 @@ class Bucket:
             return memoryview(self._store.get_range(name, start=start, end=end))
 
     def store(self, name: str, content: IO[bytes]) -> None:
-        """See :class:`kvorum.archive.places.Place`. S3 shows only complete uploads."""
+        """Upload a file. S3 makes it visible only when the upload is complete."""
         with self._explained("write to"):
             self._store.put(name, content, chunk_size=PIECE_BYTES, max_concurrency=1)
 
     def remove(self, name: str) -> None:
-        """See :class:`kvorum.archive.places.Place`."""
+        """Remove a file from the bucket, if it exists."""
         with self._explained("delete from"), suppress(FileNotFoundError):
             self._store.delete(name)
 

@@ -41,7 +41,9 @@ def _refuses(port: int) -> bool:
 
 
 def _is_node(port: int) -> bool:
-    """Ask without the token, because other programs also use these ports."""
+    """Whether a kvorum node answers at a local port. The request carries no token, because an
+    unrelated program may listen there.
+    """
     connection = HTTPConnection(_HOST, port, timeout=_ANSWER_SECONDS)
     with closing(connection), suppress(OSError, HTTPException):
         connection.request("GET", "/livez")

@@ -1,4 +1,4 @@
-"""Converts the ways in which people name a moment to the two that a node accepts."""
+"""Converts a point in the history, such as "10m ago", to an index or an RFC 3339 time."""
 
 import re
 import time

@@ -63,7 +63,7 @@ class Attribution:
 
 @dataclass(frozen=True, slots=True)
 class Revision(Attribution):
-    """What a change has made of one key.
+    """One version of a key: its content after a change, and who made that change.
 
     :ivar content: None if the change deleted the key.
     """
@@ -88,7 +88,7 @@ class Change(Attribution):
     prefix: str = ""
 
     def revision(self, of: Difference) -> Revision:
-        """What this change has made of one of its keys."""
+        """Return the version of one key directly after this change."""
         shared = {field.name: getattr(self, field.name) for field in fields(Attribution)}
         return Revision(**shared, content=of.new)
 
@@ -143,7 +143,7 @@ def decoding(outcome: str = REJECTED) -> Iterator[None]:
 
 
 def difference(row: Any) -> Difference:
-    """Decode an entry of ``Keys``."""
+    """Decode the old and the new content of one key from a node's JSON."""
     return Difference(
         row["Key"], _content(row, "Old", "OldFlags"), _content(row, "New", "NewFlags")
     )

@@ -128,8 +128,8 @@ class Watch:
             pause = min(2 * pause, PAUSE_SECONDS_MAX)
 
     def connect(self) -> Generator[Change | Heartbeat]:
-        """The events of one connection, for a caller that reconnects by itself. This ends without
-        an error only if the watch is closed.
+        """Open one connection, and yield its events without reconnecting. The iteration ends
+        normally only if the watch is closed; a lost connection raises an error.
         """
         since = self._since if self.position is None else self.position
         parameters = {**self._parameters, **({} if since is None else {"since": since})}
@@ -164,8 +164,9 @@ class Watch:
 
     @contextmanager
     def _interruptible(self, response: requests.Response) -> Iterator[None]:
-        """Let :meth:`close` wake the reading thread. The HTTP library can close its descriptor at
-        any time, and the number may then belong to another file. So this uses a copy.
+        """Keep a duplicate of the response's socket, so that :meth:`close` can interrupt a blocked
+        read. The original descriptor is not safe for this: the HTTP library can close it at any
+        time, and another file may then get its number.
         """
         with socket.socket(fileno=socket.dup(response.raw.fileno())) as copy:
             self._socket = os.getpid(), copy, response.raw.fileno()

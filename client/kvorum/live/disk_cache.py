@@ -1,4 +1,4 @@
-"""The last good keys on disk, from which a process starts during an outage."""
+"""Caches the last valid keys on disk, so that an application can start during an outage."""
 
 import hashlib
 import json
@@ -36,7 +36,7 @@ def _default_directory() -> Path:
 
 @dataclass(repr=False)
 class _Waiting:
-    """A write that waits until its value has been in force for long enough."""
+    """A snapshot that is written to disk once the application has run with it for long enough."""
 
     snapshot: Snapshot
     value: object
@@ -44,8 +44,9 @@ class _Waiting:
 
 
 class DiskCache:
-    """One file, which all processes with the same addresses, prefixes and model share. The id of
-    the cluster can't name the file, because a process does not know this id during an outage.
+    """A cache file with the last valid keys. Processes with the same node addresses, prefixes and
+    settings model share it. The file name does not depend on the cluster's id, because a process
+    can't learn that id during an outage.
 
     :param directory: None for the default.
     :param model: its name and its version. Each version has its own file, because keys that are
@@ -67,19 +68,22 @@ class DiskCache:
         self._claim = ExitStack()
 
     def claim(self) -> None:
-        """Keep other versions from removing the file, until :meth:`close` or the process's end."""
+        """Mark the cache file as in use until :meth:`close`, so that processes with another version
+        of the settings model don't delete it.
+        """
         with suppress(OSError):
             self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._claim.enter_context(_claimed(self.path, alone=False))
 
     def close(self) -> None:
-        """Store nothing more, and give up the claim."""
+        """Stop writing the cache file, and release the lock that protects it from deletion."""
         self.cancel()
         self._claim.close()
 
     def load(self) -> list[Snapshot]:
-        """The copies of all versions, so that a new version of an application can start during an
-        outage, too. The cluster of the last written copy comes first, from its newest revision on.
+        """Read the cached snapshots of all versions of the settings model, so that a new version of
+        an application can start during an outage, too. Snapshots of the most recently cached
+        cluster come first, and within a cluster the newest revision comes first.
         """
         paths = []
         with suppress(OSError):
@@ -90,7 +94,9 @@ class DiskCache:
         return sorted(found, key=lambda one: (clusters.index(one.cluster), -one.revision))
 
     def has(self, snapshot: Snapshot) -> bool:
-        """Whether the file of this version is at least as new as a snapshot."""
+        """Whether the cache file already contains this snapshot's keys, or newer ones from the same
+        cluster.
+        """
         stored = _read(self.path)
         if stored is None or stored.cluster != snapshot.cluster:
             return False
@@ -99,10 +105,11 @@ class DiskCache:
         return not stored.is_behind(snapshot)
 
     def store_after(self, seconds: float, snapshot: Snapshot, value: object) -> None:
-        """Store a snapshot later, in place of the one that waits.
+        """Schedule a write of ``snapshot`` in ``seconds``. It replaces a pending write.
 
-        :param value: the settings that the snapshot makes. The time begins again only if they have
-            changed. Otherwise a busy key that no field reads would put off the write for ever.
+        :param value: the settings that were parsed from the snapshot. The delay restarts only if
+            they have changed. Otherwise frequent writes to an unused key would postpone the write
+            for ever.
         """
         if (before := self._waiting) is not None:
             if snapshot.is_behind(before.snapshot):
@@ -123,16 +130,20 @@ class DiskCache:
         in_background("kvorum-copy", wait_and_store)
 
     def cancel(self) -> None:
-        """Do not store the snapshot that waits."""
+        """Cancel the write that :meth:`store_after` has scheduled."""
         if (waiting := self._waiting) is not None:
             waiting.over.set()
 
     def after_fork(self) -> None:
-        """Forget the parent's write: its thread is gone, and its lock may be held for ever."""
+        """In a forked child, drop the pending write, because its thread exists only in the
+        parent.
+        """
         self._waiting = None
 
     def store(self, snapshot: Snapshot) -> None:
-        """Replace the file atomically, unless it is at least as new. A failure is only logged."""
+        """Write a snapshot to the cache file atomically, unless the file already has these keys or
+        newer ones. A failure is only logged.
+        """
         try:
             self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             with _locked(self.path.with_suffix(".lock")):
@@ -149,7 +160,9 @@ class DiskCache:
             self._has_warned = True
 
     def _remove_older(self, proven: Snapshot) -> None:
-        """Remove the files of versions that no longer run, because they may have purged values."""
+        """Delete the cache files of other model versions, unless they are in use or newer than
+        ``proven``. They may contain secrets that were since purged from the cluster.
+        """
         if not self.has(proven):
             return
         for path in set(self.path.parent.glob(f"{self._family}-*.json")) - {self.path}:
@@ -164,7 +177,7 @@ def _digest(content: object) -> str:
 
 
 def _read(path: Path) -> Snapshot | None:
-    """Return None for a file that is missing or damaged, or that another user could write."""
+    """Read a cache file. Return None if it is missing, damaged, or writable by another user."""
     with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
         with path.open("rb") as file:
             status = os.fstat(file.fileno())
@@ -204,7 +217,9 @@ def _private(path: str, flags: int) -> int:
 
 @contextmanager
 def _claimed(copy: Path, *, alone: bool) -> Iterator[None]:
-    """Hold the lock that the users of a copy share, or raise ``OSError``. Forks inherit it."""
+    """Hold the lock that marks a cache file as in use: shared, or exclusive with ``alone``. Raise
+    ``OSError`` instead of waiting. Forked children inherit the lock.
+    """
     with open(copy.with_suffix(".used"), "a+b", buffering=0, opener=_private) as file:
         if sys.platform != "win32":
             fcntl.flock(file, (fcntl.LOCK_EX if alone else fcntl.LOCK_SH) | fcntl.LOCK_NB)
@@ -213,7 +228,9 @@ def _claimed(copy: Path, *, alone: bool) -> Iterator[None]:
 
 @contextmanager
 def _locked(path: Path) -> Iterator[None]:
-    """Exclude other writers. This waits only briefly, because the other process may be stopped."""
+    """Hold the lock for writing a cache file. Wait only briefly for it, because its holder may be a
+    suspended process.
+    """
     with open(path, "ab", opener=_private) as file:
         if sys.platform == "win32":
             yield

@@ -31,7 +31,8 @@ class Invalid(KvorumError, ValueError):  # pydantic notes the place only of a Va
 
 
 def rejection(error: BaseException, values: Iterable[bytes], key: str = "") -> Invalid:
-    """Describe an error of the application's code. The result does not refer to the error.
+    """Convert an exception from the application's code into :class:`Invalid`. The result keeps no
+    reference to the exception, which may contain secret values.
 
     :param values: the values of the keys.
     :param key: the key that the code has checked; empty if it has checked all settings.

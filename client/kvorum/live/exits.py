@@ -1,4 +1,6 @@
-"""Tells a crash from a normal end. ``atexit`` sees neither the exit code nor ``os._exit``."""
+"""Detects whether the process ends normally or crashes. ``atexit`` alone is not enough, because it
+does not get the exit code, and does not run for ``os._exit``.
+"""
 
 import atexit
 import gc
@@ -15,7 +17,9 @@ NORMAL_CODES = frozenset({0, 128 + signal.SIGINT, 128 + signal.SIGTERM})
 
 
 def crash_of_code(code: object) -> str:
-    """Describe the argument of ``sys.exit`` without a value. A normal end gives an empty text."""
+    """Describe the argument of ``sys.exit``, as in "exit code 1"; empty for a normal exit. A
+    message in the argument is left out, because it may contain a secret.
+    """
     number = code if isinstance(code, int) else int(code is not None)
     return "" if number in NORMAL_CODES or servers.is_recycled(number) else f"exit code {number:d}"
 
@@ -33,7 +37,9 @@ def crash_of(error: BaseException | None) -> str:
 
 
 def observe(end: Callable[[str], None]) -> None:
-    """Call a function when this process or a fork of it exits. It gets the crash, if any."""
+    """Arrange for ``end`` to be called when this process or a fork of it exits. Its argument
+    describes the crash, and is empty for a normal exit.
+    """
     exit_at_once, crashes = os._exit, list[str]()
 
     def _exit(status: int) -> None:

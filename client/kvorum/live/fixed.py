@@ -53,8 +53,9 @@ class _Stopped(BaseException):  # the application's "except Exception" must not 
 
 @contextmanager
 def until_settings() -> Iterator[None]:
-    """End the block where it first creates settings, before they connect. The modules that were
-    being imported stay in ``sys.modules``, with what they have defined so far.
+    """Run a ``with`` block only until its code first creates live settings, and abort it before
+    they connect. Partly imported modules stay in ``sys.modules``, so that the caller can get the
+    settings model from them.
     """
     _stops.append(_Stopped)
     try:
@@ -66,14 +67,18 @@ def until_settings() -> Iterator[None]:
 
 
 def fixed_keys() -> Keys | None:
-    """The keys that replace the cluster; None outside of tests. See also :func:`until_settings`."""
+    """Return the keys that :func:`fixed_settings` has set for a test; None if it is not in use.
+    Within :func:`until_settings`, raise the exception that aborts that block.
+    """
     if _stops:
         raise _stops[-1]
     return fields.merge(one.keys for one in _active) if _active else None
 
 
 def as_keys(values: Mapping[str, object]) -> Keys:
-    """The keys from which these values would be read."""
+    """Convert the values of settings fields into keys and values as the cluster would
+    store them.
+    """
     return dict(_flatten("", _plain(values)))
 
 

@@ -25,16 +25,19 @@ log = logging.getLogger("kvorum")
 
 
 class FailedAfterStart(Invalid):
-    """A failed check which shows that the program has started. It ends the start period."""
+    """A health check has failed, although the program has evidently finished starting. So the grace
+    period for the start ends, and the failure counts.
+    """
 
 
 class Health:
-    """The health of one process. One thread calls the check, and another one keeps the time. So a
-    check that hangs fails once in each period, and holds only one thread.
+    """Runs the health check of this process periodically, and tracks the results. One thread calls
+    the check, and another one times it. So a hanging check counts as one failure per period,
+    without piling up threads.
 
     :param check: fails if it raises, or if it returns something false other than None. Without
         a check, only callbacks that hang make the process unhealthy.
-    :param values: returns the values that no text may show.
+    :param values: returns the values of the keys, which error messages must not reveal.
     :param changed: called when the process has turned healthy or unhealthy, or has passed early.
     """
 
@@ -67,15 +70,17 @@ class Health:
             process.in_background("kvorum-health", self._keep_time)
 
     def hurry(self) -> None:
-        """Check now if the settings in force have no result yet, because a recycled worker may not
-        live for a period. Only a success counts, since the program may still be starting.
+        """Run the check at once if the current settings have not been checked yet, because a
+        short-lived worker may exit before the next regular check. A failure of this early check is
+        ignored, since the program may still be starting.
         """
         if self._passed_at is None and not self._failures and self._applied_at < math.inf:
             self._news.set()
 
     def hand_over(self, streak: mmap.mmap) -> None:
-        """Count the last check of a worker that ends. Recycled workers may not live for three
-        checks, and their healthy parent would hide this. So three of them in a row count, too.
+        """When a worker process ends, add its last check result to a failure count that all workers
+        share. A short-lived worker may never reach the three failures that make it unhealthy, so
+        three failing workers in a row have the same effect.
 
         :param streak: one byte that all children of a parent share.
         """
@@ -92,8 +97,8 @@ class Health:
 
     @contextmanager
     def changing(self) -> Iterator[None]:
-        """Surround a change of the settings. No check counts meanwhile, and no earlier success
-        speaks for the new settings.
+        """Ignore check results while the ``with`` block applies new settings. Also forget the last
+        success, because it was for the old settings.
         """
         self._stuck_at = time.monotonic() + self._timings.callback_seconds
         self._begin_at(math.inf)
@@ -104,8 +109,10 @@ class Health:
             self._stuck_at = math.inf
 
     def describe(self, *, is_watched: bool) -> dict[str, Any] | None:
-        """The field ``Check`` of a report. Its absence means success to a rollout. So while one
-        watches, a process without a check has the field during callbacks and the start period.
+        """Build the field ``Check`` of the status report; None to leave it out.
+
+        A rollout treats a missing field as healthy. So during a rollout (``is_watched``), even a
+        process without a check sends the field until its callbacks and its start period are over.
         """
         with self._lock:
             problem = self._problem if self._failures >= FAILURES_MIN else ""
@@ -147,12 +154,16 @@ class Health:
         calls.put(False)
 
     def _serve(self, calls: Queue[bool], problems: Queue[str | None]) -> None:
-        """Always the same thread, because many database drivers keep a connection for each."""
+        """Run the check for each request in ``calls``, and put the result into ``problems``. One
+        thread runs all checks, because many database drivers open a connection per thread.
+        """
         while calls.get():
             problems.put(self._call())
 
     def _call(self) -> str | None:
-        """Return the problem, an empty text for a success, or None if it is too early to say."""
+        """Run the check once. Return why it has failed, an empty text if it has passed, or None if
+        it is too early to say.
+        """
         began = time.monotonic()
         try:
             return _problem_of(self._check and self._check())

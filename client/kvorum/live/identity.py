@@ -21,8 +21,9 @@ class Identity:
 
     :ivar name: by default ``program@host:prefix``.
     :ivar program: for the default name; by default that of this process.
-    :ivar kind: the same text for all programs that read the keys alike. It begins the group.
-    :ivar label: splits the group; by default ``KVORUM_GROUP``.
+    :ivar kind: identifies how the program parses its keys. It is the first part of the group name.
+    :ivar label: puts otherwise equal instances into separate rollout groups, for example by zone;
+        by default ``KVORUM_GROUP``.
     :ivar rollouts: False to use only stored keys.
     :ivar restarts: whether the program restarts for each change.
     """
@@ -53,7 +54,7 @@ class Identity:
 
 
 def checksum(texts: Iterable[str]) -> str:
-    """Six characters that stand for some texts."""
+    """Return a checksum of the texts, as six hexadecimal digits."""
     return f"{zlib.crc32(ascii(list(texts)).encode()):08x}"[:6]
 
 

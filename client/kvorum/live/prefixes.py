@@ -31,7 +31,8 @@ class Snapshot:
 
 
 class Prefixes:
-    """Some prefixes, of which later ones win. Each is a folder, so ``shop`` means ``shop/``.
+    """The key prefixes from which settings are read. Keys of a later prefix override those of an
+    earlier one. Each prefix is a folder, so ``shop`` means ``shop/``.
 
     :param allow_empty: True if each prefix may lack keys, or else those prefixes that may.
     :raises ValueError: when there are too few or too many, or ``allow_empty`` names another one.

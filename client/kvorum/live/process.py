@@ -18,16 +18,16 @@ _PATCH_SECONDS = 1.0
 
 
 class Member(Protocol):
-    """Something that lives as long as the process."""
+    """An object that is notified when the process forks or exits."""
 
     def after_fork(self) -> None:
-        """Continue in the child. This must not wait for anything."""
+        """Resume the object's work in a forked child. This must not block."""
 
     def leave(self, crash: str) -> None:
         """Send the last report. A signal handler calls this, so it must take no lock."""
 
     def close(self, crash: str = "") -> None:
-        """End it."""
+        """Shut the object down. ``crash`` describes the crash, and is empty for a normal exit."""
 
 
 members: set[Member] = set()
@@ -37,14 +37,16 @@ _greenlets: set[Any] = set()
 
 
 def add(member: Member) -> None:
-    """Add to :data:`members`."""
+    """Register an object to be notified when the process forks or exits."""
     members.add(member)
     if signals := _observe_end():
         signals.observe()
 
 
 def end_by_signal() -> str | None:
-    """The crash that a signal has meant; empty if it has asked for the end; None without one."""
+    """Say how a signal is ending the process: a description if it means a crash, an empty text for
+    a normal shutdown, or None if no such signal has arrived.
+    """
     return signals.end if members and (signals := _observe_end()) else None
 
 
@@ -87,7 +89,7 @@ def after_the_fork(launch: Callable[[], None]) -> None:
 
 
 def pass_on_kill(error: BaseException) -> None:
-    """Raise an error again if gevent ends a greenlet with it, for example after a fork."""
+    """Re-raise ``error`` if it is the exception with which gevent kills a greenlet."""
     if isinstance(error, getattr(sys.modules.get("greenlet"), "GreenletExit", ())):
         raise error
 
@@ -112,7 +114,9 @@ def _after_fork() -> None:
 
 @cache
 def _observe_end() -> "Signals | None":
-    """Install the hooks once, and only in a program that follows settings."""
+    """Install the hooks that notice the end of the process. This happens at the first use of live
+    settings, so that a mere import changes nothing.
+    """
     exits.observe(_close_all)
     with suppress(ImportError, AttributeError):
         from kvorum.live.signals import Signals  # noqa: PLC0415 - needs CPython with ctypes

@@ -54,7 +54,9 @@ class Remote:
         return _snapshot(self._ask(url, "/v1/settings", parameters))
 
     def earlier(self, url: str, newest: Snapshot) -> Iterator[Snapshot]:
-        """The keys before each of the last changes, newest first."""
+        """Yield earlier snapshots from a node's history, newest first: one from just before each
+        recent change.
+        """
         indexes = {newest.revision}
         for prefix in self.prefixes.names:
             page: dict[str, Any] = {"prefix": key_bytes(prefix), "start": newest.index}
@@ -66,14 +68,17 @@ class Remote:
                 yield self.read_from(url, index - 1)
 
     def watch(self, start: Snapshot, process: str) -> Watch:
-        """Prepare a watch that begins after a snapshot, for a process that reports."""
+        """Create a watch for the changes after ``start``. ``process`` is the id under which this
+        process sends its status reports.
+        """
         headers = {"X-Kvorum-Process": process}
         return Watch(self.node, self._selection, str(start.index), start.cluster, headers)
 
     def follow(
         self, watch: Watch, start: Snapshot, on_rollout: Callable[[], None]
     ) -> Generator[Snapshot]:
-        """The keys after each event of one connection. If this ends, read the keys again.
+        """Connect the watch, and yield an updated snapshot after each event. When the iteration
+        ends, the caller must read all keys again.
 
         :param on_rollout: called when a rollout on these keys begins or ends.
         """
@@ -110,7 +115,9 @@ def _snapshot(found: Any) -> Snapshot:
 
 
 def _after(before: Snapshot, change: Change) -> Snapshot | None:
-    """The keys after a change; None if the event does not tell them."""
+    """Apply a change to a snapshot. Return None if the change lacks keys or values, as after a
+    restore; the caller must then read all keys again.
+    """
     if change.kind == "restore" or change.trimmed:
         return None
     if not change.keys:

@@ -1,4 +1,6 @@
-"""Tells the cluster which settings this process uses, for "who runs what" and for rollouts."""
+"""Reports to the cluster which settings this process uses. ``kvorum clients`` and rollouts rely on
+these reports.
+"""
 
 import _thread
 import itertools
@@ -76,7 +78,7 @@ class Reporter:
             self._may_begin.set()
 
     def leave(self, crash: str) -> None:
-        """Send the last report: a goodbye, or else how the process has crashed."""
+        """Send the final report, which says that the process has ended normally or has crashed."""
         if self._end is None:  # a signal and the exit can both call this, and both must wait
             self._end = crash
         crash = self._end
@@ -92,7 +94,7 @@ class Reporter:
         self._has_left = True
 
     def close(self, crash: str) -> None:
-        """Leave, and end the thread."""
+        """Send the final report, and stop the reporting thread."""
         self.leave(crash)
         self._is_closed = True
         self.wake(urgent=True)
@@ -139,7 +141,7 @@ class Reporter:
     def _send(
         self, node: Connection, id_: str, report: dict[str, Any], seconds: float
     ) -> tuple[dict[str, Any], str]:
-        """Send one report. Return the receipt, and the id of the cluster."""
+        """Send one status report. Return the node's decoded response, and the cluster's id."""
         request = Request(
             "PUT",
             f"/v1/clients/{id_}",

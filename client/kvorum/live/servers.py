@@ -20,8 +20,9 @@ _SLOTS, _ID_BYTES = 4093, 16
 
 
 class Children:
-    """The ids of Celery's running children, in memory that they share with their parent. The parent
-    says goodbye for them, because they don't see its SIGTERM, and can be killed when it stops.
+    """The report ids of Celery's worker processes, in memory that they share with their parent. At
+    shutdown, the parent sends their final reports, because the workers don't get its SIGTERM and
+    may be killed without warning.
     """
 
     def __init__(self) -> None:
@@ -29,7 +30,7 @@ class Children:
         self._is_dismissed = mmap.mmap(-1, 1)
 
     def record(self, id_: str) -> bool:
-        """Enter the id of this process if it is such a child. An empty text removes it.
+        """In a Celery worker, store its report id for the parent. An empty id clears the entry.
 
         :return: False if the parent has already said goodbye.
         """
@@ -57,12 +58,14 @@ def is_worker() -> bool:
 
 
 def is_recycled(code: int) -> bool:
-    """Whether this exit code only says that a child of Celery has done its share of tasks."""
+    """Whether an exit code means that Celery routinely replaces a worker, which is no crash."""
     return code == _CELERY_RECYCLED and "billiard.pool" in sys.modules
 
 
 def is_ending(frame: FrameType | None) -> bool:
-    """Whether a child of Celery has announced its exit. It then gets SIGTERM, even in a crash."""
+    """Whether the stack shows that a Celery worker is already exiting. Its parent then sends
+    SIGTERM even after a crash, so this signal does not prove a normal shutdown.
+    """
     stack = traceback.walk_stack(frame)
     return any(place(one) == ("billiard.pool", "_do_exit") for one, _line in stack)
 
@@ -73,7 +76,7 @@ def is_uwsgi() -> bool:
 
 
 def is_uwsgi_master() -> bool:
-    """Whether this is the master of uWSGI. It runs no exit hook, so it could not say goodbye."""
+    """Whether this is uWSGI's master process, which runs no exit hook to send a final report."""
     return is_uwsgi() and sys.modules["uwsgi"].masterpid() == os.getpid()
 
 

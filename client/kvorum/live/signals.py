@@ -36,7 +36,8 @@ class Signals:
     """Observes SIGTERM, and in a worker also SIGINT and SIGABRT.
 
     :param leave: sends the last report, with :attr:`end`. Several threads may call it.
-    :ivar end: the crash that the first signal means; empty for a goodbye; None before a signal.
+    :ivar end: a description if the first signal means a crash; empty if it means a normal shutdown;
+        None before a signal.
     :ivar is_exiting: True during the last report of an exit, which no handler may cut short.
     """
 
@@ -53,7 +54,9 @@ class Signals:
         )
 
     def observe(self) -> None:
-        """Step in front of the present handlers. Python allows this only in the main thread."""
+        """Wrap the installed signal handlers, so that this object sees each signal first. Python
+        allows this only in the main thread.
+        """
         for number in _ENDS if servers.is_worker() else [SIGTERM]:
             if (handler := self._get(number)) == self._handle:
                 continue
@@ -95,7 +98,7 @@ class Signals:
             self._terminate()
 
     def _terminate(self) -> None:
-        """Say goodbye, and then end as a process without a handler does."""
+        """Send the final report, and then end the process as an unhandled SIGTERM would."""
         self.end = self.end or ""
         ctypes.pythonapi.PyOS_setsig(SIGTERM, None)  # unlike signal.signal, in any thread
         try:
@@ -104,7 +107,9 @@ class Signals:
             os.kill(os.getpid(), SIGTERM)
 
     def _guard(self, *, is_wanted: bool) -> None:
-        """Let a thread end the process. A handler can't while the main thread waits in C code."""
+        """Turn on or off the handling of SIGTERM by a background thread. The thread is needed
+        because Python runs no signal handler while the main thread is blocked in C code.
+        """
         is_wanted = is_wanted and not any(name in sys.modules for name in _OWN_LOOPS)
         if is_wanted and not self._pipe:
             self._pipe = tuple(map(_moved_up, os.pipe()))
@@ -123,7 +128,9 @@ class Signals:
                     self._terminate()
 
     def _block(self) -> None:
-        """A new child would lose an early SIGTERM, and would write it into its parent's pipe."""
+        """Block SIGTERM during a fork. Otherwise a signal to the new child could be written to the
+        inherited wakeup pipe, and reach the parent instead.
+        """
         self._forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, {SIGTERM})
 
     def _unblock(self) -> None:

@@ -1,4 +1,6 @@
-"""Finds the settings with which a process starts: in the cluster, its history or the copy."""
+"""Loads the initial settings of a process: from the current keys, from an earlier revision, or from
+the cache on disk (the *copy*).
+"""
 
 import logging
 import random
@@ -75,7 +77,7 @@ class State(Generic[T]):
 
 
 class Rejected(NamedTuple):
-    """The newest keys, if they are not in force, and the reason."""
+    """The newest snapshot of the keys, which the process has rejected, and the reason."""
 
     snapshot: Snapshot
     problem: Invalid
@@ -93,7 +95,8 @@ def judge(
 
 
 class Start(Generic[T]):
-    """One start. Its requests run in other threads, so that no node can delay it for long.
+    """Loads the initial settings. Requests run in background threads, so that a slow node can't
+    delay the application's start for long.
 
     :ivar fatal: the invalid keys, after :meth:`run` has raised :class:`Invalid`.
     """
@@ -112,7 +115,8 @@ class Start(Generic[T]):
         self._deadline = time.monotonic() + self._seconds
 
     def run(self) -> tuple[State[T], Rejected | None]:
-        """Return the settings, and the newer keys that are invalid. Write the first copy.
+        """Return the initial settings, and the rejection of newer keys if those are invalid. Create
+        the cache on disk if there is none.
 
         :raises Invalid: when the keys are invalid, and no earlier settings are known.
         :raises ClientError: when no node answers or the token is refused, and there is no copy.
@@ -150,7 +154,9 @@ class Start(Generic[T]):
         return found, rejected
 
     def _ask_nodes(self) -> tuple[str, Snapshot]:
-        """Return the first response that is not behind the copy."""
+        """Read the keys from the first node whose state is not older than the cache on disk. Return
+        its URL and the snapshot. Temporary failures are retried until the time limit.
+        """
         while True:
             response, failures = self._ask_each_node()
             if response is not None:
@@ -192,8 +198,10 @@ class Start(Generic[T]):
         return None, [failures.get(url) or Unreachable(f"{url} {silence}") for url in urls]
 
     def _newest_valid(self, url: str, newest: Snapshot) -> State[T] | None:
-        """Search the history. The validation stays in this thread, which may be importing the
-        application's modules: another thread would wait for that import.
+        """Find the newest valid settings in a node's history; None if none are found in time.
+
+        Validation runs in the calling thread. This thread may be importing the application's
+        modules, and another thread would block on that import.
         """
         earlier = self._remote.earlier(url, newest)
         answers: Queue[Snapshot | None] = Queue()

@@ -1,4 +1,6 @@
-"""Decides which settings are in force: the newest valid keys, or the candidate of a rollout."""
+"""Decides which settings the process uses: the newest valid keys, or the values that a rollout is
+trying on this process (the *candidate*).
+"""
 
 import logging
 from collections.abc import Callable
@@ -20,7 +22,9 @@ log = logging.getLogger("kvorum")
 
 @dataclass(frozen=True)
 class Application(Generic[T]):
-    """The application's code; see :class:`kvorum.live.watcher.SettingsWatcher`."""
+    """The application's callbacks that parse and apply settings.
+    :class:`kvorum.live.watcher.SettingsWatcher` describes each of them.
+    """
 
     parse: Callable[[Keys], T]
     apply: Callable[[T, T], object]
@@ -31,9 +35,10 @@ class Application(Generic[T]):
 
 
 class Trial(NamedTuple):
-    """A candidate that is in force.
+    """The settings that this process is trying for a rollout, before they are stored as keys.
 
-    :ivar fallback: the last stored settings that have run. Newer ones were only validated.
+    :ivar fallback: the stored settings with which the process last ran. It can always return to
+        them.
     """
 
     state: State[Any]
@@ -41,10 +46,11 @@ class Trial(NamedTuple):
 
 
 class SettingsStatus(NamedTuple):
-    """The outcome of the last change whose callbacks have ended. Reports describe it.
+    """Which settings the process has accepted, rejected or is trying, as of the last completed
+    change. The reports to the cluster are built from it.
 
     :ivar stored: the newest stored settings that were accepted.
-    :ivar candidate: in force, or rejected.
+    :ivar candidate: the change of a rollout that the process is trying, or has rejected.
     """
 
     stored: State[Any]
@@ -69,7 +75,7 @@ class SettingsStatus(NamedTuple):
         return self.candidate.rollout if self.candidate else ""
 
     def lacks(self, snapshot: Snapshot) -> bool:
-        """Whether these stored keys still need a verdict."""
+        """Whether a snapshot from the cluster is new: neither accepted nor rejected so far."""
         known = self.newest
         is_known = (known.cluster, known.revision) == (snapshot.cluster, snapshot.revision)
         is_judged = self.rejected or self.stored.source == "cluster"
@@ -77,10 +83,11 @@ class SettingsStatus(NamedTuple):
 
 
 class Switch(Generic[T]):
-    """Validates changes, and runs the callbacks. Only one thread may offer changes.
+    """Switches the process to new settings: validates them, and runs the application's callbacks.
+    Only one thread may call :meth:`offer`.
 
-    :ivar state: the settings in force. They are ahead of the verdict while callbacks run.
-    :ivar candidate: the last one that was put into force, even for a moment.
+    :ivar state: the settings in use. While callbacks run, these are already the new settings.
+    :ivar candidate: the last change of a rollout that was applied, even briefly.
     """
 
     def __init__(
@@ -94,12 +101,12 @@ class Switch(Generic[T]):
 
     @property
     def is_trying(self) -> bool:
-        """True from the first callback of a trial until the last callback of its end."""
+        """Whether the process runs a rollout's values, or is just switching to or from them."""
         return self.state.source == "trial" or self.verdict.trial is not None
 
     @property
     def ahead(self) -> SettingsStatus:
-        """The verdict as if the callbacks that are under way had finished."""
+        """The status that the process will have once the running callbacks have succeeded."""
         if (state := self.state) is (before := self.verdict).in_force:
             return before
         if state.source == "trial":
@@ -107,7 +114,9 @@ class Switch(Generic[T]):
         return SettingsStatus(state, None, [])
 
     def is_plain_change(self, snapshot: Snapshot, candidate: Candidate | None) -> bool:
-        """Whether new stored keys make another valid value, while no trial begins or ends."""
+        """Whether a snapshot gives valid settings that differ from the current ones, while the
+        rollout's candidate (if any) stays the same.
+        """
         if not self.verdict.lacks(snapshot) or candidate is not self.verdict.candidate:
             return False
         if candidate is not None and self.is_trying:
@@ -116,7 +125,8 @@ class Switch(Generic[T]):
         return isinstance(found, State) and found.value != self.state.value
 
     def offer(self, snapshot: Snapshot, candidate: Candidate | None) -> bool:
-        """Put stored keys into force if they are valid, with a candidate laid over them.
+        """Switch to the settings in a snapshot if they are valid. The values of a rollout's
+        ``candidate`` override those of the snapshot.
 
         :return: False if there was nothing new.
         """
@@ -141,8 +151,9 @@ class Switch(Generic[T]):
         return True
 
     def catch_up(self, callback: Callable[[T, T], object]) -> None:
-        """Tell a new callback of the changes since the start. An exception is a rejection, but
-        stored settings stay in force, because the rest of the program has accepted them.
+        """Call a newly registered callback for the changes that it has missed. If it raises, the
+        settings are reported as rejected. Stored settings stay in use all the same, because the
+        rest of the program has accepted them.
         """
         state = self.state
         old = self._first if self._first != state.value else self._previous
@@ -168,8 +179,10 @@ class Switch(Generic[T]):
         return Trial(state, before.trial.fallback if before.trial else before.stored)
 
     def _use_stored(self, stored: State[T]) -> tuple[State[T], Rejected | None]:
-        """Callbacks can refuse new settings. They can't refuse the return to those that ran before
-        a trial, because the candidate would then stay for ever.
+        """Switch to stored settings. Return the settings now in use, and the rejection, if any.
+
+        Callbacks can reject new settings, but not the return to those from before a trial.
+        Otherwise the process would keep the rollout's values for ever.
         """
         trial, refusal = self.verdict.trial, None
         if trial is None or stored.value != trial.fallback.value:

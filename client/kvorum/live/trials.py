@@ -1,4 +1,6 @@
-"""Learns from the responses to reports which candidate of a rollout this process shall run."""
+"""Tracks which values a rollout wants this process to try. The cluster sends them in its responses
+to the process's status reports (the *receipts*).
+"""
 
 import math
 import time
@@ -18,7 +20,7 @@ _NEXT_SECONDS_MIN = 0.05
 class Candidate:
     """The change that a rollout tries before it writes the keys.
 
-    :ivar base: the stored keys below the candidate must be at least as new as this index.
+    :ivar base: the candidate may be combined only with a snapshot that has at least this index.
     :ivar keys: the new values by their whole keys; None deletes a key.
     :ivar until: the monotonic time at which the trial ends, unless a receipt prolongs it.
     :ivar problem: why this process has rejected the candidate.
@@ -32,7 +34,7 @@ class Candidate:
 
     @property
     def has_lapsed(self) -> bool:
-        """Whether the cluster has not confirmed the trial for too long."""
+        """Whether the trial has expired, because the cluster has not renewed it in time."""
         return time.monotonic() >= self.until
 
     def over(self, stored: Snapshot) -> Snapshot:
@@ -42,7 +44,8 @@ class Candidate:
 
 
 class Receipts:
-    """What the cluster asks of one process. Only the thread of the reports changes it.
+    """The instructions in the cluster's responses to status reports: which rollout values to try,
+    and when to report next. Only the reporting thread changes this object.
 
     :param trial_seconds: how long one receipt keeps a candidate in force.
     :param changed: called when :attr:`candidate` has changed.
@@ -63,7 +66,8 @@ class Receipts:
         return self.candidate is not None or self.next_seconds < math.inf
 
     def receive(self, receipt: Mapping[str, Any], cluster: str) -> None:
-        """Follow a receipt, unless it comes from a node that lags.
+        """Take the candidate and the report interval from the response to a status report. Ignore a
+        response whose index is lower than that of an earlier one.
 
         :raises ClientError: when the receipt can't be read.
         """
@@ -79,12 +83,14 @@ class Receipts:
         self._choose(candidate)
 
     def miss(self) -> None:
-        """Note that a report got no receipt. Only a process in a trial stays in a hurry."""
+        """After a failed report, return to the normal report interval, unless a trial is
+        running.
+        """
         if self.candidate is None:
             self.next_seconds = math.inf
 
     def expire(self) -> None:
-        """Give up a candidate that has lapsed."""
+        """Drop the rollout's candidate if the cluster has not renewed its trial in time."""
         if self.candidate is not None and self.candidate.has_lapsed:
             self._choose(None)
 

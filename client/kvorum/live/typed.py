@@ -107,8 +107,9 @@ class Settings(Generic[T]):
             self._fix(before)
 
     def close(self) -> None:
-        """Stop following, and say goodbye. ``current`` keeps its value. While an exception is under
-        way, as in a ``finally`` block, this reports a crash instead.
+        """Stop following changes, and tell the cluster that this process has ended. ``current``
+        keeps its value. If an exception is being handled, as in a ``finally`` block, the end is
+        reported as a crash.
         """
         if self._watcher is not None:
             self._watcher.close(exits.crash_of(sys.exception()))

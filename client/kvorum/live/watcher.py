@@ -38,7 +38,7 @@ log = logging.getLogger("kvorum")
 
 
 class _Run:
-    """The part of a watcher that belongs to one process.
+    """The state of a watcher that belongs to one process. A forked child creates its own.
 
     :ivar news: set when the watcher's thread shall stop waiting, and begin with a new read.
     """
@@ -147,8 +147,8 @@ class SettingsWatcher(Generic[T]):
 
     @property
     def rollout(self) -> str:
-        """The id of the rollout whose candidate is in force, or else an empty text. The time in
-        which callbacks begin or end the trial counts, too.
+        """The id of the rollout whose values this process is trying; empty if there is none. The id
+        is also set while callbacks switch to or from these values.
         """
         switch = self._switch
         return switch.candidate.rollout if switch.is_trying and switch.candidate else ""
@@ -176,14 +176,14 @@ class SettingsWatcher(Generic[T]):
         return first.value
 
     def reject_trial(self, problem: Invalid) -> None:
-        """Give up the candidate in force, and tell the cluster. Any thread may call this."""
+        """Reject the rollout values that are being tried, and tell the cluster. Thread-safe."""
         if self._switch.is_trying and (candidate := self._switch.candidate) is not None:
             candidate.problem = problem
             self._run.reporter.wake(urgent=True)
             self._run.interrupt()
 
     def catch_up(self, callback: Callable[[T, T], object]) -> None:
-        """Let the watcher's thread tell a new callback of the changes since the start."""
+        """Have the watcher's thread call a newly registered callback for changes it has missed."""
         self._late.append(callback)
         self._run.interrupt()
 
@@ -195,7 +195,8 @@ class SettingsWatcher(Generic[T]):
     def close(self, crash: str = "") -> None:
         """Stop following. The value stays, and a call of ``apply`` that has begun continues.
 
-        :param crash: how the program has failed, without a value; empty for a goodbye.
+        :param crash: how the program has failed, without any value of a key; empty for a normal
+            end.
         """
         if (run := self._run).is_over:
             return
@@ -249,9 +250,11 @@ class SettingsWatcher(Generic[T]):
                 process.in_background("kvorum-settings", self._follow, run)
 
     def _follow(self, run: _Run) -> None:
-        """Read all keys for each new connection. This covers a restore, a replaced cluster,
-        a changed permission and a history that no longer reaches back. A trial begins and ends with
-        a new connection, too. So keys that the rollout has just written are never missed.
+        """The loop of the watcher's thread: read all keys, follow their changes, and reconnect.
+
+        Reading all keys for each connection recovers from a restore, a replaced cluster, a changed
+        permission or a gap in the history. The loop also reconnects when a trial begins or ends, so
+        it never misses keys that the rollout has just written.
         """
         run.thread_id = threading.get_ident()
         pause, failure = self._timings.pause_seconds, None
@@ -283,7 +286,9 @@ class SettingsWatcher(Generic[T]):
             pause = min(2 * pause, 5 * self._timings.pause_seconds)
 
     def _end_failed_trial(self, run: _Run) -> None:
-        """Return to the stored settings without a read, because the cluster may be gone."""
+        """If a trial was rejected or has expired, return to the last known stored settings. This
+        sends no request, because the cluster may be unreachable.
+        """
         tried = self._switch.candidate
         if tried is not None and self._switch.is_trying and (tried.problem or tried.has_lapsed):
             self._offer(run, self._switch.verdict.newest, tried if tried.problem else None)
@@ -302,7 +307,7 @@ class SettingsWatcher(Generic[T]):
         return snapshot
 
     def _stream(self, run: _Run, start: Snapshot, candidate: Candidate | None) -> Iterator[None]:
-        """Offer the changes of one connection, and yield after each event."""
+        """Watch the keys over one connection, apply each change, and yield after each event."""
         if run.is_over:
             return
         watch = run.watch = self._remote.watch(start, run.reporter.id)
@@ -325,7 +330,9 @@ class SettingsWatcher(Generic[T]):
             run.reporter.wake(urgent=switch.verdict.rejected is not None)
 
     def _settled(self, run: _Run, snapshot: Snapshot, pauses: Iterable[float]) -> Snapshot:
-        """Read ahead of the stream. :meth:`_offer` later skips the events that this includes."""
+        """Wait for a burst of changes to end: read the keys after each pause until they stay the
+        same, and return the last snapshot. :meth:`_offer` later skips the older watch events.
+        """
         for seconds in pauses:
             if run.news.wait(seconds) or (newer := self._read()).revision == snapshot.revision:
                 break
@@ -337,7 +344,9 @@ class SettingsWatcher(Generic[T]):
             callback(old, new)
 
     def _schedule_copy(self) -> None:
-        """The stored settings don't run during a trial, so they can't prove themselves."""
+        """Schedule a write of the stored settings to the cache on disk. Skip it during a trial,
+        because only settings with which the process has really run may be cached.
+        """
         verdict = self._switch.verdict
         if (state := verdict.stored).source != "copy" and not (verdict.trial or self._run.is_over):
             self._copy.store_after(self._timings.copy_seconds, state.snapshot, state.value)

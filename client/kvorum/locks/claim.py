@@ -1,4 +1,4 @@
-"""The requests with which one candidate takes, keeps and releases a lock."""
+"""The requests with which a client acquires, keeps and releases a lock."""
 
 import json
 import math
@@ -26,7 +26,7 @@ def now() -> float:
 
 
 class Terms(NamedTuple):
-    """What a candidate asks for; see :meth:`kvorum.Client.lock`."""
+    """The parameters of a lock, such as its key and TTL; see :meth:`kvorum.Client.lock`."""
 
     key: str
     name: str
@@ -62,8 +62,8 @@ class Seen(NamedTuple):
 
 
 class Claim:
-    """One session and one key. Each request tries each node once, and leaves a silent node early
-    enough to renew the session at another one.
+    """Sends the requests for one lock key and its session. Each request tries each node once. Its
+    timeout is short enough to renew the session at another node before it expires.
 
     :ivar session: the id; empty until the first :meth:`refresh`.
     :ivar renewed_at: when the last successful renewal was *sent*, by :func:`now`. The cluster

@@ -139,8 +139,8 @@ class Lock:
         return LockLost(f"the lock {self.key!r} was lost: {reason}")
 
     def _compete(self, claim: Claim) -> Seen:
-        """Return the key when the claim's session holds it. Only a read decides this, so an attempt
-        with an unknown outcome needs no other treatment.
+        """Try to acquire the lock until the timeout, and return the state of the locked key.
+        Success is always confirmed by reading the key, so a lost response does no harm.
         """
         give_up_at, seen, has_warned = now() + self._timeout, Seen(0), False
         while not self._closed.is_set():
@@ -176,7 +176,9 @@ class Lock:
         raise ClientError(f"the lock {self.key!r} was closed before it was acquired")
 
     def _attempt(self, claim: Claim, seen: Seen) -> Seen:
-        """Try to lock the key. The session is renewed only here, so waiting writes nothing."""
+        """Create or renew the session if necessary, and try to lock the key. A waiting client
+        renews its session only here, so it causes no writes while another client holds the lock.
+        """
         if claim.age > claim.terms.ttl / 4:
             claim.refresh()
         if seen.session != claim.session:

@@ -42,8 +42,8 @@ class Loss(threading.Event):
 
 
 class Tenure:
-    """The time in which a process holds a lock. One thread renews the session, one watches the key,
-    and one watches the clock. So a request that hangs delays neither a renewal nor a loss.
+    """Keeps an acquired lock alive, and detects its loss. One thread renews the session, one
+    watches the key, and one checks for expiry. So a hanging request blocks no other task.
 
     :param seen: the key, held by the claim's session.
     :ivar reason: why the lock is lost; empty while it is not.
@@ -69,14 +69,14 @@ class Tenure:
             threading.Thread(target=work, name="kvorum-lock", daemon=True).start()
 
     def lose(self, reason: str) -> None:
-        """Report a loss, unless the tenure has ended."""
+        """Mark the lock as lost, unless :meth:`end` was already called."""
         if not self._ended.is_set():
             self.reason = self.reason or reason
             self.lost.set()
             self._ended.set()
 
     def end(self) -> None:
-        """Stop the threads. Neither the clock nor the key can cause a loss afterwards."""
+        """Stop the background threads. Afterwards, the lock is never newly marked as lost."""
         self._is_overdue()
         self._deadline = math.inf
         self._ended.set()
@@ -90,7 +90,9 @@ class Tenure:
         return False
 
     def _lasts(self, after_seconds: float) -> bool:
-        """Wait, and return whether the lock is still held. Under gevent, threads survive forks."""
+        """Wait up to ``after_seconds``, and return whether this process still holds the lock. In a
+        forked child this is False, which stops the threads that gevent carries over a fork.
+        """
         return not (self._ended.wait(max(0, after_seconds)) or self.lost.is_set())
 
     def _renew(self) -> None:

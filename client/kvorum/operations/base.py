@@ -1,4 +1,4 @@
-"""What the methods of all subjects share: the connection, and the facts of the latest response."""
+"""The base of the client's mixin classes: the connection, and details of the latest response."""
 
 import json
 from collections.abc import Callable, Mapping, Sequence

@@ -11,7 +11,8 @@ from kvorum.paths import key_bytes
 
 @dataclass(frozen=True, slots=True)
 class Instance:
-    """All processes with one name in one group. They supply the texts, so don't trust these.
+    """A running application: all processes that report the same name and group. The text fields
+    come from these processes, so treat them as untrusted input.
 
     :ivar state: the worst state among the processes: ``lost``, ``rejected``, ``behind`` or
         ``current``. A client that only waits for changes has the state ``fetched``. Its name is its

@@ -220,7 +220,8 @@ class History(Base):
     ) -> Iterator[_Result]:
         """Iterate over the items of all pages.
 
-        :param now_by_default: the parameters that must mean the moment of the first page.
+        :param now_by_default: the query parameters that default to the present. Later pages set
+            them to the index of the first page, so that all pages show the same state.
         """
 
         def page(found: Any) -> tuple[list[_Result], bytes | None]:

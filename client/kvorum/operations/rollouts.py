@@ -65,7 +65,7 @@ class Rollout:
     :ivar count: the number of keys that change.
     :ivar index: the change that has written the keys; 0 if there is none.
     :ivar reason: why the rollout has ended; empty while it is active.
-    :ivar waiting: continues "waiting for"; empty after the end, and from a node of release 1.1.
+    :ivar waiting: what the rollout waits for; empty after its end, and from a node of release 1.1.
     :ivar summary: the state or the outcome in a sentence or two.
     :ivar actor: the accessor of the token that started the rollout.
     :ivar purpose: the reason that its author gave.

@@ -82,7 +82,9 @@ class Schemas(Base):
     def _of_schemas(
         self, request: Request, decode: Callable[[Any], _Result], *missing: _Result
     ) -> _Result:
-        """:param missing: the result if no schema is bound, unless this is an error."""
+        """Send a request to the schema API, and decode the response. If no schema is bound, return
+        ``missing`` if it is given, and raise a :class:`ClientError` otherwise.
+        """
         response = self._node.send(request)
         if response.status_code in {404, 405} and not answers.problem(response):
             problem = f"{self.url} has no schemas; that needs kvorum 1.1 or newer"

@@ -109,7 +109,9 @@ def _send(
 
 
 def _denied(wanted: Operation) -> str:
-    """Name the permission that an operation needs. A node does this only for single requests."""
+    """Describe which permission a denied operation needs. The node's own error leaves this out for
+    transactions.
+    """
     verb, key = str(wanted["Verb"]), json.dumps(wanted["Key"])
     resource = "key_prefix" if verb.endswith("-tree") else "key"
     level = "read" if verb.startswith("get") else "write"

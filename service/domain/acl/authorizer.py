@@ -139,7 +139,9 @@ class Authorizer:
 
     @property
     def rights(self) -> Hashable:
-        """Authorizers with equal rights make the same decisions."""
+        """The rules and the default policy, as a hashable value. Two authorizers with the same
+        value make the same decisions.
+        """
         return self.rules, self._default
 
     def may(self, level: str, resource: str, name: str | bytes = b"") -> bool:

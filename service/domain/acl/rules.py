@@ -91,7 +91,7 @@ def read(text: str, *, strict: bool = False) -> tuple[Rule, ...]:
 
 
 def unknown_resources(text: str) -> list[str]:
-    """The words in valid rules that are not the name of a resource."""
+    """Return the resource names in a policy's text that kvorum does not know, and so ignores."""
     known = {*SCALARS, *NAMED, *(resource + _PREFIX for resource in NAMED)}
     return sorted({item.keys[0] for item in parse(text) if item.keys[0].casefold() not in known})
 

@@ -37,17 +37,19 @@ class Found:
         self._bytes_left = ANSWER_BYTES_MAX
 
     def row(self, key: bytes) -> Row | None:
-        """See :class:`service.domain.txn.Base`."""
+        """Return a key as it was before the transaction; None if it did not exist. The row can
+        contain a placeholder instead of the value.
+        """
         return self._rows.get(key)
 
     def value(self, key: bytes) -> bytes:
-        """See :class:`service.domain.txn.Base`."""
+        """Read the stored value of an existing key."""
         value = self._view.value(key)
         self._count(len(key) + len(value))
         return value
 
     def tree(self, prefix: bytes) -> list[Row]:
-        """See :class:`service.domain.txn.Base`."""
+        """Read all keys with a prefix, in byte order. Fail if they are too large for a response."""
         rows = self._view.tree(prefix, self._bytes_left)
         if rows is None:
             raise OperationFailed(_TOO_LONG)
@@ -55,10 +57,12 @@ class Found:
         return rows
 
     def count(self, key: bytes, value: bytes) -> None:
-        """Count nothing, as at feature level 1."""
+        """Do nothing. At feature level 1, keys that the transaction itself has written don't count
+        towards the response's size limit.
+        """
 
     def session_problem(self, session: str) -> str:
-        """See :class:`service.domain.txn.Base`."""
+        """Return the reason why a session can't lock keys; empty if it can."""
         try:
             found = self._view.session(canonical_id(session))
         except SessionIdRefused as refused:
@@ -66,7 +70,7 @@ class Found:
         return unknown(session) if found is None else ""
 
     def is_delayed(self, key: bytes) -> bool:
-        """See :class:`service.domain.txn.Base`."""
+        """Whether a key has a lock delay."""
         return self._view.is_delayed(key)
 
     def _count(self, size: int) -> None:
@@ -83,15 +87,15 @@ class Bounded(Found):
         self._reads = Moment(view.open(), command.readable, writes=True)
 
     def value(self, key: bytes) -> bytes:
-        """See :class:`service.domain.txn.Base`."""
+        """Read the value of an existing key, and count it towards the response's size limit."""
         return self._reads.value(key)
 
     def tree(self, prefix: bytes) -> list[Row]:
-        """See :class:`service.domain.txn.Base`."""
+        """Read the permitted keys with a prefix, and count them towards the size limit."""
         return self._reads.tree(prefix)
 
     def count(self, key: bytes, value: bytes) -> None:
-        """See :class:`service.domain.txn.Base`."""
+        """Count a key and its value towards the response's size limit. Fail if it is exceeded."""
         self._reads.count(key, value)
 
 

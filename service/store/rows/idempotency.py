@@ -42,7 +42,9 @@ def _rows_in(result: bytes) -> list[Row]:
 
 
 def purge(connection: Connection, name: bytes, tree: bool) -> None:
-    """Remove the results that contain an old value of some keys. Their requests stay known."""
+    """Erase the stored results that contain an old value of the key ``name``, or with ``tree`` of
+    any key with this prefix. The idempotency keys stay, so a retry is not applied twice.
+    """
 
     def is_old(row: Row) -> bool:
         if not row.value or not (row.key.startswith(name) if tree else row.key == name):
@@ -120,13 +122,13 @@ class _Newest(NamedTuple):
 
 
 class Requests:
-    """The table while one batch of entries is applied.
+    """Buffers the reads and writes of the idempotency table while one batch is applied.
 
     Nearly every idempotency key is new. So one statement looks for all keys of the batch, and
     :meth:`flush` adds and removes the rows of many commands together. The table is then the same as
     if each command had been written by itself, however a node divides the log into batches.
 
-    :param keys: the idempotency keys of the batch. A key that is missing only needs more time.
+    :param keys: the idempotency keys to look up in advance. Any other key costs an extra query.
     """
 
     def __init__(self, connection: Connection, keys: Sequence[str]) -> None:
@@ -141,7 +143,7 @@ class Requests:
         self._index_min = self._start_min = 0
 
     def find(self, key: str, owner: str) -> Remembered | None:
-        """See :func:`find`."""
+        """Find the applied request with this idempotency key and owner; None if there is none."""
         if key in self._new:
             return None
         self.flush()

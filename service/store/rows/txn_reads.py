@@ -57,7 +57,7 @@ class Moment:
         return bool(self._connection.execute("SELECT 1 FROM kv WHERE key = ?", (key,)).fetchone())
 
     def value(self, key: bytes) -> bytes:
-        """See :class:`service.domain.txn.Base`."""
+        """Read the value of an existing key, and count it towards the response's size limit."""
         found: bytes = self._connection.execute(statements.VALUE, (key,)).fetchone()[0]
         self.count(key, found)
         return found
@@ -101,7 +101,7 @@ class Moment:
 
 
 def _size_in_json(key: bytes) -> int:
-    """Estimate the length of a key in a response, where an escaped or invalid byte takes six."""
+    """Estimate the length of a key in JSON, where each escaped or invalid byte takes six bytes."""
     valid = key if key.isascii() else key.decode(errors="ignore").encode()
     return 6 * len(key) - 5 * len(valid.translate(None, _ESCAPED))
 

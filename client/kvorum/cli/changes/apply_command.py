@@ -134,7 +134,10 @@ def apply(
 def _check_usage(
     prefix: str, steps: str | None, bake: str | None, confirm_time: str | None
 ) -> None:
-    """An empty variable in a script must not widen the prefix, or skip the trial."""
+    """Refuse an empty ``--prefix`` or ``--steps``, and rollout times without ``--steps``.
+
+    Otherwise an unset shell variable could apply the file to all keys, or to all instances at once.
+    """
     if not prefix:
         raise click.UsageError("--prefix is empty; name a folder, such as shop/prod/")
     if steps is not None and not steps.strip():
@@ -171,7 +174,9 @@ def _wanted(source: Source, path: Path, folder: str) -> NewValues:
 
 
 def _check_left_out(client: Client, source: Source, folder: str) -> None:
-    """Refuse to prune a key whose file is there but was not read, such as a broken link."""
+    """Fail if ``--prune`` would delete a key only because its file was skipped, for example as a
+    broken link.
+    """
     for key in client.keys(folder) if source.left_out else ():
         if not source.left_out.isdisjoint(with_folders([key])):
             raise ImportInvalid(
@@ -183,9 +188,10 @@ def _check_left_out(client: Client, source: Source, folder: str) -> None:
 def _plan(
     client: Client, folder: str, wanted: NewValues, tidies: bool, how: dict[str, Any]
 ) -> tuple[NewValues, Plan]:
-    """Return the keys to send, and their plan.
+    """Ask the cluster what the apply would change. Return the keys to send, and this plan.
 
-    :param tidies: also delete the old keys that would spoil a list or a map of the file.
+    :param tidies: also delete stored keys that conflict with a list or a map in the file, such as
+        the extra items of a list that has become shorter.
     """
     leftovers = find_leftovers(client, folder, wanted) if tidies else {}
     keys = {**wanted, **dict.fromkeys(leftovers)}
@@ -228,7 +234,9 @@ def _show(plan: Plan, folder: str, detail: str, output: str, *, asks: bool) -> N
 
 
 def _show_active(client: Client, plan: Plan, keys: NewValues, *, prune: bool) -> Iterator[Rollout]:
-    """Name the active rollouts. Yield those that have written some of the wanted keys."""
+    """Print a note about each active rollout in the plan. Yield the rollouts that may still revert
+    keys which this apply concerns.
+    """
     for one in (client.rollout(id_, keys=True) for id_ in plan.active):
         changed = {difference.key for difference in one.keys or ()}
         if one.index and (prune or len(changed) < one.count or not changed.isdisjoint(keys)):

@@ -57,7 +57,7 @@ def follow(client: Client, rollout: Rollout) -> Rollout:
 
 
 def _read_patiently(client: Client, id: str) -> Rollout:
-    """Read a rollout through an election or an outage."""
+    """Read the state of a rollout, with retries during an election or an outage."""
     give_up_at, is_first = time.monotonic() + OUTAGE_SECONDS_MAX, True
     while True:
         try:
@@ -88,7 +88,7 @@ def _progress(rollout: Rollout) -> list[str]:
 
 
 def names(instances: Sequence[str]) -> str:
-    """The first names, and how many more there are."""
+    """Format a list of instance names. A long list is cut off, with a count of the rest."""
     more = len(instances) - _NAMES_MAX
     return printable(", ".join(instances[:_NAMES_MAX])) + f" and {more:,} more" * (more > 0)
 
@@ -108,7 +108,9 @@ def finish(rollout: Rollout, output: str) -> None:
 
 @contextmanager
 def advised(prefix: str = "") -> Iterator[None]:
-    """Escape the text of a refusal, and add the next step."""
+    """If a node refuses a request in the ``with`` block, escape the error message for the terminal,
+    and append advice on what to do next.
+    """
     try:
         yield
     except ClientError as error:

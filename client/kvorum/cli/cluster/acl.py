@@ -211,7 +211,9 @@ def _update(kind: str, *options: Callable[[Any], Any]) -> click.Command:
 
 
 def _lost_links(old: list[dict[str, str]], new: list[dict[str, str]]) -> list[dict[str, str]]:
-    """The old links to policies or roles that no new link names, by name or by id."""
+    """Return the links to policies or roles in ``old`` that are missing from ``new``. Links match
+    by name or by id.
+    """
     return [one for one in old if not any(link.items() <= one.items() for link in new)]
 
 

@@ -57,8 +57,8 @@ def check(address: str | None, token: str | None, seconds: float, output: str) -
 
 
 def _is_pending(found: Mapping[str, Any]) -> bool:
-    """Whether a digest is still to come. Two digests can show a difference, but only the others
-    show which node is wrong.
+    """Whether to keep waiting because a node has not finished its digest. Even if two digests
+    already differ, the remaining ones are needed to tell which node is wrong.
     """
     return any(node["stage"] in {"behind", "computing"} for node in found["nodes"])
 

@@ -120,7 +120,9 @@ def _get_with_tls(
 
 
 def _certificates(settings: Mapping[str, str]) -> Iterator[tuple[str, str]]:
-    """The readable certificates and keys of a client, of the node, and of its invitation."""
+    """Return the readable pairs of certificate file and key file on this machine: those in the
+    settings, and those that the node has stored for its data directory.
+    """
     data = Path(settings.get("data_dir", "kvorum-data")).absolute()
     places = [
         (settings.get(f"{kind}_cert", ""), settings.get(f"{kind}_key", ""))

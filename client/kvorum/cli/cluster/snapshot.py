@@ -343,7 +343,9 @@ def _rewindable(path: str) -> Iterator[BinaryIO]:
 
 
 def _warn_if_open(address: str | None, token: str | None) -> None:
-    """Warn if the cluster will not enforce the ACL of an archive (docs/design/members.md)."""
+    """Warn if access control is off or allows everything by default. The restored keys are then
+    open to clients without a token (docs/design/members.md).
+    """
     # Consul does not have this route. The restore itself reports any other error.
     with suppress(ClientError), Client(address, token) as client:
         switch = client.call("GET", "/v1/cluster/acl")

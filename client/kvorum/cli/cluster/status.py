@@ -101,8 +101,8 @@ def status(address: str | None, token: str | None, output: str) -> None:
 
 
 def _verdict(client: Client) -> tuple[dict[str, str], list[Mapping[str, Any]]]:
-    """The verdict and the problems of the web UI's overview, for which the node asks all members.
-    If the overview fails, the node's own report is still worth showing.
+    """Fetch the cluster's overall health and its list of problems. If the request fails, return the
+    health ``unknown``, so that the command can still show the node's own status.
     """
     try:
         overview = client.call("GET", "/v1/cluster/overview")
@@ -113,7 +113,9 @@ def _verdict(client: Client) -> tuple[dict[str, str], list[Mapping[str, Any]]]:
 
 
 def _keeps_no_values(client: Client) -> bool:
-    """Whether old values are off, as in a cluster that had keys before it had a history."""
+    """Whether the history's rule for the empty prefix says not to keep replaced values; False if
+    the rule can't be read.
+    """
     try:
         return client.retention("stale").values.get("") is False
     except ClientError:

@@ -1,5 +1,6 @@
-"""Finds old keys that spoil the lists and maps of a file. ``kvorum apply`` deletes them, and
-``kvorum kv import`` warns about them.
+"""Finds stored keys that conflict with the lists and maps in an imported file, such as the extra
+items of a list that has become shorter. ``kvorum apply`` deletes these keys, and ``kvorum kv
+import`` warns about them.
 """
 
 import shlex
@@ -13,7 +14,7 @@ from kvorum.live.models.fields import with_folders
 
 
 def find_leftovers(client: Client, folder: str, keys: Collection[str]) -> dict[str, str]:
-    """Return each such key, and what is wrong with it.
+    """Map each stored key that conflicts with the file's lists and maps to an explanation.
 
     :param folder: the prefix of the file's keys.
     :param keys: the keys of the file, with this prefix.

@@ -41,7 +41,7 @@ def _without_at(_context: click.Context, _argument: click.Parameter, path: Path)
 
 
 def read_source(path: Path, form: str, prefix: str, everything: bool) -> Source:
-    """Call :func:`open_source`, and print its notes."""
+    """Find the keys to import, and print a note about everything that is skipped or empty."""
     # A progress bar would overwrite what the user types on standard input.
     with nullcontext() if str(path) == "-" else progress("reading"):
         source = open_source(

@@ -211,7 +211,7 @@ def _constant(value: bytes) -> Callable[[], bytes]:
 
 
 def without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """Create a JSON object. The editor of the web UI uses this rule, too.
+    """Build a dict from the pairs of a JSON object, and refuse duplicate names.
 
     :raises ValueError: when a name appears twice.
     """

@@ -36,7 +36,9 @@ _Dumper.add_representer(str, _Dumper.represent_str)
 
 
 def loss(entry: Entry, form: str, prefix: str) -> str:
-    """Describe what an import with the same prefix would not restore; empty if nothing is lost."""
+    """Describe what an export in this format loses of an entry; empty if an import with the same
+    prefix would restore the entry exactly.
+    """
     if not is_utf8(entry.key) and key_path(entry.key) is None:
         return "only kvorum snapshot restore can write some keys that are not UTF-8"
     if form == "consul":

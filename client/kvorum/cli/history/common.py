@@ -1,4 +1,6 @@
-"""What the commands of the history share: moments as options, JSON, and advice after errors."""
+"""Helpers for the history commands: options that take a time or an index, JSON output, and advice
+in error messages.
+"""
 
 import json
 import shlex
@@ -22,7 +24,9 @@ MOMENTS = (
 
 
 class _Moment(click.ParamType):  # type: ignore[type-arg,unused-ignore]  # generic only in newer versions of click
-    """Resolves a moment once, so that "10m ago" is the same for a preview and for the change."""
+    """The type of an option that takes an index or a time. A relative time such as "10m ago" is
+    converted once, so that the preview and the real change use the same time.
+    """
 
     name = "moment"
 
@@ -45,7 +49,7 @@ def word(text: str) -> str:
 
 @contextmanager
 def explained() -> Iterator[None]:
-    """Add the next step to the error that the history no longer has an answer."""
+    """If the ``with`` block raises :class:`HistoryGone`, append advice to its message."""
     try:
         yield
     except HistoryGone as error:

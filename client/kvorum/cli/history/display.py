@@ -81,7 +81,9 @@ def heading(made: Attribution, suffix: str = "") -> Iterator[str]:
 
 
 def effect(keys: Sequence[Difference], count: int) -> str:
-    """Count the keys of a plan. Deletions must not hide among the keys that are not shown."""
+    """Summarize a plan, as in "5 keys will change (2 deleted)". ``count`` is the total, and
+    ``keys`` may be only the first of the changed keys.
+    """
     deleted = sum(one.new is None for one in keys)
     bound = "" if len(keys) == count else "at least "
     return f"{counted(count, 'key')} will change" + (
@@ -92,7 +94,8 @@ def effect(keys: Sequence[Difference], count: int) -> str:
 def differences(
     keys: Sequence[Difference], count: int, detail: str, more: str, folder: str = ""
 ) -> Iterator[str]:
-    """The indented lines for some of ``count`` keys.
+    """Format the old and new values of ``keys`` as indented lines. ``count`` is the total number of
+    changed keys, which can be larger.
 
     :param more: says how to see what was left out.
     :param folder: see :func:`difference`.
@@ -109,11 +112,12 @@ def differences(
 def difference(
     one: Difference, detail: str, more: str = "", folder: str = "", within: str = ""
 ) -> Iterator[str]:
-    """The lines for one key. Short values fit into the first line.
+    """Format the old and the new value of one key as lines. Short values take only one line.
 
     :param folder: the prefix of a plan. The line then looks like the file from which the plan was
         made, as in ``~ pool_size  20 -> 2``.
-    :param within: the prefixes that a relative key lacks. They can suggest a secret, too.
+    :param within: the prefixes that were cut off the key. They count in the decision whether the
+        key looks like a secret, whose value is hidden.
     """
     verb = "created" if one.old is None else "deleted" if one.new is None else "changed"
     name = printable(one.key.removeprefix(folder) or one.key)

@@ -154,7 +154,7 @@ def purge(
 
 
 def _out_of_reach(client: Client) -> list[str]:
-    """The places that may still have the values."""
+    """List the places from which a purge can't remove values, such as backups and dead members."""
     try:
         members = [
             f"the member {node['name']}, which "

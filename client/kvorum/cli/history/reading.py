@@ -222,7 +222,9 @@ def watch(
 
 
 def _reported(events: Iterable[Any]) -> Iterator[Change]:
-    """Pick the changes of a watch, and say when it loses or finds its node."""
+    """Yield only the changes among a watch's events. Print a message when the watch connects or
+    disconnects.
+    """
     is_connected = None
     for event in events:
         if isinstance(event, Disconnected):

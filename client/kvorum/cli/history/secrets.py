@@ -1,4 +1,5 @@
-"""Decides which values a difference hides, because it can end up in a log or a pull request.
+"""Decides which values look like secrets. Printed diffs hide these values, because the output can
+end up in a log or a pull request.
 
 The web UI has the same patterns in ``values/secrets.js``, and a test compares them.
 """
@@ -26,7 +27,7 @@ secrets_option = click.option(
 
 
 def is_hidden(key: str, text: str) -> bool:
-    """Whether a key or its text suggests a secret, and the command lacks ``--show-secrets``."""
+    """Whether to hide a value: it or its key looks like a secret, and ``--show-secrets`` is off."""
     if (context := click.get_current_context(silent=True)) and context.meta.get(_SHOWN):
         return False
     names = re.sub(r"([a-z])([A-Z])", r"\1_\2", " ".join([key, *FIELD_NAME.findall(text)]))

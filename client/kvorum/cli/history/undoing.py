@@ -140,7 +140,7 @@ def _report(done: Undone, text: str, output: str) -> None:
 
 @contextmanager
 def _advised(advice: Callable[[ClientError], Iterator[str]]) -> Iterator[None]:
-    """Add the next steps to a refusal."""
+    """If the cluster refuses the request in the ``with`` block, append advice to the error."""
     try:
         yield
     except ClientError as error:

@@ -226,7 +226,8 @@ class BulkWriter:
     ) -> list[_Outcome] | None:
         """Write keys with one request. Return None if the node refuses the transaction for good.
 
-        :param whole: these are all keys. If a schema refuses one, none shall be written.
+        :param whole: True if ``pairs`` is the entire import. If a schema then refuses one value, no
+            key is written.
         """
         if len(pairs) < 2:
             return [self._put(record, value) for record, value in pairs]

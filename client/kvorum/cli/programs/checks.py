@@ -14,7 +14,7 @@ from kvorum.live.start import Timings
 
 
 class Program(Protocol):
-    """What a check needs of the program; see :class:`kvorum.cli.programs.child.Child`."""
+    """The part of :class:`kvorum.cli.programs.child.Child` that a health check uses."""
 
     environ: Mapping[bytes, bytes]
 
@@ -23,7 +23,8 @@ class Program(Protocol):
 
 
 def health_check(check: str, program: Program, timings: Timings) -> Callable[[], None]:
-    """Make a check. It may take as long as a function may before it counts as unhealthy.
+    """Turn the text of ``--check`` into a function that requests the URL or runs the command. The
+    function raises if the check fails, or lasts more than ``FAILURES_MIN`` check periods.
 
     :raises ValueError: when the text is empty.
     """

@@ -1,4 +1,5 @@
-"""Runs a program as if this process were not in between: signals, the terminal, the exit code.
+"""Runs a program as a child process, and passes signals, the terminal and the exit code through, so
+that it behaves as if it had been started directly.
 
 The program gets its own process group, so that stopping it also stops what it has started.
 """
@@ -134,8 +135,8 @@ class Child:
 
     @property
     def was_told_to_end(self) -> bool:
-        """Whether a user or a supervisor has asked the program to end. An interrupt no longer
-        counts when the program has outlived it by the time for a stop.
+        """Whether a signal from a user or a supervisor has asked the program to end. An interrupt
+        such as Ctrl-C is forgotten if the program still runs after the stop timeout.
         """
         moment = time.monotonic() if self.code is None else self._ended_at
         return self._is_ending or moment < self._interrupted_until
@@ -244,7 +245,9 @@ class Child:
         self.wake()
 
     def _step(self, seconds: float | None) -> None:
-        """Pass on the signals that have arrived, or else wait for news. Then reap."""
+        """Forward one pending signal to the program, or else wait up to ``seconds`` for a wakeup.
+        Then reap the child processes that have ended.
+        """
         if not self._signals and select.select([self._wakeups], [], [], seconds)[0]:
             os.read(self._wakeups, 4096)
         elif self._signals:
@@ -275,8 +278,11 @@ class Child:
         self._fatal_codes.clear()
 
     def _follow_stop(self, number: int) -> None:
-        """Do the job control of a shell. The program gets the terminal only when it needs it, so
-        that a pager in the same pipeline can otherwise keep it.
+        """React like a shell when the signal ``number`` has suspended the program.
+
+        If the program needs the terminal and this process has it, hand it over. Otherwise suspend
+        this process, too. Then resume the program. The terminal is handed over only on demand, so
+        that a pager in the same pipeline can keep it.
         """
         if number == signal.SIGSTOP or self._terminal is None:
             return
@@ -290,7 +296,7 @@ class Child:
         self._signals.append(signal.SIGCONT)
 
     def _move_terminal(self, owner: int, receiver: int) -> bool:
-        """Give the terminal to a process group, if another given group has it."""
+        """Make ``receiver`` the terminal's foreground process group, if ``owner`` is it now."""
         with suppress(OSError):
             if self._terminal is not None and os.tcgetpgrp(self._terminal) == owner:
                 mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})

@@ -21,14 +21,16 @@ _CREDENTIAL = re.compile(rb"(KVORUM|CONSUL)_(\w+_)?(HTTP_AUTH|CLIENT_KEY|(?<!LOC
 
 
 def without_credentials(environ: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
-    """Leave out the variables that give access to the cluster. A fencing token gives none."""
+    """Copy an environment without the cluster's credentials. ``KVORUM_LOCK_TOKEN`` stays, because
+    it grants no access.
+    """
     return {name: value for name, value in environ.items() if not _CREDENTIAL.fullmatch(name)}
 
 
 class Environment:
-    """The rules for one program.
+    """Builds the environment variables of one program from keys.
 
-    :param name_prefix: begins each name.
+    :param name_prefix: is put in front of each variable name that is made from a key.
     :param arguments: the command line, which shares the system's size limit with the variables.
     :param inherited: the variables that the program gets unless a key replaces them.
     :raises ValueError: when ``name_prefix`` allows no name.

@@ -42,8 +42,9 @@ class Restarts:
         self._wanted: SimpleQueue[tuple[Variables, threading.Event]] = SimpleQueue()
 
     def apply(self, _old: Variables, new: Variables) -> None:
-        """Return when the program runs with the new variables, so that no report is too early. If
-        the program ends instead, this never returns.
+        """Ask the main thread to restart the program with new variables, and wait for the restart.
+        So the cluster is not told too early that the change is in use. If the program ends instead,
+        this never returns.
         """
         done = threading.Event()
         self._wanted.put((new, done))
@@ -69,7 +70,9 @@ class Restarts:
             done.set()
 
     def _outlives_trial(self, watcher: SettingsWatcher[Variables]) -> bool:
-        """Reject a candidate on which the program has crashed. Return True if a restart waits."""
+        """Decide whether to restart the program after it has exited. If it has crashed while trying
+        a rollout's values, reject these values, and wait for others to restart it with.
+        """
         child = self._child
         if child.was_told_to_end or child.code in NORMAL_CODES or not (rollout := watcher.rollout):
             return False

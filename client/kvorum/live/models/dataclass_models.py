@@ -70,7 +70,9 @@ _COLLECTIONS: dict[object, type] = {
 
 
 class _Shape(NamedTuple):
-    """A type's schema, and the function that makes an object from content, its key and all keys."""
+    """The JSON Schema of a Python type, and a function that builds an object of this type. The
+    function gets the parsed value, the key of this value, and all keys.
+    """
 
     schema: Schema
     build: Callable[[Any, str, Keys], Any]

@@ -1,4 +1,4 @@
-"""Makes the schema that lets the cluster refuse what a model would reject."""
+"""Exports a settings model as a JSON Schema, so that the cluster can refuse invalid values."""
 
 from functools import partial
 from typing import Any

@@ -66,7 +66,7 @@ _AMOUNT = re.compile(r"([0-9]{1,15}(?:\.[0-9]{1,15})?)(ms|[smhd]|$)")
 
 
 class Document(NamedTuple):
-    """The content of some keys, and the keys that no field reads."""
+    """The nested data that was parsed from keys, and the keys that match no field of the model."""
 
     content: Any
     unknown: list[str]
@@ -102,12 +102,14 @@ def read(schema: Schema, keys: Keys) -> Document:
 
 
 def misfit(root: Schema, schema: Schema, content: Any) -> tuple[int, int, int]:
-    """Count the wrong, the missing and the unknown fields of a document, for a part of a schema."""
+    """Count the wrong, the missing and the unknown fields of ``content``, according to ``schema``.
+    ``root`` is the enclosing schema, in which references are resolved.
+    """
     return Reader(root).read(schema, content, "").misfit()
 
 
 def field_keys(schema: Schema) -> list[str]:
-    """The keys of the fields, down to the third level. A model can contain itself."""
+    """List the key of each field in a schema. Stop at three levels, as a model can be recursive."""
     return list(Reader(schema).field_keys(schema, "", 3))
 
 
@@ -117,13 +119,13 @@ def is_ignored(key: str, value: bytes) -> bool:
 
 
 def limit_rule(name: str, limit: object) -> str:
-    """Word one of the :data:`LIMITS`. The limits 32 and 32.0 read the same."""
+    """Return the error text for a violated schema limit, such as "must be at most 32"."""
     is_whole = isinstance(limit, float) and limit.is_integer() and abs(limit) < 1e16
     return LIMITS[name].format(f"{limit:.0f}" if is_whole else limit)
 
 
 def below(key: str, name: object) -> str:
-    """The key of a field or an item."""
+    """Join a parent key and a field name or list position with a slash."""
     return f"{key}/{name}" if key else str(name)
 
 
@@ -146,7 +148,7 @@ class Folder(NamedTuple):
     keys: dict[str, bytes]
 
     def children(self) -> dict[str, "Folder"]:
-        """What lies directly below, by name."""
+        """Map the name of each direct child of this folder to its own :class:`Folder`."""
         found: dict[str, Folder] = {}
         for key, value in self.keys.items():
             name, slash, rest = key.partition("/")
@@ -158,13 +160,15 @@ class Folder(NamedTuple):
         return found
 
     def names(self, key: str) -> list[str]:
-        """All keys, if the folder itself has this key."""
+        """List the full names of all keys in this folder, where ``key`` is the folder's path."""
         return [key] * (self.own is not None) + [below(key, one) for one in self.keys]
 
 
 @dataclass
 class Result:
-    """A value, and how well it fits. Among the types of a union, the best fit wins."""
+    """A parsed value, with its wrong, missing and unknown fields. For a union, the reader chooses
+    the type whose result has the fewest of them.
+    """
 
     value: Any = None
     problems: list[Invalid] = field(default_factory=list)
@@ -176,7 +180,7 @@ class Result:
         return len(self.problems), self.missing, len(self.unknown)
 
     def merge(self, part: "Result") -> Any:
-        """Add what does not fit in a part, and return the part's value."""
+        """Add the wrong, missing and unknown fields of a nested result, and return its value."""
         self.problems += part.problems
         self.missing += part.missing
         self.unknown += part.unknown
@@ -188,7 +192,8 @@ def _wrong(key: str, rule: str) -> Result:
 
 
 class Reader:
-    """Reads a node, which is either a :class:`Folder` or a part of a JSON value.
+    """Converts keys into values of the types that a JSON Schema declares. A *node* is the input of
+    one step: a :class:`Folder` of keys, or a part of a JSON value.
 
     The server reads with schemas that it does not trust, and often has only some of the keys. For
     this, it replaces the methods from :meth:`spend` to :meth:`ignore`.
@@ -201,30 +206,34 @@ class Reader:
         self.options = Options(root, self.spend)
 
     def spend(self, alternatives: int = 1) -> None:
-        """Called before each step."""
+        """A hook that runs before each parsing step, so that a subclass can limit the work."""
 
     def matches(self, pattern: str, name: str) -> bool:
-        """Whether a name matches a pattern. A model checks this itself."""
+        """Whether a field name matches a pattern of the schema. Always True in this class, because
+        the settings model checks patterns later.
+        """
         del pattern, name
         return True
 
     def is_complete(self, key: str) -> bool:
-        """Whether all keys of a folder are given."""
+        """Whether the input contains all keys below ``key``, and not only some of them."""
         del key
         return True
 
     def gathered(self, value: Any, key: str, names: list[str]) -> None:
-        """Called for each list or map that was made of a folder, with the names of its parts."""
+        """A hook that runs after the keys below ``key`` were assembled into the list or map
+        ``value``. ``names`` are the names of the folder's children.
+        """
 
     def ignore(self, content: dict[str, Any], name: str, node: Any) -> None:
-        """Called for each part of a map that no field reads."""
+        """A hook that runs for each entry of a map that matches no field of the schema."""
 
     def read_keys(self, keys: Keys) -> Result:
-        """Read keys by the whole schema."""
+        """Convert keys into a document, starting at the root of the schema."""
         return self.read(self.root, Folder(None, dict(keys)), "")
 
     def read(self, schema: Schema | bool, node: Any, key: str) -> Result:
-        """Read a node by a part of the schema."""
+        """Convert a folder or a JSON value to the type that the subschema ``schema`` declares."""
         self.spend()
         options = self.options(schema)
         if not isinstance(node, Folder):
@@ -241,7 +250,7 @@ class Reader:
         return result
 
     def field_keys(self, schema: Schema | bool, key: str, levels: int) -> Iterator[str]:
-        """The keys of the fields of a part, down to some level."""
+        """List the keys of a subschema's fields below ``key``, at most ``levels`` levels deep."""
         for option in self.options(schema) if levels else ():
             for name, part in option.get("properties", {}).items():
                 yield below(key, name)
@@ -264,7 +273,9 @@ class Reader:
         return _wrong(key, expected(options) + " in JSON" * is_json + example)
 
     def _best(self, options: list[Schema], value: Any, key: str) -> Result | None:
-        """Read a JSON value. Return None if no option has its type."""
+        """Convert a JSON value with the alternative in ``options`` that fits it best. Return None
+        if no alternative accepts its type.
+        """
         found = []
         for option in options:
             self.spend()
@@ -325,7 +336,7 @@ class Reader:
         return result
 
     def children(self, schema: Schema, folder: Folder) -> dict[str, Folder]:
-        """Divide a folder into the parts of a map."""
+        """Group the keys of a folder by the field or map entry to which they belong."""
         values = list(schema.get("patternProperties", {}).values())
         if not values or schema.get("additionalProperties"):
             values.append(schema.get("additionalProperties", True))
@@ -336,7 +347,7 @@ class Reader:
         return {name: Folder(value, {}) for name, value in folder.keys.items()}
 
     def part_of(self, option: Schema, name: str) -> Schema | bool | None:
-        """The part of the schema by which a map reads a name; None if the name is unknown."""
+        """Return the subschema for the field ``name`` of an object; None for an unknown field."""
         self.spend()
         patterns = option.get("patternProperties", {})
         parts = [part for pattern, part in patterns.items() if self.matches(pattern, name)]
@@ -354,14 +365,16 @@ class Reader:
 
 
 def _is_no_list(option: Schema) -> bool:
-    """Whether an option is a list only because a schema for a map has no ``type``."""
+    """Whether an alternative has the type ``array``, but describes fields instead of items. This
+    happens if the schema of an object omits ``type``, and so formally allows every type.
+    """
     has_items = "items" in option or "prefixItems" in option
     return option["type"] == "array" and not has_items and not _OF_MAPS.isdisjoint(option)
 
 
 def _meanings(text: str) -> Iterator[Any]:
-    """What a text can mean, in the order of preference. An import keeps the spelling of its file,
-    so the spellings of YAML, TOML and ``.env`` files count, too.
+    """Return the values that a text can be parsed as, such as a number or a boolean, best first.
+    The spellings of YAML, TOML and ``.env`` count, too, because an import stores them unchanged.
     """
     yield text
     yield (text := text.strip())
@@ -389,7 +402,7 @@ def _adapted(schema: Schema, value: Any) -> Any:
 
 
 def expected(options: list[Schema]) -> str:
-    """The rule that names the types or the choices of some options."""
+    """Build the error text "must be X or Y" from the types and enum values that are allowed."""
     words: list[str] = []
     for one in options:
         if "enum" in one:

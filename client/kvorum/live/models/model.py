@@ -67,11 +67,11 @@ class Model(Generic[T]):
         raise problem  # outside the handler, so that it has no context that shows a value
 
     def unknown(self, keys: Keys) -> list[str]:
-        """Those of some valid keys that no field reads."""
+        """Return the keys that match no field of the model. ``keys`` must be valid."""
         return fields.read(self.schema, keys).unknown
 
     def hint(self, key: str) -> str:
-        """A question that names the field which an unknown key resembles; empty if none does."""
+        """Suggest the field that a misspelled key may mean; empty if no field is similar."""
         close = get_close_matches(key.lower(), fields.field_keys(self.schema), n=1, cutoff=0.75)
         return f" (did you mean {close[0]}?)" if close else ""
 

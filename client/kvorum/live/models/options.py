@@ -41,7 +41,7 @@ def resolve(root: Schema, reference: str) -> Any:
 
 
 class Options:
-    """Turns a part of a schema into *options*: alternatives that each have exactly one type.
+    """Expands a subschema into *options*: alternative schemas that each have exactly one type.
 
     :param spend: gets the number of alternatives before they are made. It may raise an error,
         because combinations multiply their alternatives.
@@ -52,7 +52,9 @@ class Options:
         self._known: dict[int, tuple[object, list[Schema]]] = {}
 
     def __call__(self, schema: Schema | bool) -> list[Schema]:
-        """The options of a part. The part ``false`` is left to the validator."""
+        """Expand a subschema into alternatives with one type each, and cache them. The schema
+        ``false`` rejects nothing here; the later validation does that.
+        """
         if id(schema) not in self._known:
             found = [one for merged in self._alternatives(schema) for one in _typed(merged)]
             self._known[id(schema)] = schema, found  # a part that is kept also keeps its id
@@ -91,7 +93,9 @@ def _typed(schema: Schema) -> Iterator[Schema]:
 
 
 def _both(first: Schema, second: Schema) -> Schema:
-    """Combine two schemas as far as reading needs it. For a limit, the first one counts."""
+    """Merge two schemas that both apply, as in ``allOf``. Types and fields are combined. For other
+    keywords, such as ``maximum``, ``first`` wins, because parsing does not check them.
+    """
     both = {**second, **first}
     for name in first.keys() & second.keys():
         one, other = first[name], second[name]

@@ -58,7 +58,7 @@ _RULES = {
 
 
 class _Generator(GenerateJsonSchema):
-    """Describes every model, and lists each field under all the names that it accepts."""
+    """A JSON Schema generator that accepts any pydantic model, and includes all field aliases."""
 
     ignored_warning_kinds = {"skipped-choice", "non-serializable-default", "skipped-discriminator"}  # noqa: RUF012 - as in the base class
 
@@ -115,7 +115,9 @@ class PydanticModel:
             return Invalid(key, f"breaks the model's rule {error['type']}")
 
     def _key(self, error: ErrorDetails, content: Any, keys: Keys) -> str:
-        """The key of an error. Its location also names the members of unions, which are no keys."""
+        """Convert the location of a pydantic error into a key. Skip the parts of the location that
+        only name a member of a union.
+        """
         key = ""
         for part in error["loc"]:
             if isinstance(content, dict) and part in content:
@@ -129,7 +131,8 @@ class PydanticModel:
 
 
 def _owner(key: str, name: str, given: object) -> str:
-    """The key of the model whose field a validator has named.
+    """Find the key of the nested model that has the field ``name``, after a validator has raised
+    :class:`Invalid` for this field.
 
     :param key: what the validator has checked: this model, one of its fields, or an item of one.
     :param given: the content of that key.
