@@ -6,7 +6,7 @@ import pytest
 
 from raft.core import messages
 from raft.core.messages import AppendRequest, Heartbeat, InstallSnapshot, Message, VoteRequest
-from raft.core.model import Boundary
+from raft.core.model import Boundary, Position
 from raft.errors import MalformedMessage
 from raft.testing.scripts.cluster import entries
 
@@ -29,6 +29,7 @@ from raft.testing.scripts.cluster import entries
         lambda: InstallSnapshot("a", "b", 3, Boundary(0, 0)),
         lambda: InstallSnapshot("a", "b", 3, Boundary(4, -1)),
         lambda: InstallSnapshot("a", "b", 3, Boundary(4, 4)),
+        lambda: messages.PositionNotice("a", "b", 3, (Position("b", 4, 1),)),
     ],
 )
 def test_a_message_with_invalid_fields_cannot_be_created(build: Callable[[], Message]) -> None:

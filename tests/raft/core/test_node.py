@@ -1,8 +1,11 @@
 """What a node shows of itself: values that the driver needs, from the log and the role."""
 
-from raft.core.messages import Heartbeat
+import pytest
+
+from raft.core.messages import Heartbeat, ProposeRequest
 from raft.core.model import Boundary, HardState
 from raft.core.ready import Ready
+from raft.errors import InvariantViolation
 from raft.testing.scripts.cluster import QUICK, Cluster, entries
 
 
@@ -58,3 +61,18 @@ def test_a_ready_says_whether_there_is_anything_to_write() -> None:
         Ready(1, snapshot=boundary),
     ):
         assert ready.must_persist
+
+
+def test_a_commit_index_beyond_the_log_violates_an_invariant() -> None:
+    """Scripts and simulations rely on this check, so it must be able to fail."""
+    node = Cluster("abc")["a"]
+    node.state.log.commit = 9
+    with pytest.raises(InvariantViolation, match="beyond the end of the log"):
+        node.check_invariants()
+
+
+def test_a_follower_refuses_a_forwarded_proposal_and_allows_a_retry() -> None:
+    """The sender may then forward the proposal to the real leader."""
+    node = Cluster("abc")["a"]
+    node.step(ProposeRequest("b", "a", 0, 7, (b"x",)))
+    assert [(sent.context, sent.retry) for sent in node.ready().messages] == [(7, True)]

@@ -421,7 +421,7 @@ def ports_at(directory: Path, address: str, machine: ListMachine) -> Ports:
 
 
 @pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="open files are counted on Linux")
-def test_a_start_that_fails_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_a_start_that_fails_leaves_nothing_behind(run: Run, tmp_path: Path) -> None:
     """With real files and sockets: a port that is taken, a state that does not fit, a machine that
     raises. Threads and open files are as before.
     """
@@ -455,7 +455,7 @@ def test_a_start_that_fails_leaves_nothing_behind(tmp_path: Path) -> None:
                 node_id="a", config=BRISK, ports=ports_at(tmp_path, "127.0.0.1:0", ListMachine())
             )
             await good.start()
-            await good.propose([b"%d" % round_], within=120)  # a busy disk syncs slowly
+            await good.propose([b"%d" % round_])
             await good.stop()
             now = (
                 open_files(),
@@ -471,4 +471,4 @@ def test_a_start_that_fails_leaves_nothing_behind(tmp_path: Path) -> None:
         assert before[1] == []
         await taken.stop()
 
-    asyncio.run(scenario())
+    run(scenario())
