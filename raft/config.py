@@ -177,7 +177,10 @@ class RaftConfig:
 
     @property
     def stall_ticks(self) -> int:
-        """How long a leader may be unable to finish entries, in ticks."""
+        """The setting ``disk_stall_ms`` in ticks.
+
+        A leader gives up its leadership if its disk or its followers stall writes for this long.
+        """
         return max(self.disk_stall_ms // self.tick_ms, 2 * self.election_ticks)
 
     @property

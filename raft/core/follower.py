@@ -84,7 +84,9 @@ def on_append(state: State, message: AppendRequest) -> None:
 
 
 def _check_agrees(state: State, message: AppendRequest) -> None:
-    """Compare the last entry of the message that this node has committed. If this entry is equal in
+    """Check that the leader's entries do not contradict this node's committed entries.
+
+    Only the last entry of the message that this node has committed is compared. If it is equal in
     both logs, so are all earlier entries (paper, section 5.3).
     """
     committed = min(state.log.commit - message.previous_index, len(message.entries))

@@ -33,7 +33,7 @@ INDEX_JUMP_MAX = 2**48
 
 
 class RaftLog:
-    """The log of one node; see the module's docstring.
+    """The log of one node in memory: all entries since the last compaction.
 
     :param boundary: where the log begins.
     :param entries: the entries after the boundary, as loaded from the disk. They are durable.
@@ -232,11 +232,9 @@ class RaftLog:
         return entries
 
     def written(self, number: int) -> None:
-        """Record that the entries of every Ready up to ``number`` are durable, except entries that
-        were replaced during the write. :meth:`_truncate` has already excluded them.
+        """Record that the entries of every Ready up to ``number`` are durable.
 
-        If an entry was replaced while it was being written, it does not count as durable. For this
-        purpose, :meth:`_truncate` has lowered the last index of that write.
+        An entry that was replaced while it was being written does not count as durable.
         """
         while self._writes and self._writes[0][0] <= number:
             self.durable = max(self.durable, self._writes.popleft()[1])

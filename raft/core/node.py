@@ -426,7 +426,7 @@ class RaftNode:
         invariants.check(self.state)
 
     def _has_work(self) -> bool:
-        """Whether :meth:`_take_work` or :meth:`_take_hard_state` would return any work."""
+        """Whether the driver has anything to write, to apply or to install."""
         state = self.state
         return (
             state.must_save

@@ -136,7 +136,8 @@ Observation = (
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """The work that the driver must do; see the module's docstring.
+    """One unit of work that the core gives to its driver: data to write, messages to send and
+    entries to apply. The module's docstring gives the order of these steps.
 
     Invariants: ``entries`` are contiguous, and replace everything that the log store has from
     ``entries[0].index`` on; every entry of ``committed`` is durable on this node; ``number``

@@ -1,4 +1,4 @@
-"""A leader that can't finish entries gives way to another node (docs/design/consensus.md).
+"""Makes a leader give up its leadership when writes stall (docs/design/consensus.md).
 
 Check-quorum only notices a leader whose heartbeats fail. But heartbeats are small and need no disk,
 so they can succeed while every write fails. This module notices two such stalls:
@@ -63,10 +63,13 @@ def _measure(state: State, stall: Stall) -> None:
 
 
 def _successor(state: State) -> Progress | None:
-    """The voter with the longest log; None if the other voters could not work without this node.
+    """Choose the voter that should replace a stalled leader: the one with the longest log.
 
-    In that case, this node stays the leader, so that reads continue. A follower that receives a
-    snapshot does not count, because a new leader would begin the snapshot again.
+    Followers that do not respond are left out. So are followers that are receiving a snapshot,
+    because a new leader would restart the transfer.
+
+    :returns: None if the remaining followers are not a quorum. This node then stays the leader, so
+        that reads continue.
     """
     configuration, since = state.configuration, state.tick_count - state.config.election_ticks
     able = {

@@ -65,7 +65,7 @@ def tick(state: State) -> None:
 
 
 def take(state: State, message: PositionNotice | PositionRequest | PositionResponse) -> None:
-    """Handle a message about positions."""
+    """Handle a request, response or notice about how much of the log members have acknowledged."""
     if isinstance(message, PositionNotice):
         on_notice(state, message)
     elif isinstance(message, PositionRequest):
@@ -125,8 +125,10 @@ def on_notice(state: State, message: PositionNotice) -> None:
 
 
 def hear_leader(state: State) -> None:
-    """Note that this node follows a leader. A waiting node asks the leader for its position, unless
-    it has already asked, because the configuration that it knows may not contain the leader.
+    """Record that this node follows a leader in the current term.
+
+    If the node still waits for answers after its restart, it also asks the leader how much it had
+    acknowledged. The leader may be a new member that the node has not asked yet.
     """
     start = state.startup
     if start is None:
@@ -168,10 +170,13 @@ def _ask(state: State, start: Startup) -> None:
 
 
 def _held(state: State, start: Startup, term: int) -> tuple[int, int]:
-    """The highest position in ``term`` that this node can have acknowledged without a loss.
+    """Return the (term, last index) that this node's data reach, to detect lost data.
 
-    A shorter log in a later term proves no loss, because the leader of the later term may have
-    replaced the acknowledged entries. So positions are compared by term first.
+    Another member remembers an acknowledgement of this node in ``term``. If that acknowledgement is
+    higher than the result, this node has lost data. The result describes the disk at the start, or
+    the current state if the node has been active in ``term`` since then.
+
+    Terms are compared first, because the leader of a later term may rightly shorten the log.
     """
     if term in start.active_terms:  # the position may stem from the time since the start
         return state.term, state.log.last_index
@@ -191,8 +196,10 @@ def _note_first_commit(state: State, start: Startup) -> tuple[int, int]:
 
 
 def _take_part_if_enough(state: State, start: Startup) -> None:
-    """Take part in the cluster if no member is worth further waiting, and if the leader has
-    answered or the members that have answered form a quorum with this node.
+    """Let a restarted node take part in the cluster if enough members have answered it.
+
+    The node waits up to two election timeouts for the answers of all members. After that, the
+    leader's answer is enough, and so are answers from members that form a quorum with this node.
     """
     configuration, silent = state.configuration, _silent(state, start)
     if silent and state.tick_count < WAIT_TIMEOUTS * state.config.election_ticks:
@@ -213,9 +220,11 @@ def _take_part_if_enough(state: State, start: Startup) -> None:
 
 
 def _skip_terms(state: State) -> None:
-    """Skip a random number of terms, because a silent voter may have seen terms that this node has
-    forgotten. If a new leader used such a term again, different entries would have the same index
-    and term, and no node could notice the difference.
+    """Raise this node's term by a random amount, so that no term is used twice.
+
+    This node may have started from an older copy of its disk, and a voter that has not answered may
+    know later terms. If a new leader used such a term again, different entries would have the same
+    index and term, and no node could notice the difference.
     """
     skipped = SKIPPED_TERMS_MIN + state.draw(SKIPPED_TERMS_MAX - SKIPPED_TERMS_MIN)
     elections.become_follower(state, state.term + skipped, None, "a voter does not answer")

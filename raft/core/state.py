@@ -58,15 +58,17 @@ class Startup:
         self.first_commit = (0, 0)
 
     def note_active(self, term: int) -> None:
-        """Remember that other members can now learn a position of this node in ``term``. This
-        matters only while an answer is missing.
+        """Record that this node has voted or followed a leader in ``term`` since its restart.
+
+        A member that answers late may report an acknowledgement from after the restart. Without
+        this record, that acknowledgement would look like data that the disk has lost.
         """
         if not self.waits and not self.asked <= self.answered:
             self.active_terms.add(term)
 
 
 class Stall:
-    """How long a leader has been unable to finish entries, in ticks; see :mod:`raft.core.stall`.
+    """Counts the ticks for which a leader's writes have stalled; see :mod:`raft.core.stall`.
 
     :ivar stored: the last index that a quorum had stored at the previous tick.
     :ivar quorum_ticks: the time for which ``stored`` has not risen although entries wait.
@@ -105,7 +107,7 @@ class Outbox:
 
 
 class State:
-    """The state of one node; see the module's docstring. Only the modules of the core use it."""
+    """All Raft state of one node, such as its role, term, vote and log. Only the core uses it."""
 
     def __init__(
         self,
@@ -178,14 +180,18 @@ class State:
 
     @property
     def is_starting(self) -> bool:
-        """Whether this node still waits for the answers that :mod:`raft.core.startup` asks for."""
+        """Whether this restarted node still waits for the other members to confirm that its disk
+        has lost no acknowledged data; see :mod:`raft.core.startup`.
+        """
         return self.startup is not None and self.startup.waits
 
     @property
     def must_save(self) -> bool:
-        """Whether the term or the vote must be written to the disk. A new commit index alone needs
-        no write. A starting node writes no term, because a later term on the disk would hide an
-        older copy from the next start.
+        """Whether the term or the vote has changed and must be written to the disk.
+
+        A new commit index alone needs no write. The result is False while a restarted node still
+        checks its disk for lost data (:attr:`is_starting`). A newly written term would make an
+        outdated disk look up to date at the next start.
         """
         has_changed = self.term != self.saved.term or self.vote != self.saved.vote
         return has_changed and not self.is_starting
@@ -278,7 +284,7 @@ class State:
         self.stall = Stall()
 
     def vote_for(self, candidate: NodeId) -> None:
-        """Give the vote of the present term."""
+        """Record that this node votes for ``candidate`` in the current term."""
         self.vote = candidate
         self.restart_election_timer()
         if self.startup is not None:

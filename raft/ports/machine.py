@@ -21,7 +21,7 @@ class Capture(Protocol):
 
     @property
     def term(self) -> int:
-        """The term of that entry."""
+        """The term of the last entry whose effects are in this view."""
         ...
 
     def write(self, sink: Callable[[bytes], object]) -> None:

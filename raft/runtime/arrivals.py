@@ -157,17 +157,17 @@ class _Sink(SnapshotSink):
 
     @property
     def size(self) -> int:
-        """See :attr:`raft.ports.storage.SnapshotSink.size`."""
+        """The number of bytes of the snapshot that were written so far."""
         return self._sink.size
 
     def write(self, piece: bytes) -> None:
-        """See :meth:`raft.ports.storage.SnapshotSink.write`."""
+        """Append bytes to the arriving snapshot."""
         self._sink.write(piece)
 
     def commit(self, checksum: str | None = None, check: SnapshotCheck | None = None) -> None:  # noqa: ARG002  # the state machine checks
-        """See :meth:`raft.ports.storage.SnapshotSink.commit`."""
+        """Check the complete snapshot and store it, unless :meth:`Arrivals.accept` refuses it."""
         self._arrivals.accept(self._sink, self._boundary, checksum)
 
     def abort(self) -> None:
-        """See :meth:`raft.ports.storage.SnapshotSink.abort`."""
+        """Discard the snapshot, unless it is already committed."""
         self._sink.abort()

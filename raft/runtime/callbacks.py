@@ -32,7 +32,7 @@ class Observers:
         self._observers: list[Callable[[Observation], None]] = []
 
     def add(self, observer: Callable[[Observation], None]) -> Callable[[], None]:
-        """See :meth:`raft.runtime.server.RaftServer.observe`."""
+        """Register a function that gets each event. Return a function that removes it again."""
         self._observers.append(observer)
 
         def end() -> None:

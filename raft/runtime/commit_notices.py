@@ -13,7 +13,7 @@ from raft.core.node import RaftNode
 
 
 class CommitNotices:
-    """The commit indexes that a leader owes its followers."""
+    """Tracks which commit index a leader must still announce to each follower."""
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
@@ -28,9 +28,9 @@ class CommitNotices:
         self._paused, self._at_tick = commit == self._at_tick, commit
 
     def due(self, messages: tuple[Message, ...]) -> tuple[Message, ...]:
-        """Create the extra heartbeats for one turn of a leader.
+        """Create the extra heartbeats that the leader must send now to announce its commit index.
 
-        :param messages: the other messages of this turn.
+        :param messages: the other messages that the leader is about to send.
         """
         for message in messages:
             if type(message) is Heartbeat:
@@ -43,7 +43,9 @@ class CommitNotices:
         return self._heartbeats() if self._owed else ()
 
     def _heartbeats(self) -> tuple[Message, ...]:
-        """A heartbeat may announce only entries that the follower has stored. So a follower that is
+        """Create a heartbeat for each follower that must learn a newer commit index.
+
+        A heartbeat may announce only entries that the follower has stored. So a follower that is
         behind gets another heartbeat when it has stored more.
         """
         node, notices = self._node, []

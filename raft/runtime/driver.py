@@ -195,8 +195,9 @@ class Driver:
         return not self._stopped and self._lease.is_held(self.node.term, self.node.round_for_lease)
 
     def schedule(self) -> None:
-        """Schedule a turn, unless one is already scheduled. All events that are already waiting are
-        handled first.
+        """Schedule a call of :meth:`_turn`, which does the core's pending work.
+
+        At most one call is scheduled at a time. Events that already wait are handled first.
         """
         if not self._turn_scheduled and not self._stopped:
             self._turn_scheduled = True
@@ -355,7 +356,9 @@ class Driver:
             self._carry_out(ready, leads=leads)
 
     def _carry_out(self, ready: Ready, *, leads: bool) -> None:
-        """Do the work of a Ready whose messages were sent; see :meth:`_turn`."""
+        """Do the work that remains after a Ready's messages were sent: queue its entries for the
+        disk and the state machine, answer callers, and report events.
+        """
         self._persisting.handle(ready)
         for appended in ready.appended:
             self.proposals.appended(appended, self._origin(appended))

@@ -17,29 +17,32 @@ class Server(Protocol):
 
     @property
     def leads(self) -> bool:
-        """See :attr:`raft.runtime.server.RaftServer.leads`."""
+        """Whether this node is the leader, as far as it knows."""
         ...
 
     @property
     def driver(self) -> Driver:
-        """See :attr:`raft.runtime.server.RaftServer.driver`."""
+        """The driver that runs this node's Raft core."""
         ...
 
     def successors(self) -> tuple[PeerStatus, ...]:
-        """See :meth:`raft.runtime.server.RaftServer.successors`."""
+        """The other voters, with the most suitable next leader first."""
         ...
 
     async def transfer(self, target: NodeId, within: float | None = None) -> NodeId:
-        """See :meth:`raft.runtime.server.RaftServer.transfer`."""
+        """Transfer leadership to ``target``, and return the id of the new leader."""
         ...
 
     async def hand_over(self, within: float) -> bool:
-        """See :meth:`raft.runtime.server.RaftServer.hand_over`."""
+        """Transfer leadership to any suitable voter. Return True if this node no longer leads."""
         ...
 
 
 def successors(status: Status, contact: Contact) -> tuple[PeerStatus, ...]:
-    """See :meth:`raft.runtime.server.RaftServer.successors`."""
+    """Return the other voters, with the most suitable next leader first.
+
+    :meth:`raft.runtime.server.RaftServer.successors` explains the order.
+    """
 
     def rank(peer: PeerStatus) -> tuple[bool, float, int, int]:
         returned = contact.returned_at(peer.peer)
@@ -50,7 +53,10 @@ def successors(status: Status, contact: Contact) -> tuple[PeerStatus, ...]:
 
 
 async def hand_over(server: Server, within: float) -> bool:
-    """See :meth:`raft.runtime.server.RaftServer.hand_over`."""
+    """Ask one voter after the other to take over the leadership, for up to ``within`` seconds.
+
+    :returns: True if this node no longer leads.
+    """
     if not server.leads:
         return True
     loop = asyncio.get_running_loop()
@@ -65,7 +71,11 @@ async def hand_over(server: Server, within: float) -> bool:
 
 
 async def retire(server: Server, config: RaftConfig, within: float) -> bool:
-    """See :meth:`raft.runtime.server.RaftServer.retire`."""
+    """Prepare a node for its stop: refuse new calls, transfer leadership, and finish open calls.
+
+    :param within: the longest time for all these steps, in seconds.
+    :returns: True if the node no longer leads and no caller waits.
+    """
     loop, driver = asyncio.get_running_loop(), server.driver
     deadline = loop.time() + within
     quiet_seconds = config.heartbeat_ms / 1000 if server.leads else 0.0

@@ -40,8 +40,10 @@ class LeaseAnswers:
         return True
 
     def give(self) -> tuple[Message, ...]:
-        """Create the responses to the kept requests. If this node has no lease, pass the requests
-        to the core instead. The core confirms the reads by a round of heartbeats.
+        """Answer the followers' waiting read requests with the leader's commit index.
+
+        If this node has no lease, pass the requests to the core instead. The core confirms the
+        reads by a round of heartbeats.
         """
         if not self._asked:
             return ()

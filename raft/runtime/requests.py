@@ -107,7 +107,7 @@ class Requests:
         self._refuses = why
 
     def next_context(self) -> int:
-        """Return a number for a request that was not used before."""
+        """Return a new, unique number that identifies a request."""
         self._context += 1
         return self._context
 
@@ -270,7 +270,11 @@ class Requests:
         return True
 
     def _may_forward(self, batch: Batch) -> bool:
-        """Whether a batch would probably reach the leader. A lost one has an unknown outcome."""
+        """Whether a batch can be forwarded now: the leader is reachable, and not too many batches
+        are unanswered.
+
+        Otherwise the batch might get lost, and its caller could not know whether it took effect.
+        """
         leader = self._node.leader
         return (
             leader is not None

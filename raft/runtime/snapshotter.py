@@ -200,7 +200,7 @@ class Snapshotter:
         self.host.applier.call(lambda: restore(self.machine, self._store, boundary), restored)
 
     async def erase(self, index: int) -> bool:
-        """See :meth:`raft.runtime.server.RaftServer.erase`."""
+        """Erase the log up to ``index`` and all snapshots from disk. False means: retry later."""
         task = self._spawn(self._erase(index))
         await asyncio.wait((task,))
         return not task.cancelled() and task.result()
@@ -420,7 +420,10 @@ class Snapshotter:
         )
 
     async def _on_disk(self, work: Callable[[], Result]) -> Result:
-        """Run work on the thread of the log store. After a failure, only :meth:`stop` ends this."""
+        """Run ``work`` on the log store's thread, and return its result.
+
+        If ``work`` raises, the node fails, and this call waits until :meth:`stop` cancels it.
+        """
         results: list[Result] = []
         finished = asyncio.Event()
         self.host.disk.call(lambda: results.append(work()), finished.set)

@@ -43,7 +43,7 @@ class MemoryMachine:
         raise NotImplementedError
 
     def applied(self) -> tuple[int, int]:
-        """See :meth:`raft.ports.StateMachine.applied`."""
+        """The index and term of the last applied entry; (0, 0) for a new state machine."""
         return self._position
 
     def apply(
@@ -52,7 +52,7 @@ class MemoryMachine:
         *,
         awaited: bool = True,  # noqa: ARG002  # the results are always available
     ) -> list[bytes]:
-        """See :meth:`raft.ports.StateMachine.apply`."""
+        """Pass each entry's command to :meth:`execute`, and return one result for each entry."""
         results = []
         for index, term, command in entries:
             results.append(b"" if command is None else self.execute(command))
@@ -60,22 +60,24 @@ class MemoryMachine:
         return results
 
     def checkpoint_due(self) -> bool:
-        """See :meth:`raft.ports.StateMachine.checkpoint_due`. Does nothing here."""
+        """Return False, because a state in memory needs no checkpoints."""
         return False
 
     def checkpoint(self) -> int:
-        """See :meth:`raft.ports.StateMachine.checkpoint`. Does nothing here."""
+        """Return 0, which tells the library that no state is durable and it must store
+        snapshots.
+        """
         return 0
 
     def capture(self) -> "MemoryCapture":
-        """See :meth:`raft.ports.StateMachine.capture`."""
+        """Copy the current state with :meth:`dump`, so that it can be written as a snapshot."""
         return MemoryCapture(*self._position, self.dump())
 
     def check_snapshot(self, index: int, term: int, read: Callable[[int], bytes]) -> None:
-        """See :meth:`raft.ports.StateMachine.check_snapshot`. Does nothing here."""
+        """Accept every snapshot from another node, without a check."""
 
     def restore(self, index: int, term: int, read: Callable[[int], bytes]) -> None:
-        """See :meth:`raft.ports.StateMachine.restore`."""
+        """Read a whole snapshot, and replace the state with it by calling :meth:`load`."""
         pieces = []
         while piece := read(PIECE_BYTES):
             pieces.append(piece)
@@ -92,9 +94,9 @@ class MemoryCapture:
         self._state = state
 
     def write(self, sink: Callable[[bytes], object]) -> None:
-        """See :meth:`raft.ports.Capture.write`."""
+        """Pass the bytes of the captured state to ``sink``."""
         for begin in range(0, len(self._state), PIECE_BYTES):
             sink(self._state[begin : begin + PIECE_BYTES])
 
     def close(self) -> None:
-        """See :meth:`raft.ports.Capture.close`."""
+        """Do nothing, because a copy in memory needs no cleanup."""

@@ -29,11 +29,11 @@ class MemoryLog:
         self._records: dict[str, bytes] = {}
 
     def load(self) -> LoadedLog:
-        """See :meth:`raft.ports.LogStore.load`."""
+        """Return the boundary at which the log begins, and all entries after it."""
         return LoadedLog(self._boundary, tuple(self._entries))
 
     def write(self, batch: WriteBatch) -> None:
-        """See :meth:`raft.ports.LogStore.write`.
+        """Store the entries, the hard state and the named records of a batch.
 
         :raises InvariantViolation: when the entries would leave a gap in the log or replace
             compacted entries. The log is then unchanged.
@@ -46,7 +46,7 @@ class MemoryLog:
         self._records.update(batch.records)
 
     def compact(self, boundary: Boundary) -> None:
-        """See :meth:`raft.ports.LogStore.compact`.
+        """Remove the entries up to and including ``boundary.index``.
 
         :raises InvariantViolation: when the log does not contain the entry at the boundary.
         """
@@ -62,28 +62,28 @@ class MemoryLog:
         self._boundary = boundary
 
     def erase(self) -> bool:
-        """See :meth:`raft.ports.LogStore.erase`."""
+        """Return True (done), because this store has no files from which to erase old entries."""
         return True
 
     def reset(self, boundary: Boundary, hard_state: HardState, records: Records = ()) -> None:
-        """See :meth:`raft.ports.LogStore.reset`."""
+        """Start an empty log after ``boundary``, and store the hard state and the records."""
         self._boundary, self._entries, self._hard_state = boundary, [], hard_state
         self._records.update(records)
 
     def hard_state(self) -> HardState:
-        """See :meth:`raft.ports.StableStore.hard_state`."""
+        """Return the term, vote and commit index that were last written."""
         return self._hard_state
 
     def get(self, name: str) -> bytes | None:
-        """See :meth:`raft.ports.StableStore.get`."""
+        """Return the record with this name, or None if there is none."""
         return self._records.get(name)
 
     def put(self, name: str, value: bytes) -> None:
-        """See :meth:`raft.ports.StableStore.put`."""
+        """Store ``value`` as the record with this name."""
         self._records[name] = value
 
     def close(self) -> None:
-        """See :meth:`raft.ports.LogStore.close`."""
+        """Do nothing. The data stay, so that a restarted node can use the same object."""
 
     @property
     def _last_index(self) -> int:
@@ -100,11 +100,11 @@ class MemorySnapshotSource:
         self.checksum = sha256(content).hexdigest()
 
     def read_at(self, offset: int, length: int) -> bytes:
-        """See :class:`raft.ports.SnapshotSource`."""
+        """Return at most ``length`` bytes of the snapshot, beginning at ``offset``."""
         return self._content[offset : offset + length]
 
     def close(self) -> None:
-        """See :class:`raft.ports.SnapshotSource`."""
+        """Do nothing, because a snapshot in memory has no file to close."""
 
 
 class MemorySnapshotSink:
@@ -118,13 +118,15 @@ class MemorySnapshotSink:
         self._open = True
 
     def write(self, piece: bytes) -> None:
-        """See :class:`raft.ports.SnapshotSink`."""
+        """Append bytes to the snapshot."""
         self._require_open("writing a snapshot")
         self._pieces.append(bytes(piece))
         self.size += len(piece)
 
     def commit(self, checksum: str | None = None, check: SnapshotCheck | None = None) -> None:
-        """See :class:`raft.ports.SnapshotSink`."""
+        """Verify the snapshot with ``checksum`` and ``check``, if given, and add it to the
+        store.
+        """
         self._require_open("storing a snapshot")
         self._open = False
         source = MemorySnapshotSource(self._boundary, b"".join(self._pieces))
@@ -138,7 +140,7 @@ class MemorySnapshotSink:
         self._store.accept(source)
 
     def abort(self) -> None:
-        """See :class:`raft.ports.SnapshotSink`."""
+        """Discard the snapshot, unless it is already committed."""
         self._open = False
         self._pieces.clear()
 
@@ -155,15 +157,15 @@ class MemorySnapshots:
         self._newest: MemorySnapshotSource | None = None
 
     def create(self, boundary: Boundary) -> MemorySnapshotSink:
-        """See :class:`raft.ports.SnapshotStore`."""
+        """Begin a snapshot, and return the sink to which the caller writes its bytes."""
         return MemorySnapshotSink(self, boundary)
 
     def latest(self) -> MemorySnapshotSource | None:
-        """See :class:`raft.ports.SnapshotStore`."""
+        """Return the newest snapshot, or None if there is none."""
         return self._newest
 
     def clear(self) -> None:
-        """See :class:`raft.ports.SnapshotStore`."""
+        """Remove the stored snapshot."""
         with self._lock:
             self._newest = None
 

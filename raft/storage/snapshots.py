@@ -49,7 +49,7 @@ class FileSnapshotSource:
         self.boundary, self.size, self.checksum = manifest
 
     def read_at(self, offset: int, length: int) -> bytes:
-        """See :class:`raft.ports.SnapshotSource`.
+        """Return at most ``length`` bytes of the snapshot, beginning at ``offset``.
 
         :raises StorageFailed: when the disk fails or the source is closed.
         """
@@ -61,7 +61,7 @@ class FileSnapshotSource:
             raise from_os("reading a snapshot", error, self._path) from error
 
     def close(self) -> None:
-        """See :class:`raft.ports.SnapshotSource`."""
+        """Close the snapshot's file. Idempotent."""
         if self._file is not None:
             os.close(self._file)
             self._file = None
@@ -87,7 +87,7 @@ class FileSnapshotSink:
             raise from_os("beginning a snapshot", error, self._path) from error
 
     def write(self, piece: bytes) -> None:
-        """See :class:`raft.ports.SnapshotSink`.
+        """Append bytes to the snapshot's temporary file.
 
         :raises StorageFailed: when the disk fails or is full. The snapshot is then discarded.
         """
@@ -103,7 +103,7 @@ class FileSnapshotSink:
         self.size += len(piece)
 
     def commit(self, checksum: str | None = None, check: SnapshotCheck | None = None) -> None:
-        """See :class:`raft.ports.SnapshotSink`.
+        """Verify the snapshot with ``checksum`` and ``check``, if given, and store it durably.
 
         :raises StorageFailed: when the disk fails or is full. The snapshot is then discarded.
         """
@@ -129,7 +129,7 @@ class FileSnapshotSink:
             raise from_os("storing a snapshot", error, self._path) from error
 
     def abort(self) -> None:
-        """See :class:`raft.ports.SnapshotSink`."""
+        """Discard the snapshot, unless it is already committed."""
         if self._file is not None:
             os.close(self._file)
             self._file = None
@@ -137,7 +137,7 @@ class FileSnapshotSink:
                 self._path.unlink()
 
     def _run(self, check: SnapshotCheck) -> None:
-        """Let ``check`` read what was written."""
+        """Let ``check`` read the snapshot's file. Discard the snapshot if ``check`` raises."""
         try:
             with self._path.open("rb") as written:
                 check(written.read)
@@ -177,7 +177,7 @@ class FileSnapshots:
         self._sequence = max((_sequence(name) for name in _names(self.directory)), default=0)
 
     def create(self, boundary: Boundary) -> FileSnapshotSink:
-        """See :class:`raft.ports.SnapshotStore`.
+        """Begin a snapshot, and return the sink to which the caller writes its bytes.
 
         :raises StorageFailed: when the file can't be created.
         """
@@ -187,8 +187,9 @@ class FileSnapshots:
         return FileSnapshotSink(self, name, boundary)
 
     def latest(self) -> FileSnapshotSource | None:
-        """See :class:`raft.ports.SnapshotStore`. When a snapshot is opened for the first time, the
-        whole file is read and verified.
+        """Open the newest undamaged snapshot, which the caller must close; None if there is none.
+
+        When a snapshot is opened for the first time, the whole file is read and verified.
 
         :raises StorageFailed: when the directory can't be read.
         """
@@ -202,7 +203,7 @@ class FileSnapshots:
         return None
 
     def clear(self) -> None:
-        """See :class:`raft.ports.SnapshotStore`.
+        """Remove the files of all complete snapshots, including damaged ones.
 
         :raises StorageFailed: when a file can't be removed.
         """

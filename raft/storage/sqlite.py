@@ -121,9 +121,7 @@ class SqliteLog:
         self._opening = False
 
     def load(self) -> LoadedLog:
-        """See :meth:`raft.ports.LogStore.load`. If a crash has interrupted a compaction, this
-        method completes it.
-        """
+        """Read and verify the whole log. Complete a compaction that a crash has interrupted."""
         self._opening = True
         with self._guarded("loading the log"):
             reading.check_structure(self._connection)
@@ -136,7 +134,7 @@ class SqliteLog:
         return LoadedLog(self._boundary, entries)
 
     def write(self, batch: WriteBatch) -> None:
-        """See :meth:`raft.ports.LogStore.write`.
+        """Write a batch's entries, hard state and named records durably, in one transaction.
 
         :raises InvariantViolation: when the entries would leave a gap in the log or replace
             compacted entries, or when a number does not fit into 63 bits. The log is then
@@ -172,7 +170,7 @@ class SqliteLog:
             self._hard_state = state
 
     def compact(self, boundary: Boundary) -> None:
-        """See :meth:`raft.ports.LogStore.compact`.
+        """Remove the entries up to and including ``boundary.index`` from the log.
 
         :raises InvariantViolation: when the log does not contain the entry at the boundary.
         """
@@ -190,8 +188,11 @@ class SqliteLog:
         self._boundary = boundary
 
     def erase(self) -> bool:
-        """See :meth:`raft.ports.LogStore.erase`. The last step copies the remaining entries in
-        memory, so compact the log first.
+        """Do one step of erasing the bytes of removed entries from the database files.
+
+        The last step is a VACUUM, which copies all remaining entries. So compact the log first.
+
+        :returns: True when the bytes are gone; False if another call is needed.
         """
         with self._guarded("erasing the log"):
             if self._has_dead_rows:
@@ -205,7 +206,9 @@ class SqliteLog:
             return True
 
     def reset(self, boundary: Boundary, hard_state: HardState, records: Records = ()) -> None:
-        """See :meth:`raft.ports.LogStore.reset`."""
+        """Start an empty log after ``boundary``. The same transaction writes the hard state and the
+        records.
+        """
         values = boundary_values(boundary)
         rows = hard_state_values(hard_state) + tail_values(self._number + 1, boundary.index)
         with self._guarded("resetting the log"):
@@ -223,25 +226,27 @@ class SqliteLog:
         self._records.update(records)
 
     def hard_state(self) -> HardState:
-        """See :meth:`raft.ports.StableStore.hard_state`. The value was verified when the file was
-        opened.
+        """Return the term, vote and commit index that were last written.
+
+        The stored value was verified when the file was opened.
         """
         with self._guarded("reading the hard state"):
             return self._hard_state
 
     def get(self, name: str) -> bytes | None:
-        """See :meth:`raft.ports.StableStore.get`. The value was verified when the file was
-        opened.
+        """Return the record with this name, or None if there is none.
+
+        The stored value was verified when the file was opened.
         """
         with self._guarded("reading a record"):
             return self._records.get(name)
 
     def put(self, name: str, value: bytes) -> None:
-        """See :meth:`raft.ports.StableStore.put`."""
+        """Durably store ``value`` as the record with this name."""
         self.write(WriteBatch(records=((name, value),)))
 
     def close(self) -> None:
-        """See :meth:`raft.ports.LogStore.close`. Every later call fails."""
+        """Close the database. All later reads and writes fail."""
         self._failure = self._failure or "it has been closed"
         with suppress(*DRIVER_ERRORS):
             if hasattr(self, "_connection"):
@@ -319,8 +324,9 @@ class SqliteLog:
                     self._driver.execute(statement, [None] * (len(part) - 1) + [2**64])
 
     def _dead_rows_due(self, entries: int) -> int:
-        """The number of dead rows to delete together with a write. It is 0 for most writes, and at
-        least :data:`DEAD_ROWS_A_STEP` for the others.
+        """How many rows of already compacted entries to delete together with a write.
+
+        The result is 0 for most writes, and at least :data:`DEAD_ROWS_A_STEP` for the others.
 
         :param entries: the number of entries in the write.
         """

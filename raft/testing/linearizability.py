@@ -178,7 +178,7 @@ def _relevant(operations: Sequence[Operation]) -> list[Operation]:
 
 
 class _Event:
-    """A call or a return, in a list from which operations are taken and put back."""
+    """The start (call) or the end (return) of an operation, in a linked list sorted by time."""
 
     __slots__ = ("after", "before", "is_call", "number", "other")
 
@@ -240,7 +240,11 @@ class _Search:
             last.after, event.before, last = event, last, event
 
     def _try_call(self, call: _Event) -> bool:
-        """Append an operation to the order, if it fits and this combination is new."""
+        """Try an operation as the next one in the linear order, and return whether it was added.
+
+        A read is refused if it did not return the current value. Any operation is refused if the
+        search has already tried the resulting set of operations with the same value.
+        """
         operation = self._operations[call.number]
         is_read = operation.kind is Kind.READ
         if is_read and operation.value != self._value:

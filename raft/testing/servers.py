@@ -56,8 +56,9 @@ async def outcome(action: Coroutine[Any, Any, object]) -> RaftError | None:
 
 
 def hear_position(server: RaftServer, leader: NodeId, term: int) -> None:
-    """Finish the start of a server that runs alone: pretend that a leader and the members confirm
-    its position.
+    """Fake the messages that a server needs to finish its start in a test without peers.
+
+    The server gets a heartbeat from ``leader``, and answers that report no loss of its data.
     """
     node = server.driver.node
     server.driver.receive((Heartbeat(leader, node.node_id, term, 0, 1),))
@@ -109,19 +110,19 @@ class SlowLog(MemoryLog):
         self.closed = 0
 
     def write(self, batch: WriteBatch) -> None:
-        """See the port."""
+        """Write a batch once the test has opened ``gate``. Raise an error if ``failing`` is set."""
         self.gate.pass_through()
         if self.failing:
             raise StorageFailed("writing the log", "no space left on device")
         super().write(batch)
 
     def compact(self, boundary: Boundary) -> None:
-        """See the port."""
+        """Compact the log once the test has opened ``compact_gate``."""
         self.compact_gate.pass_through()
         super().compact(boundary)
 
     def close(self) -> None:
-        """See the port."""
+        """Count the call in ``closed``. The log keeps its data."""
         self.closed += 1
 
 
@@ -157,13 +158,13 @@ class ListMachine:
         self.captures_open = 0
 
     def applied(self) -> tuple[int, int]:
-        """See the port."""
+        """The index and term of the last applied entry."""
         return self.position
 
     def apply(
         self, entries: Sequence[tuple[int, int, bytes | None]], *, awaited: bool = True
     ) -> list[bytes]:
-        """See the port."""
+        """Wait until ``apply_gate`` is open, and append the entries' commands to the list."""
         self.apply_gate.pass_through()
         results: list[bytes] = []
         for index, term, data in entries:
@@ -182,11 +183,11 @@ class ListMachine:
         return results if awaited else []
 
     def checkpoint_due(self) -> bool:
-        """See the port."""
+        """Whether the test has asked for a checkpoint by setting ``wants_checkpoint``."""
         return self.wants_checkpoint
 
     def checkpoint(self) -> int:
-        """See the port."""
+        """Simulate a checkpoint. Return the applied index, or 0 if a restart loses the state."""
         index = self.position[0]
         self.checkpoints += 1
         self.checkpoint_gate.pass_through()
@@ -195,19 +196,21 @@ class ListMachine:
         return index if self.keeps else 0
 
     def capture(self) -> "ListCapture":
-        """See the port."""
+        """Wait until ``capture_gate`` is open, and copy the list of commands for a snapshot."""
         self.capture_gate.pass_through()
         self.captures_open += 1
         return ListCapture(self)
 
     def check_snapshot(self, index: int, term: int, read: Callable[[int], bytes]) -> None:  # noqa: ARG002  # only the end matters
-        """See the port."""
+        """Raise ValueError if the last line of the snapshot is incomplete."""
         content = b"".join(iter(partial(read, 1_000), b""))
         if content and not content.endswith(b"\n"):
             raise ValueError("its last line has no end")
 
     def restore(self, index: int, term: int, read: Callable[[int], bytes]) -> None:
-        """See the port."""
+        """Wait until ``restore_gate`` is open, and replace the commands with those of a
+        snapshot.
+        """
         self.restore_gate.pass_through()
         content = b""
         while piece := read(1_000):
@@ -225,12 +228,12 @@ class ListCapture:
         self._machine = machine
 
     def write(self, sink: Callable[[bytes], object]) -> None:
-        """See the port."""
+        """Pass each command to ``sink`` as one line."""
         for command in self._commands:
             sink(command + b"\n")
 
     def close(self) -> None:
-        """See the port."""
+        """Lower the state machine's count of open captures, so that tests can find leaks."""
         self._machine.captures_open -= 1
 
 

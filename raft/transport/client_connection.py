@@ -196,8 +196,11 @@ class ClientConnection(asyncio.Protocol):
         return response.result()
 
     async def exchange_proofs(self, address: str, guard: Guard) -> None:
-        """Send this node's proof, and add the server's proof to :attr:`credential`. This costs a
-        round trip, so it is skipped if this node has no proof and already accepts the server.
+        """Let this node and the server prove to each other that they know a secret
+        (:meth:`Guard.prove`). Store what the server has proved in :attr:`credential`.
+
+        This costs a round trip, so it is skipped if this node has no secret and already accepts the
+        server.
 
         :raises ConnectionError: when the connection ends before the response.
         """

@@ -23,7 +23,7 @@ _HANDSHAKE = b"\x16"
 
 
 class Gate:
-    """See the module's docstring.
+    """Runs the TLS handshakes of new connections, and limits their number and duration.
 
     :param make: creates the protocol that handles an authenticated connection.
     """
@@ -37,7 +37,7 @@ class Gate:
         self._newcomers: dict[asyncio.Task[None], None] = {}
 
     def open(self) -> asyncio.Protocol:
-        """The protocol for a new connection."""
+        """Create the asyncio protocol that passes a newly accepted socket to this gate."""
         return _Newcomer(self._adopt)
 
     async def stop(self) -> None:
@@ -81,15 +81,16 @@ class Gate:
 
 
 class _Newcomer(asyncio.Protocol):
-    """A connection whose socket is taken from its transport, because the transport does not know
-    yet whether the client uses TLS.
+    """A temporary asyncio protocol that passes the raw socket of a new connection to the gate.
+
+    The gate needs the raw socket to see from the first byte whether the client uses TLS.
     """
 
     def __init__(self, adopt: Callable[[socket.socket], None]) -> None:
         self._adopt = adopt
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Take the socket."""
+        """Pass a duplicate of the socket to the gate, and close asyncio's transport."""
         try:
             sock = socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
         except OSError:  # this process can't open more files

@@ -123,7 +123,9 @@ class HttpTransport:
                 )
 
     def ensure_connection(self, peer: NodeId) -> bool:
-        """See :class:`raft.ports.transport.Connecting`."""
+        """Whether the connection for entries and proposals to ``peer`` is open. If it is not, begin
+        to open it, without blocking.
+        """
         known = self._peers.get(peer)
         return known is not None and known.bulk.ensure_connection() is not None
 
@@ -197,8 +199,9 @@ class HttpTransport:
         return response
 
     def _refuse(self, error: MessageRefused) -> ResponseTuple:
-        """Create the response, and log a malformed message, such as one with an impossible term.
-        Other refusals are normal while members change.
+        """Create the HTTP response to a refused message, and log a warning if it was malformed.
+
+        Other refusals are not logged, because they are normal during membership changes.
         """
         now = time.monotonic()
         if isinstance(error, MalformedMessage) and now >= self._next_warning_at:
@@ -207,7 +210,7 @@ class HttpTransport:
         return refusal(error)
 
     def _check_sender(self, sender: NodeId, origin: Origin) -> None:
-        """Refuse messages whose sender is not the node of the certificate."""
+        """Raise WrongSender unless the TLS client is the member with the id ``sender``."""
         security, peer = self._server.security, origin.credential
         if security is not None and peer is not None and (why := security.objection(peer, sender)):
             raise WrongSender(why)

@@ -374,8 +374,9 @@ class ServerConnection(asyncio.Protocol):
             self._respond(HTTPStatus.NOT_FOUND, f"{path} does not exist".encode(), keep_alive)
 
     def _exchange_proofs(self, peer: Credential, proof: bytes) -> bytes:
-        """Check the client's proof, and return this node's proof. Both are costly, so a client can
-        ask only once.
+        """Check the client's proof that it knows a secret, and return this node's own proof.
+
+        Proofs are costly to compute, so each connection allows only one exchange.
         """
         self._may_prove = False
         theirs, ours = bindings_of(cast("asyncio.Transport", self._transport))

@@ -458,7 +458,7 @@ class Peer:
             lane.put(encoded, message_class is AppendRequest)
 
     def hold(self, version: int, messages: tuple[Message, ...]) -> Pending:
-        """Create the response to a request of the peer; see :meth:`Replies.hold`."""
+        """Create the HTTP response to the peer's request; delay it if it can carry a Raft reply."""
         return (
             self._control_replies if type(messages[0]) in _CONTROL else self._bulk_replies
         ).hold(version, messages)

@@ -37,7 +37,7 @@ PROOF_PATH = "/raft/proof"
 
 
 class Credential(NamedTuple):
-    """What the other end of a TLS connection has proved.
+    """The verified identity of the node at the other end of a TLS connection.
 
     :param names: the names in its certificate; see :func:`names_of`.
     :param certificate: the certificate, in DER.
@@ -187,7 +187,7 @@ def names_of(certificate: Mapping[str, Any] | None) -> tuple[str, ...]:
 
 
 def credential_of(transport: asyncio.BaseTransport, naming: Naming) -> Credential | None:
-    """What the other end has proved in the handshake; None for a connection without TLS."""
+    """Return the peer's TLS certificate and the names in it; None without TLS."""
     certificate = transport.get_extra_info("peercert")
     if certificate is None:
         return None
@@ -196,10 +196,11 @@ def credential_of(transport: asyncio.BaseTransport, naming: Naming) -> Credentia
 
 
 def bindings_of(transport: asyncio.BaseTransport) -> tuple[bytes, bytes]:
-    """The values for the client's proof and for the server's proof; see :meth:`Guard.prove`.
+    """Return the TLS channel bindings of the client and of the server.
 
-    They contain the client's message Finished, which depends on the whole handshake and its keys
-    (RFC 8446, section 4.4.4). So no two connections have the same values.
+    These values tie the proof of a secret (:meth:`Guard.prove`) to one connection, so that it can't
+    be replayed on another. They contain the client's TLS message Finished, which differs for each
+    handshake (RFC 8446, section 4.4.4).
     """
     finished: bytes = transport.get_extra_info("ssl_object").get_channel_binding()
     return b"client " + finished, b"server " + finished

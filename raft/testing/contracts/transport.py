@@ -287,9 +287,7 @@ class TransportContract:
         self.check(scenario)
 
     def test_snapshot_goes_on_after_a_cut(self) -> None:
-        """After a broken connection, the transfer of a snapshot repeats at most one piece, and uses
-        the same sink.
-        """
+        """After a broken connection, a snapshot transfer resumes and resends at most one piece."""
 
         async def scenario(world: TransportWorld) -> None:
             message = snapshot_message("a", "b")
@@ -468,7 +466,7 @@ async def _fails(sending: Coroutine[Any, Any, None]) -> bool:
 
 
 def _fail_from(first: int) -> Callable[[int], None]:
-    """Make the reads of a source fail from an offset on."""
+    """Return a hook that makes reading a snapshot fail from the offset ``first`` on."""
 
     def read(offset: int) -> None:
         if offset >= first:

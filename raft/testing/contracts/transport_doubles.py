@@ -29,12 +29,12 @@ async def until(condition: Callable[[], object], what: str) -> None:
 
 
 def bulk(sender: NodeId, to: NodeId, number: int, size: int = 0) -> ProposeRequest:
-    """Return a bulk message with this number."""
+    """Return a numbered proposal of ``size`` bytes, as an example of large (bulk) traffic."""
     return ProposeRequest(sender, to, 1, number, (bytes(size),))
 
 
 def append(sender: NodeId, to: NodeId, index: int, size: int = 0) -> AppendRequest:
-    """An append of one entry."""
+    """Return an append request with one entry at ``index``."""
     return AppendRequest(
         sender,
         to,
@@ -47,7 +47,7 @@ def append(sender: NodeId, to: NodeId, index: int, size: int = 0) -> AppendReque
 
 
 def control(sender: NodeId, to: NodeId, number: int) -> Heartbeat:
-    """Return a control message with this number."""
+    """Return a numbered heartbeat, as an example of small, urgent (control) traffic."""
     return Heartbeat(sender, to, 1, 0, number)
 
 
@@ -76,7 +76,7 @@ class MemorySource:
         return len(self.data)
 
     def read_at(self, offset: int, length: int) -> bytes:
-        """A part of the bytes."""
+        """Return at most ``length`` bytes of the snapshot, beginning at ``offset``."""
         self.offsets.append(offset)
         self.on_read(offset)
         return self.data[offset : offset + length]
@@ -102,14 +102,14 @@ class RecordingSink:
         return len(self.data)
 
     def write(self, piece: bytes) -> None:
-        """Append a piece, or fail where the test wants it."""
+        """Append bytes to the snapshot. Simulate a full disk once it has ``fail_at`` bytes."""
         self.threads.add(threading.get_ident())
         if 0 <= self.fail_at <= self.size:
             raise StorageFailed("write the snapshot", "no space left on device")
         self.data += piece
 
     def commit(self, checksum: str | None = None, check: SnapshotCheck | None = None) -> None:  # noqa: ARG002  # every snapshot is good here
-        """Verify and keep."""
+        """Verify the checksum, if one is given, and mark the snapshot as committed."""
         self.threads.add(threading.get_ident())
         found = hashlib.sha256(self.data).hexdigest()
         if checksum is not None and checksum != found:
@@ -145,14 +145,14 @@ class Recorder:
         self.messages.extend(messages)
 
     def begin_snapshot(self, message: InstallSnapshot) -> SnapshotSink:
-        """Make a sink."""
+        """Create a :class:`RecordingSink` for an arriving snapshot, and add it to ``sinks``."""
         sink = RecordingSink(message)
         sink.fail_at = self.fail_at
         self.sinks.append(sink)
         return sink
 
     def unreachable(self, peer: NodeId) -> None:
-        """Record the peer."""
+        """Record in ``lost`` that the transport has reported this peer as unreachable."""
         self.lost.append(peer)
 
     def numbers(self, message_class: type[Message]) -> list[int]:

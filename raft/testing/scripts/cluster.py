@@ -88,7 +88,7 @@ class Server:
 
     @property
     def running(self) -> RaftNode:
-        """The node.
+        """The Raft node that runs on this server.
 
         :raises RuntimeError: while it is down.
         """
@@ -202,16 +202,15 @@ class Cluster:
         )
 
     def propose(self, node: NodeId, *commands: bytes) -> int:
-        """Propose a batch at a node.
-
-        :returns: its context.
+        """Propose a batch of commands at a node, and return the number that identifies the
+        batch.
         """
         self._context += 1
         self[node].propose(commands, self._context)
         return self._context
 
     def write(self, node: NodeId, *commands: bytes) -> None:
-        """Propose a batch at a node, and settle."""
+        """Propose commands at a node, and process all resulting messages and writes."""
         self.propose(node, *commands)
         self.settle()
 
@@ -224,7 +223,7 @@ class Cluster:
         return self._context
 
     def change(self, node: NodeId, change: Change) -> None:
-        """Change the membership at a node, and settle."""
+        """Change the membership at a node, and process all resulting messages and writes."""
         self._context += 1
         self[node].change(change, self._context)
         self.settle()
@@ -431,7 +430,7 @@ class Cluster:
         return self.servers[node].terms
 
     def sent_since(self, mark: int, *classes: type) -> list[Message]:
-        """Messages sent after the first ``mark`` ones, of the named classes or all."""
+        """Return the sent messages, except the first ``mark``. ``classes`` filters them by type."""
         return [
             message for message in self.sent[mark:] if not classes or isinstance(message, classes)
         ]

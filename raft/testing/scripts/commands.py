@@ -88,7 +88,7 @@ class PrintingCluster(Cluster):
         super().hand_over(message)
 
     def request_change(self, node: NodeId, change: Change) -> None:
-        """Request a change of the membership. Unlike :meth:`change`, this does not settle."""
+        """Request a membership change. Unlike :meth:`change`, this delivers no messages yet."""
         self._context += 1
         self[node].change(change, self._context)
 

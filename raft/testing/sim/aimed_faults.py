@@ -1,7 +1,7 @@
-"""Faults that random schedules do not produce, because each needs several steps in a certain order.
+"""Scripted faults whose steps must come in an order that random faults do not produce.
 
-A schedule gets one of them at its end, when the cluster is healthy again. Each fault then checks
-what the library promises in this situation.
+A simulation run gets one of them at its end, when the cluster is healthy again. Each fault then
+checks what the library promises in this situation.
 """
 
 from collections.abc import Callable
@@ -12,7 +12,7 @@ from raft.testing.sim.trace import Violation
 
 
 class AimedFaults:
-    """The aimed fault of one schedule.
+    """Injects one scripted fault of several steps at the end of a simulation run.
 
     :param nodes: all members. Each is a voter, runs, and has all entries.
     :param write_and_agree: writes at some nodes, and waits until they have the same state.
@@ -53,7 +53,7 @@ class AimedFaults:
             self._restore_with_stopped_witnesses()
 
     def _lose_large_messages(self) -> None:
-        """The leader's entries are lost, but its heartbeats arrive. Writes must work again."""
+        """Drop the leader's entries but not its heartbeats, and check that writes recover."""
         cluster = self._cluster
         cluster.counts["leaders whose large messages are lost"] += 1
         self._parts.network.narrow = self._leader().id
@@ -74,7 +74,10 @@ class AimedFaults:
         self._write_and_agree(self._nodes)
 
     def _restore_with_distant_witnesses(self) -> None:
-        """The only nodes that know of the loss answer last. No write may be lost."""
+        """Start a node from an outdated disk, and delay the nodes that know that it has lost data.
+
+        Check that the node still notices the loss and stops, so that the cluster loses no write.
+        """
         cluster = self._cluster
         cluster.counts["older copies with distant witnesses"] += 1
         restored, behind, witnesses = self._restore()
@@ -89,8 +92,10 @@ class AimedFaults:
         self._write_and_agree([*behind, *witnesses])
 
     def _restore_with_stopped_witnesses(self) -> None:
-        """The only nodes that know of the loss start after the others have elected a leader. The
-        writes are lost. The witnesses must stop with their data, and the others must continue.
+        """Start a node from an outdated disk while all nodes with the newest writes are down.
+
+        The running nodes elect a leader without these writes. Check that the stopped nodes, once
+        restarted, stop again with their logs unchanged, and that the others continue.
         """
         cluster = self._cluster
         cluster.counts["older copies with stopped witnesses"] += 1
@@ -117,7 +122,8 @@ class AimedFaults:
             raise Violation("older copy", "the nodes that lost the entries have stopped, too")
 
     def _restore(self) -> tuple[Node, list[Node], list[Node]]:
-        """Stop a minority, let the others commit entries, and give one of them an older copy.
+        """Make a node lose committed entries: stop a minority, let the majority commit entries, and
+        reset the disk of one node of the majority to a copy from before these entries.
 
         :returns: the stopped node with the older copy, the minority, and the remaining nodes.
         """

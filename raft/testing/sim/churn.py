@@ -24,13 +24,13 @@ def member(node: NodeId) -> Member:
 
 
 class Churn:
-    """The membership changes of one schedule."""
+    """Requests random membership changes during one simulation run."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
 
     def begin(self) -> None:
-        """Start the changes, if the plan has any."""
+        """Schedule the random membership changes, if they are enabled for this run."""
         if self._cluster.plan.change_every_ms:
             self._cluster.repeat(self._cluster.plan.change_every_ms, self._change_somewhere)
 
@@ -58,7 +58,9 @@ class Churn:
         return LeaveJoint() if draw() < 0.02 else self._draw_step(configuration)
 
     def _draw_step(self, configuration: Configuration) -> Step:
-        """Draw a step that is usually valid. Small clusters grow, and large ones shrink."""
+        """Choose a random membership change, which is usually valid. It tends to add members to a
+        small cluster, and to remove members from a large one.
+        """
         rng = self._cluster.rng
         outside = [node for node in sorted(self._cluster.nodes) if node not in configuration]
         voters, learners = configuration.voter_ids, tuple(one.id for one in configuration.learners)

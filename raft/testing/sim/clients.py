@@ -21,7 +21,10 @@ class PendingRead(NamedTuple):
 
 
 class Clients:
-    """The workload of one cluster. A context identifies a batch, and each command is unique."""
+    """Sends random proposals and reads to a simulated cluster, and checks the answers.
+
+    Each request has an identifying number, called its context. No two commands are equal.
+    """
 
     def __init__(self, cluster: Cluster, rules: ClientRules) -> None:
         self._cluster = cluster
@@ -140,7 +143,7 @@ class Clients:
         return context
 
     def read_confirmed(self, node: Node, context: int, index: int) -> None:
-        """Check the index at which the core allows a read."""
+        """Check that a read index is not below any index that clients saw before the read began."""
         read = self.reads.get(context)
         if read is not None and index < read.floor:
             fail(

@@ -20,7 +20,7 @@ NO_CONTEXT = 0
 
 
 class Node(ABC):
-    """A node, as the network, the clients, the faults and the rules see it."""
+    """The interface through which the other parts of the simulator use a simulated node."""
 
     def __init__(self, node_id: str, disk: Disk) -> None:
         self.id = node_id
@@ -103,7 +103,7 @@ class Node(ABC):
 
 
 class Cluster:
-    """The nodes of one schedule, and the events that wait for their virtual time.
+    """The nodes of one simulation run, its virtual clock, and its queue of future events.
 
     :ivar now: the virtual time in milliseconds.
     :ivar counts: how often each fault and each marker has occurred.

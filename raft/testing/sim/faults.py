@@ -1,4 +1,4 @@
-"""Draws from the seed which faults a schedule has, and how severe they are.
+"""Chooses from the seed which faults a simulation run (a schedule) has, and how severe they are.
 
 This is swarm testing (Groce et al., ISSTA 2012). Some states need many faults of one kind and none
 of another. A schedule with every kind of fault would rarely reach them.
@@ -12,8 +12,9 @@ from raft.config import RaftConfig
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FaultPlan:
-    """The settings of one schedule. Zero switches a fault off. Durations are milliseconds of
-    virtual time.
+    """The settings and fault rates of one simulation run.
+
+    Zero switches a fault off. Durations are milliseconds of virtual time.
     """
 
     nodes: int
@@ -79,7 +80,7 @@ class FaultPlan:
 
 
 def draw_plan(rng: random.Random) -> FaultPlan:
-    """Draw a schedule's plan."""
+    """Choose random settings and fault rates for one simulation run."""
     nodes = rng.choice((3, 3, 3, 4, 5, 5, 5, 6, 7))
     majority = nodes // 2 + 1
     slow = rng.random() < 0.4

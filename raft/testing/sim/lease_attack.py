@@ -19,7 +19,9 @@ READS = 40
 
 
 class LeaseAttack:
-    """Attacks on the leases of one schedule. One at a time."""
+    """Injects faults, one at a time, that try to make a leader serve stale reads under its
+    lease.
+    """
 
     def __init__(
         self, cluster: Cluster, network: Network, clients: Clients, nemesis: Nemesis
@@ -39,7 +41,7 @@ class LeaseAttack:
         self._busy_until_ms = 0
 
     def begin(self) -> None:
-        """Attack whenever the plan says so."""
+        """Schedule attacks on the leader's lease at random times, if this run has them enabled."""
         if self._cluster.plan.lease_attack_every_ms:
             self._cluster.repeat(self._cluster.plan.lease_attack_every_ms, self._attack)
 
@@ -68,16 +70,16 @@ class LeaseAttack:
         )
 
     def _cut_off(self, leader: Node) -> None:
-        """Cut the leader off at once. Only the rates of the clocks decide whether its lease ends in
-        time.
+        """Disconnect the leader, to test that its lease ends before another node is elected, even
+        if their clocks run at different speeds.
         """
         self._isolate(leader, 4 * self._timeout_ms)
         self._hurry(self._likely_successor(leader.id), until_ms=2 * self._timeout_ms)
         self._read_at_old_leader(leader, self._timeout_ms // 2)
 
     def _freeze(self, leader: Node) -> None:
-        """Freeze the leader, perhaps between a heartbeat and its answers. It resumes cut off, and
-        then handles the old answers.
+        """Pause and disconnect the leader, to test that it does not extend its lease because of old
+        heartbeat responses when it resumes.
         """
         draw = self._cluster.rng.random
         soon_ms = int(draw() * self._cluster.plan.config.heartbeat_ms)
@@ -91,8 +93,10 @@ class LeaseAttack:
         self._read_at_old_leader(leader, soon_ms + lasting_ms)
 
     def _restart(self, leader: Node) -> None:
-        """Isolate one follower from the leader, and then restart the others. They forget that they
-        have just heard from the leader.
+        """Disconnect one follower so that it starts an election, and restart the other followers.
+
+        The restart makes them forget the leader's last heartbeat. Even so, they must not vote
+        before the leader's lease has ended.
         """
         cluster, timeout_ms = self._cluster, self._timeout_ms
         names = [name for name in sorted(cluster.nodes) if name != leader.id]
@@ -170,7 +174,7 @@ class LeaseAttack:
         self._read_at_old_leader(leader, begun_ms + lasting_ms)
 
     def _hand_over(self, leader: Node) -> None:
-        """Transfer the leadership, and cut the leader off once it has called its successor."""
+        """Begin a transfer of leadership, and disconnect the leader once it has sent TimeoutNow."""
         self._transfer(leader)
         life, end_ms = leader.life, self._cluster.now + self._timeout_ms
 

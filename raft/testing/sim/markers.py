@@ -50,7 +50,7 @@ COMMON_FROM = 100
 
 
 class Marker(NamedTuple):
-    """A situation that a run must reach.
+    """A rare situation that the simulations must reach often enough to count as tested.
 
     :ivar name: its name in the counts.
     :ivar common: whether it is so frequent that a hundred schedules without it indicate a bug in
@@ -184,13 +184,13 @@ FAULTS: tuple[str, ...] = (
 
 
 def minimum(marker: Marker, schedules: int) -> int:
-    """How often a run of so many schedules must have reached a marker."""
+    """How often the situation ``marker`` must occur in this number of simulation runs."""
     least = MINIMUM * schedules // MINIMUM_OF
     return max(least, 1) if marker.common and schedules >= COMMON_FROM else least
 
 
 def missed(counts: Mapping[str, int], schedules: int) -> list[tuple[str, int, int]]:
-    """Return the markers that were reached too seldom, with actual and required counts."""
+    """Return the rare situations that occurred too seldom, with actual and required counts."""
     wanted = [
         (marker.name, counts.get(marker.name, 0), minimum(marker, schedules)) for marker in MARKERS
     ]
@@ -382,7 +382,7 @@ the core gets the message.
 
 
 def noted(counts: Counts, state: State, observation: object) -> None:
-    """Count an observation of the core."""
+    """Count an event of the core: a role change, a new replication state or a lost leader."""
     if type(observation) is RoleChanged:
         _role_changed(counts, state, observation)
     elif type(observation) is PeerContact:
@@ -420,7 +420,7 @@ def truncated(counts: Counts, removed: Sequence[Entry]) -> None:
 
 
 def crashed(counts: Counts, state: State, durable: HardState) -> None:
-    """Count the situation of a node that is about to crash."""
+    """Count a crash if the node's current term or vote is not on its disk yet."""
     counts["crashes before term or vote were durable"] += (state.term, state.vote) != (
         durable.term,
         durable.vote,

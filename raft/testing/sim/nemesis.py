@@ -10,7 +10,7 @@ Link = tuple[str, str]
 
 
 class Nemesis:
-    """The faults of one schedule."""
+    """Injects random crashes, pauses and network partitions during one simulation run."""
 
     def __init__(self, cluster: Cluster, network: Network, old_copies: OldCopies) -> None:
         self._cluster = cluster
@@ -30,10 +30,9 @@ class Nemesis:
             cluster.repeat(plan.pause_every_ms, self._pause)
 
     def heal(self) -> list[Node]:
-        """End all faults. The survivors then run and are connected; the other nodes are cut off or
-        down.
+        """End the random faults, and choose the nodes that must now work as a healthy cluster.
 
-        :returns: the survivors.
+        :returns: the chosen nodes, which run and are connected. All others are cut off or down.
         """
         cluster, rng = self._cluster, self._cluster.rng
         cluster.trace.record(cluster.now, "-", "heals")
@@ -154,7 +153,7 @@ class Nemesis:
             node.pause(duration_ms)
 
     def _cut(self) -> None:
-        """Cut links in one of six ways, for a while; a new cut replaces the last."""
+        """Replace the current network partition with a random one, for a random time."""
         cluster, rng = self._cluster, self._cluster.rng
         ways = {
             "halves": _halves,
@@ -205,7 +204,7 @@ def _isolated(names: list[str], rng: Random) -> set[Link]:  # noqa: ARG001  # on
 
 
 def _ring(names: list[str], rng: Random) -> set[Link]:  # noqa: ARG001  # one signature for all ways
-    """Each node hears its two neighbours only."""
+    """Return the links to cut so that each node reaches only its two neighbours in a ring."""
     count = len(names)
     return {
         (names[one], names[two])

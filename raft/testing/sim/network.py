@@ -11,7 +11,7 @@ from raft.testing.sim.machine import State
 
 
 class Network:
-    """Every link of one cluster."""
+    """Carries the messages of a simulated cluster, with random losses, duplicates and delays."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

@@ -83,7 +83,7 @@ class SimulatedNode(Node):
     # -- life and death --
 
     def start(self) -> None:
-        """See :meth:`Node.start`."""
+        """Start the simulated process from the contents of its disk."""
         if self.lost:
             return
         disk = self.disk
@@ -105,7 +105,7 @@ class SimulatedNode(Node):
         self._step_done()
 
     def crash(self) -> None:
-        """See :meth:`Node.crash`."""
+        """End the simulated process. Data that are not synced may be lost."""
         cluster, disk = self._cluster, self.disk
         if self.core is not None:
             markers.crashed(cluster.counts, self.core.state, disk.hard_state)
@@ -125,7 +125,7 @@ class SimulatedNode(Node):
         self._old_copies.crashed(self)
 
     def pause(self, duration_ms: int) -> None:
-        """See :meth:`Node.pause`."""
+        """Freeze the simulated process. Its disk and the network continue."""
         self.paused = True
         self._cluster.counts["pauses"] += 1
         self._cluster.trace.record(self._cluster.now, self.id, "freezes", duration_ms)
@@ -137,7 +137,7 @@ class SimulatedNode(Node):
         self.resume()
 
     def resume(self) -> None:
-        """See :meth:`Node.resume`."""
+        """End a pause, and handle all events that were due during it."""
         self.paused = False
         self._cluster.trace.record(self._cluster.now, self.id, "goes on", len(self._deferred))
         deferred, self._deferred = self._deferred, []
@@ -147,7 +147,7 @@ class SimulatedNode(Node):
     # -- input --
 
     def deliver(self, message: Message, state: State | None) -> None:
-        """See :meth:`Node.deliver`."""
+        """Receive a message. If it announces a snapshot, ``state`` is the snapshot's content."""
         if self.core is None:
             return
         if self.paused:
@@ -177,13 +177,13 @@ class SimulatedNode(Node):
             self._step_done()
 
     def propose(self, commands: tuple[bytes, ...], context: int) -> None:
-        """See :meth:`Node.propose`."""
+        """Propose a batch of commands. ``context`` is the number that identifies the batch."""
         if self.core is not None:
             self.core.propose(commands, context)
             self._step_done()
 
     def read(self, context: int, *, lease: bool = False) -> None:
-        """See :meth:`Node.read`."""
+        """Begin a linearizable read. With ``lease``, a leader may rely on its lease."""
         core = self.core
         if core is None:
             return
@@ -199,25 +199,25 @@ class SimulatedNode(Node):
             self._step_done()
 
     def transfer(self, target: str) -> None:
-        """See :meth:`Node.transfer`."""
+        """Begin to transfer the leadership to ``target``."""
         if self.core is not None:
             self.core.transfer(target)
             self._step_done()
 
     def change(self, change: Change) -> None:
-        """See :meth:`Node.change`."""
+        """Request a membership change, without waiting for the result."""
         if self.core is not None:
             self.core.change(change, NO_CONTEXT)
             self._step_done()
 
     def peer_unreachable(self, peer: str) -> None:
-        """See :meth:`Node.peer_unreachable`."""
+        """Report to the core that a message to ``peer`` was lost."""
         if self.core is not None and not self.paused:
             self.core.report_unreachable(peer)
             self._step_done()
 
     def snapshot_ended(self, peer: str, index: int) -> None:
-        """See :meth:`Node.snapshot_ended`."""
+        """Report to the core that ``peer`` got the snapshot at ``index``; 0 means a failure."""
         if self.core is not None and self.paused:
             self._deferred.append((self.snapshot_ended, (peer, index)))
         elif self.core is not None:
@@ -414,7 +414,7 @@ class SimulatedNode(Node):
             self._after(int(self._cluster.rng.random() * self._plan.snapshot_ms_max), self._compact)
 
     def _compact(self) -> None:
-        """Make a checkpoint, compact the log up to it at most, and then notify the core."""
+        """Make the state durable, and remove old applied entries from the disk and the core."""
         self._compacting = False
         core, disk = self.core, self.disk
         index = self.machine.state.applied - self._plan.config.trailing_entries
@@ -433,7 +433,7 @@ class SimulatedNode(Node):
     # -- helpers --
 
     def _next_tick_ms(self) -> int:
-        """Return the length of the next tick. In the liveness phase, every clock is right."""
+        """Return the length of the next tick. Clocks drift only until the random faults end."""
         if self._network.healthy:
             return self._plan.config.tick_ms
         return int(self._tick_ms + self._cluster.rng.random())
@@ -471,7 +471,7 @@ class SimulatedNode(Node):
         return int(self._cluster.rng.random() * below)
 
     def _record(self, observation: object) -> None:
-        """Count the rare branches that a schedule reached."""
+        """Count an event of the core, and pass it to the fault injectors that react to it."""
         if self.core is not None:
             markers.noted(self._cluster.counts, self.core.state, observation)
         if type(observation) is RoleChanged and observation.role is Role.LEADER:

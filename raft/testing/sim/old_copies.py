@@ -17,7 +17,7 @@ from raft.testing.sim.trace import fail
 
 
 class OldCopies:
-    """The older copies of one schedule.
+    """Backs up simulated disks, and sometimes restores an outdated backup after a crash.
 
     :ivar lost: for each node that got an older copy, the contents of its disk before that.
     """
@@ -29,7 +29,7 @@ class OldCopies:
         self.lost: dict[str, Copy] = {}
 
     def begin(self) -> None:
-        """Start copying, if the plan says so."""
+        """Schedule backups of random nodes' disks, if this fault is enabled for this run."""
         if self._cluster.plan.copy_every_ms:
             self._cluster.repeat(self._cluster.plan.copy_every_ms, self._copy_somewhere)
 
@@ -74,7 +74,7 @@ class OldCopies:
         return True
 
     def noticed(self, node: str, marker: str) -> None:
-        """A node has concluded that its disk is an older copy.
+        """Check and count a node's conclusion that its disk was replaced with an older copy.
 
         :raises Violation: when the conclusion is wrong.
         """
@@ -83,7 +83,7 @@ class OldCopies:
         self._cluster.counts[marker] += 1
 
     def had(self, node: str, index: int, term: int) -> bool:
-        """Whether the node held an entry before its disk returned to an earlier moment."""
+        """Whether the node's disk was replaced with an older copy, and had this entry before."""
         lost = self.lost.get(node)
         if lost is None:
             return False

@@ -33,7 +33,7 @@ ORPHAN_CHECK_S = 1.0
 
 @dataclass(slots=True)
 class Summary:
-    """The totals of many schedules."""
+    """The combined counts and failures of many simulation runs."""
 
     schedules: int = 0
     steps: int = 0
@@ -79,7 +79,7 @@ class Summary:
 
 
 def run_seed(seed: int, *, digest: bool = False) -> Report:
-    """Run one schedule.
+    """Run the simulation with one seed.
 
     :raises ScheduleFailed: if it violates a rule.
     """
@@ -87,7 +87,7 @@ def run_seed(seed: int, *, digest: bool = False) -> Report:
 
 
 def run_seeds(seeds: Iterable[int]) -> Summary:
-    """Run schedules one after the other; failures are collected."""
+    """Run one simulation for each seed. Collect failures instead of raising them."""
     summary = Summary()
     for seed in seeds:
         try:
@@ -200,7 +200,7 @@ def positive(text: str) -> int:
 
 
 def report_missed_markers(counts: Counter[str], schedules: int) -> bool:
-    """Print the markers that were reached too seldom, and return whether there are any."""
+    """Print the rare situations that the simulations reached too seldom; True if there are any."""
     missed = markers.missed(counts, schedules)
     for name, count, least in missed:
         sys.stdout.write(

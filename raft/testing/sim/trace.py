@@ -28,7 +28,7 @@ def fail(rule: str, node: str, detail: str) -> NoReturn:
 
 
 class Trace:
-    """The steps of one schedule.
+    """Records the steps of one simulation run, to explain a failure or to compare two runs.
 
     :param digest: whether to compute a digest of all steps. This takes longer than the simulation
         itself.

@@ -32,7 +32,7 @@ ROUND_TRIP_MS = 5
 
 @dataclass(slots=True)
 class Report:
-    """What one schedule did."""
+    """The statistics of one simulation run."""
 
     seed: int
     nodes: int
@@ -63,7 +63,7 @@ class ScheduleFailed(Exception):
 
 
 class World(Cluster):
-    """One schedule.
+    """One simulation run (a schedule): a cluster with its network, clients, faults and checks.
 
     :param seed: determines all events.
     :param trace: records the steps.
@@ -106,7 +106,7 @@ class World(Cluster):
             prepare(self)
 
     def run(self) -> Report:
-        """Run both phases.
+        """Run the cluster with random faults, then end the faults and check that it recovers.
 
         :raises ScheduleFailed: when a property does not hold, or the core raises.
         """
@@ -184,8 +184,9 @@ class World(Cluster):
             )
 
     def _commit_minimum(self, healed: list[Node]) -> None:
-        """Continue without faults until :data:`COMMITTED_MIN` entries are committed. A schedule
-        with many faults commits few.
+        """Continue without faults until :data:`COMMITTED_MIN` entries are committed.
+
+        Otherwise, a run with many faults would commit too few entries to test much.
         """
         timeout_ms = self.plan.config.election_timeout_ms
         for number in range(COMMITTED_MIN):

@@ -61,7 +61,7 @@ class Checkers:
             self._elections.ticked(node)
 
     def stepped(self, node: Node) -> None:
-        """Check a node after a call of its core. Its Ready may not have been taken yet."""
+        """Check a node's term, commit index and claim to leadership after each call of its core."""
         core = node.core
         if core is None or self.suspended:
             return
@@ -104,7 +104,7 @@ class Checkers:
             self._commits.elected(node, shadow, state)
 
     def sent(self, node: Node, message: Message) -> None:
-        """Check that everything that a message promises is durable when it is sent."""
+        """Check that a node sends a vote or an acknowledgement only after its data are durable."""
         if self.suspended:
             return
         if type(message) is VoteResponse and message.granted:

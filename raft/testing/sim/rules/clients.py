@@ -22,7 +22,7 @@ class ClientRules:
         """The highest index that any client has seen the effects of."""
 
     def committed(self, node: Node, command: Entry) -> None:
-        """Check a command when it is first committed."""
+        """Check that a newly committed command was neither rejected nor committed before."""
         if command.data in self._rejected:
             fail(
                 "outcome",

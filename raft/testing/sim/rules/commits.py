@@ -52,7 +52,7 @@ class CommitRules:
         """The committed configurations, with their indexes."""
 
     def stepped(self, node: Node, shadow: Shadow, state: State) -> None:
-        """Check the commit index after a call of the core."""
+        """Check that a call of the core has not lowered the node's commit index."""
         if state.log.commit < shadow.commit:
             fail("monotonic", node.id, f"commit {state.log.commit} after {shadow.commit}")
         before = shadow.commits[-1][0] if shadow.commits else shadow.commit
@@ -72,7 +72,10 @@ class CommitRules:
                 )
 
     def changing(self, node: Node, shadow: Shadow) -> None:
-        """Check a configuration that was appended."""
+        """Check that a membership change was not appended too early.
+
+        The previous change must be committed, and so must an entry of the leader's own term.
+        """
         offset = max(len(self.committed) - shadow.boundary.index - 1, 0)
         pending = [
             entry for entry in shadow.entries[offset:] if entry.kind is EntryKind.CONFIGURATION
@@ -150,8 +153,10 @@ class CommitRules:
                 )
 
     def _check_quorum(self, node: Node, entry: Entry) -> None:
-        """Check that a quorum has an entry. Any configuration since the entry was appended counts,
-        because the same step may have changed it.
+        """Check that a newly committed entry is on the disks of a quorum.
+
+        The membership can change in the step that commits the entry. So a quorum of any
+        configuration that was in force since the entry was appended is enough.
         """
         had = self._old_copies.had
         holders = [

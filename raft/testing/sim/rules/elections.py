@@ -29,7 +29,7 @@ class ElectionRules:
         self._votes: dict[tuple[str, int], str] = {}
 
     def term_changed(self, node: Node, shadow: Shadow, state: State) -> None:
-        """Check the new term of a node."""
+        """Check that a node's term has not decreased, and was not changed by a pre-vote."""
         if state.term < shadow.term:
             fail("monotonic", node.id, f"term {state.term} after {shadow.term}")
         if state.role is Role.PRE_CANDIDATE:
@@ -39,7 +39,7 @@ class ElectionRules:
         shadow.term = state.term
 
     def elected(self, node: Node, state: State) -> None:
-        """Check a leader. This may be called several times in one term."""
+        """Check that a leader is the only one in its term, and that a quorum has voted for it."""
         term = state.term
         if self._leaders.get(term) == node.id:
             return
@@ -86,7 +86,7 @@ class ElectionRules:
             )
 
     def saving(self, node: Node, shadow: Shadow, new: HardState) -> None:
-        """Check the term and the vote before they are written."""
+        """Check that a write neither lowers the node's term nor changes its vote within a term."""
         old = shadow.hard_state
         if new.term < old.term or (
             new.term == old.term and old.vote is not None and new.vote != old.vote
@@ -95,7 +95,9 @@ class ElectionRules:
         shadow.hard_state = new
 
     def voted(self, node: Node, message: VoteResponse) -> None:
-        """Check a vote when it is sent."""
+        """Check that a vote that is being sent is durable, and is the node's only one in
+        its term.
+        """
         if self._votes.setdefault((node.id, message.term), message.to) != message.to:
             fail(
                 "vote",

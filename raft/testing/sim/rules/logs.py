@@ -142,7 +142,7 @@ class LogRules:
                 )
 
     def acknowledged(self, node: Node, message: AppendAccepted) -> None:
-        """Check an acknowledgement when it is sent."""
+        """Check that a follower acknowledges entries only after they are on its disk."""
         disk = node.disk
         if disk.hard_state.term < message.term and message.match_index > 0:
             fail("durability", node.id, f"{message} leaves; on disk is {disk.hard_state}")

@@ -1,4 +1,6 @@
-"""The checkers' copy of a node since its last start, built from its Ready values."""
+"""A separate copy of each node's log, term and vote, against which the safety rules check
+the node.
+"""
 
 from raft.core.model import Boundary, Configuration, Entry, HardState
 

@@ -27,7 +27,7 @@ class StateRules:
         self._commits = commits
 
     def started(self, node: Node, shadow: Shadow) -> None:
-        """Check the state with which a node starts."""
+        """Check that the applied index of a starting node lies within the range of its log."""
         if not shadow.boundary.index <= shadow.applied <= shadow.last_index:
             fail(
                 "snapshot",
@@ -37,7 +37,7 @@ class StateRules:
             )
 
     def handed_out(self, node: Node, shadow: Shadow, entries: tuple[Entry, ...]) -> None:
-        """Check the entries that the core allows to be applied."""
+        """Check that the entries that the core wants applied are committed and on this disk."""
         for entry in entries:
             if entry.index > shadow.commit or node.disk.term_at(entry.index) != entry.term:
                 fail(
@@ -84,7 +84,7 @@ class StateRules:
         self.applied(node)
 
     def compacted(self, node: Node, boundary: Boundary) -> None:
-        """Check a compaction of the log."""
+        """Check that a compaction removes only entries whose effects on the state are durable."""
         shadow = self._shadows[node.id]
         if boundary.index > node.disk.state.applied:
             fail(
@@ -98,7 +98,7 @@ class StateRules:
         shadow.boundary = boundary
 
     def labelled(self, node: Node, boundary: Boundary) -> None:
-        """Check the boundary of a snapshot that is about to replace the log."""
+        """Check that a snapshot's index, term and configuration match the committed log."""
         if (
             boundary.index >= len(self._commits.committed)
             or self._commits.committed[boundary.index].term != boundary.term
