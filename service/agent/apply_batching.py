@@ -58,7 +58,8 @@ class _Watched:
 
 
 class ApplyBatching:
-    """See the module's docstring. All methods run on the event loop's thread.
+    """Chooses how long committed entries wait, so that the node applies them in large batches. All
+    methods run on the event loop's thread.
 
     :param clock: returns the time in seconds.
     """
@@ -72,13 +73,13 @@ class ApplyBatching:
         self._last = 0.0
 
     def attach(self, backlog: Backlog) -> None:
-        """Control the backlog of a running Raft server."""
+        """Let :meth:`delay` decide when a running Raft server applies its committed entries."""
         self._backlog = backlog
         backlog.delay = self.delay
 
     @property
     def age_seconds(self) -> float:
-        """How long the oldest gathered entry has waited; 0 if there is none."""
+        """How long the oldest committed entry has waited to be applied; 0 if none waits."""
         return 0.0 if self._backlog is None else self._backlog.age_seconds
 
     def record(self, worker: Hashable, message: Subscribe | Interest) -> None:
@@ -96,7 +97,11 @@ class ApplyBatching:
         self._watched.pop(worker, None)
 
     def delay(self, entries: Sequence[Entry], usual: float) -> float:
-        """See :data:`raft.runtime.backlog.Delay`."""
+        """Return how many seconds after the previous batch these committed entries must be applied.
+
+        The result is 0 if a blocking query may wait for them, :data:`GATHER_SECONDS` during a
+        stream of puts, and otherwise ``usual``.
+        """
         before, self._last = self._last, self._clock()
         if self._last - before >= STREAM_GAP_SECONDS:
             self._streamed = 0

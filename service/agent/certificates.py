@@ -64,7 +64,9 @@ class Certificates:
             self.poll()
 
     def poll(self) -> None:
-        """Use new files if they work, and update the warnings."""
+        """Load the certificate files if they have changed and are valid, and update the
+        warnings.
+        """
         if self._reload():
             log.info("new connections to other nodes use the new certificate")
         self._report()
@@ -79,7 +81,9 @@ class Certificates:
             raise SettingsInvalid((needs_certificate(self._settings.name),))
 
     def _reload(self) -> bool:
-        """Look at all files. Return whether connections between nodes use a new certificate."""
+        """Reload changed certificate files. Return whether the certificate for peers was
+        replaced.
+        """
         if self._https:
             self._https.look()
         loaded = self._own.look() if self._own else None
@@ -104,7 +108,7 @@ class Certificates:
             self.numbers = {"certificate_expiry_timestamp_seconds": float(min(ends))}
 
     def _owns(self, name: str, node: NodeId) -> bool:
-        """Whether the node with this name may use an id.
+        """Whether a peer with ``name`` in its certificate may use the Raft id ``node``.
 
         An unknown id may belong to a new member that has become the leader. So this node accepts
         unknown ids, unless it is a voter and in contact with a leader that it knows

@@ -24,7 +24,8 @@ Seen = Callable[[], tuple[int, int]]
 
 
 class EarlyResults:
-    """See the module's docstring. All methods run on the event loop's thread.
+    """Predicts the results of committed writes, so that clients need not wait until these are
+    applied. All methods run on the event loop's thread.
 
     :param page: the shared memory in which this object records which key each entry changes.
     :param acl_seen: returns :attr:`service.store.machine.KvMachine.acl_seen`.

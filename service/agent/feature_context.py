@@ -57,7 +57,8 @@ class Registrations:
 
 
 class FeatureContext:
-    """The argument of each feature's ``register``.
+    """The interface through which a feature uses the agent. Each feature's ``register`` receives
+    this object.
 
     :param state: reads this node's state. The caller closes it.
     :ivar node: the identity and the condition of this node.
@@ -131,13 +132,15 @@ class FeatureContext:
     def answer_workers(
         self, kind: type[Request], handler: Callable[[Request], Awaitable[Any]]
     ) -> None:
-        """Handle a kind of request from this node's web workers, even before the cluster has
-        formed. See :mod:`service.ipc.feature_requests`.
+        """Register the handler for a kind of request from this node's web workers, even before the
+        cluster has formed. See :mod:`service.ipc.feature_requests`.
         """
         self._registrations.handlers.add(kind, handler)
 
     def answer_peers(self, path: str, route: SyncRoute) -> None:
-        """Handle a path of the port for nodes. With TLS, only members can use the path."""
+        """Register the handler for an HTTP path on the peer port. With TLS, only members of the
+        cluster can call this path.
+        """
         self._registrations.peer_routes[path] = route
 
     def add_metrics(self, read: Callable[[], dict[str, float]]) -> None:
@@ -145,7 +148,7 @@ class FeatureContext:
         self._registrations.metrics.append(read)
 
     def add_report(self, read: Callable[[], dict[str, Any]]) -> None:
-        """Set fields of :class:`service.ipc.report.NodeReport`."""
+        """Register a function that supplies fields of :class:`service.ipc.report.NodeReport`."""
         self._registrations.reports.append(read)
 
     # --- for tasks and handlers

@@ -72,12 +72,12 @@ class _WatchedCapture:
         self._data_dir = data_dir
 
     def write(self, sink: Callable[[bytes], object]) -> None:
-        """See the base class."""
+        """Write the snapshot to ``sink``."""
         with translate_errors("copy the state", self._data_dir):
             self._capture.write(sink)
 
     def close(self) -> None:
-        """See the base class."""
+        """Release the view of the state from which the snapshot is written."""
         self._capture.close()
 
 
@@ -122,13 +122,15 @@ class ObservedMachine(StateMachine):
         return found.f_bavail * found.f_frsize
 
     def applied(self) -> tuple[int, int]:
-        """See the base class."""
+        """The index and term of the last applied entry."""
         return self.store.applied()
 
     def apply(
         self, entries: Sequence[tuple[int, int, bytes | None]], *, awaited: bool = True
     ) -> Sequence[bytes]:
-        """See the base class."""
+        """Apply committed entries in order, and return their results. At each ``CheckState`` entry,
+        start to compute a digest of the state.
+        """
         results: list[bytes] = []
         begin = 0
         try:
@@ -147,21 +149,21 @@ class ObservedMachine(StateMachine):
         return results
 
     def checkpoint_due(self) -> bool:
-        """See the base class."""
+        """Whether the Raft library should call :meth:`checkpoint` soon."""
         return self.store.checkpoint_due()
 
     def checkpoint(self) -> int:
-        """See the base class."""
+        """Sync the state to disk, and return the log index up to which it is durable."""
         with translate_errors("write the state to disk", self._data_dir):
             return self.store.checkpoint()
 
     def capture(self) -> Capture:
-        """See the base class."""
+        """Create a consistent view of the current state, from which a snapshot can be written."""
         with translate_errors("hold the state for a snapshot", self._data_dir):
             return _WatchedCapture(self.store.capture(), self._data_dir)
 
     def check_some(self) -> bool:
-        """See :meth:`service.store.machine.KvMachine.check_some`.
+        """Verify the next mebibyte of the state file. Return whether this has reached its end.
 
         :raises StateCorrupt: when a page does not match its checksum.
         """
@@ -169,7 +171,7 @@ class ObservedMachine(StateMachine):
             return self.store.check_some()
 
     def check_all(self) -> None:
-        """See :meth:`service.store.machine.KvMachine.check_all`.
+        """Compare the whole state file with its checksums.
 
         :raises StateCorrupt: see :meth:`check_some`.
         """
@@ -177,17 +179,19 @@ class ObservedMachine(StateMachine):
             self.store.check_all()
 
     def check_snapshot(self, index: int, term: int, read: Callable[[int], bytes]) -> None:
-        """See the base class."""
+        """Check a snapshot from another node before it is installed. Raise an error if it is
+        unusable.
+        """
         self.store.check_snapshot(index, term, read)
 
     def restore(self, index: int, term: int, read: Callable[[int], bytes]) -> None:
-        """See the base class."""
+        """Replace the state with a snapshot, and notify the listeners."""
         with translate_errors("install a snapshot", self._data_dir, foreign=True):
             self.store.restore(index, term, read)
         self._notify()
 
     def adopt(self) -> None:
-        """See :meth:`service.store.machine.KvMachine.adopt`.
+        """Switch to the new state file that :mod:`service.store.rewrite` has prepared.
 
         :raises RaftError: when the files can't be used any more. The Raft server must stop.
         """

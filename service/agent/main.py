@@ -243,7 +243,9 @@ class Agent:
         self._acl: AclSwitch = AclSwitch(settings, self._workers.switch_acl)
 
     def _follow_state(self) -> None:
-        """Handle a change that may include the switch of the ACL, or a new state file."""
+        """After a change of the state, check again whether access control is on. Also make
+        ``Trust`` reopen the state file, which may have been replaced.
+        """
         self._acl.refresh()
         self._trust.close()  # otherwise a replaced file would stay on the disk until the next read
 
@@ -251,7 +253,7 @@ class Agent:
         return self._failures.numbers | self._reloading.numbers | self._registrations.numbers()
 
     def _server(self) -> RaftServer | None:
-        """The Raft server. Only its messages cause a call, so the parts of the agent exist."""
+        """The Raft server, or None. Call this only after :meth:`_create_parts`."""
         return self._node.server
 
     async def _open(self) -> Stores:
@@ -302,7 +304,7 @@ class Agent:
 
     async def _reopen(self, trouble: StorageError | Released) -> Stores | None:
         """If the disk is full, wait for free space. If data are damaged, repair them. If the node
-        returns, set its data aside. Then open the log and the state again.
+        was removed and may join again, quarantine its files. Then open the log and the state again.
 
         :returns: the opened files; None if the agent stops first.
         :raises RepairRefused: when the damage can't be repaired safely.
@@ -383,8 +385,10 @@ class Agent:
         return code if others is None else await self._leave(others)
 
     async def _keep_lost_writes(self, cause: str) -> int:
-        """Serve nothing, and keep the data until an operator has decided about them. The port for
-        peers stays open, so that the other nodes can show the reason.
+        """Serve no requests until the agent stops, because this node has acknowledged writes that
+        the rest of the cluster has lost. The data stay untouched for the operator.
+
+        The peer port stays open, so that the other nodes can show the reason.
         """
         self._node.wait_for(
             "the other nodes have lost acknowledged writes, probably because one of them started"

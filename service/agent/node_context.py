@@ -91,7 +91,7 @@ class NodeContext:
         return time.monotonic() - self._started
 
     def others(self) -> list[Member]:
-        """The other members, each with the address at which it has responded last."""
+        """The other members, each with the address from which it last responded."""
         return self.discovery.located() if self.discovery and self.running else []
 
     @asynccontextmanager
@@ -138,5 +138,7 @@ class NodeContext:
             self.leader_since_ms = time.time_ns() // 1_000_000
 
     def measure(self, kind: Measured, seconds: float) -> None:
-        """Count a duration. Each kind is reported by only one thread, so no lock is needed."""
+        """Add a duration to the histogram ``kind``. Only one thread reports each kind, so no lock
+        is needed.
+        """
         self.durations[kind].add(seconds)

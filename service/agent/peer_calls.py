@@ -30,7 +30,7 @@ class ErrorResponse(ValueError):
 
 
 class EarlierVersion(ErrorResponse):
-    """The peer runs an earlier version, which does not have the path."""
+    """The peer runs an earlier version, which does not know the requested HTTP path."""
 
 
 @dataclass(frozen=True)
@@ -69,8 +69,8 @@ class PeerRoute(Generic[Request, Response]):
     def handler(
         self, method: Callable[[Any, Request, Origin], Response]
     ) -> Callable[..., ResponseTuple]:
-        """Turn a method into a route of the port for nodes. A request that is invalid or too long
-        gets status 400. The method may raise :class:`ErrorResponse`.
+        """Turn a method into an HTTP handler for the peer port. A request that is invalid or too
+        long gets status 400. The method may raise :class:`ErrorResponse`.
         """
 
         def route(owner: object, body: bytes, origin: Origin = PLAIN) -> ResponseTuple:

@@ -66,7 +66,8 @@ class Ended(NamedTuple):
 
 
 class RaftLifecycle:
-    """See the module's docstring. Each object can run only once.
+    """Starts the Raft server and its background tasks, and runs them until the server stops. Each
+    object can run only once.
 
     :param stop: set when the agent must stop.
     :param trust: decides which nodes are members.

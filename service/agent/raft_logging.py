@@ -71,13 +71,15 @@ class RaftEventLog:
         self._names |= {member.id: member.name for member in configuration.members}
 
     def with_names(self, text: str) -> str:
-        """Replace the ids of present and former members in a text of the library by their names."""
+        """Replace the ids of current and former members by their names, in a message from Raft."""
         for node, name in tuple(self._names.items()):
             text = text.replace(node, name)
         return text
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """A filter for a log handler. It passes all lines, those of the library with names."""
+        """A logging filter that replaces node ids by names in the Raft library's lines. It drops no
+        line.
+        """
         if record.name.startswith("raft."):
             record.msg, record.args = self.with_names(record.getMessage()), ()
         return True

@@ -20,7 +20,7 @@ class WorkerMetrics:
         self._known: dict[str, WorkerNumbers] = {}
 
     async def exchange(self, numbers: WorkerNumbers) -> list[WorkerNumbers]:
-        """Keep the metrics of one worker, and return those of all."""
+        """Store one worker's metrics, and return the latest metrics of all workers."""
         self._known[numbers.worker] = numbers
         return list(self._known.values())
 

@@ -43,7 +43,8 @@ async def _not_formed(_operation: bytes) -> membership.Reply:
 
 
 class WorkerRequests:
-    """See the module's docstring. All methods run on the event loop's thread.
+    """Handles the web workers' requests, and sends them results, changes and the node's status. All
+    methods run on the event loop's thread.
 
     :param patience: the longest time, in seconds, that a request waits for this node to take part
         in a cluster.
@@ -156,7 +157,9 @@ class WorkerRequests:
             task.cancel()
 
     def greet(self, worker: WorkerLink) -> None:
-        """See :class:`service.ipc.worker_links.Handler`."""
+        """Register a new worker. Send it the settings, the path of the shared memory, and the
+        node's status.
+        """
         self._workers.add(worker)
         if self._values:
             worker.send(protocol.Configured(self._values))
@@ -164,13 +167,13 @@ class WorkerRequests:
         worker.send(self._state())
 
     def leave(self, worker: WorkerLink) -> None:
-        """See :class:`service.ipc.worker_links.Handler`."""
+        """Forget a worker that has disconnected, and end its subscriptions."""
         self._workers.discard(worker)
         self.batching.forget(worker)
         self._log_stream.want(worker, 0)
 
     def handle(self, worker: WorkerLink, message: protocol.FromWorker) -> None:
-        """See :class:`service.ipc.worker_links.Handler`."""
+        """Pass a worker's message to the method that handles its type."""
         match message:
             case protocol.Propose() | protocol.Barrier() if self._server is None or self._is_new:
                 wait = self._wait_for_cluster if self._server is None else self._wait_for_level
@@ -397,8 +400,8 @@ class WorkerRequests:
         worker.send(protocol.Reloaded(id_, list(await self._reload_settings())))
 
     def _explain(self, error: str) -> str:
-        """Name the members in an error. If no leader is known, add the likely cause: the
-        unreachable members.
+        """Replace node ids by names in the text of an error. If no leader is known, add the likely
+        cause: the unreachable members.
         """
         error = self._node.raft_log.with_names(error)
         if self._server is not None and self._server.leader is not None:

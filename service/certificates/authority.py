@@ -78,7 +78,9 @@ class Issued(NamedTuple):
 
 
 class Authority:
-    """See the module's docstring. Use :meth:`create` or :meth:`load`."""
+    """The certificate authority (CA) of a cluster, which signs the certificates of nodes and
+    clients. Use :meth:`create` or :meth:`load`.
+    """
 
     def __init__(
         self, path: Path, certificate: x509.Certificate, key: _Key, trusted: bytes = b""
@@ -208,7 +210,8 @@ class Authority:
         invited: bool = False,
     ) -> Issued:
         """Sign a certificate for the node with this name. With the setting ``peer_tls_shared``, all
-        nodes can use one such certificate. Its name is then free, but renewals must keep it.
+        nodes can use one such certificate. It can then have any name, but renewals must keep this
+        name.
 
         :param hosts: names and IP addresses at which clients reach the node with HTTPS, in addition
             to its name and the local addresses.
@@ -265,7 +268,7 @@ def has_signed(authority: x509.Certificate, certificate: x509.Certificate) -> bo
 
 
 def is_from_invitation(certificate: x509.Certificate) -> bool:
-    """Whether an invitation contains this certificate and its key."""
+    """Whether a certificate is marked as issued for an invitation (``kvorum member invite``)."""
     return _INVITED in certificate.subject
 
 

@@ -32,7 +32,9 @@ _WRONG_PURPOSE = 26
 
 
 class CertificateUnusable(KvorumError):
-    """The files can't work at any time. The text names the file, the cause and the remedy."""
+    """The certificate files are unusable, for a reason other than their validity dates. The text
+    names the file, the cause and the remedy.
+    """
 
 
 class Period(NamedTuple):
@@ -53,7 +55,7 @@ class Period(NamedTuple):
         return self._text("expired on", self.end) if time.time() >= self.end else ""
 
     def warning(self) -> str:
-        """The problem, or a warning if the certificate expires soon; otherwise empty."""
+        """A warning if the certificate is not valid now or expires soon; otherwise empty."""
         ends_soon = time.time() > self.end - WARNING_SECONDS
         return self.problem() or (self._text("expires on", self.end) if ends_soon else "")
 
@@ -64,8 +66,9 @@ class Period(NamedTuple):
 
 
 def problem_of(periods: list[Period]) -> str:
-    """The reason why the certificates from :func:`check` do not work now; empty if they work. An
-    authority comes first, because a new certificate would not solve its problem.
+    """The reason why the certificates from :func:`check` do not work now; empty if they work. A
+    problem of an authority is reported first, because renewing the node's certificate would not
+    solve it.
     """
     return next(filter(None, (period.problem() for period in reversed(periods))), "")
 
@@ -102,7 +105,8 @@ def check(files: Files) -> list[Period]:
 
 
 def naming_of(files: Files) -> Shared | Separate:
-    """How the node with these files reads the certificates of other nodes.
+    """Return the rule that maps a peer's certificate to a node name. The rule is derived from this
+    node's own certificate in ``files``.
 
     :raises CertificateUnusable: when the files don't pass :func:`check`.
     """

@@ -1,4 +1,6 @@
-"""Names the files of a certificate. The settings need this, but no TLS library."""
+"""The paths of a certificate's files. This module is separate so that the settings can use it
+without importing a TLS library.
+"""
 
 from pathlib import Path
 from typing import NamedTuple

@@ -79,7 +79,9 @@ def problem_in(directory: Path, name: str) -> str:
 
 
 def forget(directory: Path) -> None:
-    """Let the next call of :func:`provide` create a new certificate with the same hosts."""
+    """Delete a node's private key, so that :func:`provide` next creates a new certificate with the
+    same hosts.
+    """
     (directory / KEY).unlink(missing_ok=True)
 
 

@@ -45,7 +45,7 @@ class Ticket(msgspec.Struct, frozen=True):
 
 
 class Invitation(msgspec.Struct, frozen=True):
-    """See the module's docstring.
+    """Everything that a new machine needs to join a cluster.
 
     :param join: the addresses of the members, as in the setting ``join``; empty for the first node.
     :param certificate: the certificate of the new node, as PEM.

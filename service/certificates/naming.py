@@ -16,8 +16,10 @@ Certificate = Mapping[str, Any]
 
 
 def names_of(certificate: Certificate) -> tuple[str, ...]:
-    """The common name if it is also a DNS name; otherwise all DNS names. This is the rule of
-    :func:`raft.transport.security.names_of`, which the web workers may not import.
+    """The names that identify a certificate's owner: only the common name if it is also among the
+    DNS names, and otherwise all DNS names.
+
+    This repeats :func:`raft.transport.security.names_of`, which the web workers may not import.
     """
     names = tuple(value for kind, value in certificate.get("subjectAltName", ()) if kind == "DNS")
     common = dict(part for parts in certificate.get("subject", ()) for part in parts)
@@ -26,7 +28,7 @@ def names_of(certificate: Certificate) -> tuple[str, ...]:
 
 @dataclass(frozen=True)
 class Shared:
-    """All nodes have one certificate.
+    """Identifies peers in a cluster in which all nodes share one certificate.
 
     :param names: the names in the certificate of this node.
     """
@@ -34,13 +36,15 @@ class Shared:
     names: frozenset[str]
 
     def __call__(self, certificate: Certificate) -> tuple[str, ...]:
-        """:data:`ANY_NODE` if a certificate has exactly the same names; otherwise nothing."""
+        """Return ``(ANY_NODE,)`` if a certificate has the same names as this node's; otherwise
+        ``()``.
+        """
         return (ANY_NODE,) if frozenset(names_of(certificate)) == self.names else ()
 
 
 @dataclass(frozen=True)
 class Separate:
-    """Each node has a certificate of its own.
+    """Identifies peers in a cluster in which each node has its own certificate.
 
     :param node: the name of this node.
     :param domain: what follows this name in the node's certificate, such as ``.example.org``. The
@@ -52,13 +56,15 @@ class Separate:
 
     @classmethod
     def of(cls, node: str, own: Certificate) -> "Separate":
-        """Take the domain from the certificate of this node."""
+        """Create the rule from this node's certificate: the domain is what follows the node's
+        name.
+        """
         names = names_of(own)
         longer = [name.removeprefix(node) for name in names if name.startswith(f"{node}.")]
         return cls(node, "" if node in names else max(longer, key=len, default=""))
 
     def __call__(self, certificate: Certificate) -> tuple[str, ...]:
-        """The one node for which a certificate counts; nothing if it fits none or several."""
+        """A tuple with the node name in a certificate; empty if it has no such name, or several."""
         found = self.candidates(certificate)
         return found if len(found) == 1 else ()
 

@@ -29,10 +29,10 @@ class Watched(Generic[_Loaded]):
         self._seen: object = None
 
     def look(self) -> _Loaded | None:
-        """Load the files if they have changed and can replace the present ones.
+        """Load the certificate files if they have changed and are usable.
 
-        Files that only lack the right time are loaded if the process has nothing better. So a node
-        with a wrong clock starts, and works as soon as its clock is correct.
+        A certificate that has expired or is not valid yet is loaded only if the process has no
+        valid one. So a node with a wrong clock starts, and works as soon as its clock is correct.
 
         :returns: the result of ``load``; None if the process keeps what it has.
         """
@@ -58,6 +58,8 @@ class Watched(Generic[_Loaded]):
         return loaded
 
     def warnings(self) -> list[str]:
-        """One sentence for refused files, and for each certificate that ends soon or is invalid."""
+        """The warnings about files that could not be loaded, and about each certificate that
+        expires soon or is invalid.
+        """
         kept = [f"the node keeps its present certificate: {self.refusal}"] if self.refusal else []
         return kept + [text for period in self.periods if (text := period.warning())]

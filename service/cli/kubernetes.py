@@ -131,7 +131,9 @@ def _unpack(secret: Object, authority: Authority, place: Path) -> None:
 
 
 def _create(api: Api, name: str, kind: str, files: dict[str, bytes]) -> None:
-    """Create a Secret. It has no owner, so that it outlasts the release, as the volumes do."""
+    """Create a Secret without an owner reference. Like the data volumes, it then remains after the
+    Helm release is uninstalled.
+    """
     metadata = {"name": name, "labels": {"app.kubernetes.io/name": "kvorum"}}
     api.create("secrets", {"metadata": metadata, "type": kind, "data": _encoded(files)})
     say(f"created the Secret {name}")
@@ -188,10 +190,11 @@ def _is_ready(pod: Object | None) -> bool:
 
 
 def _in_the_way(ready: dict[str, bool]) -> list[str]:
-    """The pods whose absence makes a rolling update cost the quorum.
+    """The unready pods because of which a rolling update would lose the quorum.
 
-    Kubernetes restarts parallel pods from the last to the first, and waits only for those that it
-    has passed. So the last ready pod restarts while the pods before it may still be down.
+    Kubernetes restarts the pods from the highest number to the lowest, and waits only for those
+    that it has already restarted. So it may stop a ready pod while pods with lower numbers are
+    down.
 
     :param ready: whether each pod is ready, in the order of their numbers.
     """

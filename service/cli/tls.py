@@ -244,7 +244,7 @@ def keep(places: tuple[str, ...], directory: Path, days: float, output: str) -> 
 
 
 def _signing(directory: Path) -> Authority:
-    """Load an authority that must sign now, and warn if it expires soon."""
+    """Load the authority for signing. Fail if it is not valid now, and warn if it expires soon."""
     authority = Authority.load(directory)
     authority.require_valid()
     if warning := authority.period.warning():

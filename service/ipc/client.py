@@ -202,7 +202,9 @@ class AgentClient:
         return 0 if self._lease is None else self._lease.answered(place)
 
     def settled_index(self) -> int:
-        """See :meth:`service.ipc.shared_memory.LeaseView.settled`."""
+        """An applied log index that includes all writes that this node has acknowledged; 0 if
+        unknown.
+        """
         return 0 if self._lease is None else self._lease.settled()
 
     def suspect(self) -> None:

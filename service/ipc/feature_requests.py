@@ -1,4 +1,4 @@
-"""Requests from the web side of a feature to its side in the agent.
+"""Requests that a feature's code in a web worker sends to its code in the agent.
 
 A request is a ``msgspec.Struct``, and the name of its class selects the handler. A worker calls
 :meth:`service.ipc.client.AgentClient.ask_feature`. The feature registers its handler with

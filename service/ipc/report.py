@@ -34,7 +34,8 @@ class Durations(msgspec.Struct):
 
 
 class WorkerNumbers(msgspec.Struct, frozen=True):
-    """The metrics of one web worker. As a request, it returns those of all workers of the node.
+    """The metrics of one web worker. The worker sends them to the agent, which responds with the
+    metrics of all workers.
 
     :param worker: the worker's number. A worker that replaces another one gets the same number.
     :param responses: a method, a status code, and the number of such responses.

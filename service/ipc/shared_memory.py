@@ -51,7 +51,8 @@ _MFD_CLOEXEC = 1
 
 
 def memfd_create(name: bytes) -> int:
-    """Ask the C library, because some builds of Python, such as conda's, lack ``os.memfd_create``.
+    """Create an anonymous file in memory, and return its descriptor. This calls the C library,
+    because some builds of Python, such as conda's, lack ``os.memfd_create``.
 
     :raises OSError: when the kernel refuses.
     """
@@ -95,7 +96,9 @@ class LeasePage:
         words[_LAST] = index
 
     def settle(self, index: int) -> None:
-        """Set the result of :meth:`LeaseView.settled`."""
+        """Publish an applied log index that includes all writes that this node has acknowledged. 0
+        means that no such index is known.
+        """
         if not self._memory.closed:
             self._words[_SETTLED] = index
 

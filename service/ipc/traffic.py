@@ -16,13 +16,13 @@ Histogram = dict[Annotated[int, msgspec.Meta(ge=0, le=len(BOUNDS_SECONDS))], int
 
 
 class Traffic(msgspec.Struct, array_like=True, frozen=True):
-    """The durations of the requests in one step."""
+    """Histograms of the durations of read and write requests in one sampling interval."""
 
     reads: Histogram = {}
     writes: Histogram = {}
 
     def plus(self, other: "Traffic") -> "Traffic":
-        """The sum of both."""
+        """Return the sum of these histograms and those of ``other``."""
         return Traffic(
             dict(Counter(self.reads) + Counter(other.reads)),
             dict(Counter(self.writes) + Counter(other.writes)),

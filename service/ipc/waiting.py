@@ -28,7 +28,7 @@ exactly once. It must not block, raise an exception, or begin another request.
 
 
 class Waiter:
-    """A :data:`Done` for a greenlet that waits.
+    """A completion callback on which a greenlet can wait for the outcome of its request.
 
     :ivar get: waits, and then returns the result or raises the error.
     """
@@ -162,7 +162,7 @@ class Barriers:
         self._gathering: list[Question] = []
 
     def join(self, question: Question) -> None:
-        """Add a read."""
+        """Add a read to those that wait for the next barrier."""
         self._gathering.append(question)
 
     @property

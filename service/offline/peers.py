@@ -40,7 +40,8 @@ class PeerResponse(NamedTuple):
 
 
 def certificate(environ: Mapping[str, str]) -> Security | None:
-    """The certificate that the environment names, with the variables of a node; None without one.
+    """Load the peer certificate from the same environment variables that a node uses; None if they
+    are not set.
 
     :raises DataUnusable: when the files can't be used.
     """

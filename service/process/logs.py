@@ -129,9 +129,11 @@ class DroppingHandler(logging.Handler):
 
 
 class Budget(logging.Filter):
-    """A filter for a logger whose lines a client can cause at will. It passes
-    :data:`LINES_A_SECOND_MAX` lines of each logger and level in a second, and shortens long
-    lines. The next line of that kind says how many were left out. Debug lines have no limit.
+    """Limits the rate of log lines that clients can trigger, so that they can't flood the log.
+
+    This filter passes :data:`LINES_A_SECOND_MAX` lines a second for each logger and level, and
+    shortens long lines. The next line that passes says how many were dropped. Debug lines have no
+    limit.
     """
 
     def __init__(self) -> None:

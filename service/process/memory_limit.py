@@ -10,7 +10,7 @@ _NO_LIMIT_BYTES = 1 << 60  # cgroup v1 writes a huge number for "no limit"
 
 
 def memory_advice(root: Path = Path("/")) -> str:
-    """The end of the log line about a process that has got SIGKILL.
+    """Advice about the memory limit, to append to the log line about a process killed by SIGKILL.
 
     :param root: the directory that contains ``proc`` and ``sys``.
     """

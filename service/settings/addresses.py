@@ -25,7 +25,7 @@ class Member(NamedTuple):
 
     @property
     def url(self) -> str:
-        """The entry's URL."""
+        """The member's peer address as a URL."""
         return f"http://{self.address}"
 
 

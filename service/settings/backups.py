@@ -9,7 +9,9 @@ _UNIT_SECONDS = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
 
 
 class Keep(NamedTuple):
-    """Which backups stay: the ``last`` ones, and the newest one of some days and weeks."""
+    """The retention rule for backups: how many of the latest, the daily and the weekly ones to
+    keep.
+    """
 
     last: int = 1
     daily: int = 0

@@ -28,7 +28,7 @@ def _field(row: Setting) -> tuple[str, type, Any]:
 if TYPE_CHECKING:
 
     class RaftSettings:
-        """The derived fields that the service reads by name."""
+        """Declares those ``raft_…`` settings that the service's own code reads as attributes."""
 
         raft_tick_ms: int
         raft_proposal_bytes_max: int

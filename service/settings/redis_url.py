@@ -1,5 +1,5 @@
-"""Checks the URL of Redis. The client library is slow to import, and finds most mistakes only when
-it connects.
+"""Checks the Redis URL in the settings. It does not use the Redis library, which is slow to import
+and finds most mistakes only when it connects.
 """
 
 import re

@@ -78,7 +78,9 @@ def derive(settings: Settings) -> Settings:
 
 
 def seeds(s: Settings) -> tuple[str, ...]:
-    """The places where the settings suggest other nodes: ``host:port``, or the URL of an API."""
+    """The addresses in the settings at which other nodes may run: ``host:port``, or an API's
+    URL.
+    """
     if s.discover:
         return (s.discover,)
     return s.join_targets or tuple(str(one.address) for one in s.members if one.name != s.name)
@@ -105,8 +107,8 @@ def https_files(s: Settings) -> Files | None:
 
 
 def _own_host(s: Settings) -> str:
-    """How other nodes reach this host. Where nodes share a DNS name, their own host names are often
-    unknown to each other, or point to an old address.
+    """The host name or IP address that this node advertises by default. With discovery through DNS,
+    the IP address is preferred, because peers often can't resolve the host name correctly.
     """
     is_ipv6 = ":" in parse_address(s.peer_bind).host
     return (s.discover and host_address(is_ipv6=is_ipv6)) or host_name()

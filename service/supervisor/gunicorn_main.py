@@ -16,12 +16,16 @@ PAUSE_SECONDS_MIN = 5.0
 
 
 class PauseAwareArbiter(Arbiter):  # type: ignore[misc]  # gunicorn has no types
-    """gunicorn's main process. It kills no worker for a pause of the whole container or machine."""
+    """gunicorn's main process, changed so that it does not mistake workers for hung after the whole
+    container or machine was paused.
+    """
 
     _checked_at = math.inf
 
     def murder_workers(self) -> None:
-        """Kill the workers that are blocked. After a pause, their time limits begin again."""
+        """Kill workers that have timed out. If the machine was paused, restart their timeouts
+        first.
+        """
         now = time.monotonic()
         if now - self._checked_at >= PAUSE_SECONDS_MIN:
             for worker in self.WORKERS.values():

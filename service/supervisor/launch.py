@@ -37,8 +37,8 @@ def run_node(sources: Sources) -> NoReturn:
 
 
 def prepare(settings: Settings) -> None:
-    """Check the addresses of a node, and log its start. From then on, signals wait for the
-    supervisor.
+    """Check that the node's addresses are free, and log its start. Also block signals, so that they
+    stay pending until the supervisor handles them.
 
     :raises AddressTaken: when another process uses an address for clients or for peers.
     """

@@ -1,1 +1,1 @@
-"""Finds damaged or different data, and repairs them."""
+"""Detects data that are damaged or that differ between nodes, and repairs the damage."""

@@ -69,7 +69,7 @@ class _Known(NamedTuple):
 
 
 class Repair:
-    """See the module's docstring.
+    """Repairs a damaged data directory, but only if this loses no acknowledged writes.
 
     :param call: sends one request to a peer.
     """
@@ -193,7 +193,8 @@ class Repair:
 
 
 def prepare_return(data_dir: Path, rejoin: returning.RejoinInfo) -> None:
-    """Quarantine the closed files of a node that returns after ``kvorum member keep``.
+    """Prepare a node that ``kvorum member keep`` has removed for joining again: record its cluster,
+    and move its old files into quarantine. The files must be closed.
 
     :raises StorageError: when a disk operation fails.
     """

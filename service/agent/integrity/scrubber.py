@@ -14,8 +14,8 @@ log = logging.getLogger(__name__)
 
 
 class Scrubber:
-    """See the module's docstring. All methods run on the event loop's thread; the file is read in
-    other threads.
+    """Verifies the checksums of the state file in the background. All methods run on the event
+    loop's thread; the file is read in other threads.
 
     :param mebibytes_per_second: the rate at which the file is read. If it is 0, the file is read
         only when damage is suspected.

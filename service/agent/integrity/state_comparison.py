@@ -34,7 +34,8 @@ ROUTE = PeerRoute(PATH, Question, StateDigest, seconds=2.0)
 
 
 class StateComparison:
-    """See the module's docstring. All methods run on the event loop's thread.
+    """Checks whether all nodes have the same state, by comparing digests. All methods run on the
+    event loop's thread.
 
     :param call: sends one request to a peer.
     """

@@ -15,7 +15,7 @@ from service.store.registry import Registry
 
 
 class Stores(NamedTuple):
-    """The open files; see :func:`open_stores`."""
+    """The node's open log and state, and its identity. :func:`open_stores` creates this object."""
 
     log: SqliteLog
     identity: Identity

@@ -117,7 +117,7 @@ class _Waiting(Exception):
 
 
 class Bootstrap:
-    """See the module's docstring.
+    """Finds the existing cluster of a node without data, or forms a new one with the other nodes.
 
     :param members: the initial members, including this node; empty with ``search``.
     :param cluster: the cluster to which the node already belongs; None if it belongs to no cluster.
@@ -191,8 +191,10 @@ class Bootstrap:
             await asyncio.sleep(PAUSE_SECONDS * (1 if rounds < QUICK_ROUNDS else 5))
 
     async def _round(self) -> Cluster | NotAMember:
-        """Ask all nodes once, and take the next step. Rounds never overlap, so a node that proposes
-        a founder has handled every response of this founder's earlier incarnations.
+        """Ask all nodes once for their descriptions, and then try to find or form the cluster.
+
+        Rounds never overlap. So a late response, sent before a node lost its disk, can't arrive
+        after this node has proposed that node as an initial member.
         """
         proposal: dict[str, str] = {}
         try:
@@ -283,7 +285,7 @@ class Bootstrap:
         return NotAMember(cluster_id, tuple(addresses))
 
     def _listed(self, hellos: dict[str, Hello]) -> list[FormedMember]:
-        """The founders from ``initial_cluster``, if all of them have responded.
+        """The initial members from the setting ``initial_cluster``, once all have responded.
 
         :raises FormationFailed: when the settings of the members do not match.
         """
@@ -311,8 +313,8 @@ class Bootstrap:
     def _discovered(
         self, search: Search, addresses: Sequence[str], hellos: dict[str, Hello]
     ) -> list[FormedMember]:
-        """The founders behind a DNS name, if nothing suggests that a cluster exists. Their names
-        are on the disk when this method returns.
+        """Choose the initial members of a new cluster from the nodes that the DNS name lists, and
+        store their names on disk. Raise :class:`_Waiting` if nodes are missing or don't respond.
         """
         if not search.votes:
             raise _Waiting(f"waiting for a cluster at {search.name}, to join it")
@@ -339,7 +341,10 @@ class Bootstrap:
         return [founders[name] for name in sorted(founders)]
 
     def _silence(self, missing: dict[str, str], remark: str = "") -> _Waiting:
-        """:param missing: maps the label of each node that has not responded to its address."""
+        """Create the error that says which nodes have not responded, and why.
+
+        :param missing: maps the label of each node that has not responded to its address.
+        """
         causes = "".join(
             f" ({label}: {cause})"
             for label, address in sorted(missing.items())
@@ -352,8 +357,8 @@ class Bootstrap:
     def _form(
         self, founders: list[FormedMember], proposal: dict[str, str], hellos: Collection[Hello]
     ) -> Cluster:
-        """Create the record of a new cluster, if this node is the first of the founders, and all
-        others propose the same.
+        """Create the record of a new cluster. Only the initial member with the first name does
+        this, and only when all others propose the same list of initial members.
         """
         first = founders[0].name
         if first != self._identity.name:

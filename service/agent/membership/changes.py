@@ -50,11 +50,13 @@ class Admission:
     """
 
     def describe(self) -> dict[str, Any]:
-        """The additional fields of a list of members for another member."""
+        """Extra JSON fields for the response when another member asks for the list of members."""
         return {}
 
     async def meet(self, call: Call, address: str) -> tuple[Hello, Credential | None]:
-        """Like :func:`ask_hello`, but also return the server's credential; None without TLS."""
+        """Ask the server at an address to describe itself. Return the description and the server's
+        TLS credential, which is None without TLS.
+        """
         return await ask_hello(call, address), None
 
     async def check(self, _wanted: ask.Add, _peer: Credential) -> None:
@@ -77,15 +79,15 @@ class Admission:
         return ""
 
     async def release(self, _member: Member, *, is_released: bool) -> None:
-        """Record whether a member is about to be removed in a way that lets it return."""
+        """Set or clear the mark that allows a member to join again after its coming removal."""
 
     def released(self) -> dict[str, NodeId]:
-        """Maps each name that :meth:`release` has recorded to the id that the member had."""
+        """The nodes that may join again after their removal: maps each name to its old id."""
         return {}
 
 
 class MemberChanges:
-    """See the module's docstring.
+    """Adds, removes, promotes and demotes members, and transfers leadership. Runs on the leader.
 
     :param call: sends one request to a peer.
     :param config: a member that has sent no message for the election timeout does not count as
@@ -144,7 +146,9 @@ class MemberChanges:
         return member.id
 
     async def _remove(self, name: str) -> tuple[NodeId, str]:
-        """Remove a member for good. If :meth:`_keep` has removed it already, end its release."""
+        """Remove a member permanently, and revoke its key. If ``kvorum member keep`` has already
+        removed the member, withdraw its permission to join again.
+        """
         members = self._server.status().configuration.members
         is_member = any(name in {one.name, one.id} for one in members)
         if not is_member and (former := self.admission.released().get(name)):
@@ -154,8 +158,10 @@ class MemberChanges:
         return await self._change(name, lambda member: Remove(member.id)), notice
 
     async def _keep(self, wanted: ask.Keep) -> None:
-        """Release all other members, and remove them in one change. So an interruption leaves
-        either all of them or none, and the order of dead and living members does not matter.
+        """Remove all members that ``wanted`` does not name, but allow them to join again later.
+
+        A single configuration change removes them, so an interruption leaves either all of them or
+        none.
         """
         await self._until_settled()
         members = self._server.status().configuration.members
@@ -176,7 +182,7 @@ class MemberChanges:
         await self._until_settled()
 
     async def _remaining_quorum(self, names: list[str]) -> list[NodeId]:
-        """The voters with these names that respond.
+        """Return the ids of the named voters that are alive.
 
         :raises Refused: when they are not a majority of the voters with these names.
         """
@@ -265,8 +271,8 @@ class MemberChanges:
                 await self._check_gone(old, wanted)
 
         def admit(status: Status) -> Change:
-            """Build the change right before it is appended, because the cluster's feature level may
-            have risen since the server reported its own level.
+            """Check the new server's feature level, and build the change that adds it. This runs
+            right before the append, because the cluster's level may have risen in the meantime.
             """
             if hello.level < (required := self._required_level()):
                 detail = (

@@ -48,7 +48,7 @@ def printable(text: str) -> str:
 
 
 class News:
-    """Lets a node that waits log each of its reasons once a minute, even if they alternate."""
+    """Limits repeated log messages: each distinct text is logged at most once a minute."""
 
     def __init__(self) -> None:
         self._said: dict[str, float] = {}

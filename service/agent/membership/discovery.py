@@ -221,7 +221,7 @@ class Discovery:
             await self._update_configuration(responses)
 
     def located(self) -> list[Member]:
-        """The other members, each with the address at which it has responded last."""
+        """The other members, each with the address from which it last responded."""
         return [
             one._replace(address=self._reached.get(one.id, one.address)) for one in self._others()
         ]
@@ -321,8 +321,9 @@ class Discovery:
         self.warnings, self.unreachable = warnings, unreachable
 
     async def _try_seeds(self, others: list[Member], tried: set[str]) -> None:
-        """Announce this node at the seeds, if a member may have moved. A member that receives the
-        announcement then announces its own address to this node.
+        """If there is no leader or a member does not respond, announce this node's address to the
+        seeds (the addresses from the settings). A member that has moved there then announces its
+        new address in return.
         """
 
         async def send(seed: str) -> None:
@@ -332,7 +333,9 @@ class Discovery:
             await asyncio.gather(*map(send, self._seeds))
 
     async def _search(self, responses: Responses, tried: set[str]) -> None:
-        """Announce this node at the addresses at which other members reach the silent members."""
+        """Look for members that don't respond: send this node's announcement to the addresses at
+        which other members have reached them.
+        """
         addresses = {
             address
             for response in filter(None, responses.values())
@@ -397,7 +400,9 @@ class Discovery:
 
 
 async def refuse_without_data(_body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:
-    """Refuse an announcement before this node has joined a cluster. After status 404, the sender
-    would mistake this node for a healthy member with an earlier version.
+    """Respond with status 503 to an address announcement, while this node has not joined a cluster.
+
+    Without this handler the status would be 404, and the sender would mistake this node for a
+    healthy member with an earlier version.
     """
     return 503, b"its disk is empty, and it waits to join"

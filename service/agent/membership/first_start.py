@@ -99,7 +99,7 @@ async def _return(
 ) -> Joined | None:
     """Join the cluster to which this node has belonged, and no other one.
 
-    :param places: where the settings suggest other nodes.
+    :param places: further addresses to try, from the settings.
     """
     while True:
         addresses = await all_addresses((*rejoin.addresses, *places))
@@ -114,10 +114,10 @@ async def _return(
 
 
 async def _resolve(name: str, bind: str) -> set[str]:
-    """The addresses behind a name. If the nodes have IPv4 and IPv6 addresses, only the kind on
-    which this node listens counts, because the others would never respond.
+    """Resolve a DNS name to the addresses of nodes.
 
-    The lookup runs in a thread, and has no timeout of ours, so that lookups can't pile up.
+    If it has IPv4 and IPv6 addresses, return only the family on which this node listens. The lookup
+    has no timeout, because a timeout would not end its thread, and such threads would pile up.
     """
     host, port = parse_address(name)
     try:

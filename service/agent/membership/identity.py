@@ -98,7 +98,7 @@ def keep_founders(log: SqliteLog, names: Collection[str]) -> None:
 
 
 def load_founders(log: SqliteLog) -> list[str]:
-    """The names that :func:`keep_founders` has stored; empty if there are none."""
+    """The names of the nodes with which this node has agreed to form a cluster; may be empty."""
     return msgspec.json.decode(log.get(FOUNDERS_RECORD) or b"[]", type=list[str])
 
 
@@ -147,5 +147,7 @@ def keep_divergence(log: SqliteLog, cause: str) -> None:
 
 
 def divergence(log: SqliteLog) -> str:
-    """The sentence that :func:`keep_divergence` has stored; empty if there is none."""
+    """The stored explanation of why this node has writes that the cluster has lost; usually
+    empty.
+    """
     return (log.get(DIVERGED_RECORD) or b"").decode()

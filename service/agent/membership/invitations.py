@@ -40,7 +40,7 @@ _USED = "the invitation was already used by another server"
 
 
 class Invitations(Admission):
-    """See the module's docstring.
+    """Checks the invitations of joining servers, and records or revokes the keys of members.
 
     :param acl_enabled: returns whether access control is on.
     """
@@ -54,11 +54,13 @@ class Invitations(Admission):
         self._trust = trust
 
     def describe(self) -> dict[str, Any]:
-        """See the base class."""
+        """Extra JSON fields for a list of members: what this node knows about members and keys."""
         return self._trust.describe()
 
     async def meet(self, _call: Call, address: str) -> tuple[Hello, Credential | None]:
-        """See the base class."""
+        """Ask the server at an address to describe itself. Return the description and the server's
+        TLS credential, which is None without TLS.
+        """
         found: list[Credential] = []
 
         def record(peer: Credential) -> str:
@@ -68,7 +70,9 @@ class Invitations(Admission):
         return await ask_hello(self._trust.calling(record), address), next(iter(found), None)
 
     async def check(self, wanted: Add, peer: Credential) -> None:
-        """See the base class."""
+        """Raise :class:`Refused` unless a server that asks to join has a valid invitation, or needs
+        none.
+        """
         if wanted.ticket and not wanted.id:  # an empty id would match every server
             detail = "a request with an invitation must contain the id of the server"
             raise Refused(ask.INVITATION_REFUSED, detail)
@@ -92,7 +96,9 @@ class Invitations(Admission):
             raise Refused(ask.NO_LEADER, detail) from error
 
     async def admit(self, member: Member, peer: Credential, ticket: str, *, is_new: bool) -> str:
-        """See the base class."""
+        """Record the key of a server that is about to be added, so that all nodes accept it. Return
+        a warning if the key of an earlier member with this name stays valid.
+        """
         if self._settings.peer_tls_shared:
             return ""
         facts = facts_of(peer.certificate)
@@ -138,7 +144,9 @@ class Invitations(Admission):
         )
 
     async def revoke(self, member: Member) -> str:
-        """See the base class."""
+        """Revoke the key of a member that is about to be removed, if possible. Return a sentence
+        that tells the operator the result.
+        """
         name = member.name
         if (obstacle := self._obstacle_to_revoking(member)) is not None:
             await self.release(member, is_released=False)
@@ -152,7 +160,7 @@ class Invitations(Admission):
         return f"the key of {name} is revoked, until you add or invite {name} again"
 
     async def release(self, member: Member, *, is_released: bool) -> None:
-        """See the base class."""
+        """Set or clear the mark that allows a member to join again after its coming removal."""
 
         def make(history: History) -> Record | None:
             old = history.newest().get(member.name, Record(member.name, member.id))
@@ -169,7 +177,7 @@ class Invitations(Admission):
             await self._trust.record(self._server, make)
 
     def released(self) -> dict[str, NodeId]:
-        """See the base class."""
+        """The nodes that may join again after their removal: maps each name to its old id."""
         records = self._trust.history().newest().values()
         return {one.name: one.id for one in records if one.released}
 

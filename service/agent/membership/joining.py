@@ -49,7 +49,7 @@ class Joined(NamedTuple):
 
 
 class Joining:
-    """See the module's docstring.
+    """Asks the nodes of an existing cluster to add this server, until it is a member.
 
     :param address: the address at which peers reach this node.
     :param targets: the nodes to which this server sends its request in turn. Each target is a peer
@@ -118,7 +118,9 @@ class Joining:
         return None
 
     async def _meet_leader(self, response: dict[str, Any], begin: Begin) -> bool:
-        """Call ``begin`` for the leader that a response names, and return its result."""
+        """Fetch the members and their keys from the leader that ``response`` names, by calling
+        ``begin``. Return whether this has succeeded.
+        """
         self.waiting_for = "this node was added, and waits for the leader's list of members"
         for one in response["members"]:
             if one.get("leader"):

@@ -59,7 +59,7 @@ class Envelope(msgspec.Struct, frozen=True):
 
 
 def wrap(operation: ask.Operation) -> Envelope:
-    """The request for an operation that this node has made itself."""
+    """Put an operation into an :class:`Envelope` that is not marked as forwarded."""
     return Envelope(msgspec.Raw(ask.encode(operation)))
 
 

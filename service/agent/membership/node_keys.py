@@ -34,7 +34,7 @@ _PUBLIC_BYTES = 32
 
 
 class Facts(NamedTuple):
-    """The properties of a certificate that records refer to.
+    """The properties of a certificate that decide whether it matches a :class:`Record`.
 
     :param key: the SHA-256 digest of the public key.
     :param issued: the beginning of the validity, in seconds since 1970.
@@ -47,7 +47,7 @@ class Facts(NamedTuple):
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a node must show to use a name.
+    """The key or secret that a peer must have to be accepted under a node's name.
 
     :param id: the id of the member for which the record was made.
     :param secret: the public half of the member's secret. If it is set, every certificate with the
@@ -81,7 +81,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class History(NamedTuple):
-    """All records of a state, from the oldest to the newest.
+    """All records of node keys in the replicated state, from the oldest to the newest.
 
     :param number: the number of the newest note; 0 if there is none.
     :param is_kept: whether the cluster has reached :data:`LEVEL`.
@@ -92,7 +92,7 @@ class History(NamedTuple):
     is_kept: bool
 
     def newest(self) -> dict[str, Record]:
-        """Maps each name to the record that counts."""
+        """Maps each node's name to its newest record. Only this record is in effect."""
         return {record.name: record for record in self.records}
 
     def extended(self, record: Record) -> KeepNote:
@@ -101,7 +101,7 @@ class History(NamedTuple):
 
 
 def read(connection: Connection) -> History:
-    """Read the records of a state. Invalid notes are skipped."""
+    """Read all records of node keys from the state. Records that can't be decoded are skipped."""
     notes, records = note_rows.numbered(note_rows.NODE_KEY, connection), []
     for value in notes.values():
         with suppress(ValueError, RecursionError):
@@ -122,7 +122,8 @@ def facts_of(certificate: bytes) -> Facts:
 
 
 class Secret:
-    """The secret of this node.
+    """This node's private signing key, with which it proves its identity in addition to its
+    certificate.
 
     :param content: the content of its file.
     :ivar public: the value for :attr:`Record.secret`.
@@ -133,12 +134,16 @@ class Secret:
         self.public = self._key.public_key().public_bytes_raw().hex()
 
     def prove(self, binding: bytes) -> bytes:
-        """See :meth:`raft.transport.security.Guard.prove`."""
+        """Sign ``binding``, which identifies one connection. Return the public key and the
+        signature.
+        """
         return bytes.fromhex(self.public) + self._key.sign(binding)
 
 
 def verify(proof: bytes, binding: bytes) -> str:
-    """The public half of the secret that has made a proof; empty if the proof is invalid."""
+    """Check a signature from :meth:`Secret.prove`. Return the signer's public key; empty if the
+    signature is invalid.
+    """
     public, signature = proof[:_PUBLIC_BYTES], proof[_PUBLIC_BYTES:]
     try:
         Ed25519PublicKey.from_public_bytes(public).verify(signature, binding)

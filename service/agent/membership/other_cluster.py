@@ -26,7 +26,8 @@ _QUOTED_MAX = 100
 
 
 class OtherCluster:
-    """See the module's docstring.
+    """Warns if another cluster lists this node as a member, or if the setting ``join`` points to
+    another cluster.
 
     :param is_alone: says whether this node has formed its cluster from nothing, and is still the
         only member. Other nodes only warn, because otherwise any certificate of the authority could
@@ -81,8 +82,9 @@ class OtherCluster:
         self._claim_ends = self._clock() + REMEMBER_SECONDS
 
     async def check_join(self, targets: Sequence[str], call: Call) -> None:
-        """Warn while the setting ``join`` leads to another cluster. Return when it has led to this
-        node's own cluster, and to no other.
+        """Check repeatedly to which cluster the nodes in the setting ``join`` belong, and warn if
+        it is not this node's cluster. Return once all nodes that respond are in this node's
+        cluster.
 
         :param call: sends one request to any node with a valid certificate.
         """

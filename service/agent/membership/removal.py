@@ -110,8 +110,9 @@ def check_disk(me: Identity, address: str, members: Sequence[MemberView]) -> Non
 async def _first_view(
     addresses: Collection[str], seeds: Sequence[str], cluster_id: str, call: Call
 ) -> MembershipView | None:
-    """The first committed list of this cluster. All nodes are asked at once, because a dead node
-    and another removed node take seconds to fail.
+    """Ask other nodes for this cluster's committed list of members, and return the first one that
+    arrives, or None. All are asked at once, because a request to a dead or removed node takes
+    seconds to fail.
     """
     places = dict.fromkeys((*addresses, *await all_addresses(seeds)))
     asked = [asyncio.create_task(_view(address, call)) for address in places]

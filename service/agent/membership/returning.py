@@ -31,7 +31,8 @@ LEAVING = (
 
 
 class RejoinInfo(msgspec.Struct, frozen=True):
-    """The content of :data:`FILE`.
+    """The cluster that this node must join again after its data were quarantined. Stored in
+    :data:`FILE`.
 
     :param addresses: the addresses of the members when the node set its data aside.
     """
@@ -49,7 +50,9 @@ class Released(Exception):
 
 
 async def report_leaving(is_released: Callable[[], bool], report: Callable[[str], None]) -> None:
-    """Report :data:`LEAVING` when this member is released, and an empty text when this ends."""
+    """Watch whether ``kvorum member keep`` is about to remove this node. Call ``report`` with
+    :data:`LEAVING` when this becomes true, and with an empty text when it becomes false.
+    """
     before = False
     while True:
         if before != (before := is_released()):
@@ -58,7 +61,7 @@ async def report_leaving(is_released: Callable[[], bool], report: Callable[[str]
 
 
 def store(data_dir: Path, rejoin: RejoinInfo) -> None:
-    """Record the cluster. The node does this before it sets its data aside.
+    """Record on disk which cluster this node must join again, before its data are quarantined.
 
     :raises StorageError: when a disk operation fails.
     """
@@ -84,7 +87,7 @@ def load(data_dir: Path) -> RejoinInfo | None:
 
 
 def forget(data_dir: Path) -> None:
-    """End the return, because the node is a member."""
+    """Delete the file that names the cluster to rejoin, because the node is a member again."""
     (data_dir / FILE).unlink(missing_ok=True)
 
 

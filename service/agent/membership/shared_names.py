@@ -32,7 +32,7 @@ async def addresses_of(resolver: Resolver, address: str, seconds: float) -> list
 
 
 async def all_addresses(places: Iterable[str]) -> list[str]:
-    """The results of :func:`addresses_of` for several places, without URLs and unknown names."""
+    """Resolve several ``host:port`` to all their addresses. URLs and unknown hosts are skipped."""
     resolver = Resolver()
 
     async def resolve(place: str) -> list[str]:

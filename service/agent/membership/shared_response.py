@@ -9,8 +9,10 @@ PAUSE_SECONDS = 0.05
 
 
 class SharedReply:
-    """Calls ``fetch`` for one request at a time, after a pause. All requests that have arrived
-    before a call get its result, so no result is older than its request.
+    """Lets concurrent requests share one call of ``fetch``.
+
+    Calls run one at a time, each after a short pause. A request gets the result of a call that
+    began after the request arrived, so the result is never stale.
     """
 
     def __init__(self, fetch: Callable[[], Awaitable[Reply]]) -> None:
@@ -20,7 +22,7 @@ class SharedReply:
         self._reply: Reply = (0, {})
 
     async def get(self) -> Reply:
-        """The result of a call that has begun after this request."""
+        """Wait for a call of ``fetch`` that begins after this moment, and return its result."""
         earlier = self._begun
         async with self._turn:
             if self._finished <= earlier:

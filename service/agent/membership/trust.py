@@ -67,14 +67,16 @@ class TrustView(msgspec.Struct, frozen=True):
     is_kept: bool = False
 
     def revokes(self, name: str, peer: Credential) -> bool:
-        """Whether a record forbids a node to use a name."""
+        """Whether a peer may not use a node's name, because this member was removed or was admitted
+        with another key.
+        """
         record = self.records.get(name)
         return record is not None and (
             (record.removed and record.id not in self.members) or not record.fits(peer)
         )
 
     def merged(self, other: "TrustView") -> "TrustView":
-        """The newer members and the newer records of two views."""
+        """Combine two views: take the newer list of members, and the newer records of node keys."""
         members = other if other.position > self.position else self
         records = other if other.number > self.number else self
         is_kept = self.is_kept or other.is_kept
@@ -93,7 +95,9 @@ class _Listed(msgspec.Struct):
 
 
 class _Response(msgspec.Struct):
-    """A list of members. Earlier versions send no ``view``, and non-members get no ``index``."""
+    """A peer's response to a request for the list of members. ``view`` is missing if the peer runs
+    an earlier version, and ``index`` if it does not count this node as a member.
+    """
 
     members: list[_Listed]
     index: int = 0
@@ -104,17 +108,18 @@ _ROUTE = PeerRoute(member_requests.PATH, member_requests.Envelope, _Response, AS
 
 
 class _Stored(msgspec.Struct, frozen=True):
-    """The content of the file with the view."""
+    """The :class:`TrustView` that this node has saved on disk, with the id of its cluster."""
 
     cluster_id: str
     view: TrustView
 
 
 class Trust(Guard):
-    """See the module's docstring. All methods run on the event loop's thread.
+    """Decides which peers with a valid certificate are members of the cluster. All methods run on
+    the event loop's thread.
 
-    A node that has never run in a cluster accepts every certificate, because it has no data. While
-    a node pauses, it uses its last view.
+    A node that has never run in a cluster accepts every certificate, because it has no data to
+    protect. While its Raft server is stopped, a node uses the members and keys that it knew last.
 
     :param security: the TLS settings, which get this object as their guard; None without TLS.
     :ivar seen: maps each name to the latest credential that was accepted for it.
@@ -148,7 +153,7 @@ class Trust(Guard):
     # --- called by the transport
 
     def accepted(self, peer: Credential) -> tuple[str, ...]:
-        """See the base class."""
+        """The names under which a peer counts as a member; empty for a non-member."""
         node = self._node
         if node is None or node.configuration is not self._configuration:
             self.refresh()
@@ -162,16 +167,22 @@ class Trust(Guard):
         return names
 
     def refuse(self, peer: Credential) -> str:
-        """See the base class."""
+        """Return the reason for refusing a non-member's request, and note that this node's list of
+        members may be outdated.
+        """
         self._has_doubt = True
         return self.revocation(peer) or f"{', '.join(peer.names)} is not known as a member"
 
     def prove(self, binding: bytes) -> bytes:
-        """See the base class."""
+        """Sign ``binding``, which identifies a connection, with this node's secret; empty if the
+        node has no secret.
+        """
         return self._secret.prove(binding) if self._secret else b""
 
     def verify(self, proof: bytes, binding: bytes) -> str:
-        """See the base class."""
+        """Check a peer's result of :meth:`prove`. Return its public key; empty if the proof is
+        invalid.
+        """
         return node_keys.verify(proof, binding)
 
     # --- called by the agent
@@ -191,7 +202,9 @@ class Trust(Guard):
         return ""
 
     def calling(self, check: Callable[[Credential], str]) -> Call:
-        """A function that sends one request to a peer, unless ``check`` returns an objection."""
+        """Return a function that sends one request to a peer. It first passes the peer's credential
+        to ``check``, and sends nothing if ``check`` returns a reason to refuse.
+        """
         return partial(http_client.call, security=self._security, check=check)
 
     def objection(self, peer: Credential) -> str:
@@ -207,12 +220,13 @@ class Trust(Guard):
         )
 
     def describe(self) -> dict[str, Any]:
-        """The additional fields of a list of members for another member."""
+        """Extra JSON fields for a list of members: what this node knows about members and keys."""
         self.refresh()
         return {"view": self._own}
 
     def load(self, has_data: Callable[[], bool]) -> None:
-        """Use the stored view. Call this method before the log and the state are opened.
+        """Load the members and keys that this node has saved on disk. Call this method before the
+        log and the state are opened.
 
         :param has_data: returns whether the data directory contains a log or a state.
         """
@@ -223,8 +237,9 @@ class Trust(Guard):
             self._use(self._stored.view)
 
     async def begin(self, cluster_id: str, name: str, address: str) -> bool:
-        """Get the first view of a node that has joined, and store it. Only the leader is asked,
-        because the list of members may still contain the machine that this node replaces.
+        """After this node has joined, fetch the members and their keys, and store them. Only the
+        leader is asked, because the list of members may still contain the machine that this node
+        replaces.
 
         :param name: the leader's name, from the response to the request to join; also ``address``.
         :returns: whether the leader has responded.
@@ -245,7 +260,8 @@ class Trust(Guard):
         return True
 
     def attach(self, server: RaftServer, cluster_id: str, addresses: Mapping[NodeId, str]) -> None:
-        """Follow a Raft server. Call this method before the server starts.
+        """Take the members from this Raft server's configuration from now on. Call this method
+        before the server starts.
 
         :param addresses: the addresses that the members had when this node joined.
         """
@@ -256,7 +272,7 @@ class Trust(Guard):
             self._stored = None
 
     def refresh(self) -> None:
-        """Update the view from the configuration and the state of this node."""
+        """Read the members again from the Raft configuration, and their keys from the state."""
         try:
             if self._server is None:
                 return
@@ -287,7 +303,7 @@ class Trust(Guard):
         self._use(own.merged(heard[1]) if heard and self._accepted_names(own, heard[0]) else own)
 
     def history(self) -> History:
-        """Read the records in the state of this node.
+        """Read all records of node keys from this node's state.
 
         :raises StateUnreadable: when the state can't be read.
         """
@@ -296,8 +312,8 @@ class Trust(Guard):
         return self._history
 
     async def record(self, server: RaftServer, make: Callable[[History], Record | None]) -> None:
-        """Add a record, and wait until this node uses it. Below the required feature level, nothing
-        happens.
+        """Replicate a new record of a node's key, and wait until this node uses it. Below the
+        required feature level, nothing happens.
 
         :param make: creates the record from the present ones, or returns None if none is needed.
         :raises RaftError: when the record could not be replicated.
@@ -315,7 +331,7 @@ class Trust(Guard):
             await server.propose([encode(history.extended(added))])
 
     async def run(self, server: RaftServer, others: Callable[[], list[Member]]) -> None:
-        """Keep the view up to date until the task is cancelled.
+        """Keep the known members and their keys up to date, until the task is cancelled.
 
         :param others: returns the other members with their present addresses.
         """
@@ -337,8 +353,10 @@ class Trust(Guard):
             self._verdicts.clear()
 
     def _with_stored(self, own: TrustView) -> TrustView:
-        """Add the stored records, because a state that is being rebuilt lacks them. A node that
-        joins receives old configurations first, so it also uses the stored members.
+        """Complete the view ``own`` with the view that is saved on disk.
+
+        The saved keys are used if they are newer, as happens while the state is rebuilt. A joining
+        node also uses the saved members, because its log begins with outdated configurations.
         """
         if self._stored is None:
             return own
@@ -349,8 +367,8 @@ class Trust(Guard):
         )
 
     def _keep(self, own: TrustView) -> None:
-        """Store a view if more than its position has changed. The file is not synced, because the
-        event loop must not wait for the disk. The next start replaces an outdated file.
+        """Save a view to disk if its members or keys have changed. The file is not synced, because
+        the event loop must not wait for the disk. The next start replaces an outdated file.
         """
         old = self._stored and msgspec.structs.replace(self._stored.view, position=own.position)
         if self._security is not None and own.members and own != old:
@@ -362,7 +380,9 @@ class Trust(Guard):
         self._stored = stored
 
     def _accepted_names(self, view: TrustView, peer: Credential) -> tuple[str, ...]:
-        """The names under which a view accepts a node."""
+        """The names in a peer's certificate that belong to members in ``view``, and that the peer's
+        key or secret allows it to use.
+        """
         if ANY_NODE in peer.names:
             return peer.names
         names = [name for name in peer.names if name in view.members.values()]
@@ -385,8 +405,8 @@ class Trust(Guard):
             await self.record(server, self._own_record)
 
     def _own_record(self, history: History) -> Record | None:
-        """The record for this node's secret, if the cluster has none. This concerns the first node,
-        and nodes that joined at an earlier feature level.
+        """Build the record that registers this node's secret with the cluster; None if none is
+        needed. The first node needs one, and so do nodes that joined at an earlier feature level.
         """
         if self._secret is None or self._server is None:
             return None
@@ -420,8 +440,8 @@ class Trust(Guard):
     async def _ask(
         self, address: str, own: TrustView, is_trusted: Callable[[Credential], bool]
     ) -> tuple[Credential | None, TrustView, list[_Listed]] | None:
-        """Ask the node at an address for its view; None if no trusted node responds there. The
-        credential is None without TLS.
+        """Ask the node at an address which members and keys it knows; None if no trusted node
+        responds there. The credential is None without TLS.
         """
         found: list[Credential] = []
 

@@ -1,1 +1,1 @@
-"""What the leader does from time to time."""
+"""Background tasks of the leader, such as ending expired sessions and removing tombstones."""

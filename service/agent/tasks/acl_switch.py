@@ -30,7 +30,8 @@ PASS_SECONDS_MAX = 4.0
 
 
 class AclSwitch:
-    """See the module's docstring. All methods run on the event loop's thread.
+    """Tracks whether access control is on, and whether it denies requests by default. All methods
+    run on the event loop's thread.
 
     :param notify: called with the new value whenever :attr:`now` changes, and once at the start.
     :ivar now: the value for this node.
@@ -55,14 +56,18 @@ class AclSwitch:
 
     @property
     def own(self) -> Switch:
-        """What this node itself knows: the switch in its state, or else its settings. Other members
-        may only ask for this value. If nodes repeated what they have heard, an outdated value could
-        circulate forever.
+        """Whether access control is on and denies by default, according to this node's state. If
+        the state has no such value yet, the node's settings decide.
+
+        This is the value that the node reports to other members. If nodes passed on what they have
+        heard from others, an outdated value could circulate forever.
         """
         return self._setting if self._found is None else self._found
 
     def refresh(self) -> None:
-        """Read the switch in this node's state. Called when the switch may have changed."""
+        """Read again from this node's state whether access control is on, after a possible
+        change.
+        """
         try:
             self._state.reopen()  # after a repair, the state is in another file
             found, _ = self._state.tables(acl_rows.switch)
@@ -86,7 +91,8 @@ class AclSwitch:
         await self._turned_on.wait()
 
     async def run(self, server: RaftServer, call: Call) -> None:
-        """Ask the other members until the switch exists, and create it if this node leads.
+        """Ask the other members whether access control is on, until the replicated state contains
+        this value. If this node leads, write the value to the state.
 
         A node that was stopped for some time can have an outdated state. So it asks at least once,
         and access control stays on as long as another member has it on.

@@ -48,8 +48,8 @@ class _Delay(NamedTuple):
 
 
 class LockDelays:
-    """See the module's docstring. All methods run on the event loop's thread, except
-    :meth:`publish`.
+    """Tracks when each lock delay expires, and creates the commands that remove expired delays. All
+    methods run on the event loop's thread, except :meth:`publish`.
 
     :param machine: the open state machine. When this object is created, all delays in the state
         start again. So a restart of the node can make a delay longer, but never shorter.

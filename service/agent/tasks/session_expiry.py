@@ -102,8 +102,8 @@ class Deadlines:
 
 
 class SessionExpiry:
-    """See the module's docstring. All methods run on the event loop's thread, except
-    :meth:`publish`.
+    """Tracks the TTL of each session and, on the leader, ends the expired sessions. All methods run
+    on the event loop's thread, except :meth:`publish`.
 
     :param machine: the open state machine. The timers of its sessions start when this object is
         created.

@@ -1,1 +1,1 @@
-"""When the agent passes the writes of clients to Raft: later if they are long, or a second time."""
+"""Controls how writes reach Raft: throttles large writes, and retries idempotent ones."""

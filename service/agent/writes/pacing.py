@@ -26,12 +26,15 @@ Send = Callable[[Callable[[], None]], None]
 
 
 def is_long_log(log_bytes: int, threshold_bytes: int) -> bool:
-    """Whether the compaction of the log, which begins at ``threshold_bytes``, has fallen behind."""
+    """Whether the log has grown so far beyond ``threshold_bytes``, the size at which compaction
+    starts, that compaction is not keeping up.
+    """
     return log_bytes > max(threshold_bytes * 3 // 2, LOG_BYTES_MIN)
 
 
 class Pacing:
-    """See the module's docstring. All methods run on the event loop's thread.
+    """Throttles large commands, so that they don't use up the memory of the nodes. All methods run
+    on the event loop's thread.
 
     :param log_is_long: see :func:`is_long_log`.
     """
@@ -44,8 +47,10 @@ class Pacing:
         self._timer: asyncio.Handle | None = None
 
     def submit(self, size: int, send: Send) -> None:
-        """Propose long commands with ``size`` bytes, now or later. Shorter ones overtake much
-        longer ones, so that a flood of the largest values delays other writes only a little.
+        """Queue large commands of ``size`` bytes, and call ``send`` when they may be proposed.
+
+        Smaller commands overtake much larger ones in the queue, so that a flood of the largest
+        values delays other writes only a little.
         """
         rank = asyncio.get_running_loop().time() + _OVERTAKING * size / BYTES_A_SECOND
         insort(self._waiting, (rank, size, send), key=lambda one: one[0])

@@ -1,5 +1,7 @@
-"""Sends writes with an idempotency key again if their outcome is unknown, so that a failed leader
-costs their clients only a wait. No other write is ever sent twice (docs/design/consensus.md).
+"""Retries writes that have an idempotency key if their outcome is unknown. So when a leader fails,
+their clients see a delay instead of an error.
+
+No other write is ever sent twice (docs/design/consensus.md).
 """
 
 import time
@@ -20,7 +22,10 @@ ATTEMPTS_MAX = 4
 
 
 def guarded(commands: Mapping[int, bytes], since: int) -> dict[int, bytes]:
-    """Select the commands with an idempotency key, and add the guard of ``X-Kvorum-Since``.
+    """Return the commands that are safe to retry: those with an idempotency key.
+
+    Each gets the index ``since``, as with the header ``X-Kvorum-Since``. The cluster then refuses
+    the retry if it may already have forgotten the first attempt.
 
     :param commands: encoded commands, by the ids of their requests.
     :param since: the data index that this node had applied before the first attempt.
@@ -44,9 +49,10 @@ def _with_guard(command: Command, since: int) -> Command | None:
 async def resend(
     server: RaftServer, commands: Mapping[int, bytes], deadline: float
 ) -> dict[int, bytes]:
-    """Propose the commands from :func:`guarded`, and return the results that decide their writes.
+    """Propose the commands from :func:`guarded` again, and return their results by request id.
 
-    A refusal says nothing about the first attempt, so the outcome of such a write stays unknown.
+    A refused retry is left out: the first attempt may still have succeeded, so the outcome of this
+    write stays unknown.
 
     :param deadline: in seconds of the monotonic clock.
     """
