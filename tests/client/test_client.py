@@ -291,3 +291,19 @@ def test_a_ttl_is_never_ignored_silently(node: Any) -> None:
             client.put("k", b"v", ttl=5)
         assert not caught.value.retryable
         assert not client.put("k", b"v", cas=0, ttl=5)
+
+
+def test_token_is_read_from_a_file(
+    node: Any, tmp_path: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """CONSUL_HTTP_TOKEN_FILE is read; one that can't be read is named."""
+    (tmp_path / "token").write_text("from-file\n")
+    monkeypatch.setenv("CONSUL_HTTP_TOKEN_FILE", str(tmp_path / "token"))
+    with Client() as client:
+        client.get("k")
+    assert node.headers[0]["X-Consul-Token"] == "from-file"
+    monkeypatch.setenv("CONSUL_HTTP_TOKEN_FILE", str(tmp_path / "absent"))
+    with pytest.raises(AddressInvalid, match="absent"):
+        Client()
+    with pytest.raises(AddressInvalid, match="invalid in an HTTP header"):
+        Client(token="a\nb")

@@ -4,10 +4,14 @@ import asyncio
 import socket
 from typing import Any
 
+import pytest
+
 from raft.testing.servers import until
 from service.ipc import membership as ask
 from tests.support.agent.agent_cluster import AgentCluster, Node, run, settled
 from tests.support.cluster import free_ports
+
+pytestmark = pytest.mark.slow
 
 NAME = "nodes.test"
 
