@@ -25,18 +25,21 @@ _paid_at: dict[str, float] = {}
 
 
 def has_place(who: Authorizer, taken: Sequence[bool], limit: int) -> bool:
-    """Whether a token's share allows it one more of ``limit`` places. Hold a :func:`turn` until the
-    place is taken, or else simultaneous requests would all find it free.
+    """Whether a token may take one more of ``limit`` shared slots, such as active rollouts.
 
-    :param taken: for each place in use, whether it counts as this token's.
+    Hold a :func:`turn` until the slot is taken. Otherwise concurrent requests would all pass.
+
+    :param taken: for each slot in use, whether it counts as this token's.
     """
     return who.may_on_all(WRITE, b"") or sum(taken) < HELD_PER_FREE * (limit - len(taken))
 
 
 @contextmanager
 def turn(accessor: str, kind: str) -> Iterator[None]:
-    """Wait until a token's earlier work of a kind has ended in this worker. So other tokens never
-    wait behind its queue. Without access control, the client's address stands for the token.
+    """Hold a lock, so that each token runs only one job of this ``kind`` at a time in this worker.
+
+    So one token can't fill a queue that all tokens share. Without access control, there is one lock
+    for each client address.
 
     :param kind: also names the work in the error.
     :raises RequestRefused: after :data:`WAIT_SECONDS_MAX`.
@@ -52,8 +55,10 @@ def turn(accessor: str, kind: str) -> Iterator[None]:
 
 @contextmanager
 def paced(accessor: str) -> Iterator[None]:
-    """A :func:`turn` for large undos, which delay all writes. After :data:`BURST_SECONDS`, a
-    token gets :data:`TIME_SHARE` of the time.
+    """Rate-limit a token's large reverts and rollbacks, because they delay all other writes.
+
+    They run one at a time. After a burst of :data:`BURST_SECONDS`, they may take the fraction
+    :data:`TIME_SHARE` of the time. Further requests are refused.
     """
     kind = "large undos"
     with turn(accessor, kind):

@@ -73,9 +73,9 @@ class Done(NamedTuple):
 
 
 class Passed(NamedTuple):
-    """A write whose values have passed the rules of the state.
+    """The result of successfully validating the values of a write, for example against schemas.
 
-    :ivar checks: those of the state in which the rules were read.
+    :ivar checks: the prefixes that had validation rules at that time, and the version of the rules.
     :ivar headers: additional headers for the response.
     :ivar command: replaces the command, if the check has completed it.
     """
@@ -102,10 +102,11 @@ class PermissionOutdated(Exception):
 class Writes:
     """Replicates the writes of a worker.
 
-    :ivar check: set by the feature that has rules for values.
-    :ivar review: set by the same feature, for dry runs of the writes that are never refused.
-    :ivar checks: those that the last check has found. They may be outdated, because the nodes stop
-        each value that has missed its check.
+    :ivar check: validates the values of a write. The schemas feature sets this function.
+    :ivar review: lists invalid values without refusing them, for dry runs. The same feature sets
+        it.
+    :ivar checks: the prefixes that need validation, as last seen. An outdated copy is safe, because
+        the nodes refuse to apply a value that has missed its validation.
     """
 
     def __init__(self, backend: AgentClient, reads: StateReads, live: ReloadableSettings) -> None:
@@ -191,7 +192,10 @@ class Writes:
         return Once(key, _digest(requested or command), command, memo, since, *limits)
 
     def _earlier(self, once: Once) -> Done | None:
-        """The result of an earlier attempt. A refusal must not hide that this one has succeeded."""
+        """Return the stored result of this request if it was already applied; otherwise None.
+
+        The retry of a successful write must succeed, even if its value is no longer valid.
+        """
         find = partial(idempotency.find, key=once.key, owner=origin_of(once).actor)
         known = self._reads.in_transaction(find, Freshness(fresh=True))
         if known is None or known.digest != once.digest:

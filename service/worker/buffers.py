@@ -46,7 +46,7 @@ def hold_file(environ: Mapping[str, Any], file: Hashable, size: int) -> None:
 
 
 class Holder(Protocol):
-    """Keeps bytes for a client."""
+    """Something that buffers data for a client, such as a connection."""
 
     @property
     def client(self) -> str:
@@ -100,8 +100,9 @@ class Budget:
                 del self._clients[client], self._sums[client]
 
     def _make_room(self, newcomer: Holder) -> str:
-        """Drop holders of the client that keeps the most, and return its address. Drop more than
-        necessary, so that the next holder need not search again.
+        """Free buffers of the client that uses the most, and return this client's address.
+
+        Free more than necessary, so that the next request need not search again.
         """
         ((client, _),) = self._sums.most_common(1)
         holders, excess = self._clients[client], self.total - self.limit * 7 // 8
@@ -143,7 +144,7 @@ class _File:
 
 
 class Buffers:
-    """The buffers of a worker; see the module's docstring.
+    """Limits the memory and the files in which a worker buffers requests and responses.
 
     :param directory: the directory for files; None for the system's temporary directory.
     """
@@ -194,15 +195,16 @@ class Buffers:
             self._grant()
 
     def _uploading(self) -> Counter[str]:
-        """The room for bodies that each client has."""
+        """Return the bytes that are reserved for request bodies, by the address of the client."""
         sums: Counter[str] = Counter()
         for holder, (size, _) in self._uploads.items():
             sums[holder.client] += size
         return sums
 
     def _grant(self) -> None:
-        """Give room to waiting bodies, first to the clients that have the least. One client gets at
-        most half of the limit, so that another client rarely waits.
+        """Reserve memory for waiting uploads, first for the clients that have reserved the least.
+
+        One client gets at most half of the limit, so that another client rarely waits.
         """
         sums, limit = self._uploading(), self.memory.limit
         for holder in sorted(self._waiting, key=lambda one: sums[one.client]):
@@ -215,7 +217,7 @@ class Buffers:
             granted.set()
 
     def _drop_slow_uploads(self) -> None:
-        """Drop the slow bodies of the client that has the most room."""
+        """Abort the slow uploads of the client that has reserved the most memory for uploads."""
         oldest = time.monotonic() - UPLOAD_SECONDS
         for client, _ in self._uploading().most_common(1):
             for holder, (_, since) in self._uploads.items():

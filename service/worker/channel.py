@@ -116,11 +116,13 @@ class Channel:
 
     @property
     def stalled_since(self) -> float:
-        """See :class:`service.worker.buffers.Holder`."""
+        """The time of the client's last progress; infinite while the client waits for
+        the worker.
+        """
         return math.inf if self.state is ANSWERING else self.since
 
     def drop(self) -> None:
-        """See :class:`service.worker.buffers.Holder`."""
+        """End the connection to free its buffers. Never blocks."""
         self.cut(HTTPStatus.TOO_MANY_REQUESTS)
 
     def end_reading(self) -> None:
@@ -141,7 +143,9 @@ class Channel:
             log.debug("the connection to a client was already closed: %s", error)
 
     def _hold(self, size: int) -> bool:
-        """Count more bytes until :meth:`_release`. Return False if there is no room for them."""
+        """Reserve ``size`` more bytes of memory until :meth:`_release`; False if there
+        is no room.
+        """
         self._held += size
         if self._held > SMALL_BYTES:
             return self._buffers.memory.hold(self, self._held)
@@ -149,7 +153,9 @@ class Channel:
         return True
 
     def _hold_file(self, file: Hashable, size: int) -> None:
-        """Count a file until :meth:`_release`. If there is no room, end the connection."""
+        """Count a file against the disk limit until :meth:`_release`. If it is too much,
+        disconnect.
+        """
         self._held += 1  # so that the file is released
         if not self._buffers.hold_file(self, file, size):
             self._give_up()

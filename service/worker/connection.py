@@ -105,8 +105,10 @@ class Connection(ShortPathChannel):
             self._close()
 
     def drop(self) -> None:
-        """See :class:`service.worker.buffers.Holder`. A request that the application is handling
-        still gets its response, and stops waiting if it is a blocking query.
+        """Free the buffers of this connection, usually by ending it.
+
+        If the application is handling a request, this request gets its response instead. A blocking
+        query stops waiting.
         """
         if self.state is not ANSWERING:
             super().drop()
@@ -173,7 +175,7 @@ class Connection(ShortPathChannel):
             gathered += received
 
     def _require_room(self, size: int) -> None:
-        """Count more bytes of a request, or refuse the request."""
+        """Reserve ``size`` more bytes of memory for a request, or refuse the request."""
         if not self._hold(size):
             raise Refused(HTTPStatus.TOO_MANY_REQUESTS, NO_ROOM)
 
@@ -276,7 +278,7 @@ class Connection(ShortPathChannel):
         return True
 
     def _offer(self, response: Response, piece: bytes | Spool) -> bool:
-        """See :class:`service.worker.response.Outlet`."""
+        """Send a piece of a stream without blocking. Return whether the kernel took all of it."""
         before, after = response.frame(len(piece))
         if isinstance(piece, bytes):
             self._send(before + piece + after)
@@ -287,7 +289,7 @@ class Connection(ShortPathChannel):
         return not self._unsent
 
     def _drain(self, request_bytes: int) -> None:
-        """Send the rest of a piece. Afterwards, only the request counts for the buffers."""
+        """Wait until a stream's pending data are sent, and release the memory reserved for them."""
         self._flush()
         self._release()
         self._hold(request_bytes)

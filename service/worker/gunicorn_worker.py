@@ -78,18 +78,21 @@ class Worker(DrainingWorker):
             self.open -= 1
 
     def places(self) -> int:
-        """See :meth:`DrainingWorker.places`. This number is slightly higher than the setting
-        ``worker_connections``, because the worker first accepts a new connection and then closes an
-        idle connection.
+        """The largest number of open connections for each listener.
+
+        It is slightly higher than the setting ``worker_connections``, because the worker first
+        accepts a new connection and then closes an idle one.
         """
         return int(self.worker_connections) * 17 // 16 + 1
 
     def free_files(self) -> None:
-        """See :meth:`DrainingWorker.free_files`."""
+        """Close some connections, idle ones first, to free file descriptors."""
         self._timeouts.make_room(len(self._timeouts.connections) * 15 // 16)
 
     def end_idle(self) -> None:
-        """See :meth:`DrainingWorker.end_idle`."""
+        """Stop reading from idle connections. Requests that have already arrived are
+        still served.
+        """
         for connection in tuple(self._timeouts.connections):
             if connection.state in _INTERRUPTED:
                 connection.end_reading()

@@ -26,8 +26,10 @@ _WANTS = (ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
 def is_from_another_node(sock: Any) -> bool:
-    """Whether a client on another machine has shown a node's certificate from ``kvorum tls``. Such
-    a certificate outlasts the node's membership, so it counts only for local health checks.
+    """Whether a client on another machine has shown a node's certificate from ``kvorum tls``.
+
+    A removed node still has its certificate. So such certificates are accepted only from this
+    machine, where health checks use them.
 
     :param sock: a TLS socket that has finished its handshake.
     """

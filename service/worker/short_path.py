@@ -66,7 +66,7 @@ class Caller(Protocol):
 
 
 class ShortPathChannel(Channel):
-    """A channel that offers requests to the application; see the module's docstring."""
+    """A channel that serves simple requests in event loop callbacks, without its greenlet."""
 
     __slots__ = ("_recalled", "_request", "_service", "_step")
 
@@ -78,7 +78,7 @@ class ShortPathChannel(Channel):
         self._step: Step | None = None
 
     def later(self, conclude: Callable[[Any], Any]) -> Callable[[Any], None]:
-        """See :meth:`Caller.later`."""
+        """Return a callback that completes the pending request; see :meth:`Caller.later`."""
         return partial(self._consult, conclude)
 
     # -- in the greenlet --
@@ -129,7 +129,9 @@ class ShortPathChannel(Channel):
                 self._consult(lambda: None)  # the greenlet refuses the request
 
     def _consult(self, function: Callable[..., Any], *arguments: Any) -> None:
-        """Call a function of the application, and act on its result."""
+        """Call a handler, and send its response. If it declines, pass the request to
+        the greenlet.
+        """
         try:
             result = function(*arguments)
         except Exception:
@@ -170,7 +172,7 @@ class ShortPathChannel(Channel):
         self._hand_over(lambda: b"")
 
     def _hand_over(self, step: Step) -> None:
-        """Let the greenlet continue with a step."""
+        """Wake the connection's greenlet, and let it call ``step``."""
         self._step = step
         if getcurrent() is self._hub:
             self.greenlet.switch()

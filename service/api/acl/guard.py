@@ -32,7 +32,10 @@ class Requirement(NamedTuple):
 
 
 def _check_rule(level: str, resource: str) -> None:
-    """Check a rule. A GET uses this node's own state, so that it also works without a leader."""
+    """Refuse the current request unless its token has the access ``level`` to ``resource``.
+
+    For a GET, the token is looked up in this node's own state, so this works without a leader.
+    """
     permissions = services().permissions
     require = permissions.require_local if request.method == "GET" else permissions.require
     name = services().settings.name if resource == "agent" else b""

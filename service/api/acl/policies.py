@@ -25,8 +25,10 @@ def read_rules(text: str, *, strict: bool = False) -> tuple[Rule, ...]:
 
 @in_thread_when_long
 def skipped(text: str) -> Headers:
-    """The header that names the rules without an effect. As in Consul, such rules are accepted,
-    although a misspelled ``deny`` rule leaves keys open.
+    """Create a header that lists the unknown resources in a policy's rules, if there are any.
+
+    Consul accepts and ignores such rules, and so does kvorum. The header warns the client, because
+    a misspelled ``deny`` rule protects nothing.
     """
     names = ", ".join(map(quote, unknown_resources(text)))
     return [(SKIPPED, header_text(f"rules for unknown resources: {names}"))] if names else []

@@ -95,7 +95,10 @@ class Resolver:
         self._known.clear()
 
     def lags(self) -> bool:
-        """Whether the switch in the local state is stricter than :attr:`switch`."""
+        """Whether this worker has yet to learn that access control was turned on or made stricter.
+
+        This compares the setting in the local state with the worker's copy in :attr:`switch`.
+        """
         if all(self.switch):
             return False
         found, _ = self._state.tables(acl_rows.switch)

@@ -103,7 +103,7 @@ def outages(down: Sequence[str], left: Margin, start_command: str) -> list[Probl
 
 
 def election() -> Problem:
-    """Enough nodes respond, but there is no leader."""
+    """Describe the problem that enough nodes respond, but there is no leader."""
     return Problem(
         "election",
         BEHIND,
@@ -115,13 +115,13 @@ def election() -> Problem:
 
 
 def waiting(name: str, reason: str) -> Problem:
-    """A node runs, but is not ready."""
+    """Describe the problem that a node runs, but is not ready."""
     remedy = f"If this lasts, read the log of {name}."
     return Problem("waiting", BEHIND, name, f"{name} is not ready", f"Reason: {reason}.", remedy)
 
 
 def cut_off(name: str, leader: str) -> Problem:
-    """A node runs, but the leader gets no messages from it."""
+    """Describe the problem that a node runs, but the leader gets no messages from it."""
     return Problem(
         "behind",
         BEHIND,
@@ -133,7 +133,7 @@ def cut_off(name: str, leader: str) -> Problem:
 
 
 def behind(name: str, entries: int) -> Problem:
-    """A node lacks many log entries."""
+    """Describe the problem that a node lacks many log entries."""
     return Problem(
         "behind",
         BEHIND,
@@ -145,7 +145,7 @@ def behind(name: str, entries: int) -> Problem:
 
 
 def low_disk(name: str, free_bytes: int) -> Problem:
-    """The disk of a node is nearly full."""
+    """Describe the problem that the disk of a node is nearly full."""
     return Problem(
         "disk",
         BEHIND,
@@ -157,28 +157,28 @@ def low_disk(name: str, free_bytes: int) -> Problem:
 
 
 def wrong_address(warning: str) -> Problem:
-    """A warning of :mod:`service.agent.membership.discovery`, in the form ``cause; remedy``."""
+    """Convert a warning about a member's address (``cause; remedy``) to a problem."""
     cause, _, remedy = warning.partition("; ")
     title = "A node has a wrong address"
     return Problem("address", BEHIND, None, title, f"Reason: {cause}.", f"To fix it, {remedy}.")
 
 
 def certificate(name: str, warning: str) -> Problem:
-    """A warning of :mod:`service.certificates.checks`, which has the form ``cause; remedy``."""
+    """Convert a warning about a node's certificate (``cause; remedy``) to a problem."""
     cause, _, remedy = warning.rpartition("; ")
     title = f"A certificate of {name} needs attention"
     return Problem("certificate", BEHIND, name, title, f"Reason: {cause}.", f"To fix it, {remedy}.")
 
 
 def replication(name: str, warning: str) -> Problem:
-    """A warning of :mod:`service.agent.raft_logging`, which has the form ``cause; remedy``."""
+    """Convert a warning about log replication (``cause; remedy``) to a problem."""
     cause, _, remedy = warning.rpartition("; ")
     title = f"{name} had trouble with writes"
     return Problem("replication", BEHIND, name, title, f"Reason: {cause}.", f"To fix it, {remedy}.")
 
 
 def wrong_clock(warning: str) -> Problem:
-    """A warning of :class:`service.agent.membership.diagnosis.Clocks`."""
+    """Convert a warning that the clocks of two nodes differ to a problem."""
     return Problem(
         "clock",
         BEHIND,
@@ -190,7 +190,7 @@ def wrong_clock(warning: str) -> Problem:
 
 
 def mixed_versions(versions: Sequence[str]) -> Problem:
-    """The nodes run different versions."""
+    """Describe the problem that the nodes run different versions."""
     return Problem(
         "versions",
         BEHIND,

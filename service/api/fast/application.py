@@ -206,7 +206,7 @@ class FastPath:
         return (body, status, [*headers, own]) if status == 200 and own not in headers else response
 
     def _other_put(self, path: str, target: str) -> Callable[[Environ], LongResponse] | None:
-        """The function for a PUT that is not that of a key; None if only Flask can handle it."""
+        """Find the handler for a PUT outside ``/v1/kv/``; None if Flask must handle the PUT."""
         if path == _TXN:
             return self._txn.put
         found = _WITH_NAME.fullmatch(target)

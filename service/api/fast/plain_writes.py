@@ -78,7 +78,7 @@ class _Headers(NamedTuple):
 
 
 class PlainWrites:
-    """The plain writes of a worker; see the module's docstring."""
+    """Handles simple PUTs of one key directly on the event loop, without a greenlet."""
 
     def __init__(self, services: Services) -> None:
         self._backend = services.backend

@@ -33,7 +33,7 @@ class Compression:
         self._paid_at = 0.0  # the time at which the budget has covered all work so far
 
     def apply(self, environ: Environ, response: LongResponse) -> LongResponse:
-        """Return the compressed response, or ``answer`` if compression does not pay."""
+        """Compress a response with gzip, or return it unchanged if that is not worthwhile."""
         body, status, headers = response
         if (
             not isinstance(body, bytes)

@@ -75,7 +75,11 @@ def each_entry(rows: Sequence[Row]) -> Iterable[bytes]:
 
 
 def _entries(rows: Sequence[Row], exact: bool) -> list[_Entry]:
-    """Go escapes more than msgspec. So msgspec gets keys as text only if none needs an escape."""
+    """Convert rows to the structs that msgspec encodes as Consul's JSON.
+
+    Go escapes more characters than msgspec. So if any key needs an escape, :func:`text` encodes the
+    keys instead.
+    """
     is_plain = _PLAIN.fullmatch(b"".join([row[0] for row in rows]))
     return [
         _Entry(

@@ -38,8 +38,9 @@ _SNAPSHOT = "/v1/snapshot"
 
 
 class SecurityLog:
-    """See the module's docstring. A client that is refused very often can't fill the log: the log
-    then only contains the number of refused requests.
+    """Logs refused requests and changes that matter for security.
+
+    If a client is refused very often, only the number of refusals is logged.
     """
 
     def __init__(self, permissions: Permissions) -> None:

@@ -46,7 +46,10 @@ class Problem(RequestRefused):
 
 
 def type_of_status(status: int, name: str = "") -> ProblemType:
-    """The type whose title is the standard text of a status. By default, so is its name."""
+    """Return a generic problem type for an HTTP status, with a title such as ``Not Found``.
+
+    Without ``name``, the type is named after its title: ``not-found``.
+    """
     if status == MALFORMED.status and not name:
         return MALFORMED
     title = HTTPStatus(status).phrase

@@ -196,7 +196,9 @@ class Blocking:
 
     @contextmanager
     def stream(self) -> Iterator[Latch[Any]]:
-        """Count the current request as waiting. Call :meth:`make_room` before the response begins.
+        """Count the current streaming request against the limit of blocking queries.
+
+        Call :meth:`make_room` before the response begins.
 
         :returns: a latch that is set when the client has gone or must give way, or when the worker
             stops. It fails when the node is cut off.
@@ -214,7 +216,10 @@ class Blocking:
             self._leave(waiter)
 
     def follow(self, feed: Feed) -> None:
-        """Wake a feed after each of its changes. This works while any :meth:`stream` is open."""
+        """Call ``feed.wake()`` whenever the keys or tables that the feed watches change.
+
+        This works only while at least one :meth:`stream` is open.
+        """
         self._feeds.add(feed)
         self._subscriptions.add(feed)
 
@@ -224,8 +229,7 @@ class Blocking:
         self._subscriptions.remove(feed)
 
     def make_room(self) -> None:
-        """At the limit, let the client with the most waiting requests give way to the current
-        request.
+        """If too many requests wait, end the oldest one of the client that has the most.
 
         :raises RequestRefused: when the client of this request has the most waiting requests.
         """
@@ -436,7 +440,7 @@ def _wake(feeds: Iterable[Feed]) -> None:
 
 
 def _to_keep(result: Result) -> Result:
-    """Return a short result unchanged, and only the indexes of any other result."""
+    """Drop the data of a result unless it is short, so that waiting requests need little memory."""
     data = result.row.value if result.row else result.body
     if result.found is None and len(data or b"") <= KEPT_BYTES_MAX:
         return result

@@ -69,10 +69,10 @@ class Turns:
 
 
 class Threads:
-    """The threads for long reads.
+    """A thread pool for reads that would block the event loop.
 
-    The agent can compact its log only at a moment without an older read. So after a long read, its
-    turn stays taken until no read is running, and then for a pause.
+    Reads that always overlap would keep the agent from compacting its log. So after a long read,
+    its slot in the pool stays blocked until all reads have ended and a pause has passed.
     """
 
     def __init__(self) -> None:

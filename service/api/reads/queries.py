@@ -310,8 +310,10 @@ class StateReads:
                 return result
 
     def _await_switch(self, applied: int) -> None:
-        """Wait until this worker enforces access control as the state at an index demands. The
-        worker can read a change of the switch, and later writes, before the agent announces it.
+        """If access control was just turned on or made stricter, wait until this worker knows.
+
+        The state can contain this change before the agent announces it. Without the wait, the
+        worker would serve newer data under the old rules.
         """
         if applied == self._switch_known_at:
             return

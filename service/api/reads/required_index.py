@@ -11,8 +11,9 @@ from service.store.reader import Reader
 
 
 class RequiredIndex:
-    """See the module's docstring. All methods raise :class:`~service.errors.BackendError` if the
-    state can't be read.
+    """Finds the log index that the local state must have reached before a read may use it.
+
+    All methods raise :class:`~service.errors.BackendError` if the state can't be read.
     """
 
     def __init__(self, backend: AgentClient, state: Reader) -> None:

@@ -33,7 +33,9 @@ class Feed(Protocol):
 
     @property
     def ranges(self) -> Iterable[Range]:
-        """The keys. They never change, and all streams may read them."""
+        """The key ranges that the feed watches. They are fixed, and all its streams may
+        read them.
+        """
 
     @property
     def tables(self) -> Container[str]:

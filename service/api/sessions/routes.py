@@ -150,9 +150,10 @@ _SESSIONS = Source(_read_sessions, SESSIONS_TABLE)
 
 
 def _may_write(name: str, prefix: str = "") -> tuple[Authorizer, int]:
-    """Refuse a change of a session if the client may not write the sessions of the node to
-    which this session belongs. No rule applies to a missing session, so such a request has no
-    permission for a log entry.
+    """Refuse the request unless its token has ``session:write`` for the session's node.
+
+    A missing session has no node to check. The request then passes, but the caller must not propose
+    a log entry for it.
 
     :param prefix: the beginning of the error text for an invalid session id.
     :returns: the client's permissions, and an index at which the session is missing. The index

@@ -100,7 +100,10 @@ class Transactions:
             return backend_failure(error, "PUT")
 
     def _turn(self, operations: list[TxnOperation]) -> AbstractContextManager[None]:
-        """Limit the writes that return values. An agent keeps all results of a batch in memory."""
+        """Return a context manager that limits concurrent transactions that both write and read.
+
+        The limit is needed because the agent keeps the results of a whole batch in memory.
+        """
         verbs = [operation.verb for operation in operations if operation.verb in GETTING]
         if not verbs:
             return nullcontext()

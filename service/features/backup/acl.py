@@ -131,7 +131,7 @@ class AclOfArchive:
         return msgspec.structs.replace(found, id=self._id("role", found.id, what))
 
     def record_index(self, name: bytes, index: int) -> None:
-        """Add the index of any table."""
+        """Remember the index of a table's last change, if the table belongs to the ACL."""
         if name in INDEXES:
             self.indexes[INDEXES[name]] = index
 

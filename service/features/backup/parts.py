@@ -241,7 +241,7 @@ class Parts:
         self._add_rest(record_kinds.MORE_OF_RECORD, body, self._room)
 
     def _add_rest(self, name: str, data: bytes, first: int) -> None:
-        """Add what does not fit into one command. Each piece is alone in its command."""
+        """Split ``data`` from the offset ``first`` on into pieces, and add one command for each."""
         for start in range(first, len(data), self._room):
             self.level = record_kinds.MORE_LEVEL
             self._grow(self._room)

@@ -212,9 +212,10 @@ class _Restore:
         self._step(encode(commit), COMMIT_SECONDS_MAX, self._abandon_unless_permitted)
 
     def _abandon_unless_permitted(self) -> None:
-        """Prepare the repetition of the last command. Its first attempt may have replaced the ACL,
-        so a failed check does not show that the restore has failed. After the parts are removed,
-        the repeated command only reports whether an earlier attempt was applied.
+        """Before the commit is retried, discard the uploaded parts if the token is now refused.
+
+        This raises no refusal, because the first commit may have succeeded and replaced the ACL.
+        Without the parts, the retry changes nothing, and only reports whether that has happened.
         """
         try:
             self._check()

@@ -56,7 +56,10 @@ def insert(connection: Connection, table: StateTable, piece: bytes) -> int:
 
 @cache
 def _decoder(columns: tuple[tuple[type, bool], ...]) -> msgspec.msgpack.Decoder[Any]:
-    """:param columns: the type of each column, and whether it can be NULL."""
+    """Create a decoder for the rows of a table.
+
+    :param columns: the type of each column, and whether it can be NULL.
+    """
     types: list[Any] = []
     for kind, nullable in columns:
         value: Any = _Integer if kind is int else kind

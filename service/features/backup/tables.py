@@ -10,7 +10,7 @@ from service.store.tables import OnRestore, StateTable, kv, strict_table
 
 
 def _purge(connection: Connection, _name: bytes, _tree: bool) -> None:
-    """End an unfinished restore. Its parts may contain the values, and it needs all parts."""
+    """Cancel an unfinished restore during a purge, because its data may contain purged values."""
     rows.clear(connection)
     connection.execute("UPDATE restoring SET restore = '', parts = 0")
 

@@ -107,7 +107,7 @@ class Schedule:
         return {"backup": msgspec.to_builtins(BackupReport(last, self._age(found), found.failure))}
 
     def _read(self) -> Ledger | None:
-        """The record; None if backups are off, or while the state can't be read."""
+        """Read the record of past backups; None if backups are off or the state is unreadable."""
         try:
             return self._context.read(ledger.read) if self._context.settings.backup_to else None
         except (StateUnreadable, TimeoutError):

@@ -1,4 +1,7 @@
-"""The queries of the catalog. Three of them read all servers, and differ only in their index."""
+"""The catalog's queries for nodes, checks, health and the autopilot's configuration.
+
+The first three return the same servers, but each reports its own ``X-Consul-Index``.
+"""
 
 from collections.abc import Callable
 

@@ -1,1 +1,1 @@
-"""Who runs what: processes read their settings, and report the revision that they use."""
+"""Lets applications read their settings, and tracks which revision each process uses."""

@@ -1,4 +1,4 @@
-"""Lets the requests of a worker share their questions to the agent."""
+"""Combines the calls of concurrent requests to the agent into batches."""
 
 from collections.abc import Callable, Sequence
 from typing import Any, Generic, TypeVar
@@ -13,10 +13,10 @@ Result = TypeVar("Result")
 
 
 class Batches(Generic[Item, Result]):
-    """Asks one question at a time. The items that arrive in the meantime form the next question.
+    """Calls ``ask`` with one batch at a time. Items that arrive meanwhile form the next batch.
 
     :param ask: returns one result for each item.
-    :param pause_seconds: the pause after each question.
+    :param pause_seconds: the pause after each batch.
     """
 
     def __init__(self, ask: Callable[[list[Item]], Sequence[Result]], pause_seconds: float) -> None:
@@ -26,7 +26,7 @@ class Batches(Generic[Item, Result]):
         self._running: Any = None
 
     def submit(self, item: Item) -> Result:
-        """Wait for the result of an item. Its question begins after this call.
+        """Add an item to the next batch, and wait for the item's result.
 
         :raises Exception: the error of ``ask``.
         """

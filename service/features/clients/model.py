@@ -18,7 +18,7 @@ Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
 
 def digest(accessor: str, id_: str) -> bytes:
-    """Stands for a process in the log, and after its goodbye."""
+    """Return a short hash that identifies a process, from its token's accessor and its own id."""
     return blake2b(f"{accessor}/{id_}".encode(), digest_size=8).digest()
 
 
@@ -103,17 +103,23 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
 
     @property
     def group_id(self) -> bytes:
-        """Stands for the group. It covers the prefixes, so only their readers can join a group."""
+        """The id of the process's group: a hash of its prefixes and its ``group`` text.
+
+        The prefixes are included so that only a client that may read them can join the group.
+        """
         return _group_id(self.prefixes, self.group)
 
     @property
     def group_name(self) -> str:
-        """The group, for the texts of a rollout. Their readers must not learn of other prefixes."""
+        """The group's name in messages: ``group``, else the only prefix, else the instance's name.
+
+        Several prefixes are never listed, because the message's reader may lack access to some.
+        """
         return self.group or (self.prefixes[0] if len(self.prefixes) == 1 else self.name)
 
     @property
     def instance_id(self) -> bytes:
-        """Stands for the instance."""
+        """The id that all processes with the same name in the same group share."""
         return blake2b(self.group_id + self.name.encode(), digest_size=12).digest()
 
     @property
@@ -123,7 +129,7 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
 
 
 class Mark(NamedTuple):
-    """Names one report of a process."""
+    """Identifies one report by its token's accessor, its process id and its sequence number."""
 
     accessor: str
     id: str
@@ -160,7 +166,7 @@ class Process(_Entry, tag=0):
     was_healthy: bool = False
 
     def record_failure(self, earlier: "Process | None") -> None:
-        """Set the times of the last failure from the report and from the entry before it."""
+        """Update when the process was last unhealthy, from this report and its previous entry."""
         if earlier is not None:
             self.failed_from, self.failed_until = earlier.failed_from, earlier.failed_until
             self.was_healthy = earlier.was_healthy
@@ -172,7 +178,7 @@ class Process(_Entry, tag=0):
 
     @property
     def mark(self) -> Mark:
-        """The name of the report."""
+        """The identifier of this process's newest report."""
         return Mark(self.accessor, self.id, self.report.sequence)
 
 
@@ -218,7 +224,7 @@ class AskSurvey(msgspec.Struct):
 
 
 class AskGoodbyes(msgspec.Struct):
-    """Feature to feature: which of some processes have said goodbye, as far as any member knows?
+    """Asks all members which of the given processes have reported a normal exit (a goodbye).
 
     :param processes: their digests.
     """

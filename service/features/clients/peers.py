@@ -49,8 +49,8 @@ class Request(msgspec.Struct):
 class Response(msgspec.Struct):
     """The response to a :class:`Request`.
 
-    :param outdated: those of the silent reports that are not the last ones.
-    :param ended: those of the missing processes that have said goodbye.
+    :param outdated: the reports in ``Request.silent`` for which this node knows a later one.
+    :param ended: the processes in ``Request.missing`` that have reported a normal exit.
     """
 
     page: Page | None = None
@@ -62,7 +62,7 @@ ROUTE = PeerRoute(PATH, Request, Response, RESPONSE_SECONDS, BODY_BYTES_MAX, cod
 
 
 class Peers:
-    """See the module's docstring. All methods run on the event loop's thread."""
+    """Exchanges client reports with the other members. Runs only on the event loop's thread."""
 
     def __init__(self, node: NodeContext, table: Table) -> None:
         self._node = node
@@ -93,13 +93,17 @@ class Peers:
         return survey
 
     async def compare(self, *, goodbyes: Sequence[Mark] = (), silent: Sequence[Mark] = ()) -> None:
-        """Send reports to the members that respond, and forget those that turn out outdated."""
+        """Tell the other members which processes have exited or stopped reporting to this node.
+
+        If a member has a newer report of a silent process, remove this node's outdated entry.
+        """
         others = self._node.others()
         await asyncio.gather(*(self._compare(member, goodbyes, silent) for member in others))
 
     async def ended(self, processes: Sequence[bytes]) -> set[bytes]:
-        """Those of some digests that have said goodbye. This node knows only the goodbyes since
-        its own start, so it asks the members that respond about the others.
+        """Return those of the given process digests whose processes have reported a normal exit.
+
+        This node knows only the exits since its own start, so it also asks the other members.
         """
         found = set(self._table.ended(processes))
         if missing := [one for one in processes if one not in found]:

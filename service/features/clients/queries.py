@@ -15,7 +15,7 @@ PAUSE_SECONDS = 0.1
 
 
 def current_view() -> View:
-    """Ask all members for their clients. The requests of a worker share their surveys."""
+    """Collect the client reports of all members. Concurrent requests share one collection."""
     return services().instance(_surveys).submit(None)
 
 

@@ -1,4 +1,4 @@
-"""The responses to reports. Another feature can fill them."""
+"""The responses to client reports. Rollouts use them to send a trial change to a process."""
 
 from collections.abc import Callable
 from typing import Annotated, TypedDict
@@ -35,7 +35,7 @@ Receipts = Callable[[Report], Receipt]
 
 
 class ReceiptSource:
-    """Where a worker gets its receipts. They are empty unless a feature replaces ``prepare``.
+    """The hook that creates the responses to client reports. By default, they are empty.
 
     :ivar prepare: is called for each batch of reports.
     """

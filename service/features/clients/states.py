@@ -20,7 +20,7 @@ _ENTRIES = msgspec.msgpack.Decoder(list[Entry])
 
 
 class Seen(NamedTuple):
-    """The newest report of a process in the whole cluster. It may be a goodbye.
+    """The newest report of a process on any node. It may be the report of its exit.
 
     :param node: the name of the node that has received it.
     :param age_seconds: the time since then.
@@ -69,7 +69,7 @@ def ranges_of(prefixes: Iterable[str]) -> list[Range]:
 
 
 class Revisions:
-    """Compares reports with the keys, during one transaction.
+    """Finds out whether processes use the newest revision of their keys, in one transaction.
 
     :param cluster: the id of this cluster.
     """

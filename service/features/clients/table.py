@@ -95,7 +95,7 @@ class Table:
         return isinstance(known, Process) and known.report.sequence > mark.sequence
 
     def end(self, goodbye: Mark) -> None:
-        """Note the goodbye of a process, at whichever node it has arrived."""
+        """Record that a process has exited normally, and remove its entry."""
         if self.is_outdated(goodbye):
             return
         self.forget(goodbye)
@@ -106,11 +106,11 @@ class Table:
             self._goodbyes.popitem(last=False)
 
     def ended(self, processes: Iterable[bytes]) -> list[bytes]:
-        """Those of some digests whose goodbyes this node remembers."""
+        """Return those of the given process digests for which this node knows of a normal exit."""
         return [one for one in processes if one in self._goodbyes]
 
     def forget(self, mark: Mark) -> None:
-        """Remove the entry of a process, unless it is newer than a report."""
+        """Remove the entry of a process, unless its report is newer than the report ``mark``."""
         known = self._shard(mark[:2]).get(mark[:2])
         if isinstance(known, Process) and known.report.sequence <= mark.sequence:
             self._remove(mark[:2])
@@ -131,7 +131,9 @@ class Table:
         return found
 
     def sweep_goodbyes(self) -> None:
-        """Remove the goodbyes that are older than every entry that they could refer to."""
+        """Forget old exits of processes, once no node can still have an entry for these
+        processes.
+        """
         before = self._clock() - 2 * KEPT_SECONDS
         while self._goodbyes and next(iter(self._goodbyes.values()))[1] < before:
             self._goodbyes.popitem(last=False)
@@ -170,14 +172,18 @@ class Table:
 
 
 def _owners(entry: Entry) -> tuple[Hashable, Hashable]:
-    """The accounts of the entry's token, and of this token at the entry's address. Blocking queries
-    have accounts of their own, so that they can't use up the room for reports.
+    """Return the keys of the two memory quotas for an entry: per token, and per token and address.
+
+    Blocking queries have separate quotas, so that they can't use up the memory for reports.
     """
     return (type(entry), entry.accessor), (type(entry), entry.accessor, entry.address)
 
 
 def _size(entry: Entry) -> int:
-    """Numbers count as zero, so that a longer number can't make a process look lost."""
+    """Estimate the bytes that an entry takes from its token's memory quota.
+
+    Counters are measured as zero. Otherwise a growing counter could push a process over the quota.
+    """
     if isinstance(entry, Fetcher):
         entry = replace(entry, index=0)
     else:

@@ -102,7 +102,9 @@ class Clients:
         return stored
 
     async def goodbyes(self, request: AskGoodbyes) -> set[bytes]:
-        """See :class:`AskGoodbyes`."""
+        """Return those of the requested processes that have reported a normal exit to
+        any member.
+        """
         return await self.peers.ended(request.processes)
 
     async def keep_time(self) -> None:
@@ -116,7 +118,7 @@ class Clients:
         self._table.heard.tick(listens=self._listens())
 
     async def pass_goodbyes_on(self) -> None:
-        """Call :meth:`send_goodbyes` soon after each goodbye."""
+        """Call :meth:`send_goodbyes` soon after a process has reported its exit."""
         async with asyncio.TaskGroup() as sending:
             while await self._has_goodbyes.wait():
                 self._has_goodbyes.clear()
@@ -125,7 +127,9 @@ class Clients:
                 await asyncio.sleep(GOODBYE_PAUSE_SECONDS)
 
     async def send_goodbyes(self) -> None:
-        """Send the new goodbyes to the other members, once. A member that misses one asks later."""
+        """Tell the other members which processes have exited. A member that misses this
+        asks later.
+        """
         goodbyes, self._goodbyes = self._goodbyes, []
         await self.peers.compare(goodbyes=goodbyes)
 

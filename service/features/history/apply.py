@@ -26,7 +26,10 @@ from service.store.transaction import Transaction
 
 
 def refusable(execute: Callable[[Transaction, int, int, Any], int]) -> Apply:
-    """Decorate a function that returns a count, or raises ``Refused`` and changes nothing."""
+    """Decorate a command's handler, so that its count or its ``Refused`` becomes the result.
+
+    The handler must not change anything before it raises ``Refused``.
+    """
 
     @wraps(execute)
     def apply(transaction: Transaction, index: int, stamp_ms: int, command: Any) -> HistoryResult:
@@ -132,7 +135,10 @@ def trim(transaction: Transaction, _index: int, stamp_ms: int, command: TrimHist
 
 
 def shown(name: bytes) -> str:
-    """Quote a key. The text becomes part of the state, so it can't depend on Unicode's version."""
+    """Quote the first 200 bytes of a key for a message.
+
+    The message is replicated state, so it must not depend on a node's version of Unicode.
+    """
     return f'"{name[:200].decode("utf-8", "backslashreplace")}"'
 
 

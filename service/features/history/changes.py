@@ -69,7 +69,9 @@ class Selection(NamedTuple):
     folders: tuple[bytes, ...] = ()
 
     def includes(self, change: Change) -> bool:
-        """Whether a change is selected. Of a change of keys, only some keys may be."""
+        """Whether a change matches the selected author and folders. Its keys are not
+        checked here.
+        """
         if self.author not in ("", change.author):
             return False
         if self.other_kinds or change.prefix is None or change.prefix in self.folders:
@@ -79,7 +81,7 @@ class Selection(NamedTuple):
 
 
 class Revision(NamedTuple):
-    """What a change has made of a key.
+    """The content of a key after a change.
 
     :param change: None if the key got this content before the history began.
     :param content: None if the change has deleted the key.
@@ -140,7 +142,7 @@ def parts(
 def _indexes(
     connection: Connection, selection: Selection, indexes: tuple[int, int], *, newest_first: bool
 ) -> Iterator[int]:
-    """The indexes of the selected changes, and perhaps of some more."""
+    """Return the indexes of the changes that may match. The caller must still filter them."""
     keys, parameters = past.within(selection.ranges)
     parameters |= {"low": indexes[0], "high": indexes[1], "author": selection.author}
     rest = f"AND at BETWEEN :low AND :high ORDER BY at {'DESC' if newest_first else ''}"

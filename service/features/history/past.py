@@ -56,8 +56,9 @@ def content(value: bytes | None, flags: int | None) -> Content | None:
 
 
 def first_after(index: str) -> str:
-    """An SQL expression: for the row ``heads``, the index of the key's first revision after the
-    SQL expression ``index``. The head itself must be after that index.
+    """Return SQL for the index of a key's first revision after the SQL expression ``index``.
+
+    The key is that of the query's current row of ``heads``. It must have such a revision.
     """
     return f"""(
         WITH RECURSIVE walk (at) AS (
@@ -116,23 +117,26 @@ def index_at(connection: Connection, time_ms: int) -> int:
 
 
 def last_restore(connection: Connection) -> int:
-    """The index of the last restore; 0 if there was none since the floor. A client that has seen
-    the keys at an earlier index may have seen another history.
+    """The index of the last restore; 0 if the retained history contains none.
+
+    A client that has seen the keys at an earlier index may have seen changes that are now undone.
     """
     index: int = connection.execute("SELECT coalesce(max(at), 0) FROM restores").fetchone()[0]
     return index
 
 
 def replaced_by(connection: Connection, index: int) -> int:
-    """The restore that has replaced the part of the history with an index; 0 if there is none."""
+    """Return the index of the restore that discarded the change at ``index``; 0 if none did."""
     query = "SELECT coalesce(min(at), 0) FROM restores WHERE at > ?1 AND saved < ?1"
     restored: int = connection.execute(query, (index,)).fetchone()[0]
     return restored
 
 
 def last_change(connection: Connection, keys: Range, index: int) -> int:
-    """The index of the last change of some keys up to an index; 0 if there is none. A restore
-    changes all keys. Without a change, the result never rises, but the retention can lower it.
+    """The index of the last change in the range ``keys`` up to ``index``; 0 if there is none.
+
+    A restore counts as a change of all keys. Trimming the history can lower the result, but never
+    raises it.
     """
     condition, parameters = within([keys])
     parameters |= {"at": index}
@@ -189,8 +193,9 @@ def check_readable(connection: Connection, ranges: Sequence[Range], index: int) 
 
 
 def _was_replaced_later(connection: Connection, ranges: Sequence[Range], index: int) -> bool:
-    """Whether the ranges are one key, and a revision says what this key contained at an index.
-    Before the floor, it is unknown which other keys existed, but that does not matter for one key.
+    """Whether ``ranges`` is a single key whose content at ``index`` is in a later revision.
+
+    Such a key can be read even if the history of other keys does not reach back that far.
     """
     if len(ranges) != 1 or ranges[0] != Range.only(ranges[0].first):
         return False

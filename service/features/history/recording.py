@@ -97,7 +97,7 @@ def _named(accessor: str, description: str) -> Actor:
 
 
 def _distrust_archive(connection: Connection) -> None:
-    """After a restore, reset or correct the columns that follow from other ones."""
+    """After a restore, reset the history's derived data, because the archive's may be wrong."""
     connection.execute(
         "UPDATE history SET bytes = 0, swept = max(0, min(swept, last)),"
         " aged = max(0, min(aged, last)), trimmed = max(trimmed, newest)"
@@ -130,7 +130,10 @@ def _fingerprint(connection: Connection, key: bytes) -> tuple[int, bytes] | None
 
 
 def _keep_net_effect(connection: Connection, index: int, key: bytes, before: object) -> None:
-    """Correct the revision of a key that an entry may have written twice."""
+    """Make a key's revision show the net effect of a transaction that wrote it several times.
+
+    If the key ends up as it was before, remove the revision.
+    """
     after, where = _fingerprint(connection, key), {"at": index, "key": key}
     if after != before:
         connection.execute(
@@ -150,7 +153,7 @@ def _keep_net_effect(connection: Connection, index: int, key: bytes, before: obj
 def _add_notice(
     connection: Connection, notices: Sequence[Notice], origin: Sequence[object]
 ) -> None:
-    """Add the change of an entry that has described its effects."""
+    """Record a change that its command has described in notices, such as a rollout's start."""
     index, kind, _, prefix = notices[0]
     summary = "; ".join(notice.summary for notice in notices)[:SUMMARY_CHARACTERS_MAX]
     connection.execute(

@@ -64,7 +64,10 @@ def surplus_of(*conditions: str) -> list[str]:
 
 
 def earlier(window: str, condition: str) -> str:
-    """SQL for the revisions that precede some others, as long as ``older`` meets a condition."""
+    """Return an SQL condition for the older revisions of the keys that ``window`` selects.
+
+    Each key's revisions are followed backwards while the row ``older`` meets ``condition``.
+    """
     step = f"""SELECT older.id, older.key, older.previous FROM {{}} AS newer CROSS JOIN revisions
         AS older ON older.at = newer.previous AND older.key = newer.key WHERE {condition}"""
     first = step.format(f"(SELECT key, previous FROM revisions WHERE {window})")

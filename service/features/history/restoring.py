@@ -86,7 +86,7 @@ RESTORES = Archived(indexes=("at", "saved"), refused={"that ends before it begin
 
 @contextmanager
 def around(connection: Connection, restore: Restore) -> Iterator[None]:
-    """Keep the history right during a restore; see :class:`service.store.tables.StateTable`."""
+    """Wrap a restore: take the archive's history, or else continue this cluster's own history."""
     if "history" in restore.tables:
         if has_shares(connection):  # an archive of level 4 does not replace this table
             connection.execute("DELETE FROM forgotten")
@@ -105,10 +105,10 @@ def around(connection: Connection, restore: Restore) -> Iterator[None]:
 
 
 def _add_boundary(connection: Connection, restore: Restore) -> None:
-    """Add a revision for each key that has a head and is about to change. Otherwise, the key's
-    newest revision would seem to have written the archive's value.
+    """Before a restore, record the current content of each key with history that it will change.
 
-    The triggers add the revisions. The restore then replaces the rows that have caused this.
+    Otherwise the key's last writer would seem to have written the archive's value. Dummy writes
+    make the triggers add these revisions, and the restore then overwrites the dummy rows.
     """
     changing = f"""
         SELECT heads.key, kv.key IS NOT NULL FROM heads LEFT JOIN kv ON kv.key = heads.key
@@ -125,7 +125,7 @@ def _add_boundary(connection: Connection, restore: Restore) -> None:
 
 
 def _correct_boundary(connection: Connection, index: int) -> None:
-    """Give the revisions of a restore their net effect, which includes the end of sessions."""
+    """After a restore, mark which of its revisions are deletions, and remove needless ones."""
     added = f"""
         SELECT key, id, number, previous, old_flags IS NOT NULL, {_EXISTS.format("revisions")}
         FROM revisions WHERE at = :at AND key >= :start ORDER BY key

@@ -48,7 +48,7 @@ _OLD_ATTACHMENTS = (
 def is_due(now_ms: int, connection: Connection, *, urgent: bool = False) -> bool:
     """Whether :func:`trim` would remove something.
 
-    :param urgent: ignore what the writes of a moment can have caused.
+    :param urgent: ignore a small excess, such as a short burst of writes can cause.
     """
     ledger = rows.read_ledger(connection)
     before_ms = now_ms - ledger.days * DAY_MS - (SLACK_MS if urgent else 0)
@@ -95,8 +95,10 @@ def _trim_by_age(connection: Connection, before_ms: int) -> None:
 
 
 def _last_older(connection: Connection, after: int, before_ms: int, limit: int) -> int:
-    """Of the next revisions, find the last one up to which all are older than a time; 0 if
-    there is none. So a leader whose clock was late can't make revisions expire before earlier ones.
+    """Scan the revisions after the id ``after`` while they are older than ``before_ms``.
+
+    Return the id of the last such revision; 0 if there is none. The scan stops at the first newer
+    one, so revisions expire in order even if a leader's clock was wrong.
     """
     last, newer = connection.execute(
         "SELECT max(id), min(id) FILTER (WHERE stamp_ms >= ?) FROM"
@@ -141,7 +143,7 @@ def _trim_at_level_4(connection: Connection, ledger: Ledger) -> None:
 
 
 def _trim_step_at_level_4(connection: Connection, ledger: Ledger, excess: int, limit: int) -> int:
-    """At level 4, remove about ``excess`` bytes at most. Return the work, in rows."""
+    """Trim about ``excess`` bytes as feature level 4 does. Return the number of processed rows."""
     count, last = removal.next_rows(connection, ledger.swept, excess, limit)
     if count:
         connection.execute("UPDATE history SET swept = ?", (last,))

@@ -54,7 +54,7 @@ _COLUMNS = ", ".join(Ledger._fields)
 
 
 def has_shares(connection: Connection) -> bool:
-    """Whether the state has the tables of :data:`SHARES_LEVEL`."""
+    """Whether the state's feature level tracks how much history each writer uses."""
     return engine.level(connection) >= SHARES_LEVEL
 
 

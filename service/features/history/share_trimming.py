@@ -64,7 +64,7 @@ class Share:
         return count
 
     def trim_records(self, excess: int) -> int:
-        """Remove revisions. They take the earlier ones of their keys along, to leave no gap."""
+        """Remove revisions of this writer, and all older ones of the same keys to leave no gap."""
         count, after, last = self._advance("surplus_records", excess)
         earlier = removal.earlier(self._window, f"(older.id <= :after OR NOT {self._is_own})")
         conditions = removal.surplus_of(earlier, self._window)
@@ -77,7 +77,10 @@ class Share:
         return count
 
     def _trim_other_kind(self, before: float) -> bool:
-        """Remove the oldest attachment or change without revisions, if it is before an index."""
+        """Remove the writer's oldest record that is no key revision, such as an ended rollout.
+
+        Only records before the index ``before`` count. Return whether one was removed.
+        """
         found = self._connection.execute(
             "SELECT at, stamp_ms, kind, prefix FROM changes INDEXED BY changes_of_other_kinds"
             f" WHERE kind != '{KEYS}' AND at < ? AND coalesce(actor, 0) = ?"
@@ -112,7 +115,10 @@ class Share:
         return int(found[0]) if found else math.inf
 
     def _advance(self, cursor: str, excess: int) -> tuple[int, int, int]:
-        """Move a cursor. Return the number of passed revisions, and its old and new position."""
+        """Move the writer's trim position in the column ``cursor`` past about ``excess`` bytes.
+
+        Return the number of revisions passed, the old position and the new position.
+        """
         connection, where = self._connection, f"WHERE id = {self._writer:d}"
         after, end = connection.execute(
             f"SELECT {cursor}, min(?, (SELECT coalesce(max(id), 0) FROM revisions))"

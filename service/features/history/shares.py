@@ -1,7 +1,7 @@
-"""Counts how much of the history each writer uses, and notes which keys the history has forgotten.
+"""Counts how much of the history each writer uses, and records which keys have lost history.
 
-A *writer* is the id of an actor, or 0 for all changes without a token. Only a trim counts, so a
-write costs nothing more while the history has room.
+A *writer* is the id of a token in the table ``actors``, or 0 for all changes without a token. Usage
+is counted only when the history is trimmed, so counting does not slow down writes.
 """
 
 from collections.abc import Iterable, Mapping
@@ -37,7 +37,9 @@ _CHARGE = f"""
 
 
 def count(connection: Connection, limit: int) -> int:
-    """Count about ``limit`` further rows. Return the id of the last counted revision."""
+    """Add about ``limit`` new rows to their writers' usage. Return the last counted
+    revision's id.
+    """
     connection.execute("INSERT OR IGNORE INTO writers (id) VALUES (0)")
     after, *ends = connection.execute(
         """SELECT counted, (SELECT max(counted, coalesce(max(at), 0)) FROM changes),
@@ -59,7 +61,7 @@ def count(connection: Connection, limit: int) -> int:
 def add_revisions(
     connection: Connection, source: str, parameters: Mapping[str, object], record: str, value: str
 ) -> None:
-    """Change the shares that pay for some revisions, unless these are not counted yet.
+    """Adjust the writers' usage in bytes for some revisions. Skip those not yet counted.
 
     :param source: a table with a WHERE clause.
     :param record: SQL for the bytes to add for each row; ``value`` is the same for its value.

@@ -16,7 +16,7 @@ PAUSE_SECONDS = 1.0
 
 
 async def trim(context: FeatureContext) -> float | None:
-    """Propose one step if the history is over a limit. Return the seconds until the next one."""
+    """Propose a trim if the history is over a limit. Return the seconds until the next check."""
     now_ms = time.time_ns() // 1_000_000 if context.clock_agrees() else 0
     if not context.read(partial(retention.is_due, now_ms)):
         return None
@@ -26,14 +26,16 @@ async def trim(context: FeatureContext) -> float | None:
 
 
 class FutureTimes:
-    """Has the times of changes corrected that a clock has put into the future."""
+    """The leader's task that repairs timestamps which a wrong clock has put into the future."""
 
     def __init__(self, context: FeatureContext) -> None:
         self._context, self._newest_ms, self._waited_ms = context, 0, 0.0
 
     async def step(self) -> None:
-        """Look at the newest change. A single node can't compare its clock, which may be the wrong
-        one. So it corrects only changes that span less time than it has waited.
+        """Propose a correction if the newest change's timestamp stays in the future.
+
+        This node's own clock may be the wrong one. So it first waits at least as long as the time
+        span of the changes that it would correct.
         """
         context, now_ms = self._context, time.time_ns() // 1_000_000
         _, newest_ms = context.read(partial(times.last_until, math.inf))

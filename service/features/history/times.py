@@ -12,9 +12,9 @@ OWN_TIMES_MAX = 100_000
 
 
 def keep_order(connection: Connection, first: int, stamps: list[int]) -> None:
-    """Raise the times that go back, in the new changes from the index ``first`` on.
+    """Raise the timestamps of the changes from index ``first`` on, so that they never decrease.
 
-    :param stamps: those of their entries, in milliseconds since 1970.
+    :param stamps: the timestamps of their log entries, in milliseconds since 1970.
     """
     query = "SELECT stamp_ms FROM changes WHERE at < ? ORDER BY at DESC LIMIT 1"
     (latest,) = connection.execute(query, (first,)).fetchone() or (0,)
@@ -35,7 +35,11 @@ def last_until(time_ms: float, connection: Connection) -> tuple[int, int]:
 
 
 def correct(connection: Connection, now_ms: int) -> None:
-    """Give each change in the future its own stamp back, or else the time of the next change."""
+    """Lower all timestamps that are later than ``now_ms``, and keep them in order.
+
+    If :func:`keep_order` has raised a change's timestamp, the change gets its original one back.
+    Any other change gets the time of the next change, or ``now_ms``.
+    """
     connection.execute(
         """UPDATE changes SET stamp_ms = max(?2, min(?3, coalesce(own, ?3))) FROM (
             SELECT at, min(own_times.stamp_ms) OVER (ORDER BY at DESC) AS own

@@ -100,7 +100,7 @@ def unknown_change(connection: Connection, index: int) -> Refused:
 
 
 def wanted(connection: Connection, step: Step) -> Content | None:
-    """What a step makes of its key; None if it deletes the key."""
+    """Return the content that a step writes to its key; None if the step deletes the key."""
     query = "SELECT old, old_flags FROM revisions WHERE id = ?"
     return past.content(*connection.execute(query, (step.revision,)).fetchone())
 
@@ -124,7 +124,7 @@ def _steps(
     found: Iterable[tuple[bytes, int, int, bool, bool, bool]],
     seen: int | None,
 ) -> list[Step]:
-    """Check the rows of one of the two statements above.
+    """Convert the rows of a revert's or rollback's query to steps. Refuse locked or purged keys.
 
     :param seen: refuse keys that have changed after this index.
     """
@@ -149,7 +149,9 @@ def _steps(
 
 
 def changed_since(connection: Connection, ranges: Sequence[Range], seen: int) -> list[bytes]:
-    """The first of some keys that have changed after an index."""
+    """List up to :data:`KEYS_NAMED_MAX` keys in ``ranges`` that changed after the index
+    ``seen``.
+    """
     condition, parameters = past.within(ranges)
     changed = connection.execute(
         f"SELECT key FROM heads WHERE {condition} AND at > :seen ORDER BY key LIMIT :limit",
@@ -159,9 +161,9 @@ def changed_since(connection: Connection, ranges: Sequence[Range], seen: int) ->
 
 
 def refuse_later_changes(connection: Connection, name: bytes, keys: Range, seen: int) -> None:
-    """Refuse an index if some keys have changed after it.
+    """Raise ``Refused`` if any key in the range has changed after the index ``seen``.
 
-    :param name: stands for the keys if a restore has changed them.
+    :param name: the key or prefix that the error names if the change was a restore.
     """
     if seen < past.last_restore(connection):
         raise Refused(errors.CHANGED_SINCE, [name])

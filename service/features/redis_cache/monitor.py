@@ -80,6 +80,9 @@ class Monitor:
         return CacheReport("failing", cause)
 
     def _was_never_found(self, error: Exception) -> bool:
-        """Compose gives each node the URL of an optional Redis, so an unknown name is no fault."""
+        """Whether the host name of Redis has never resolved since this monitor started.
+
+        This is not a fault: Docker Compose sets the URL even if the optional Redis is not started.
+        """
         is_first = self.report is None or self.report.state == "not found"
         return is_first and isinstance(error.__context__, socket.gaierror)

@@ -91,8 +91,9 @@ class Cache:
         return "HIT" if confirmed_ms and abs(age_ms) < age_ms_max else "MISS", max(0, age_ms)
 
     def _confirm(self, query: Query, own: Result, params: Params) -> tuple[Result, bool]:
-        """Read again after a barrier. Without a leader, keep the node's own result. Otherwise the
-        loss of an entry would fail a read that a hit would have served.
+        """Read the key again after a barrier. If no leader responds, return ``own`` instead.
+
+        A cache hit works without a leader, so a cache miss should not fail either.
         """
 
         def read(freshness: Freshness) -> Result:

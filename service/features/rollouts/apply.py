@@ -1,7 +1,7 @@
 """Applies the commands that begin, advance and end a rollout.
 
-The leader decides from the reports, which are not in the log. Its commands name the step or the
-version that it has seen, so a late or repeated command changes nothing.
+The leader decides from client reports, which are not in the log. Its commands name the rollout's
+step or version that it has seen, so a late or repeated command changes nothing.
 """
 
 from collections.abc import Sequence
@@ -33,7 +33,7 @@ from service.store.transaction import Transaction
 
 @refusable
 def start(transaction: Transaction, index: int, stamp_ms: int, command: StartRollout) -> int:
-    """Store the candidate, or write it if there are no steps. Return the number of its keys."""
+    """Start a rollout, and return how many keys it changes. Without steps, write them at once."""
     connection = transaction.open()
     keys = plan.changing(connection, command.prefix, command.keys)
     plan.check_start(connection, command, keys)
@@ -62,7 +62,7 @@ def start(transaction: Transaction, index: int, stamp_ms: int, command: StartRol
 
 @refusable
 def update(transaction: Transaction, index: int, stamp_ms: int, command: UpdateRollout) -> int:
-    """Store the progress, and give the candidate to the instances that the leader has chosen."""
+    """Store a rollout's progress, and which instances the leader has chosen to try the change."""
     rollout, connection = _active(transaction, command.id), transaction.open()
     if command.version != rollout.version or transaction.level < rows.EVIDENCE_LEVEL:
         return 0
@@ -83,7 +83,7 @@ def update(transaction: Transaction, index: int, stamp_ms: int, command: UpdateR
 
 @refusable
 def advance(transaction: Transaction, index: int, stamp_ms: int, command: AdvanceRollout) -> int:
-    """Begin the next step, at level 4."""
+    """Begin the next step of a rollout. Only feature level 4 uses this command."""
     rollout = _active(transaction, command.id, (TRYING, command.step))
     if rollout.step < len(rollout.steps) and not _gives_way(transaction, index, stamp_ms, rollout):
         others = (one for one in rows.active(transaction.open()) if one.id != rollout.id)
@@ -97,7 +97,7 @@ def advance(transaction: Transaction, index: int, stamp_ms: int, command: Advanc
 
 @refusable
 def write(transaction: Transaction, index: int, stamp_ms: int, command: WriteRollout) -> int:
-    """Write the keys, and begin to confirm them."""
+    """Write a rollout's keys after its trial, and move it to the state ``confirming``."""
     rollout = _active(transaction, command.id, (TRYING, command.step))
     is_checked = transaction.checks.is_current(command.checks_version, [rollout.prefix])
     if command.acl_index != transaction.acl_index() or not is_checked:
@@ -121,7 +121,7 @@ def write(transaction: Transaction, index: int, stamp_ms: int, command: WriteRol
 
 @refusable
 def promote(transaction: Transaction, index: int, stamp_ms: int, command: PromoteRollout) -> int:
-    """Skip what is left of the steps, or of the time for confirming."""
+    """Let a rollout skip its remaining steps. If its keys are already written, end it as done."""
     rollout = _active(transaction, command.id)
     if rollout.state == CONFIRMING:
         _end(transaction, index, rollout.ended(DONE, "it was promoted by hand", stamp_ms))
@@ -166,7 +166,7 @@ def _active(transaction: Transaction, id_: int, expected: tuple[str, int] | None
 
 
 def _gives_way(transaction: Transaction, index: int, stamp_ms: int, rollout: Rollout) -> bool:
-    """End a rollout if someone has written one of its keys. That write wins."""
+    """End a rollout if someone else has written one of its keys. Return whether it was ended."""
     if (key := plan.overwritten(transaction.open(), rollout)) is None:
         return False
     state = rows.cut_short(rollout, transaction.level)
@@ -184,7 +184,7 @@ def _store(
 ) -> None:
     """Store a rollout.
 
-    :param news: continues "rollout 812" in the list of changes; empty to add nothing there.
+    :param news: the text for the history, such as "was promoted"; empty to add nothing there.
     """
     connection = transaction.open()
     if not rollout.is_active and transaction.level >= history_rows.SHARES_LEVEL:

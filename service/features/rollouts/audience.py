@@ -24,7 +24,7 @@ ByPrefixes = dict[tuple[str, ...], dict[bytes, Seen]]
 
 
 def by_prefixes(view: View) -> ByPrefixes:
-    """Sort the processes once for all rollouts."""
+    """Group the processes by the prefixes that they read."""
     found: ByPrefixes = defaultdict(dict)
     for key, seen in view.processes.items():
         found[seen.process.report.prefixes][digest(*key)] = seen
@@ -34,7 +34,7 @@ def by_prefixes(view: View) -> ByPrefixes:
 def background(
     connection: Connection, rollout: Rollout, cluster: str, now: float, now_ms: int
 ) -> Background:
-    """Convert the start of a rollout and its earlier attempts to a monotonic clock.
+    """Find when a rollout began and when recent failed ones on its keys ran, on a monotonic clock.
 
     :param now: the time on this clock, in seconds.
     :param now_ms: the same moment, in milliseconds since 1970.
@@ -87,12 +87,15 @@ class Audience:
 
 
 def _cost_of_folders(keys: Iterable[str]) -> int:
-    """Merging makes the name of each folder of a key. So a very deep key counts as many keys."""
+    """Estimate the extra work of merging deeply nested keys, as a number of ordinary keys."""
     return sum(len(key) * key.count("/") // 200 for key in keys)
 
 
 class _Layers:
-    """Says whether a change gets through the prefixes of a process, of which later ones win."""
+    """Finds out whether a change alters the merged settings of a process.
+
+    A process merges several prefixes, so a key in a later prefix can override a changed key.
+    """
 
     def __init__(self, connection: Connection, prefix: bytes, keys: Sequence[NewValue]) -> None:
         self._connection = connection

@@ -67,8 +67,8 @@ class Decision(NamedTuple):
 class _Wait(NamedTuple):
     """Why a stage has not passed.
 
-    :param text: continues "waiting for".
-    :param lacking: the instances whose evidence is missing.
+    :param text: what the stage waits for, such as "web-1 to report".
+    :param lacking: the instances that have yet to report that they are healthy.
     """
 
     text: str
@@ -76,7 +76,7 @@ class _Wait(NamedTuple):
 
 
 class Evaluator:
-    """Follows one rollout.
+    """Decides from the instances' reports whether one rollout advances, waits or ends.
 
     :param stored: the last result of :meth:`records` that has reached the log.
     :param now: on the leader's monotonic clock, in seconds; the time of the first snapshot.
@@ -104,11 +104,11 @@ class Evaluator:
         self._begin_stage()
 
     def records(self) -> dict[bytes, FleetRecord]:
-        """The groups and the witnesses by their ids. Witnesses with a role get the candidate."""
+        """Return the records of all groups and instances by their ids, for replication."""
         return {**self._groups, **{one.id: one.record for one in self.fleet.witnesses.values()}}
 
     def evaluate(self, rollout: Rollout, snapshot: FleetSnapshot) -> Decision | None:
-        """Take in the reports. Return None while the state of the rollout stays as it is."""
+        """Process the latest reports, and return the rollout's next state; None if it stays."""
         elapsed, was_written = snapshot.now - self._now, self._rollout.written
         self._rollout, self._snapshot, self._now = rollout, snapshot, snapshot.now
         self.fleet.observe(rollout, snapshot)
@@ -137,7 +137,7 @@ class Evaluator:
         return Decision(WITHDRAWN, reason, _names(wait.lacking))
 
     def _begin(self) -> None:
-        """Find the baseline and the groups."""
+        """On the first evaluation, record the groups and how many instances are healthy."""
         rollout, present = self._rollout, self._present()
         if rollout.progress is None:  # release 1.1 has begun it, and has stored only names
             chosen = {one.name for one in rollout.chosen}
@@ -154,7 +154,7 @@ class Evaluator:
     # --- failures
 
     def _culprits(self) -> list[Witness]:
-        """The instances on which a withdrawal would rest."""
+        """Return the failing instances that count as a reason to withdraw the rollout."""
         found = []
         for members in self.fleet.groups.values():
             if not (bad := [one for one in members if one.failure or one.crashes]):
@@ -188,7 +188,7 @@ class Evaluator:
     # --- the stages before the write
 
     def _try(self) -> _Wait | None:
-        """Go through the stages until one has to wait."""
+        """Advance the trial as far as possible. Return what it waits for; None if it has passed."""
         while (wait := self._first_instances() or self._unheard()) is None:
             if self.progress.passed >= len(self._rollout.steps):
                 self._find_groups(GroupState.LATE)
@@ -201,14 +201,20 @@ class Evaluator:
         return wait
 
     def _unheard(self) -> _Wait | None:
-        """A new leader makes no batch before it knows which instances restart."""
+        """Return a reason to wait if some processes have not yet reported to this leader.
+
+        Only their reports tell whether they restart for a change, and so must get it in batches.
+        """
         unheard = [
             one for one in self._present() if not all(x.seen for x in one.processes.values())
         ]
         return _Wait(f"{_listed(unheard)} to report", unheard) if unheard else None
 
     def _first_instances(self) -> _Wait | None:
-        """Let one instance of each group bake. The very first one bakes alone."""
+        """Try the change on one instance of each group, beginning with a single group.
+
+        Return what this stage waits for; None if it has passed.
+        """
         if not self._in(GroupState.BAKED):
             self._find_groups(GroupState.PENDING)
         while trying := self._in(GroupState.TRYING) or self._next_groups():
@@ -229,7 +235,10 @@ class Evaluator:
         return self._in(GroupState.TRYING)
 
     def _first_instance(self, group: GroupRecord) -> _Wait | None:
-        """Return None when the group has baked, or was skipped."""
+        """Try the change on one instance of a group, and return what the group waits for.
+
+        Return None once the instance has stayed healthy for the bake time, or the group is skipped.
+        """
         members = self._present(group.id)
         if first := next((one for one in members if one.role is TrialRole.FIRST), None):
             if not first.was_healthy_after(first.changed_at + self._bake):
@@ -263,7 +272,11 @@ class Evaluator:
         return self._baking([first])
 
     def _step(self, step: str) -> _Wait | None:
-        """Spread the change. A percentage counts within each group, and a number over all."""
+        """Give the change to as many instances as a step asks for; return None once it has passed.
+
+        A step such as ``25%`` applies to each group, and a step such as ``3`` to all groups
+        together.
+        """
         groups = {one.id: self._present(one.id) for one in self._in(GroupState.BAKED)}
         everyone = [one for members in groups.values() for one in members]
         wanted = []
@@ -286,7 +299,10 @@ class Evaluator:
         return self._baking([one for one in chosen if one not in self._baked])
 
     def _batches(self) -> _Wait | None:
-        """Give the change to all programs that restart, so that the write restarts none."""
+        """Give the change, batch by batch, to the remaining instances that restart to apply it.
+
+        Otherwise they would all restart at once when the keys are written.
+        """
         short_lived = {one.id for one in self._in(GroupState.SHORT_LIVED)}
         members = [one for one in self._present() if one.restarts and one.group not in short_lived]
         joined_until = self._began_at + self._patience()
@@ -296,7 +312,10 @@ class Evaluator:
         return _restart_of(lacking) if lacking else None
 
     def _choose_in_batches(self, wanted: Iterable[Witness]) -> _Wait | None:
-        """Choose instances. Return a reason if some must wait for a batch of their group."""
+        """Give the change to ``wanted``. Instances that restart for it get it in batches per group.
+
+        Return a reason to wait if some instances are left for a later batch.
+        """
         by_group: dict[bytes, list[Witness]] = {}
         for one in wanted:
             if one.restarts:
@@ -313,7 +332,7 @@ class Evaluator:
         return wait
 
     def _free(self, members: Iterable[Witness]) -> list[Witness]:
-        """The instances that can try the change, the best one first."""
+        """Return the healthy instances that are not trying any change, the most suitable first."""
         free = (one for one in members if not one.role and one.id not in self._snapshot.busy)
         healthy = (one for one in free if one.is_healthy(self._now))
         return sorted(healthy, key=lambda one: one.rank(self._now))
@@ -331,7 +350,10 @@ class Evaluator:
     # --- the confirm time
 
     def _confirm(self) -> _Wait | None:
-        """Ask nearly all of each group for evidence from after the confirm time."""
+        """After the keys are written, return what the rollout waits for; None if it is confirmed.
+
+        Nearly all instances of each group must report as healthy after the confirm time has passed.
+        """
         moment = self._began_at + self.progress.confirm_ms / 1000
         if self._now < moment:
             return _Wait(CONFIRM_TIME)
@@ -356,7 +378,7 @@ class Evaluator:
         return None
 
     def _remarks(self) -> str:
-        """What the evidence does not cover."""
+        """Describe the skipped groups and the ignored failures, for the rollout's final message."""
         remarks = [
             f"the trial skipped the group {one.name}, because {_SKIPPED[one.state]}"
             for one in self._groups.values()
@@ -380,7 +402,10 @@ class Evaluator:
         self._groups[group] = replace(known, state=state, tries=known.tries + tries)
 
     def _find_groups(self, state: GroupState) -> None:
-        """Give a state to the new groups. A skipped group that is back gets another turn."""
+        """Record newly seen groups of instances with the given state.
+
+        With ``PENDING``, also retry the skipped groups that now have a healthy instance.
+        """
         for id_ in self.fleet.groups:
             if members := self._present(id_):
                 new = GroupRecord(id_, self.fleet.group_names.get(id_, members[0].name), state)
@@ -407,7 +432,9 @@ class Evaluator:
 
 
 def _restarting(members: Iterable[Witness]) -> list[Witness]:
-    """The chosen instances that are not yet healthy with the change, and have not failed."""
+    """Return the instances that are still restarting with the change: neither healthy
+    nor failed.
+    """
     chosen = (one for one in members if one.restarts and one.role)
     return [
         one

@@ -1,4 +1,4 @@
-"""Follows the reports of all processes that use the changed keys, and sorts them into witnesses.
+"""Tracks the processes that use a rollout's keys, and groups them into instances (witnesses).
 
 This module does no I/O. All times are seconds on the leader's monotonic clock.
 """
@@ -47,7 +47,7 @@ class FleetSnapshot(NamedTuple):
 
 
 class Background(NamedTuple):
-    """What is needed to interpret the reports.
+    """The facts that tell whether a reported revision or failure belongs to this rollout.
 
     :ivar cluster: the id of this cluster.
     :ivar started_at: the start of the rollout; ``NEVER`` if the old failures are already stored.
@@ -60,7 +60,7 @@ class Background(NamedTuple):
 
 
 class Fleet:
-    """The witnesses of a rollout.
+    """Tracks the health of all instances that use a rollout's keys. These are its *witnesses*.
 
     :ivar witnesses: by their ids. One that has left stays only if its failures still matter.
     :ivar groups: the witnesses by the ids of their groups.
@@ -82,7 +82,10 @@ class Fleet:
         self._left: set[bytes] = set()  # such an instance is not new when it comes back
 
     def observe(self, rollout: Rollout, snapshot: FleetSnapshot) -> None:
-        """Take in the reports. Ends come before starts, so a quick restart can't hide an end."""
+        """Update all instances from the latest reports.
+
+        Ended processes are handled before new ones, so that a quick restart can't hide a crash.
+        """
         self._rollout, self._now, self.missing = rollout, snapshot.now, set()
         if not snapshot.unreachable <= self._unreachable:
             self._listening_since = snapshot.now  # the clients of a dead node must find another
@@ -107,12 +110,15 @@ class Fleet:
             self._replace_the_dead(members, snapshot.busy)
 
     def size_with(self, processes: int) -> int:
-        """The memory for following a number of processes, in processes. Ended ones need less."""
+        """Estimate this object's memory if it tracks ``processes`` running processes.
+
+        The unit is the memory for one running process. An ended process counts as a fraction.
+        """
         traces = len(self._ended) + len(self._left) + len(self.group_names)
         return max(processes + len(self.missing), len(self.witnesses)) + traces // 8
 
     def is_exposed(self, witness: Witness) -> bool:
-        """Whether an instance may have got the change. It can die before it says so."""
+        """Whether an instance may have received the change, even if it has not reported so."""
         return bool(self._rollout.written or witness.role or witness.crashes)
 
     def _join(self, key: bytes, seen: Seen) -> None:
@@ -138,10 +144,10 @@ class Fleet:
         self._check_presence(witness)
 
     def _excuse(self, witness: Witness, failed_from: float, failed_until: float) -> None:
-        """Excuse an instance if its failure is an old one.
+        """Don't blame the rollout for an instance that was failing shortly before it began.
 
-        The failures of an earlier attempt are not, or else the second attempt would pass. An
-        instance that still suffers from that attempt counts as soon as it is healthy again.
+        Failures that began during an earlier rollout of these keys are not excused here. Otherwise
+        a bad change would pass on its second attempt.
         """
         _, started_at, attempts = self._background
         if (
@@ -194,7 +200,7 @@ class Fleet:
             witness.changed_at, witness.chosen_at = math.inf, now
 
     def _meaning(self, witness: Witness, report: Report) -> tuple[bool, str]:
-        """Whether a report comes from a process with the change, and the problem that it tells."""
+        """Return whether the reporting process runs the change, and its problem (empty if none)."""
         written, trial = self._rollout.written, report.trial
         has_change = 0 < written <= report.index and report.cluster in (
             "",
@@ -223,7 +229,9 @@ class Fleet:
             witness.crash(process, why, self._now, is_exposed=self.is_exposed(witness))
 
     def _check_presence(self, witness: Witness) -> None:
-        """Leaving is neither failure nor evidence. But it does not end a failure, either."""
+        """Mark an instance as gone if it has no process left, and forget it unless it
+        has failed.
+        """
         witness.is_present = bool(witness.processes) or self._now < witness.expected_until
         if witness.is_present:
             return
@@ -235,8 +243,10 @@ class Fleet:
                 del self.witnesses[witness.id]
 
     def _replace_the_dead(self, members: list[Witness], busy: Collection[bytes]) -> None:
-        """Let new instances take the places of failing ones that are gone, with their candidate and
-        their failures. So a crash loop is also noticed if each start has a new name.
+        """Let newly started instances replace failed instances of their group that are gone.
+
+        The new instance inherits the trial change and the failure counts. So a crash loop is
+        noticed even if the program has a new name after each start.
         """
         dead = [one for one in members if one.failure and not (one.is_present or one.is_hopeless)]
         if not dead:

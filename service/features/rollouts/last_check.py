@@ -31,7 +31,7 @@ class LastChecks:
         self._wanted: set[int] = set()
 
     def outcome(self, connection: Connection, rollout: Rollout, changes: Changes) -> Outcome | None:
-        """Begin a check, or fetch its outcome. After None, ask again in the next look."""
+        """Start a rollout's schema check, or fetch its result. None means to call again later."""
         checks, actor = schema_rows.checks(connection), rollout.origin.actor
         if not any(overlap(one, rollout.prefix) for one in checks.prefixes):
             return checks.version_for([rollout.prefix]), ""
@@ -45,7 +45,7 @@ class LastChecks:
         return self._begun.pop(actor)[1].result() if id_ == rollout.id and check.done() else None
 
     def end_look(self) -> None:
-        """Forget the outcomes for which this look has not asked."""
+        """Discard the finished checks that nobody has asked for since the previous call."""
         for actor, (id_, check) in list(self._begun.items()):
             if id_ not in self._wanted and check.done():
                 del self._begun[actor]
@@ -53,7 +53,7 @@ class LastChecks:
 
 
 def _isolated(state: Path, prefix: bytes, changes: Changes) -> Outcome:
-    """The child reads the state itself, so the agent needs memory for neither keys nor schemas."""
+    """Run the schema check in a child process, so that the agent loads no keys or schemas."""
     work = partial(_check, state, prefix, changes)
     try:
         return isolation.run_in_child(work, Budget(checking.FOLDER_SECONDS))

@@ -56,7 +56,7 @@ def changing(connection: Connection, prefix: bytes, keys: Iterable[NewValue]) ->
 
 
 def expiring(connection: Connection, prefix: bytes, keys: Iterable[NewValue]) -> list[NewValue]:
-    """Those new values that are already stored, but have a deadline; each with its flags."""
+    """Return the keys that already have the requested value, but have a TTL to remove."""
     if engine.level(connection) < rows.EVIDENCE_LEVEL:
         return []
     dated = (one for one in keys if ttl_rows.has_deadline(connection, prefix + one.name))
@@ -70,9 +70,9 @@ def expiring(connection: Connection, prefix: bytes, keys: Iterable[NewValue]) ->
 def contradicted(
     connection: Connection, is_kept: Callable[[bytes], bool], prefix: bytes
 ) -> dict[int, list[Difference]]:
-    """Find the candidates on trial that would change keys which a request wants to keep.
+    """Find the rollouts in their trial that would change keys which a new request wants to keep.
 
-    :returns: by the id of each such rollout, the way back from its candidate to the stored values.
+    :returns: for each rollout's id, the differences from its trial values to the stored values.
     """
     found: dict[int, list[Difference]] = {}
     for rollout in rows.active(connection):
@@ -111,19 +111,23 @@ def check_start(connection: Connection, command: StartRollout, keys: Sequence[Ne
 
 
 def busy(connection: Connection, rollouts: Iterable[Rollout]) -> set[bytes]:
-    """The ids of the instances that try a candidate. Each can try only one at a time."""
+    """The ids of the instances that try a rollout's change. Each can try only one at a time."""
     return {id_ for one in rollouts for id_ in rows.trying(connection, one)}
 
 
 def busy_names(rollouts: Iterable[Rollout]) -> set[str]:
-    """Like :func:`busy`, for the commands of level 4."""
+    """The names of the instances that try a rollout's change. Feature level 4 has no
+    instance ids.
+    """
     return {one.name for other in rollouts if other.state == rows.TRYING for one in other.chosen}
 
 
 def without_old_value(
     connection: Connection, prefix: bytes, keys: Iterable[NewValue]
 ) -> bytes | None:
-    """The first key whose replaced value the history would not keep, so that no revert is sure."""
+    """Return the first key that can't be reverted, because the history keeps no old
+    values of it.
+    """
     rules = history_rows.read_rules(connection)
     longest_first = sorted((one for one in rules if rows.overlap(one, prefix)), reverse=True)
     for key in (prefix + one.name for one in keys):

@@ -1,4 +1,4 @@
-"""Turns what the leader has found and chosen into commands, so that it outlasts the leader."""
+"""Turns a rollout's progress into log commands, so that the next leader can continue it."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
@@ -33,7 +33,9 @@ class Recorder:
         self.evaluator, self.version, self._stored = evaluator, version, stored
 
     def updates(self, rollout: Rollout, level: int, room: int) -> Iterator[RolloutCommand]:
-        """The commands after an evaluation. Level 4 can record only the beginning of a step.
+        """Return the commands that replicate what the last evaluation has changed.
+
+        Feature level 4 can record only the beginning of a step.
 
         :param level: the feature level of the cluster.
         :param room: the most bytes of records in one command.
@@ -57,11 +59,14 @@ class Recorder:
             yield UpdateRollout(rollout.id, self.version - 1, reached, changed, removed)
 
     def chosen(self) -> list[Witness]:
-        """The instances that get the candidate."""
+        """The instances that were chosen to try the change."""
         return [one for one in self.evaluator.fleet.witnesses.values() if one.role]
 
     def watched(self, room: int) -> list[Instance]:
-        """The instances that a leader of release 1.1 would have to watch after the write."""
+        """List the running instances without problems, in at most ``room`` bytes.
+
+        If a node of release 1.1 becomes the leader, it watches them after the keys are written.
+        """
         witnesses = self.evaluator.fleet.witnesses.values()
         return _instances((one for one in witnesses if one.processes and not one.problem), room)
 

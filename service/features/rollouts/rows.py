@@ -75,7 +75,7 @@ class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
         return self.state in (TRYING, CONFIRMING)
 
     def ended(self, state: str, reason: str, stamp_ms: int) -> "Rollout":
-        """The rollout after its end, without what only the leader has needed."""
+        """Return a copy that is marked as ended, without the data for tracking its instances."""
         chosen = [Instance(one.name, []) for one in self.chosen]
         return replace(
             self, state=state, reason=reason, ended_ms=stamp_ms, chosen=chosen, watched=[]
@@ -83,7 +83,7 @@ class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
 
 
 def cut_short(rollout: Rollout, level: int) -> str:
-    """The outcome of a rollout that ends without evidence, and leaves the keys as they are."""
+    """Return the final state for a rollout that stops early and reverts no keys."""
     if not rollout.written:
         return WITHDRAWN
     return UNCONFIRMED if level >= EVIDENCE_LEVEL else DONE
@@ -95,7 +95,7 @@ def overlap(one: AnyStr, other: AnyStr) -> bool:
 
 
 def purge(connection: Connection, name: bytes, tree: bool) -> None:
-    """Remove the candidates of ended rollouts that may contain a value of some keys."""
+    """Remove the stored values of ended rollouts that may include the purged key or prefix."""
     found = connection.execute(
         f"SELECT id, prefix FROM candidates CROSS JOIN rollouts USING (id) WHERE NOT {_ACTIVE}"
     )
@@ -138,7 +138,10 @@ def is_candidate(row: Any) -> bool:
 
 
 def attach(connection: Connection, first: int = 0, last: int = 1 << 62) -> None:
-    """Put the ended rollouts with steps in a range of ids under the rules of the history."""
+    """Register ended rollouts with the history, so that its limits of age and size remove them.
+
+    This affects the rollouts with steps whose ids are between ``first`` and ``last``.
+    """
     query = f"SELECT record FROM rollouts WHERE id BETWEEN ? AND ? AND has_steps AND NOT {_ACTIVE}"
     for (record,) in connection.execute(query, (first, last)):
         one = _RECORD.decode(record)
@@ -197,14 +200,14 @@ def numbers(connection: Connection) -> tuple[int, ...]:
 
 
 def fleet(connection: Connection, rollout: Rollout) -> dict[bytes, FleetRecord]:
-    """The groups and the witnesses of an active rollout, by their ids."""
+    """Read the records of an active rollout's groups and instances, by their ids."""
     query = "SELECT record FROM rollout_fleets WHERE rollout = ?"
     found = connection.execute(query, (rollout.id,)) if rollout.progress else ()
     return {one.id: one for one in (_FLEET_RECORD.decode(record) for (record,) in found)}
 
 
 def trying(connection: Connection, rollout: Rollout) -> set[bytes]:
-    """The ids of the instances that shall run a candidate. A rollout of level 4 has only names."""
+    """The ids of the instances chosen to try a rollout's change; their names at feature level 4."""
     if rollout.state != TRYING or rollout.progress is None:
         return set()
     query = "SELECT substr(key, 9) FROM rollout_fleets WHERE rollout = ? AND is_chosen = 1"
@@ -214,7 +217,7 @@ def trying(connection: Connection, rollout: Rollout) -> set[bytes]:
 def store_fleet(
     connection: Connection, id_: int, changed: Iterable[FleetRecord], removed: Iterable[bytes] = ()
 ) -> None:
-    """Add, replace and remove groups and witnesses of a rollout."""
+    """Add, replace and remove the records of a rollout's groups and instances."""
     start = id_.to_bytes(8)
     for one in changed:
         is_chosen = isinstance(one, WitnessRecord) and bool(one.role)

@@ -85,7 +85,7 @@ class Driver:
         self._term, self._looked_at = 0, 0.0
 
     async def step(self) -> float | None:
-        """Take one look. Return the seconds until the next one."""
+        """Evaluate all active rollouts once. Return the seconds until the next evaluation."""
         context = self._context
         if not context.read(rows.numbers)[0]:
             self._recorders = {}
@@ -146,7 +146,7 @@ class Driver:
         return commands
 
     def _give_way(self, rollout: Rollout, active: list[Rollout]) -> Decision | None:
-        """At the limit of processes, end a rollout if those of its token follow the most."""
+        """Decide to end a rollout if too many processes are tracked, and its token has the most."""
         if self._sizes.total() <= FOLLOWED_MAX:
             return None
         held = Counter[str]()
@@ -161,7 +161,10 @@ class Driver:
     def _recorder(
         self, connection: Connection, rollout: Rollout, now: float, now_ms: int
     ) -> Recorder:
-        """Begin again from the state if an update was lost, or came from another leader."""
+        """Return a rollout's recorder. Rebuild it from the state if their versions differ.
+
+        They differ if an update was lost, or came from another leader.
+        """
         known = self._recorders.get(rollout.id)
         if known is not None and known.version == rollout.version:
             return known
@@ -172,7 +175,10 @@ class Driver:
     def _write(
         self, connection: Connection, rollout: Rollout, keys: list[NewValue], room: int
     ) -> RolloutCommand | None:
-        """The command after the last stage of a trial; None while its check is running."""
+        """Return the command that writes a rollout's keys, or withdraws it if they break a schema.
+
+        Return None while the schema check is still running.
+        """
         changes = {rollout.prefix + one.name: one.value for one in keys}
         if (checked := self._checks.outcome(connection, rollout, changes)) is None:
             return None
@@ -190,7 +196,7 @@ class Driver:
 
 
 def _with_limits(decision: Decision, users: Audience, view: View) -> Decision:
-    """Add to an outcome what no instance could try."""
+    """Add caveats to a decision's reason: clients without a trial, and keys that nobody reads."""
     parts = [decision.reason]
     if decision.state != WITHDRAWN and (count := users.count_untried(view)):
         clients = "1 more client" if count == 1 else f"{count} more clients"

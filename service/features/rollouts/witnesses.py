@@ -31,7 +31,7 @@ class ProcessStatus:
     :ivar heard_at: when its last report arrived, plus the time in which its node took no reports.
     :ivar seen: this report; None if only an earlier leader has seen the process.
     :ivar passed_at: when it was last known to be healthy; ``NEVER`` if it has failed since.
-    :ivar problem: continues a sentence that begins with the name; empty if all is well.
+    :ivar problem: a phrase such as "rejected the change"; empty if all is well.
     """
 
     joined_at: float
@@ -43,14 +43,16 @@ class ProcessStatus:
     problem: str = ""
 
     def signed(self, text: str) -> str:
-        """Add the token to a text, because every client that may read the keys can report."""
+        """Append the accessor of the process's token to a text, so false reports can be traced."""
         accessor = self.seen.process.accessor if self.seen else ""
         return f"{text} (token {accessor})" if accessor else text
 
 
 @dataclass(slots=True, eq=False)
 class Witness:
-    """An instance. For the first fields, see :class:`service.domain.rollouts.WitnessRecord`.
+    """An application instance that uses a rollout's keys, with its processes and its health.
+
+    For the first fields, see :class:`service.domain.rollouts.WitnessRecord`.
 
     :ivar processes: by their digests, the oldest first.
     :ivar joined_at: ``NEVER`` if it was there at the leader's first look.
@@ -88,7 +90,7 @@ class Witness:
 
     @classmethod
     def restored(cls, one: WitnessRecord, now: float) -> "Witness":
-        """Continue with what an earlier leader has stored. All timers begin again."""
+        """Rebuild an instance from the record that a leader has stored. All timers begin again."""
         processes = {one.process: ProcessStatus(NEVER, now)} if one.process else {}
         kept = one.role, one.standing, one.failure, one.failures, one.crashes
         witness = cls(one.id, one.name, one.group, *kept, processes, chosen_at=now, failed_at=now)
@@ -98,37 +100,45 @@ class Witness:
 
     @property
     def record(self) -> WitnessRecord:
-        """What the next leader must know."""
+        """The part of this instance's state that is replicated, so a new leader can continue."""
         kept = self.role, self.standing, self.failure, self.failures, self.crashes
         return WitnessRecord(self.id, self.name, self.group, next(iter(self.processes), b""), *kept)
 
     @property
     def is_excused(self) -> bool:
-        """Whether it has failed without the change, and has not proven itself since."""
+        """Whether the instance's failures are ignored, because it was failing without
+        the change.
+        """
         return self.standing in (Standing.SICK, Standing.OLD_FAILURE)
 
     @property
     def is_hopeless(self) -> bool:
-        """Whether it has failed too often to recover."""
+        """Whether the instance has failed or crashed too often to count as healthy again."""
         return self.crashes > CRASHES_MAX or self.failures > FAILURES_MAX
 
     @property
     def problem(self) -> str:
-        """What one of its processes complains of now."""
+        """The first problem that a process of this instance now reports; empty if there is none."""
         return next((one.signed(one.problem) for one in self.processes.values() if one.problem), "")
 
     def can_begin(self, now: float) -> bool:
-        """Whether it has recently reported, and no problem. Its first check may still be due."""
+        """Whether the instance has reported recently and has no problem.
+
+        Unlike :meth:`is_healthy`, this does not require that a health check has passed.
+        """
         is_fresh = any(now - one.heard_at < FRESH_SECONDS for one in self.processes.values())
         return (is_fresh or now < self.expected_until) and not (self.failure or self.problem)
 
     def is_healthy(self, now: float) -> bool:
-        """Whether it has recently said that it is healthy."""
+        """Whether the instance has passed a health check, reported recently, and has no problem."""
         return any(one.passed_at > NEVER for one in self.processes.values()) and self.can_begin(now)
 
     def was_healthy_after(self, moment: float, *, with_change: bool = True) -> bool:
-        """Whether it has given evidence after a moment. Each process that ran then must have, so a
-        process that was killed holds the evidence back until its silence is noticed.
+        """Whether the instance has reported good health after ``moment``, by default with the
+        change.
+
+        Every process that ran at that moment must have done so. So a healthy process can't hide
+        that another one was killed.
         """
         has_evidence = False
         for one in self.processes.values():
@@ -139,13 +149,16 @@ class Witness:
         return has_evidence
 
     def choose(self, role: TrialRole, now: float) -> None:
-        """Give it the change. A first instance always counts."""
+        """Select this instance to try the change.
+
+        If it is the first of its group, its failures count even if it was failing before.
+        """
         self.role, self.chosen_at, self.distracted_until = role, now, NEVER
         if role is TrialRole.FIRST:
             self.standing = Standing.COUNTS
 
     def fail(self, why: str, now: float, *, is_exposed: bool) -> bool:
-        """Record a failure, and return whether it counts.
+        """Record a failure of this instance, and return whether it counts against the rollout.
 
         :param is_exposed: whether the instance may have got the change.
         """
@@ -166,7 +179,7 @@ class Witness:
             self.crashes, self.crashed_at = self.crashes + 1, process.reported_at
 
     def assess(self, now: float, *, is_exposed: bool) -> None:
-        """Draw the conclusions from the last reports of the processes."""
+        """Update the instance's health from the last reports of its processes."""
         processes = self.processes.values()
         if self.changed_at > now and any(x.has_change and x.passed_at > NEVER for x in processes):
             lagging = (one for one in processes if not one.has_change)
@@ -186,12 +199,17 @@ class Witness:
             self.failure = ""
 
     def has_lasted(self, seconds: float) -> bool:
-        """Whether it has been healthy for some time; with the change, if it was chosen."""
+        """Whether the instance has been healthy for ``seconds``; with the change, if it
+        tries it.
+        """
         since = max(self.healthy_at, self.changed_at if self.role else NEVER)
         return self.was_healthy_after(since + seconds, with_change=bool(self.role))
 
     def rank(self, now: float) -> tuple[bool, bool, int, str]:
-        """Sorts the instances whose trial would tell most to the front."""
+        """Return a sort key that puts the best instances for a trial first.
+
+        These have not failed, have a health check, and have reported recently.
+        """
         silent_seconds = max((now - one.heard_at for one in self.processes.values()), default=0)
         has_failed = self.is_excused or self.failures > 0
         return has_failed, not self.is_checked, int(silent_seconds), self.name

@@ -33,7 +33,7 @@ class Violation(NamedTuple):
     """A broken rule.
 
     :ivar key: the whole key. The names of the fields within a JSON value follow it after slashes.
-    :ivar rule: continues a sentence that begins with the key. It never contains the value.
+    :ivar rule: what is wrong, as a phrase to print after the key. It never contains the value.
     """
 
     key: bytes
@@ -44,7 +44,7 @@ class Violation(NamedTuple):
 
 
 class CheckResult(NamedTuple):
-    """The first :data:`VIOLATIONS_MAX` violations of schemas in the mode enforce, and in warn."""
+    """The first :data:`VIOLATIONS_MAX` violations that refuse a write, and those that only warn."""
 
     refusals: list[Violation]
     warnings: list[Violation]
@@ -218,7 +218,10 @@ def _violations(
     budget: Budget,
     ignored: tuple[str, ...] = (),
 ) -> Iterator[Violation]:
-    """:param complete: the folder whose keys are all among ``values``, if there is one."""
+    """Validate values against a schema within the budget, and yield the violations.
+
+    :param complete: the folder whose keys are all among ``values``, if there is one.
+    """
     from service.features.schemas import validation  # noqa: PLC0415 - see the module's docstring
 
     keys = {_relative(binding, key): value for key, value in values}

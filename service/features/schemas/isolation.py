@@ -1,7 +1,7 @@
-"""Runs a costly check in a child process, whose memory and time the kernel limits.
+"""Runs a costly schema check in a child process, whose memory and time the kernel limits.
 
-Starting a process takes far longer than an ordinary check. So a worker first tries a small input
-itself, for a time in which a check can't allocate much. The agent never does.
+Starting a process takes far longer than an ordinary check. So a web worker first tries a small
+input in its own process, with a short time limit. The agent always uses a child process.
 """
 
 import _thread

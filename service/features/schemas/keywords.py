@@ -1,7 +1,7 @@
-"""Adapts the validator of the library jsonschema.
+"""Adapts the validator of the library jsonschema to untrusted schemas.
 
-Each keyword first spends from the budget. Patterns use RE2, and references stay in the schema. In a
-folder whose keys are not all given, the rules across keys are left out.
+Each keyword checks the time limit before it runs. Patterns use RE2, and references can't leave the
+schema. If only some keys of a folder are validated, rules that span keys are skipped.
 """
 
 from collections.abc import Callable, Generator, Iterator
@@ -29,7 +29,7 @@ _FORMATTED_CHARACTERS_MAX = 10_000
 
 
 class Gathered(NamedTuple):
-    """A list or a map that was made of a folder, and the names of its parts."""
+    """A list or a map that was built from the keys of a folder, with the names of these keys."""
 
     value: Any
     names: list[str]
@@ -37,7 +37,7 @@ class Gathered(NamedTuple):
 
 
 class KeyReader(fields.Reader):
-    """Reads keys for one check.
+    """Builds a JSON document from keys, and validates it against a schema.
 
     :param scope: the folder whose keys are all given, with its slash. It is empty for the whole
         prefix, and None if there is no such folder.
@@ -58,15 +58,15 @@ class KeyReader(fields.Reader):
         return self._budget.matches(pattern, name)
 
     def is_complete(self, key: str) -> bool:
-        """Whether a folder is within the scope."""
+        """Whether this check has all keys of the folder ``key``, and not only some of them."""
         return self._scope is not None and f"{key}/".startswith(self._scope)
 
     def gathered(self, value: Any, key: str, names: list[str]) -> None:
-        """Remember a folder."""
+        """Record that the list or map ``value`` was built from the folder ``key``."""
         self.folders[id(value)] = Gathered(value, names, self.is_complete(key))
 
     def ignore(self, content: dict[str, Any], name: str, node: Any) -> None:
-        """Keep an unknown part, because the schema may forbid it."""
+        """Keep a key that the schema does not describe, so that the validator can reject it."""
         if isinstance(node, fields.Folder):
             node = {} if node.own is None else node.own.decode(errors="replace")
         content[name] = node
@@ -120,7 +120,10 @@ def _property_names(validator: Any, part: Any, value: Any, _schema: Any) -> _Err
 
 
 def _items(validator: Any, _part: Any, value: Any, schema: Any) -> _Errors:
-    """Check ``prefixItems`` and ``items``. A single key of a list has its place in its name."""
+    """Check ``prefixItems`` and ``items``.
+
+    If only some keys of a list are given, each key's name is its position in the list.
+    """
     reader, fixed = _reader.get(), schema.get("prefixItems", ())
     names = reader.folders[id(value)].names if reader.lacks_keys(value) else None
     for count, item in enumerate(value if isinstance(value, list) else ()):
@@ -135,7 +138,7 @@ def _prefix_items(validator: Any, parts: Any, value: Any, schema: Any) -> _Error
 
 
 def _unique_items(_validator: Any, wanted: bool, value: Any, _schema: Any) -> _Errors:
-    """The library compares all pairs of items."""
+    """Check ``uniqueItems`` with a set, because jsonschema's own check takes quadratic time."""
     if wanted and isinstance(value, list) and len(set(map(_canonical, value))) < len(value):
         yield ValidationError("")
 
@@ -174,7 +177,7 @@ def _has_format(form: str, text: str) -> bool:
 
 
 class _Alternatives:
-    """The validator for ``anyOf`` and ``oneOf``, which keep all errors of each alternative."""
+    """Wraps the validator to limit the errors that ``anyOf`` and ``oneOf`` collect per branch."""
 
     def __init__(self, validator: Any, keyword: Any) -> None:
         self._validator, self._keyword, self.evolve = validator, keyword, validator.evolve

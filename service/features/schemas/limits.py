@@ -25,7 +25,7 @@ class TooCostly(Exception):
 
 
 class Budget:
-    """An amount of processor time for the current thread. Waiting for a busy machine is free.
+    """A limit on the processor time of the current thread. Time spent waiting does not count.
 
     :param is_isolated: whether the kernel limits the memory of this process.
     """
@@ -41,11 +41,11 @@ class Budget:
         return self._end - time.thread_time()
 
     def deduct(self, seconds: float) -> None:
-        """Count the time of another process."""
+        """Subtract the processor time that a child process has used."""
         self._end -= seconds
 
     def spend(self, alternatives: int = 1) -> None:
-        """Call this before each small step.
+        """Check that the budget is not used up. Call this before each small step of a validation.
 
         :param alternatives: how many alternatives of a schema the step makes.
         :raises TooCostly: when the time is used up, or there are too many alternatives.

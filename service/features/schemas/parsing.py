@@ -35,7 +35,7 @@ _INSTEAD = {
 
 
 class Unusable(ValueError):
-    """The schema is invalid, or is not supported. The text continues "the schema can't be used"."""
+    """The schema is invalid, or is not supported. The message gives the reason."""
 
 
 class Parsed(NamedTuple):

@@ -1,4 +1,4 @@
-"""Checks keys against a schema, and words each broken rule as live settings do."""
+"""Checks keys against a schema, with the same error texts as the client library's settings."""
 
 from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
@@ -74,7 +74,7 @@ def describe(text: bytes, key: str, budget: Budget) -> tuple[str, str]:
 
 
 def _parsed(text: bytes) -> Parsed:
-    """A parsed schema can be 30 times as large as its text, so only few long ones are kept."""
+    """Parse a schema, with a cache. Few long ones are cached, as parsing can grow them 30-fold."""
     return _parse_short(text) if len(text) <= _SHORT_BYTES_MAX else _parse_long(text)
 
 
@@ -97,7 +97,7 @@ def _options_of(reader: KeyReader, options: list[Schema], key: str) -> list[Sche
 
 
 def _in_words(option: Schema) -> str:
-    """Such as ``a whole number from 1 to 32``."""
+    """Describe the values that a schema allows, such as ``a whole number from 1 to 32``."""
     kind = fields.expected([option]).removeprefix("must be ")
     names = {
         "string": ("minLength", "maxLength", "pattern"),

@@ -42,7 +42,7 @@ def expire(transaction: Transaction, index: int, stamp_ms: int, command: ExpireK
 
 
 def _check_level(transaction: Transaction) -> None:
-    """No leader appends these commands too early. If one did, only the entry would fail."""
+    """Reject the command if the cluster's feature level does not support TTLs yet."""
     if transaction.level < rows.LEVEL:
         raise CommandInvalid(f"deadlines need feature level {rows.LEVEL}")
 

@@ -105,7 +105,7 @@ class Survey(msgspec.Struct, frozen=True):
 
 
 class Served(msgspec.Struct, frozen=True):
-    """Tells the agent which requests a web worker has served in a step. There is no response."""
+    """Tells the agent which requests a worker has served in one interval. There is no response."""
 
     step: int
     traffic: Traffic

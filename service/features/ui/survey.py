@@ -110,7 +110,7 @@ class _Linger:
 
 
 class Surveyor:
-    """See the module's docstring. All methods run on the event loop's thread.
+    """Polls all members for the web UI's overview. Runs only on the event loop's thread.
 
     :param url: the address at which a browser reaches this node.
     """
@@ -144,7 +144,9 @@ class Surveyor:
         _drop_old(self._traffic)
 
     async def news(self, asked: AskNews) -> News:
-        """Respond to a web worker, and continue to watch the cluster."""
+        """Return new Raft events and the members' state to a worker, and keep polling
+        the members.
+        """
         self._record()
         self._polling.extend()
         survey = None
@@ -326,7 +328,10 @@ def _drop_old(traffic: dict[int, Traffic]) -> None:
 
 
 def _total_traffic(nodes: list[_Peer], steps: int) -> dict[int, Traffic]:
-    """The sums of the last complete steps. Steps before the start of the first node are omitted."""
+    """Sum the traffic of all nodes for each of the last ``steps`` complete time intervals.
+
+    Intervals before the start of the first node are omitted.
+    """
     # The numbers of the latest step need a moment to arrive from the other nodes.
     end = (now_ms() - int(3 * PAUSE_SECONDS * 1000)) // STEP_MS
     started = min(node.vitals.started_at_ms for node in nodes if node.vitals) // STEP_MS

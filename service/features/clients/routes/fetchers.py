@@ -36,7 +36,7 @@ def _set_up(shared: Services) -> None:
 
 
 class Fetchers:
-    """See the module's docstring."""
+    """Tells the agent about clients that watch keys but send no status reports."""
 
     def __init__(self, shared: Services) -> None:
         self._shared = shared

@@ -1,4 +1,4 @@
-"""``GET /v1/clients``: who runs what."""
+"""``GET /v1/clients``: lists the running applications and the revision that each one uses."""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
@@ -119,7 +119,7 @@ def list_clients(
 
 
 class _Scope(NamedTuple):
-    """What a process is compared with.
+    """The revision that a process must have reached to be listed as up to date.
 
     :param is_whole: False if the token may not read all prefixes of the process.
     """
@@ -227,8 +227,9 @@ def _joined(processes: list[Instance]) -> Instance:
 
 
 def _revision(instances: list[Instance], last_change: int) -> str:
-    """Name a revision only if it is the newest one for all instances. An instance follows its own
-    prefixes, which can have more or fewer keys than the request.
+    """Return "revision N" for the summary, or "their newest revision" if no single N fits.
+
+    Instances can watch different prefixes, so their newest revisions can differ.
     """
     current = {one.index for one in instances if one.state == CURRENT}
     newest = max([last_change, *current])

@@ -112,7 +112,10 @@ def _hidden(who: Authorizer, report: Report) -> str | None:
 
 
 def _clean(report: Report) -> None:
-    """Check a report. Long explanations are cut, because a refused process would look lost."""
+    """Validate a report, and sanitize its texts in place.
+
+    Long texts are cut instead of refused, because a process without reports would count as lost.
+    """
     _check_size("Name", len(report.name), "characters", 1, NAME_CHARACTERS_MAX)
     _check_size("Prefixes", len(report.prefixes), "entries", 1, PREFIXES_MAX)
     for prefix in report.prefixes:

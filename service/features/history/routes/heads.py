@@ -105,7 +105,9 @@ _DELETED = (
 
 
 def _examined(connection: Connection, ranges: Sequence[Range]) -> tuple[list[Range], bytes | None]:
-    """Cut ranges after :data:`EXAMINED_MAX` heads. Also return the first key that was cut off."""
+    """Shorten ranges to :data:`EXAMINED_MAX` keys with history. Also return the first
+    key left out.
+    """
     budget = EXAMINED_MAX
     for place, one in enumerate(ranges):
         condition, parameters = past.within([one])
@@ -152,7 +154,10 @@ def _newest_change(connection: Connection, key: bytes) -> documents.Attribution 
 
 
 def _kept_values(connection: Connection, who: Authorizer, prefix: bytes) -> str:
-    """Sum up the rules for a prefix. Rules for keys that the client may not read don't count."""
+    """Say which keys below a prefix keep their old values: ``all``, ``some`` or ``none``.
+
+    Retention rules for keys that the client may not read are ignored.
+    """
     rules = {
         one: keep for one, keep in rows.read_rules(connection).items() if not one or who.ranges(one)
     }

@@ -157,7 +157,7 @@ def _check_change(who: Authorizer, connection: Connection, index: int) -> None:
 
 
 def _check_size(who: Authorizer, connection: Connection, command: Revert | Rollback) -> bool:
-    """Refuse an undo that is too large for its token. Return whether its time must be counted."""
+    """Refuse an undo of more keys than the token may undo. Return whether to rate-limit it."""
     if who.may_on_all(WRITE, b""):
         return False
     keys, size = undo.measure(connection, command, TEAM_KEYS_MAX + 1)
@@ -230,8 +230,10 @@ def _outcome(command: Revert | Rollback, encoded: bytes) -> HistoryResult:
 
 
 def _report(index: int, count: int, exact: bool) -> JsonResponse[Undone]:
-    """Describe a change that was just made. It must not look as if it had failed, so the list of
-    keys stays empty if it can't be read.
+    """Create the response to a successful revert or rollback.
+
+    If the changed keys can't be read, their list stays empty, because an error would suggest that
+    the write has failed.
     """
 
     def query(who: Authorizer, connection: Connection) -> JsonResponse[Undone]:

@@ -37,11 +37,11 @@ class Batch(NamedTuple):
 
 
 class Restored(Refused):
-    """A restore has replaced the keys. No event describes this, so a stream can't cross it."""
+    """A stream can't continue, because a restore has replaced the keys without any events."""
 
 
 def check_resumable(connection: Connection, selection: Selection, after: int) -> None:
-    """Refuse an index unless the later events tell everything that has happened to some keys."""
+    """Raise ``Refused`` if a stream that resumes after the index ``after`` would miss changes."""
     restored = past.last_restore(connection)
     past.check_complete(connection, selection.ranges, max(restored, after))
     if after < restored:

@@ -165,7 +165,7 @@ class _Feed:
         self._pause: Latch[None] = Latch()
 
     def wake(self) -> None:
-        """Read the changes after the head soon. Never blocks."""
+        """Tell the feed's greenlet to look for new changes. Never blocks."""
         if self._resting:
             self._skip()
         self._dirty = True
@@ -205,8 +205,9 @@ class _Feed:
         self._resting = False
 
     def _step(self) -> bool:
-        """Send one batch at the head, and one to the streams that have waited longest behind the
-        head. Return False if there was nothing to do.
+        """Send one batch to the up-to-date streams, and one to the longest-waiting lagging streams.
+
+        Return False if there was nothing to do.
         """
         if was_dirty := self._dirty:
             self._advance()
@@ -216,7 +217,7 @@ class _Feed:
         return was_dirty or behind is not None
 
     def _advance(self) -> None:
-        """Move the head towards the end of the history."""
+        """Read the next new changes, and send them to the streams that are up to date."""
         head, reported = self._head, self._access.blocking.reported
         self._dirty, self._offset = False, None
         is_wanted = head in self._ready
@@ -231,8 +232,9 @@ class _Feed:
                 self._deliver(head, found.found)
 
     def _skip(self) -> None:
-        """Move the head past the reported changes of other keys. Otherwise each quiet feed would
-        have to search all changes of a busy cluster.
+        """Advance the feed's cursor without a read if only unwatched keys have changed.
+
+        Otherwise each quiet feed would have to search all changes of a busy cluster.
         """
         if self._dirty or self._offset is None:
             return

@@ -126,8 +126,10 @@ MomentParameter = Annotated[
 
 
 def select(who: Authorizer, prefix: bytes) -> Selection:
-    """The changes below a prefix that a client may see. The schemas and the rollouts of the folders
-    around the prefix belong to it. Changes without keys and folder belong only to the empty prefix.
+    """Select the changes below a prefix that a client may see.
+
+    This includes changes of schemas and rollouts in parent folders. Cluster-wide changes, such as
+    restores, are included only for a management token and the empty prefix.
     """
     around = (prefix[: slash.end()] for slash in re.finditer(b"/", prefix[:FOLDER_BYTES_MAX]))
     folders = tuple(one for one in around if who.may_on_all(READ, one))

@@ -81,8 +81,9 @@ def describe(rollout: Rollout) -> RolloutDocument:
 
 
 def for_release_1_1(document: RolloutDocument) -> RolloutDocument:
-    """The client of release 1.1 would wait for ever for the end of an unconfirmed rollout. But it
-    ends with an error if a rollout is done with failed instances.
+    """Show an ``unconfirmed`` rollout as ``done`` with failed instances, for clients of 1.1.
+
+    These clients don't know that state and would wait for ever. This way, they exit with an error.
     """
     if document["State"] == UNCONFIRMED:
         document["State"], document["Failed"] = DONE, document["Failed"] or document["Instances"]

@@ -1,4 +1,4 @@
-"""Gives the candidates to the chosen instances, in the responses to their reports."""
+"""Sends a rollout's change to the instances that try it, in the responses to their reports."""
 
 from functools import partial
 from sqlite3 import Connection
@@ -80,7 +80,10 @@ class _Active:
 
 
 def _receipt(index: int, offers: dict[str, _Offer], report: Report) -> Receipt:
-    """The report has shown that the process may read all keys below its prefixes."""
+    """Create the response to a report, with the change to try if the process was chosen.
+
+    The caller has already checked that the process may read all keys below its prefixes.
+    """
     receipt = Receipt(Index=index)
     for offer in offers.values() if report.rollouts else ():
         if not any(rows.overlap(offer.prefix, one) for one in report.prefixes):

@@ -124,11 +124,11 @@ def _execute(
 
 
 class _Planned(NamedTuple):
-    """A complete command, and what was found out on the way.
+    """The command that starts a rollout, with the details that a dry run shows.
 
     :param keys: the values that differ from the stored ones.
     :param expiring: see :func:`service.features.rollouts.plan.expiring`.
-    :param reversals: the differences to candidates on trial.
+    :param reversals: the trial changes of other rollouts that this request would undo.
     :param untried: the number of clients that get no trial.
     """
 
@@ -173,7 +173,7 @@ class _Planner:
                 raise denied(WRITE, "key", prefix + one.name)
 
     def check(self, _command: Write, _freshness: Freshness) -> Passed:
-        """See :data:`service.api.writes.Check`."""
+        """Plan and validate the rollout on an up-to-date state, just before it is proposed."""
         planned = self.read(self._plan)
         self.last = planned.command
         return Passed(planned.checks, warning_headers(planned.warnings), planned.command)
@@ -262,7 +262,9 @@ class _Planner:
         return found
 
     def _members(self, connection: Connection, users: audience.Audience) -> list[Witness]:
-        """The running instances, as the leader will see them. The present moment is 0."""
+        """Return the running instances that use the changed keys. Their times are
+        relative to now.
+        """
         now_ms = time.time_ns() // 10**6
         rollout = plan.started(self.command, past.now(connection) + 1, now_ms, 1)
         fleet = Fleet(audience.background(connection, rollout, self._cluster, 0, now_ms), (), 0)
@@ -290,7 +292,10 @@ class _Planner:
 
 
 def _check_share(who: Authorizer, connection: Connection, prefix: bytes) -> None:
-    """A rollout on the same keys does not count, because it can't stay beside the new one."""
+    """Refuse a new rollout if the token already has its share of the active rollouts.
+
+    Rollouts with an overlapping prefix are not counted, because they can't run beside the new one.
+    """
     others = (one for one in rows.active(connection) if not rows.overlap(one.prefix, prefix))
     taken = [x.origin.actor == who.accessor or who.may_on_all(WRITE, x.prefix) for x in others]
     if not shares.has_place(who, taken, plan.ACTIVE_MAX):

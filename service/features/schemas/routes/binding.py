@@ -177,7 +177,10 @@ def _too_many() -> Problem:
 
 
 def _existing(accessor: str, binding: Binding) -> list[Violation]:
-    """Check the stored values. The schema is already bound, so the request must not fail."""
+    """List the stored values that violate a newly bound schema.
+
+    A failed read is listed as a violation instead of raised, because the binding has succeeded.
+    """
 
     def read(who: Authorizer, connection: Connection) -> checking.Stored:
         if not who.may_on_all(READ, binding.prefix):

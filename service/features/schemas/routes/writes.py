@@ -61,7 +61,9 @@ class Checker:
             return call_in_thread(self._pool, work)
 
     def check(self, command: Write, freshness: Freshness) -> Passed:
-        """See :data:`service.api.writes.Check`."""
+        """Validate the values of a write. Raise ``RequestRefused`` if they break an enforced
+        schema.
+        """
         values = unchecked_values(command)
         keys = [key for key, _ in values]
 
