@@ -47,7 +47,7 @@ class Terms(NamedTuple):
             )
 
 
-class Seen(NamedTuple):
+class LockState(NamedTuple):
     """The key of a lock at one moment. A missing key looks like a free lock.
 
     :ivar cursor: a blocking query with this index waits for the next change.
@@ -105,7 +105,7 @@ class Claim:
         self.renewed_at = sent_at
         return True
 
-    def look(self, index: int = 0, seconds: float = 0) -> Seen:
+    def look(self, index: int = 0, seconds: float = 0) -> LockState:
         """Read the key. With an index, first wait up to ``seconds`` for a later change."""
         blocking = {"index": str(index), "wait": f"{max(seconds, 0.001):.3f}s"} if index else {}
         # A node adds up to a sixteenth to the wait.
@@ -115,10 +115,10 @@ class Claim:
         try:
             index = max(1, int(response.headers[answers.READ_INDEX_HEADER]))
             if response.status_code == 404:
-                return Seen(index)
+                return LockState(index)
             (row,) = self._node.json(response, list)
             holder = row.get("Session") or ""
-            return Seen(index, holder, row["Flags"], row["CreateIndex"], row["ModifyIndex"])
+            return LockState(index, holder, row["Flags"], row["CreateIndex"], row["ModifyIndex"])
         except (KeyError, ValueError, AttributeError) as error:
             raise ClientError(f"{self._node.url} sent a key that can't be read") from error
 

@@ -11,7 +11,7 @@ from typing import Self
 
 from kvorum.connection import Connection
 from kvorum.errors import UNKNOWN, ClientError, Conflict, LockLost, LockTimeout, Unreachable
-from kvorum.locks.claim import LOCK_FLAGS, Claim, Seen, Terms, now
+from kvorum.locks.claim import LOCK_FLAGS, Claim, LockState, Terms, now
 from kvorum.locks.tenure import Loss, Tenure, pause_seconds
 
 _WAIT_SECONDS = 5.0
@@ -138,11 +138,11 @@ class Lock:
     def _error(self, reason: str) -> LockLost:
         return LockLost(f"the lock {self.key!r} was lost: {reason}")
 
-    def _compete(self, claim: Claim) -> Seen:
+    def _compete(self, claim: Claim) -> LockState:
         """Try to acquire the lock until the timeout, and return the state of the locked key.
         Success is always confirmed by reading the key, so a lost response does no harm.
         """
-        give_up_at, seen, has_warned = now() + self._timeout, Seen(0), False
+        give_up_at, seen, has_warned = now() + self._timeout, LockState(0), False
         while not self._closed.is_set():
             try:
                 seconds = min(_WAIT_SECONDS, give_up_at - now())
@@ -159,7 +159,7 @@ class Lock:
                     raise
                 if not has_warned:
                     log.warning("still trying to get the lock %r: %s", self.key, error)
-                seen, obstacle, has_warned = Seen(0), str(error), True
+                seen, obstacle, has_warned = LockState(0), str(error), True
                 claim.renewed_at = -math.inf  # the session may be the problem
             if seen.flags != LOCK_FLAGS:
                 raise Conflict(
@@ -175,7 +175,7 @@ class Lock:
                 self._closed.wait(min(pause_seconds(), give_up_at - now()))
         raise ClientError(f"the lock {self.key!r} was closed before it was acquired")
 
-    def _attempt(self, claim: Claim, seen: Seen) -> Seen:
+    def _attempt(self, claim: Claim, seen: LockState) -> LockState:
         """Create or renew the session if necessary, and try to lock the key. A waiting client
         renews its session only here, so it causes no writes while another client holds the lock.
         """

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable
 
 from kvorum.errors import ClientError
-from kvorum.locks.claim import Claim, Seen, now
+from kvorum.locks.claim import Claim, LockState, now
 
 RENEWALS_PER_TTL = 5
 _GLANCE_SECONDS = 0.5
@@ -49,7 +49,7 @@ class Tenure:
     :ivar reason: why the lock is lost; empty while it is not.
     """
 
-    def __init__(self, claim: Claim, seen: Seen) -> None:
+    def __init__(self, claim: Claim, seen: LockState) -> None:
         self.claim, self.token = claim, seen.modify_index
         self.lost = Loss(self._is_overdue)
         self.reason = ""

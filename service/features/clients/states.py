@@ -19,7 +19,7 @@ UNHEALTHY = "unhealthy"
 _ENTRIES = msgspec.msgpack.Decoder(list[Entry])
 
 
-class Seen(NamedTuple):
+class LatestReport(NamedTuple):
     """The newest report of a process on any node. It may be the report of its exit.
 
     :param node: the name of the node that has received it.
@@ -33,7 +33,7 @@ class Seen(NamedTuple):
     silent_seconds: float
 
 
-class View:
+class ClusterReports:
     """The clients of the whole cluster.
 
     :ivar processes: by their accessor and their id.
@@ -41,7 +41,7 @@ class View:
     """
 
     def __init__(self, unreachable: list[str]) -> None:
-        self.processes: dict[tuple[str, str], Seen] = {}
+        self.processes: dict[tuple[str, str], LatestReport] = {}
         self.fetchers: list[Fetcher] = []
         self.unreachable = unreachable
 
@@ -51,7 +51,7 @@ class View:
             for entry in _ENTRIES.decode(chunk):
                 age = page.now - entry.received_at
                 if isinstance(entry, Process):
-                    seen = Seen(entry, page.node, age, page.heard - entry.heard_at)
+                    seen = LatestReport(entry, page.node, age, page.heard - entry.heard_at)
                     known = self.processes.setdefault((entry.accessor, entry.id), seen)
                     if known is not seen and _recency(seen) > _recency(known):
                         self.processes[entry.accessor, entry.id] = seen
@@ -59,7 +59,7 @@ class View:
                     self.fetchers.append(entry)
 
 
-def _recency(seen: Seen) -> tuple[int, bool, float]:
+def _recency(seen: LatestReport) -> tuple[int, bool, float]:
     return seen.process.report.sequence, seen.process.report.goodbye, -seen.silent_seconds
 
 

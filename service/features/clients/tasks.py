@@ -21,7 +21,14 @@ from service.features.clients.model import (
     Store,
     Survey,
 )
-from service.features.clients.states import LOST, STATES, UNHEALTHY, Revisions, View, ranges_of
+from service.features.clients.states import (
+    LOST,
+    STATES,
+    UNHEALTHY,
+    ClusterReports,
+    Revisions,
+    ranges_of,
+)
 from service.features.clients.table import GOODBYES_MAX, SHARDS, Table
 from service.features.history import rows
 from service.store.disk import engine
@@ -48,10 +55,10 @@ def register(context: FeatureContext) -> None:
     context.add_metrics(clients.numbers)
 
 
-async def view_of_cluster(context: FeatureContext) -> View:
+async def view_of_cluster(context: FeatureContext) -> ClusterReports:
     """Ask all members for their clients. This function is for the tasks of other features."""
     survey: Survey = await context.ask(AskSurvey())
-    view = View(survey.unreachable)
+    view = ClusterReports(survey.unreachable)
     for page in survey.pages:
         view.add(page)
         await asyncio.sleep(0)

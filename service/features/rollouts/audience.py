@@ -10,7 +10,7 @@ from kvorum.live.models import fields
 from service.domain.acl.authorizer import Range
 from service.domain.rollouts import NewValue
 from service.features.clients.model import LOST_SECONDS, Report, digest
-from service.features.clients.states import Seen, View
+from service.features.clients.states import ClusterReports, LatestReport
 from service.features.history import past
 from service.features.rollouts import rows
 from service.features.rollouts.fleet import OLD_SECONDS, Background
@@ -19,11 +19,11 @@ from service.features.rollouts.rows import Rollout
 NAMES_MAX = 200_000
 """The number of keys that are read to find out whether later prefixes override a change."""
 
-ByPrefixes = dict[tuple[str, ...], dict[bytes, Seen]]
+ByPrefixes = dict[tuple[str, ...], dict[bytes, LatestReport]]
 """The last report of each process, by its prefixes and its digest."""
 
 
-def by_prefixes(view: View) -> ByPrefixes:
+def by_prefixes(view: ClusterReports) -> ByPrefixes:
     """Group the processes by the prefixes that they read."""
     found: ByPrefixes = defaultdict(dict)
     for key, seen in view.processes.items():
@@ -59,12 +59,12 @@ class Audience:
         self, connection: Connection, known: ByPrefixes, prefix: bytes, keys: Sequence[NewValue]
     ) -> None:
         self._prefix, self._layers = prefix, _Layers(connection, prefix, keys)
-        self._all: dict[bytes, Seen] = {}
+        self._all: dict[bytes, LatestReport] = {}
         for prefixes in filter(self._layers.are_affected, known):
             self._all |= known[prefixes]
         self.processes = {key: one for key, one in self._all.items() if one.process.report.rollouts}
 
-    def count_untried(self, view: View) -> int:
+    def count_untried(self, view: ClusterReports) -> int:
         """The number of clients that get no trial, because they don't report or have opted out."""
         keys = Range.below(self._prefix)
         fetchers = (one for one in view.fetchers if any(map(keys.shared_with, one.ranges)))

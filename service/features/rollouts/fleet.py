@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from service.domain.rollouts import Standing, TrialRole, WitnessRecord
 from service.features.clients.model import LOST_SECONDS, Report
-from service.features.clients.states import Seen
+from service.features.clients.states import LatestReport
 from service.features.rollouts.rows import Rollout
 from service.features.rollouts.witnesses import (
     FRESH_SECONDS,
@@ -40,7 +40,7 @@ class FleetSnapshot(NamedTuple):
     """
 
     now: float
-    processes: Mapping[bytes, Seen]
+    processes: Mapping[bytes, LatestReport]
     goodbyes: Collection[bytes] = ()
     unreachable: frozenset[str] = frozenset()
     busy: Collection[bytes] = ()
@@ -121,7 +121,7 @@ class Fleet:
         """Whether an instance may have received the change, even if it has not reported so."""
         return bool(self._rollout.written or witness.role or witness.crashes)
 
-    def _join(self, key: bytes, seen: Seen) -> None:
+    def _join(self, key: bytes, seen: LatestReport) -> None:
         report, reported_at = seen.process.report, self._now - seen.age_seconds
         joined_at = NEVER if self._now == self._began_at else reported_at
         new = Witness(report.instance_id, report.name, report.group_id, joined_at=joined_at)
@@ -157,7 +157,7 @@ class Fleet:
         ):
             witness.standing = Standing.OLD_FAILURE
 
-    def _follow(self, witness: Witness, key: bytes, seen: Seen | None) -> None:
+    def _follow(self, witness: Witness, key: bytes, seen: LatestReport | None) -> None:
         """Update a process, and remove it if it has ended."""
         process = witness.processes[key]
         known = process.seen and process.seen.process.report
@@ -182,7 +182,7 @@ class Fleet:
         del witness.processes[key]
         self._ended[key], witness.ended_at = report.sequence if report else -1, process.reported_at
 
-    def _read(self, witness: Witness, process: ProcessStatus, seen: Seen) -> None:
+    def _read(self, witness: Witness, process: ProcessStatus, seen: LatestReport) -> None:
         report, now = seen.process.report, self._now
         if process.seen is None:
             self.group_names[witness.group] = report.group_name

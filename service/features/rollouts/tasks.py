@@ -18,7 +18,7 @@ from service.domain.quoting import quote_start
 from service.domain.rollouts import EndRollout, NewValue, RolloutCommand, WriteRollout
 from service.errors import StateUnreadable
 from service.features.clients.model import AskGoodbyes
-from service.features.clients.states import View
+from service.features.clients.states import ClusterReports
 from service.features.clients.tasks import view_of_cluster
 from service.features.history.rows import LEVEL
 from service.features.rollouts import audience, plan, rows
@@ -108,7 +108,7 @@ class Driver:
         return max(PAUSE_SECONDS, (time.process_time() - worked_at) / BUSY_SHARE)
 
     def _decide(
-        self, view: View, common: FleetSnapshot, now_ms: int, connection: Connection
+        self, view: ClusterReports, common: FleetSnapshot, now_ms: int, connection: Connection
     ) -> list[RolloutCommand]:
         active, known = rows.active(connection), audience.by_prefixes(view)
         self._recorders = {
@@ -195,7 +195,7 @@ class Driver:
         )
 
 
-def _with_limits(decision: Decision, users: Audience, view: View) -> Decision:
+def _with_limits(decision: Decision, users: Audience, view: ClusterReports) -> Decision:
     """Add caveats to a decision's reason: clients without a trial, and keys that nobody reads."""
     parts = [decision.reason]
     if decision.state != WITHDRAWN and (count := users.count_untried(view)):

@@ -8,7 +8,7 @@ import math
 from dataclasses import dataclass, field
 
 from service.domain.rollouts import Standing, TrialRole, WitnessRecord
-from service.features.clients.states import Seen
+from service.features.clients.states import LatestReport
 
 NEVER = -math.inf
 FRESH_SECONDS = 15.0
@@ -36,7 +36,7 @@ class ProcessStatus:
 
     joined_at: float
     heard_at: float
-    seen: Seen | None = None
+    seen: LatestReport | None = None
     reported_at: float = NEVER
     passed_at: float = NEVER
     has_change: bool = False

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from service.domain.rollouts import FleetRecord, StartRollout, TrialRole
 from service.features.clients.model import LOST_SECONDS, Process, Report
-from service.features.clients.states import Seen
+from service.features.clients.states import LatestReport
 from service.features.rollouts import plan
 from service.features.rollouts.evaluation import Decision, Evaluator
 from service.features.rollouts.fleet import Background, Fleet, FleetSnapshot
@@ -113,7 +113,7 @@ class Cluster:
     def _snapshot(self) -> FleetSnapshot:
         now, heard = self.now, self.now - self._deaf_seconds
         processes = {
-            key: Seen(one, "", now - one.received_at, heard - one.heard_at)
+            key: LatestReport(one, "", now - one.received_at, heard - one.heard_at)
             for key, one in self._entries.items()
             if not (one.report.goodbye and now - one.received_at > LOST_SECONDS)
         }

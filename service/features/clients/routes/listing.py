@@ -31,9 +31,9 @@ from service.features.clients.states import (
     REJECTED,
     STATES,
     UNHEALTHY,
+    ClusterReports,
+    LatestReport,
     Revisions,
-    Seen,
-    View,
     ranges_of,
 )
 from service.features.history.web import queries
@@ -141,7 +141,7 @@ class _Listing:
         self._keys = keys
         self._revisions = revisions
 
-    def document(self, view: View) -> Instances:
+    def document(self, view: ClusterReports) -> Instances:
         scope_of = cache(self._scope)
         by_id: dict[bytes, list[Instance]] = defaultdict(list)
         for seen in view.processes.values():
@@ -169,7 +169,7 @@ class _Listing:
         self.is_filtered |= not is_whole
         return _Scope(self._revisions.of(ranges if is_whole else shared), is_whole)
 
-    def _process(self, seen: Seen, scope: _Scope) -> Instance:
+    def _process(self, seen: LatestReport, scope: _Scope) -> Instance:
         report = seen.process.report
         state = self._revisions.state(report, seen.silent_seconds, scope.revision)
         shown = partial(

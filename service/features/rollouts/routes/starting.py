@@ -29,7 +29,7 @@ from service.domain.effects import Checks
 from service.domain.rollouts import Instance, NewValue, StartRollout, TrialRole
 from service.errors import BackendError
 from service.features.clients.queries import current_view
-from service.features.clients.states import View
+from service.features.clients.states import ClusterReports
 from service.features.history import past
 from service.features.history.errors import CHANGED_SINCE, Refused
 from service.features.history.past import Difference
@@ -152,7 +152,7 @@ class _Planner:
         self.command = self.last = command
         self.prune, self._dry_run = prune, dry_run
         self._entry_bytes_max = services().settings.raft_proposal_bytes_max
-        self._view, self._cluster = View([]), services().backend.node_state.cluster_id
+        self._view, self._cluster = ClusterReports([]), services().backend.node_state.cluster_id
 
     def is_permitted(self, who: Authorizer) -> bool:
         with suppress(RequestRefused):
