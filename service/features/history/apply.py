@@ -24,6 +24,9 @@ from service.store.changes import Notice
 from service.store.registry import Apply, StatePart
 from service.store.transaction import Transaction
 
+COLLECTED_VALUE_BYTES_MAX = 8 * 1024
+"""An undo writes a longer value at once, because collected puts are in memory three times."""
+
 
 def refusable(execute: Callable[[Transaction, int, int, Any], int]) -> Apply:
     """Decorate a command's handler, so that its count or its ``Refused`` becomes the result.
@@ -54,6 +57,8 @@ def write_old_values(
             transaction.delete(index, stamp_ms, step.key)
         else:
             transaction.put(index, step.key, content.value or b"", content.flags)
+            if len(content.value or b"") > COLLECTED_VALUE_BYTES_MAX:
+                transaction.open()  # writes the collected puts
     return len(steps)
 
 

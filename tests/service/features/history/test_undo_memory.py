@@ -1,0 +1,26 @@
+"""The memory for an undo does not grow with the size of the change."""
+
+import tracemalloc
+from contextlib import closing
+from pathlib import Path
+
+from service.domain.commands import KvDeleteTree, KvPut, RaiseLevel
+from service.domain.history import Revert
+from tests.support.state_node import Node, entry
+
+
+def test_a_revert_of_many_large_values_holds_only_few_at_once(tmp_path: Path) -> None:
+    """Otherwise one small request could use up the memory of all nodes."""
+    value = bytes(200_000)
+    with closing(Node(tmp_path)) as node:
+        puts = (KvPut(b"app/%d" % number, value) for number in range(50))
+        node.apply(RaiseLevel(5), *puts, KvDeleteTree(b"app/"))
+        deleted = node.machine.applied()[0]
+        tracemalloc.start()
+        try:
+            node.machine.apply([(deleted + 1, 1, entry(Revert(deleted)))])
+            peak = tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+        assert node.reader.get(b"app/49").row.value == value
+    assert peak < 20 * len(value)
