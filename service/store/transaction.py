@@ -193,7 +193,9 @@ class Transaction:
     def requests(self) -> idempotency.Requests:
         """Return the requests that have idempotency keys."""
         if self._requests is None:
-            self._requests = idempotency.Requests(self._connection, self.idempotency_keys)
+            self._requests = idempotency.Requests(
+                self._connection, self.idempotency_keys, self.level
+            )
         return self._requests
 
     def set_all(self, index: int, operations: Sequence[TxnOperation]) -> list[Row]:
@@ -305,14 +307,14 @@ class Transaction:
         """
         if level > self.level:
             schema.raise_level(self.open(), self._declared, level)
-            self.level = level
+            self.level, self._requests = level, None
 
     def skip_indexes(self, count: int) -> None:
         """Add ``count`` to the data indexes of all later entries."""
         connection = self.open()
         self.offset += count
         index_offset.store(connection, self.offset)
-        idempotency.shift(connection, count)
+        idempotency.shift(connection, count, self.level)
 
     def changed(self, table: str) -> None:
         """Record that a table has changed, so that blocking queries on this table return."""

@@ -34,7 +34,8 @@ def execute(
         if known.digest != command.digest:
             return OnceResult(index, Verdict.OTHER, first_index=known.first_index)
         return OnceResult(index, Verdict.AGAIN, known.result, known.memo, known.first_index)
-    if command.since is not None and command.since < requests.forgotten_up_to():
+    is_too_old = command.since is not None and command.since < requests.forgotten_up_to()
+    if is_too_old or requests.was_evicted(command.key, owner):
         return OnceResult(index, Verdict.FORGOTTEN)
     result = encode(_settled(view, index, command, apply(command.command)))
     request = idempotency.Remembered(index, command.digest, result, command.memo)

@@ -24,6 +24,7 @@ from service.domain.entries import Row
 from service.domain.redaction import summary
 from service.domain.results import decode_txn
 from service.store import statements
+from service.store.rows import evicted_requests
 
 PURGED = b""
 """Replaces a result that contained a purged value."""
@@ -70,7 +71,7 @@ _START = f"end_bytes - length(id) - length(result) - length(memo) - {ROW_BYTES}"
 _NEWEST = f"SELECT first_index, {_START}, end_bytes FROM requests ORDER BY first_index DESC LIMIT 1"
 _USED = """
     SELECT json_group_array(value) FROM json_each(?)
-    WHERE EXISTS (SELECT 1 FROM requests WHERE id >= value AND id < value || char(11))
+    WHERE EXISTS (SELECT 1 FROM {} WHERE id >= value AND id < value || char(11))
 """
 _NOTE_CUT = f"""
     REPLACE INTO table_indexes SELECT '{TABLE}', first_index FROM requests WHERE first_index <
@@ -109,6 +110,10 @@ def find(connection: Connection, key: str, owner: str = "") -> Remembered | None
     return Remembered(*found) if found else None
 
 
+def _tables(level: int) -> list[str]:
+    return [TABLE, evicted_requests.TABLE] if level >= evicted_requests.LEVEL else [TABLE]
+
+
 def _id(key: str, owner: str) -> str:
     return f"{key}\n{owner}" if owner else key
 
@@ -129,15 +134,19 @@ class Requests:
     if each command had been written by itself, however a node divides the log into batches.
 
     :param keys: the idempotency keys to look up in advance. Any other key costs an extra query.
+    :param level: the feature level of the state.
     """
 
-    def __init__(self, connection: Connection, keys: Sequence[str]) -> None:
+    def __init__(self, connection: Connection, keys: Sequence[str], level: int) -> None:
+        self._notes_evicted = level >= evicted_requests.LEVEL
         self._connection = connection
         self._new: set[str] = set()
         # Only a damaged command has other characters. Its key could be the id of another row.
         if "".join(keys).isprintable():
-            (used,) = connection.execute(_USED, (json.encode(keys).decode(),)).fetchone()
-            self._new = set(keys).difference(json.decode(used))
+            self._new, listed = set(keys), json.encode(keys).decode()
+            for table in _tables(level):
+                (used,) = connection.execute(_USED.format(table), (listed,)).fetchone()
+                self._new.difference_update(json.decode(used))
         self._newest: _Newest | None = None
         self._rows: list[tuple[object, ...]] = []
         self._index_min = self._start_min = 0
@@ -148,6 +157,13 @@ class Requests:
             return None
         self.flush()
         return find(self._connection, key, owner)
+
+    def was_evicted(self, key: str, owner: str) -> bool:
+        """Whether a token has used a key for which :meth:`find` has just found no result."""
+        if key in self._new or not self._notes_evicted:
+            return False
+        query = f"SELECT 1 FROM {evicted_requests.TABLE} WHERE id = ?"
+        return bool(self._connection.execute(query, (_id(key, owner),)).fetchall())
 
     def forgotten_up_to(self) -> int:
         """Return the index of the newest removed request; 0 if none was removed."""
@@ -184,7 +200,11 @@ class Requests:
             statements.unbind(self._connection, statement, len(values), values[3::6])
         limits = self._index_min, self._start_min
         if any(limits) and execute(_NOTE_CUT, limits).rowcount:
+            if self._notes_evicted:
+                evicted_requests.add(self._connection, execute(_CUT).fetchone()[0])
             execute(f"DELETE FROM requests WHERE first_index <= ({_CUT})")
+        if self._notes_evicted and self._index_min:
+            evicted_requests.expire(self._connection, self._index_min)
         self._rows, self._newest = [], None
         self._index_min = self._start_min = 0
 
@@ -200,10 +220,11 @@ def _insert(rows: int) -> str:
     return f"INSERT INTO requests (id, first_index, digest, result, memo, end_bytes) VALUES {marks}"
 
 
-def shift(connection: Connection, count: int) -> None:
+def shift(connection: Connection, count: int, level: int) -> None:
     """Add ``count`` to the index of each request, because a restore skips so many indexes.
     Otherwise the requests would seem old, and would be removed too early.
     """
     # The negative numbers prevent two rows from having the same primary key in between.
-    connection.execute("UPDATE requests SET first_index = -first_index")
-    connection.execute("UPDATE requests SET first_index = ? - first_index", (count,))
+    for table in _tables(level):
+        connection.execute(f"UPDATE {table} SET first_index = -first_index")
+        connection.execute(f"UPDATE {table} SET first_index = ? - first_index", (count,))

@@ -7,7 +7,7 @@ from sqlalchemy import Column, Integer, LargeBinary, Text, UniqueConstraint
 
 from service.domain.acl.records import Record
 from service.domain.entries import Session
-from service.store.rows import acl, idempotency, internal_values, sessions
+from service.store.rows import acl, evicted_requests, idempotency, internal_values, sessions
 from service.store.tables import Now, OnRestore, RecordKind, StateTable, strict_table
 
 _CLEAR_ACL_INDEXES = "DELETE FROM table_indexes WHERE name = 'acl' OR name LIKE 'acl-%'"
@@ -107,6 +107,17 @@ REQUESTS = StateTable(
     purge=idempotency.purge,
 )
 
+EVICTED_REQUESTS = StateTable(
+    strict_table(
+        evicted_requests.TABLE,
+        Column("first_index", Integer, primary_key=True),
+        Column("id", Text, nullable=False, index=True),
+        Column("owner", Text, nullable=False, index=True),
+    ),
+    level=evicted_requests.LEVEL,
+    on_restore=OnRestore.KEEP,
+)
+
 INTERNAL_VALUES = StateTable(
     strict_table(
         "notes",
@@ -120,4 +131,4 @@ INTERNAL_VALUES = StateTable(
 """Values that only the nodes use. No client can read them."""
 
 
-TABLES = [SESSIONS, LOCK_DELAYS, REQUESTS, ACL_RECORDS, INTERNAL_VALUES]
+TABLES = [SESSIONS, LOCK_DELAYS, REQUESTS, EVICTED_REQUESTS, ACL_RECORDS, INTERNAL_VALUES]

@@ -29,7 +29,7 @@ from service.domain.origin import Origin
 from service.domain.results import OnceResult, Verdict, WriteResult
 from service.features.state import REGISTRY
 from service.store.machine import KvMachine
-from service.store.rows import idempotency
+from service.store.rows import evicted_requests, idempotency
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -86,6 +86,23 @@ def test_keys_are_forgotten_after_enough_log_entries(node: Node) -> None:
     assert ask(node.machine, once("a", KvDelete(b"none"), entries=3))[0].verdict is Verdict.FIRST
 
 
+def test_a_token_that_fills_the_table_cannot_make_another_write_twice(
+    make_node: Callable[[str], Node], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only its own keys and expired keys are forgotten, however a node divides the log."""
+    monkeypatch.setattr(evicted_requests, "KEYS_MAX", 3)
+    shop, blog = (KvPut(b"k", b"v", origin=Origin(actor=one)) for one in ("shop", "blog"))
+    flood = [once(str(number), blog, size=500) for number in range(10)]
+    log = [once("a", shop), RaiseLevel(5), once("b", shop), *flood]
+    log += [once("b", shop), flood[0], once("b", shop, entries=5)]
+    together, singly = make_node("together").machine, make_node("singly").machine
+    answers = apply(together, *log)
+    assert answers == [apply(singly, one)[0] for one in log]
+    assert together.digest() == singly.digest()
+    verdicts = [results.decode_once(one).verdict for one in answers[-3:]]
+    assert verdicts == [Verdict.FORGOTTEN, Verdict.FIRST, Verdict.FIRST]
+
+
 def test_oldest_keys_are_forgotten_at_the_byte_limit(node: Node) -> None:
     """The oldest go when all together are too long; the newest stays however long it is."""
     size = 3 * (idempotency.ROW_BYTES + 40)
@@ -101,7 +118,7 @@ def test_oldest_keys_are_forgotten_at_the_byte_limit(node: Node) -> None:
     assert kept[-1] == 9
     assert 2 <= len(kept) <= 4
     assert kept == list(range(kept[0], 10))
-    assert idempotency.Requests(node.machine._connection, []).forgotten_up_to() == kept[0]
+    assert idempotency.Requests(node.machine._connection, [], 1).forgotten_up_to() == kept[0]
     ask(node.machine, once("long", Txn([TxnOperation("get", b"k")]), size=1))
     assert [key for (key,) in node.machine._connection.execute("SELECT id FROM requests")] == [
         "long"

@@ -1,0 +1,31 @@
+"""Remembers each token's last idempotency keys whose results were removed for lack of space.
+
+All tokens share the space for results. Without this table, a token that fills the space could make
+the repeated write of another token take effect twice.
+"""
+
+from sqlite3 import Connection
+
+LEVEL, TABLE = 5, "evicted_requests"
+KEYS_MAX = 1_000
+"""For each token. A change needs a new feature level."""
+
+_ADD = f"""
+    INSERT INTO {TABLE} SELECT first_index, id, substr(id, instr(id, char(10)) + 1) FROM requests
+    WHERE first_index <= ? AND instr(id, char(10)) RETURNING owner
+"""
+_TRIM = f"""
+    DELETE FROM {TABLE} WHERE owner = ?1 AND first_index <=
+        (SELECT first_index FROM {TABLE} WHERE owner = ?1 ORDER BY 1 DESC LIMIT 1 OFFSET ?2)
+"""
+
+
+def add(connection: Connection, up_to: int) -> None:
+    """Note the requests of tokens up to an index, before they are removed."""
+    for (owner,) in set(connection.execute(_ADD, (up_to,))):
+        connection.execute(_TRIM, (owner, KEYS_MAX))
+
+
+def expire(connection: Connection, before: int) -> None:
+    """Forget the requests below an index."""
+    connection.execute(f"DELETE FROM {TABLE} WHERE first_index < ?", (before,))
