@@ -1,4 +1,4 @@
-"""Explains why the kernel may have killed a process, with the facts from this process's cgroup."""
+"""Reads the memory limit of the cgroup, and explains why the kernel may have killed a process."""
 
 import re
 from collections.abc import Iterator
@@ -9,23 +9,31 @@ _ADVICE = "a node needs at least 256 MB of memory; see docs/operations/nodes.md#
 _NO_LIMIT_BYTES = 1 << 60  # cgroup v1 writes a huge number for "no limit"
 
 
+def limit_bytes(root: Path = Path("/")) -> int | None:
+    """The lowest memory limit of this process's cgroups; None if there is none.
+
+    :param root: the directory that contains ``proc`` and ``sys``.
+    """
+    names = "memory.max", "memory.limit_in_bytes"
+    texts = (_read(group / name) for group in _groups(root) for name in names)
+    limits = (int(one) for one in texts if one.isdecimal())
+    return min((one for one in limits if one < _NO_LIMIT_BYTES), default=None)
+
+
 def memory_advice(root: Path = Path("/")) -> str:
     """Advice about the memory limit, to append to the log line about a process killed by SIGKILL.
 
     :param root: the directory that contains ``proc`` and ``sys``.
     """
-    limits, kills = [], []
+    kills = []
     for group in _groups(root):
-        limit = _read(group / "memory.max") or _read(group / "memory.limit_in_bytes")
-        if limit.isdecimal() and int(limit) < _NO_LIMIT_BYTES:
-            limits.append(int(limit))
         events = _read(group / "memory.events") or _read(group / "memory.oom_control")
         kills += re.findall(r"^oom_kill (\d+)$", events, re.MULTILINE)
     facts = []
     if kills and int(kills[0]):  # the outer groups also count the kills of other programs
         facts.append("out of memory: the kernel has killed a process of this cgroup")
-    if limits:
-        facts.append(f"the cgroup's memory limit is {min(limits) >> 20} MiB")
+    if limit := limit_bytes(root):
+        facts.append(f"the cgroup's memory limit is {limit >> 20} MiB")
     return f"({'; '.join((*facts, _ADVICE))})"
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from sqlite3 import Connection
@@ -14,6 +14,7 @@ from service.features.schemas.limits import TOO_COSTLY, Budget, TooCostly
 from service.store.disk import engine
 
 WAIT_SECONDS = 0.05
+THREADS = 4
 
 Changes = Mapping[bytes, bytes | None]
 Outcome = tuple[int, str]
@@ -26,7 +27,7 @@ class LastChecks:
     """
 
     def __init__(self) -> None:
-        self._thread = ThreadPoolExecutor(1)
+        self._threads = ThreadPoolExecutor(THREADS)
         self._begun: dict[str, tuple[int, Future[Outcome]]] = {}
         self._wanted: set[int] = set()
 
@@ -38,7 +39,7 @@ class LastChecks:
         self._wanted.add(rollout.id)
         if actor not in self._begun:
             state = Path(connection.execute("PRAGMA database_list").fetchone()[2])
-            new = self._thread.submit(_isolated, state, rollout.prefix, changes)
+            new = self._threads.submit(_isolated, state, rollout.prefix, changes)
             self._begun[actor] = rollout.id, new
             wait([new], WAIT_SECONDS)
         id_, check = self._begun[actor]
@@ -55,6 +56,11 @@ class LastChecks:
 def _isolated(state: Path, prefix: bytes, changes: Changes) -> Outcome:
     """Run the schema check in a child process, so that the agent loads no keys or schemas."""
     work = partial(_check, state, prefix, changes)
+    with suppress(TooCostly):
+        brief = Budget(isolation.SMALL_SECONDS)
+        version, problem = isolation.run_in_child(work, brief, isolation.SMALL)
+        if not problem:  # a refusal can be due to the small limits
+            return version, ""
     try:
         return isolation.run_in_child(work, Budget(checking.FOLDER_SECONDS))
     except TooCostly:
@@ -62,8 +68,11 @@ def _isolated(state: Path, prefix: bytes, changes: Changes) -> Outcome:
 
 
 def _check(state: Path, prefix: bytes, changes: Changes, budget: Budget) -> Outcome:
+    """A transaction would keep the node from compacting its log during the whole check. Instead,
+    the version is read first, so the nodes refuse the write if a schema changes in between.
+    """
     with closing(engine.open_reader(state)) as connection:
-        connection.execute("BEGIN")
+        version = schema_rows.checks(connection).version_for([prefix])
         refusals = checking.check_result(connection, prefix, changes, budget).refusals
         problem = f"the schema now refuses the result: {refusals[0]}" if refusals else ""
-        return schema_rows.checks(connection).version_for([prefix]), problem
+        return version, problem

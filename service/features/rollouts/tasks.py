@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -28,6 +28,7 @@ from service.features.rollouts.fleet import FleetSnapshot
 from service.features.rollouts.last_check import LastChecks
 from service.features.rollouts.recording import Recorder
 from service.features.rollouts.rows import CONFIRMING, DONE, TRYING, UNCONFIRMED, WITHDRAWN, Rollout
+from service.features.schemas import isolation
 from service.settings import Settings
 from service.store.disk import engine
 from service.store.rows import acl as acl_rows
@@ -49,14 +50,25 @@ REASON_CHARACTERS_MAX, FAILED_NAMED_MAX = 10_000, 250
 
 def register(context: FeatureContext) -> None:
     """Add the task and the metrics."""
+    isolation.LARGE.directory = context.settings.data_dir
     context.add_leader_task(
-        Driver(context).step,
+        partial(_look_and_pause, Driver(context)),
         purpose="drive the rollouts",
         pause_seconds=PAUSE_SECONDS_MAX,
         level=LEVEL,
         tables=[rows.TABLE],
     )
     context.add_metrics(partial(_numbers, context))
+
+
+async def _look_and_pause(driver: "Driver") -> float | None:
+    """Take a pause that no change of a rollout ends. Otherwise each look that records something
+    would wake the next one, and changing reports could keep the leader busy.
+    """
+    if (seconds := await driver.step()) is None:
+        return None
+    await asyncio.sleep(min(seconds, PAUSE_SECONDS_MAX))
+    return 0.0
 
 
 def _numbers(context: FeatureContext) -> dict[str, float]:
@@ -100,12 +112,20 @@ class Driver:
         goodbyes = await context.ask(AskGoodbyes(missing))
         common = FleetSnapshot(now, {}, goodbyes, frozenset(view.unreachable))
         decide = partial(self._decide, view, common, now_ms)
+        by_rollout = defaultdict[int, list[RolloutCommand]](list)
         for command in await asyncio.to_thread(context.read, decide):
-            await context.propose(command)
+            by_rollout[command.id].append(command)
+        busy_seconds = time.process_time() - worked_at
+        # Together, the commands share a write of the log, and no rollout waits for the others.
+        await asyncio.gather(*map(self._propose, by_rollout.values()))
+        self._looked_at = self._clock()
+        return max(PAUSE_SECONDS, busy_seconds / BUSY_SHARE)
+
+    async def _propose(self, commands: list[RolloutCommand]) -> None:
+        for command in commands:
+            await self._context.propose(command)
             if isinstance(command, EndRollout) and (command.withdraws or not command.confirms):
                 log.warning("the leader ends rollout %d: %s", command.id, command.reason)
-        self._looked_at = self._clock()
-        return max(PAUSE_SECONDS, (time.process_time() - worked_at) / BUSY_SHARE)
 
     def _decide(
         self, view: ClusterReports, common: FleetSnapshot, now_ms: int, connection: Connection

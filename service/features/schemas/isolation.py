@@ -1,10 +1,12 @@
 """Runs a costly schema check in a child process, whose memory and time the kernel limits.
 
 Starting a process takes far longer than an ordinary check. So a web worker first tries a small
-input in its own process, with a short time limit. The agent always uses a child process.
+input in its own process, with a short time limit. The agent first tries a small child process.
+So an ordinary check never waits for a costly one.
 """
 
 import _thread
+import fcntl
 import math
 import os
 import pickle
@@ -12,20 +14,49 @@ import posix  # gevent replaces the functions of os and subprocess by ones that 
 import resource
 import sys
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
 
 from service.features.schemas.limits import Budget, TooCostly
 from service.ipc.shared_memory import memfd_create
+from service.process.memory_limit import limit_bytes
 
-QUICK_SECONDS, QUICK_BYTES_MAX = 0.1, 1024 * 1024
-MEMORY_BYTES_MAX = 80 * 1024 * 1024
+MIB = 1024 * 1024
+QUICK_SECONDS, QUICK_BYTES_MAX = 0.1, MIB
+MEMORY_BYTES_MAX = (32 if (limit_bytes() or math.inf) < 320 * MIB else 80) * MIB
+"""A busy node in a container of 256 MB has no room for more."""
+SMALL_SECONDS, SMALL_MEMORY_BYTES_MAX = 0.5, 24 * MIB
 
 Result = TypeVar("Result")
 
-_one_child = _thread.RLock()  # gevent does not replace this lock
+
+class Slot:
+    """The memory for one child process at a time.
+
+    :param niceness: how far the child's priority is below that of the node.
+    :ivar directory: all processes that name the same directory share the slot.
+    """
+
+    def __init__(self, bytes_max: int, niceness: int) -> None:
+        self.bytes_max, self.niceness = bytes_max, niceness
+        self.directory: Path | None = None
+        self._lock = _thread.RLock()  # gevent does not replace this lock
+
+    @contextmanager
+    def taken(self) -> Iterator[None]:
+        """Block the thread until the slot is free."""
+        with self._lock, ExitStack() as stack:
+            if self.directory:
+                with suppress(OSError):  # some file systems can't lock a directory
+                    descriptor = posix.open(self.directory, os.O_RDONLY)
+                    stack.callback(posix.close, descriptor)
+                    fcntl.flock(descriptor, fcntl.LOCK_EX)
+            yield
+
+
+LARGE, SMALL = Slot(MEMORY_BYTES_MAX, niceness=10), Slot(SMALL_MEMORY_BYTES_MAX, niceness=0)
 
 
 def run(work: Callable[[Budget], Result], size: int, budget: Budget) -> Result:
@@ -46,13 +77,13 @@ def run(work: Callable[[Budget], Result], size: int, budget: Budget) -> Result:
     return run_in_child(work, budget)
 
 
-def run_in_child(work: Callable[[Budget], Result], budget: Budget) -> Result:
+def run_in_child(work: Callable[[Budget], Result], budget: Budget, slot: Slot = LARGE) -> Result:
     """Like :func:`run`, without an attempt in this process."""
     if (seconds := budget.seconds_left()) <= 0:
         raise TooCostly
     try:
-        with _one_child:
-            result, seconds = _spawn(work, seconds)
+        with slot.taken():
+            result, seconds = _spawn(work, seconds, slot)
     except (OSError, EOFError, pickle.UnpicklingError):
         raise TooCostly from None
     finally:
@@ -60,7 +91,7 @@ def run_in_child(work: Callable[[Budget], Result], budget: Budget) -> Result:
     return result
 
 
-def _spawn(work: Callable[[Budget], Result], seconds: float) -> tuple[Result, float]:
+def _spawn(work: Callable[[Budget], Result], seconds: float, slot: Slot) -> tuple[Result, float]:
     """Return the result, and the processor time that the child has used."""
     with (
         os.fdopen(memfd_create(b"in"), "w+b") as given,
@@ -69,7 +100,8 @@ def _spawn(work: Callable[[Budget], Result], seconds: float) -> tuple[Result, fl
         pickle.dump(work, given)
         given.seek(0)
         files = [(os.POSIX_SPAWN_DUP2, one.fileno(), to) for to, one in enumerate((given, taken))]
-        argv = [sys.executable, "-P", "-m", __name__, str(seconds)]
+        limits = map(str, (seconds, slot.bytes_max, slot.niceness))
+        argv = [sys.executable, "-P", "-m", __name__, *limits]
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
         child = posix.posix_spawn(sys.executable, argv, environment, file_actions=files)
         with suppress(ChildProcessError):  # gevent's loop has noticed the end first
@@ -79,13 +111,13 @@ def _spawn(work: Callable[[Budget], Result], seconds: float) -> tuple[Result, fl
         return outcome
 
 
-def _serve(seconds: float) -> None:
-    os.nice(10)  # the node's requests are more urgent
+def _serve(seconds: float, bytes_max: int, niceness: int) -> None:
+    os.nice(niceness)
     with suppress(OSError):  # if the machine lacks memory, the kernel ends this process first
         Path("/proc/self/oom_score_adj").write_text("1000")
     for kind, limit in (
         (resource.RLIMIT_CORE, 0),
-        (resource.RLIMIT_DATA, MEMORY_BYTES_MAX),
+        (resource.RLIMIT_DATA, bytes_max),
         (resource.RLIMIT_CPU, math.ceil(seconds) + 5),  # the imports need time, too
     ):
         resource.setrlimit(kind, (limit, limit))
@@ -97,4 +129,4 @@ def _serve(seconds: float) -> None:
 
 
 if __name__ == "__main__":
-    _serve(float(sys.argv[1]))
+    _serve(float(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3]))

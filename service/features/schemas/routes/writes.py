@@ -27,7 +27,7 @@ from service.domain.acl.rules import READ
 from service.domain.commands import Txn, origin_of
 from service.domain.effects import unchecked_values
 from service.features.history.web import queries
-from service.features.schemas import checking
+from service.features.schemas import checking, isolation
 from service.features.schemas.checking import Rules, Values, Violation
 from service.features.schemas.documents import (
     VIOLATED,
@@ -114,6 +114,7 @@ def checker() -> Checker:
 def _set_up(shared: Services) -> None:
     shared.access.writes.check = shared.instance(Checker).check
     shared.access.writes.review = _review
+    isolation.LARGE.directory = shared.settings.data_dir
 
 
 def _review(connection: Connection, values: Values) -> list[Violation]:

@@ -1,6 +1,8 @@
 """A token for ``blog/`` can't use up what the team of ``app/`` needs."""
 
+import fcntl
 import itertools
+import os
 from base64 import b64encode
 from threading import Event
 from types import SimpleNamespace
@@ -161,12 +163,29 @@ def test_the_leader_neither_runs_a_check_nor_waits_for_it(
     assert [roll(guarded, tokens[one], f"{one}/") for one in ("blog", "app")] == [200, 200]
     monkeypatch.delattr(checking, "check_result")
     monkeypatch.setattr(last_check, "WAIT_SECONDS", 0)
-    with isolation._one_child:
+    with isolation.SMALL.taken():
         guarded.live(60, lambda: states(guarded)["app/"] == "done")
         assert states(guarded) == {"app/": "done", "blog/": "trying"}
     while states(guarded)["blog/"] == "trying":
         guarded.look()
     assert guarded.value("blog/a") == b"1"
+
+
+def test_an_ordinary_last_check_does_not_wait_for_a_costly_check(
+    guarded: Fleet, tokens: Tokens, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Meanwhile, the lock on the data directory keeps other processes from a costly check."""
+    bind(guarded, tokens["app"], "app/")
+    assert roll(guarded, tokens["app"], "app/") == 200
+    monkeypatch.setattr(last_check, "WAIT_SECONDS", 60)
+    monkeypatch.setattr(isolation, "SMALL_SECONDS", 60)
+    directory = os.open(guarded.settings.data_dir, os.O_RDONLY)
+    with isolation.LARGE.taken():
+        guarded.live(60, lambda: states(guarded)["app/"] == "done")
+        with pytest.raises(BlockingIOError):
+            fcntl.flock(directory, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    os.close(directory)
+    assert guarded.value("app/a") == b"1"
 
 
 def test_too_many_processes_end_the_rollout_that_has_most(
