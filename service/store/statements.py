@@ -154,6 +154,11 @@ SUPERSEDE = "UPDATE meta SET superseded_by = ? WHERE id = 1"
 REAP = "DELETE FROM tombstones WHERE modify_index <= ?"
 
 
+def value_sizes(bounded: bool) -> str:
+    """The statement that lists a range of keys with the lengths of their values."""
+    return f"SELECT key, length(value) FROM kv WHERE {_range(bounded)} ORDER BY key"  # noqa: S608  # no user input
+
+
 def delete_range(bounded: bool) -> str:
     """The statement that deletes a range of keys.
 

@@ -31,6 +31,10 @@ from service.store.rows import keys as key_rows
 from service.store.rows import sessions as session_rows
 from service.store.tables import StateTable
 
+DELETED_BYTES_MAX = 2 * 1024 * 1024
+"""The values that one statement deletes. Triggers can copy them, and SQLite keeps the earlier
+content of the pages that a statement changes in memory.
+"""
 ROWS_MAX = 128
 """The maximum number of rows in one upsert. It is limited because each number of rows needs its own
 prepared statement.
@@ -217,7 +221,8 @@ class Transaction:
 
     def delete_prefix(self, index: int, stamp_ms: int, prefix: bytes) -> None:
         """Delete all keys with a prefix, and create their tombstones."""
-        if self._delete_range(index, stamp_ms, Range(prefix, upper_bound(prefix))):
+        parts = key_rows.split(self.open(), Range(prefix, upper_bound(prefix)), DELETED_BYTES_MAX)
+        if sum(self._delete_range(index, stamp_ms, part) for part in parts):
             self.prefixes.append(prefix)
         self._known.clear()
 

@@ -5,6 +5,7 @@ from sqlite3 import Connection
 
 import msgspec
 
+from service.domain.acl.authorizer import Range
 from service.domain.commands import TxnOperation
 from service.domain.entries import Row
 from service.domain.keys import upper_bound
@@ -70,3 +71,14 @@ def without_values(connection: Connection, operations: Sequence[TxnOperation]) -
             for position, flags, lock_index, session, created, modified in sorted(_columns(text))
         ]
     return rows
+
+
+def split(connection: Connection, keys: Range, bytes_max: int) -> list[Range]:
+    """Divide a range into consecutive parts, each with about ``bytes_max`` of values."""
+    parts, (start, end), used = [], keys, 0
+    for key, size in connection.execute(statements.value_sizes(keys.bounded), keys.bounds):
+        if used >= bytes_max:
+            parts.append(Range(start, key))
+            start, used = key, 0
+        used += size
+    return [*parts, Range(start, end)]

@@ -1,4 +1,4 @@
-"""The memory for an undo does not grow with the size of the change."""
+"""The memory for a deletion and its undo does not grow with the size of the change."""
 
 import tracemalloc
 from contextlib import closing
@@ -24,3 +24,15 @@ def test_a_revert_of_many_large_values_holds_only_few_at_once(tmp_path: Path) ->
             tracemalloc.stop()
         assert node.reader.get(b"app/49").row.value == value
     assert peak < 20 * len(value)
+
+
+def test_a_folder_of_large_values_is_deleted_in_several_statements(tmp_path: Path) -> None:
+    """SQLite can keep everything that one statement overwrites in memory."""
+    keys, executed = [b"app/%d" % number for number in range(12)], set[str]()
+    with closing(Node(tmp_path)) as node:
+        node.apply(*(KvPut(key, bytes(500_000)) for key in (b"app", *keys, b"app0")))
+        connection = node.machine._connection
+        connection.set_trace_callback(executed.add)
+        node.apply(KvDeleteTree(b"app/"))
+        assert set(connection.execute("SELECT key FROM kv")) == {(b"app",), (b"app0",)}
+    assert sum(one.startswith("DELETE FROM kv") for one in executed) == 3
