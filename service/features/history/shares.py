@@ -67,7 +67,8 @@ def add_revisions(
     :param record: SQL for the bytes to add for each row; ``value`` is the same for its value.
     """
     rows = f"SELECT id, {record} AS record, {value} AS value FROM {source} AND +at <= {_COUNTED}"
-    _add(connection, f"({rows}) LEFT JOIN charges USING (id)", parameters)
+    # Without OFFSET, SQLite merges the queries, and sorts whole values instead of their lengths.
+    _add(connection, f"({rows} LIMIT -1 OFFSET 0) LEFT JOIN charges USING (id)", parameters)
 
 
 def add_changes(

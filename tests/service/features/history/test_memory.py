@@ -1,11 +1,13 @@
-"""The memory for a deletion and its undo does not grow with the size of the change."""
+"""The memory for a deletion, an undo or a trim does not grow with the size of the change."""
 
 import tracemalloc
 from contextlib import closing
 from pathlib import Path
 
 from service.domain.commands import KvDeleteTree, KvPut, RaiseLevel
-from service.domain.history import Revert
+from service.domain.history import Revert, SetRetention, TrimHistory
+from service.domain.origin import Origin
+from service.process.gc_tuning import return_free_memory
 from tests.support.state_node import Node, entry
 
 
@@ -36,3 +38,22 @@ def test_a_folder_of_large_values_is_deleted_in_several_statements(tmp_path: Pat
         node.apply(KvDeleteTree(b"app/"))
         assert set(connection.execute("SELECT key FROM kv")) == {(b"app",), (b"app0",)}
     assert sum(one.startswith("DELETE FROM kv") for one in executed) == 3
+
+
+def peak_kib() -> int:
+    """The peak memory of this process, including that of SQLite."""
+    return int(Path("/proc/self/status").read_text().partition("VmHWM:")[2].split()[0])
+
+
+def test_the_first_trim_counts_the_values_of_a_token_without_loading_them(tmp_path: Path) -> None:
+    """This trim counts the whole history, which can be larger than the node's memory."""
+    with closing(Node(tmp_path)) as node:
+        node.apply(RaiseLevel(5))
+        for number in range(80):
+            node.apply(KvPut(b"a", bytes([number]) * 500_000, origin=Origin(actor="blog")))
+        node.machine.apply([(82, 1, entry(SetRetention(bytes_max=2**20)))])
+        return_free_memory()
+        Path("/proc/self/clear_refs").write_text("5")  # resets the peak; see proc(5)
+        before = peak_kib()
+        node.machine.apply([(83, 1, entry(TrimHistory(0)))])
+        assert peak_kib() - before < 20_000
