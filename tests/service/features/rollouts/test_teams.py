@@ -179,6 +179,8 @@ def test_an_ordinary_last_check_does_not_wait_for_a_costly_check(
     assert roll(guarded, tokens["app"], "app/") == 200
     monkeypatch.setattr(last_check, "WAIT_SECONDS", 60)
     monkeypatch.setattr(isolation, "SMALL_SECONDS", 60)
+    # The test process has several applications, and the last one has set the directory.
+    monkeypatch.setattr(isolation.LARGE, "directory", guarded.settings.data_dir)
     directory = os.open(guarded.settings.data_dir, os.O_RDONLY)
     with isolation.LARGE.taken():
         guarded.live(60, lambda: states(guarded)["app/"] == "done")
