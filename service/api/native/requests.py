@@ -4,22 +4,29 @@ A parameter is ``bytes``, ``str``, or ``Annotated`` with a :class:`Parser`. msgs
 bodies: a query can contain any bytes, and its errors must name the invalid value.
 """
 
+import re
 from collections.abc import Callable, Collection
+from contextlib import ExitStack
 from http import HTTPStatus
+from itertools import islice
 from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
+from service.api import shares
 from service.api.access import read_body
 from service.api.http.errors import RequestRefused
 from service.api.http.types import Environ
 from service.api.native.problems import Problem
 from service.api.openapi.annotations import note
+from service.api.services import local_rights
 from service.domain.quoting import quote_start
 
 INDEX_MAX = 2**63 - 1
 PREFIXES_MAX = 16
 FOLDER_BYTES_MAX = 1024
+ITEMS_MAX = 100_000
+_STRING_OR_COMMA = re.compile(rb'"[^"]*"?|,')
 
 
 class Parser:
@@ -107,17 +114,26 @@ class Body(NamedTuple):
     :param bytes_max: the limit of its length, or a function that returns the present limit.
     :param decode: replaces msgspec. It raises ``ValueError`` for an invalid body.
     :param status: replaces the HTTP status for a body that is too long or can't be read.
+    :param turn: the kind of :func:`service.api.shares.turn` in which the view runs. The request
+        waits before its body is decoded, because the worker's limit counts only the raw bytes.
     """
 
     bytes_max: int | Callable[[], int] = 256 * 1024
     decode: Callable[[bytes], object] | None = None
     status: int | None = None
+    turn: str = ""
 
-    def read(self, environ: Environ, kind: Any) -> Any:
-        """Read the body of a request, and refuse it unless it has the type ``kind``."""
+    def read(self, environ: Environ, kind: Any, held: ExitStack | None = None) -> Any:
+        """Read the body of a request, and refuse it unless it has the type ``kind``.
+
+        :param held: keeps the turn until the view has ended.
+        """
         limit = self.bytes_max() if callable(self.bytes_max) else self.bytes_max
         try:
             data = read_body(environ, limit)
+            _check_items(data)
+            if held and self.turn:
+                held.enter_context(shares.turn(local_rights().accessor, self.turn))
             return self.decode(data) if self.decode else msgspec.json.decode(data, type=kind)
         except (ValueError, RecursionError) as error:
             raise Problem(400, f"the body can't be used: {str(error)[:200]}") from None
@@ -125,3 +141,11 @@ class Body(NamedTuple):
             if self.status is None or refused.status == HTTPStatus.FORBIDDEN:
                 raise
             raise Problem(self.status, refused.text) from None
+
+
+def _check_items(data: bytes) -> None:
+    """Refuse JSON with too many items. A decoded item can need twenty times its length."""
+    if data.count(b",") > ITEMS_MAX:
+        unescaped = data.replace(b"\\\\", b"").replace(b'\\"', b"")
+        if any(islice(_STRING_OR_COMMA.finditer(unescaped), ITEMS_MAX, None)):
+            raise Problem(413, f"the body has more than {ITEMS_MAX} strings and list items")

@@ -16,6 +16,7 @@ The OpenAPI document is generated from the same signature.
 
 import inspect
 from collections.abc import Callable
+from contextlib import ExitStack
 from copy import copy
 from functools import update_wrapper
 from typing import Annotated, Any, Generic, NamedTuple, Self, TypeVar
@@ -97,13 +98,14 @@ class NativeView:
         params = request_params(parse if reads and not self._is_text else parse_for_write)
         if not self._any_datacenter:
             services().access.check_datacenter(params)
-        result = self._view(**variables, **self._arguments(params))
+        with ExitStack() as held:
+            result = self._view(**variables, **self._arguments(params, held))
         if isinstance(result, tuple):
             return result
         encoded = result if isinstance(result, JsonResponse) else JsonResponse(result)
         return encoded.response(indent=params.pretty)
 
-    def _arguments(self, params: Params) -> dict[str, object]:
+    def _arguments(self, params: Params, held: ExitStack) -> dict[str, object]:
         found = {
             one.name: parser.parse(name, params.query.get(name, ()))
             for name, (one, parser) in self.query.items()
@@ -113,7 +115,7 @@ class NativeView:
             found["params"] = params
         if body := self.signature.parameters.get("body"):
             reader = marker_of(body.annotation, Body())
-            found["body"] = reader.read(request.environ, body.annotation)
+            found["body"] = reader.read(request.environ, body.annotation, held)
         return found
 
 

@@ -192,4 +192,5 @@ def _size(entry: Entry) -> int:
         check = report.check and replace(report.check, passed=None)
         report = replace(report, sequence=0, index=0, rejected=rejected, check=check)
         entry = replace(entry, report=report)
-    return ENTRY_BYTES + len(msgspec.msgpack.encode(entry))
+    width = 1 if msgspec.json.encode(entry).isascii() else 4  # one emoji widens a whole string
+    return ENTRY_BYTES + width * len(msgspec.msgpack.encode(entry))

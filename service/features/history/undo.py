@@ -16,6 +16,22 @@ from service.features.history.errors import KEYS_NAMED_MAX, Refused
 from service.features.history.past import Content
 
 KEYS_MAX = 100_000
+NAME_BYTES = 256
+"""A change that may have N keys may have N times this for their names. All nodes load the names."""
+SMALL_KEYS_MAX, SMALL_BYTES_MAX = 100, 1024 * 1024
+
+
+class Size(NamedTuple):
+    """The keys that an undo compares, and the bytes of their names and old values."""
+
+    keys: int
+    name_bytes: int
+    value_bytes: int
+
+    @property
+    def is_large(self) -> bool:
+        """Whether the undo costs more than a transaction."""
+        return self.keys > SMALL_KEYS_MAX or self.name_bytes + self.value_bytes > SMALL_BYTES_MAX
 
 
 class Step(NamedTuple):
@@ -49,16 +65,17 @@ def plan(connection: Connection, command: Revert | Rollback) -> list[Step]:
     return _steps(found, None)
 
 
-def measure(connection: Connection, command: Revert | Rollback, limit: int) -> tuple[int, int]:
-    """The number of keys that :func:`plan` would compare, up to a limit, and their old bytes."""
+def measure(connection: Connection, command: Revert | Rollback, limit: int = -1) -> Size:
+    """Measure the first ``limit`` keys that :func:`plan` would compare; by default all of them."""
     if isinstance(command, Revert):
         query, parameters = _REVERTED, dict[str, object](at=command.change)
     else:
         condition, bounds = past.within([keys_of(command.name, tree=command.tree)])
         query, parameters = _ROLLED_BACK.format(condition), {**bounds, "at": command.to}
-    query = query.replace(_COLUMNS, "coalesce(length(old), 0)")
-    sizes = [size for (size,) in connection.execute(f"{query} LIMIT {limit}", parameters)]
-    return len(sizes), sum(sizes)
+    unsorted = query.rpartition("ORDER BY")[0]  # sorting would load the names
+    sizes = unsorted.replace(_COLUMNS, "length(revisions.key) AS name, length(old) AS value")
+    totals = f"SELECT count(*), total(name), total(value) FROM ({sizes} LIMIT {limit})"
+    return Size(*map(int, connection.execute(totals, parameters).fetchone()))
 
 
 def explained(connection: Connection, command: Revert | Rollback, refused: Refused) -> Refused:

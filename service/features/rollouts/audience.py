@@ -1,9 +1,9 @@
 """Finds the clients that a change would affect, and the rollouts that came before it."""
 
+import sys
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from functools import cache
 from sqlite3 import Connection
 
 from kvorum.live.models import fields
@@ -86,9 +86,9 @@ class Audience:
         return [one for one in heard if not (one.goodbye or one.crash)]
 
 
-def _cost_of_folders(keys: Iterable[str]) -> int:
-    """Estimate the extra work of merging deeply nested keys, as a number of ordinary keys."""
-    return sum(len(key) * key.count("/") // 200 for key in keys)
+def _extra_cost(keys: Iterable[str]) -> int:
+    """Estimate the memory for merging long or deeply nested keys, in units of 100 bytes."""
+    return sum(sys.getsizeof(key) * (1 + key.count("/")) // 100 for key in keys)
 
 
 class _Layers:
@@ -101,7 +101,7 @@ class _Layers:
         self._connection = connection
         self.keys = sorted((prefix + one.name).decode(errors="replace") for one in keys)
         self._budget = NAMES_MAX
-        self._stored = cache(self._read)
+        self._stored: dict[str, dict[str, bytes]] = {}
 
     def are_affected(self, prefixes: tuple[str, ...]) -> bool:
         for place, one in enumerate(prefixes):
@@ -118,16 +118,26 @@ class _Layers:
                 for key in self.keys
                 if key.startswith(one) and not key.startswith(longer)
             }
-            later = [self._stored(other) for other in prefixes[place + 1 :]] if changed else []
-            self._budget -= sum(map(len, later)) + sum(map(_cost_of_folders, [changed, *later]))
+            self._budget -= _extra_cost(changed)
+            later = []
+            for other in prefixes[place + 1 :] if changed else ():
+                stored = self._stored[other] = self._stored.get(other) or self._read(other)
+                later.append(stored)
+                self._budget -= len(stored) + _extra_cost(stored)
             if self._budget < 0 or any(fields.merge([changed, *later]).values()):
                 return True
         return False
 
     def _read(self, prefix: str) -> dict[str, bytes]:
-        """The names of the keys below a prefix, each with an empty value."""
+        """The names of the keys below a prefix, each with an empty value. If they exceed the
+        budget, the result ends with the first name that does so.
+        """
         condition, parameters = past.within([Range.below(prefix.encode())])
-        found = self._connection.execute(
-            f"SELECT key FROM kv WHERE {condition} LIMIT {max(self._budget, 0)}", parameters
-        )
-        return {key.decode(errors="replace").removeprefix(prefix): b"" for (key,) in found}
+        names, left = {}, self._budget
+        for (key,) in self._connection.execute(f"SELECT key FROM kv WHERE {condition}", parameters):
+            if left < 0:
+                break
+            name = key.decode(errors="replace").removeprefix(prefix)
+            names[name] = b""
+            left -= 1 + _extra_cost([name])
+        return names

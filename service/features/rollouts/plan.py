@@ -19,6 +19,7 @@ from service.features.ttl import rows as ttl_rows
 from service.store.disk import engine
 
 ACTIVE_MAX = 100
+CONTRADICTED_BYTES_MAX = 8 * 1024 * 1024
 
 # The kinds of refusals. Their number is the id of a rollout.
 ROLLOUT_ACTIVE = "rollout-active"
@@ -73,14 +74,19 @@ def contradicted(
     """Find the rollouts in their trial that would change keys which a new request wants to keep.
 
     :returns: for each rollout's id, the differences from its trial values to the stored values.
+    :raises Refused: when the differences of several rollouts are too large together.
     """
     found: dict[int, list[Difference]] = {}
+    size = 0
     for rollout in rows.active(connection):
         if rollout.state == rows.TRYING and rows.overlap(rollout.prefix, prefix):
             tried = rows.candidate(connection, rollout.id) or []
             kept = (one for one in tried if is_kept(rollout.prefix + one.name))
             for key, old, new in differences(connection, rollout.prefix, kept):
-                found.setdefault(rollout.id, []).append(Difference(key, new, old))
+                found.setdefault(rollout.id, []).append(back := Difference(key, new, old))
+                size += back.size + 256  # Python's objects
+                if size > CONTRADICTED_BYTES_MAX and len(found) > 1:
+                    raise Refused(ROLLOUT_ACTIVE, index=rollout.id)
     return found
 
 

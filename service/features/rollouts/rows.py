@@ -175,10 +175,10 @@ def active(connection: Connection) -> list[Rollout]:
     return [_RECORD.decode(record) for (record,) in found]
 
 
-def with_steps(connection: Connection) -> list[tuple[int, bytes]]:
+def with_steps(connection: Connection) -> Iterable[tuple[int, bytes]]:
     """The id and the prefix of each rollout that has steps, newest first."""
     query = "SELECT id, prefix FROM rollouts WHERE has_steps ORDER BY id DESC"
-    return connection.execute(query).fetchall()
+    return connection.execute(query)
 
 
 def failed_since(connection: Connection, prefix: bytes, since_ms: int) -> list[Rollout]:

@@ -110,7 +110,8 @@ class Stored(NamedTuple):
         with closing(connection.execute(query, (folder, upper_bound(folder)))) as cursor:
             for key, value in cursor:
                 found[key] = value
-                size += len(key) + len(value)
+                # One emoji makes Python store each character of a name in four bytes.
+                size += len(key) * (1 if key.isascii() else 4) + len(value)
                 if len(found) > KEYS_MAX or size > BYTES_MAX:
                     return cls(checks, folder, None)
         return cls(checks, folder, found)

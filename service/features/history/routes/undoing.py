@@ -14,7 +14,7 @@ from service.api.acl.resolver import denied
 from service.api.http.errors import RequestRefused
 from service.api.native.paging import page
 from service.api.native.problems import Problem
-from service.api.native.requests import ExactKeys
+from service.api.native.requests import Body, ExactKeys
 from service.api.native.views import JsonResponse, NativeBlueprint
 from service.api.openapi.annotations import note
 from service.api.services import local_rights, request_origin, services
@@ -35,9 +35,8 @@ from service.store.rows import acl as acl_rows
 KEYS_SHOWN_MAX = 1_000
 TEAM_KEYS_MAX = 10_000
 """For a token that may not write all keys, because all later entries wait for its change."""
-SMALL_KEYS_MAX, SMALL_BYTES_MAX = 100, 1024 * 1024
-"""Such an undo costs about as much as a transaction."""
 ATTEMPTS = 3
+_BODY = Body(turn="undos")
 
 Prepare = Callable[[Authorizer, Connection], Revert | Rollback]
 """Checks the permissions of a request, and creates its command."""
@@ -92,7 +91,9 @@ blueprint = NativeBlueprint(__name__)
 
 @blueprint.post("/v1/revert")
 @permission(view_checks("Needs the right to write all keys of the change."))
-def revert(body: RevertRequest, *, exact_keys: ExactKeys = False) -> JsonResponse[Undone]:
+def revert(
+    body: Annotated[RevertRequest, _BODY], *, exact_keys: ExactKeys = False
+) -> JsonResponse[Undone]:
     """Undo one change, and keep later ones."""
     moment = Moment.parse("Index", str(body.index))
 
@@ -110,7 +111,9 @@ def revert(body: RevertRequest, *, exact_keys: ExactKeys = False) -> JsonRespons
 
 @blueprint.post("/v1/rollback")
 @permission(view_checks("Needs the right to write the key or the whole prefix."))
-def rollback(body: RollbackRequest, *, exact_keys: ExactKeys = False) -> JsonResponse[Undone]:
+def rollback(
+    body: Annotated[RollbackRequest, _BODY], *, exact_keys: ExactKeys = False
+) -> JsonResponse[Undone]:
     """Return a key or a prefix to a moment."""
     name, tree = _keys(body)
     if not (body.dry_run or body.force or body.seen is not None):
@@ -157,14 +160,16 @@ def _check_change(who: Authorizer, connection: Connection, index: int) -> None:
 
 
 def _check_size(who: Authorizer, connection: Connection, command: Revert | Rollback) -> bool:
-    """Refuse an undo of more keys than the token may undo. Return whether to rate-limit it."""
-    if who.may_on_all(WRITE, b""):
-        return False
-    keys, size = undo.measure(connection, command, TEAM_KEYS_MAX + 1)
-    if keys > TEAM_KEYS_MAX:
+    """Refuse an undo that is too large for its token. Return whether to rate-limit it."""
+    is_team = not who.may_on_all(WRITE, b"")
+    size = undo.measure(connection, command, TEAM_KEYS_MAX + 1 if is_team else -1)
+    if is_team and size.keys > TEAM_KEYS_MAX:
         advice = "roll back smaller folders, or use a token that may write all keys"
         raise Problem(413, f"more than {TEAM_KEYS_MAX} keys have changed; {advice}")
-    return keys > SMALL_KEYS_MAX or size > SMALL_BYTES_MAX
+    if size.name_bytes > (limit := undo.NAME_BYTES * (TEAM_KEYS_MAX if is_team else undo.KEYS_MAX)):
+        problem = f"the names of the changed keys have {size.name_bytes} bytes"
+        raise Problem(413, f"{problem}; the limit is {limit}; roll back smaller folders")
+    return is_team and size.is_large
 
 
 def _dry_run(prepare: Prepare, exact: bool) -> JsonResponse[Undone]:

@@ -11,6 +11,7 @@ from service.api.native.problems import Problem
 from service.api.native.requests import INDEX_MAX, folder_of
 from service.domain.quoting import quote_start
 from service.domain.rollouts import NewValue, StartRollout
+from service.features.history.undo import NAME_BYTES
 from service.features.rollouts.routes.documents import KEYS_MAX
 
 BYTES_MAX = 8 * 1024 * 1024
@@ -61,6 +62,7 @@ def command_of(asked: RolloutRequest, value_bytes_max: int) -> StartRollout:
     if asked.prune and not asked.keys:
         raise Problem(400, "Keys is empty, so Prune would delete every key below the prefix")
     check_count(len(asked.keys))
+    check_names(sum(len(one.key.encode()) for one in asked.keys), "Keys")
     keys: dict[bytes, NewValue] = {}
     for one in asked.keys:
         new = _new_value(one, prefix, value_bytes_max)
@@ -79,6 +81,12 @@ def check_count(count: int, what: str = "Keys has") -> None:
     """Refuse too many keys."""
     if count > KEYS_MAX:
         raise Problem(413, f"{what} {count} keys; the limit is {KEYS_MAX}")
+
+
+def check_names(size: int, what: str) -> None:
+    """Refuse keys whose whole names have too many bytes together."""
+    if size > (limit := KEYS_MAX * NAME_BYTES):
+        raise Problem(413, f"the names of {what} have {size} bytes; the limit is {limit}")
 
 
 def _new_value(one: KeyRequest, prefix: bytes, value_bytes_max: int) -> NewValue:

@@ -3,6 +3,7 @@
 import re
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from sqlite3 import Connection
 from typing import Annotated, TypedDict
@@ -10,6 +11,7 @@ from typing import Annotated, TypedDict
 import gevent
 from flask import request
 
+from service.api import shares
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
 from service.api.http.params import Params
@@ -22,9 +24,11 @@ from service.api.services import request_origin, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ, WRITE
 from service.domain.codec import encode
+from service.domain.history import Revert
 from service.domain.quoting import quote_start
 from service.domain.rollouts import EndRollout, PromoteRollout
 from service.errors import BackendError, OutcomeUnknown
+from service.features.history import undo
 from service.features.history.errors import Refused
 from service.features.history.web import queries
 from service.features.rollouts import plan, rows
@@ -168,14 +172,15 @@ def _propose(id_: int, command: Callable[[str], EndRollout | PromoteRollout]) ->
 
     :param command: gets the accessor of the request's token.
     """
-    found, actor = queries.read_fresh(partial(_check_writer, id_))
+    found, actor, is_paced = queries.read_fresh(partial(_check_writer, id_))
     if not found.is_active:
         return found
     if isinstance(made := command(actor), PromoteRollout):
         # Without its idempotency key, a repeated promotion would also skip the time for confirming.
         services().access.writes.propose(made, request.environ)
     else:
-        services().backend.propose(encode(made))
+        with shares.paced(actor) if is_paced else nullcontext():
+            services().backend.propose(encode(made))
     return _afterwards(id_)
 
 
@@ -206,13 +211,15 @@ def _readable(id_: int, who: Authorizer, connection: Connection) -> Rollout:
     return found
 
 
-def _check_writer(id_: int, who: Authorizer, connection: Connection) -> tuple[Rollout, str]:
+def _check_writer(id_: int, who: Authorizer, connection: Connection) -> tuple[Rollout, str, bool]:
+    """Return the rollout, the token's accessor, and whether a revert must be paced."""
     found = _readable(id_, who, connection)
     if not who.may_on_all(WRITE, found.prefix):
         keys = [found.prefix + one.name for one in rows.candidate(connection, id_) or []]
         if not keys or not all(who.may(WRITE, "key", key) for key in keys):
             raise denied(WRITE, "key_prefix", found.prefix)
-    return found, who.accessor
+    is_large = found.written > 0 and undo.measure(connection, Revert(found.written)).is_large
+    return found, who.accessor, is_large and not who.may_on_all(WRITE, b"")
 
 
 def _too_late(rollout: Rollout) -> Problem:

@@ -1,8 +1,9 @@
 """Sends a rollout's change to the instances that try it, in the responses to their reports."""
 
+from collections.abc import Callable
 from functools import partial
 from sqlite3 import Connection
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from flask import Blueprint
 
@@ -18,6 +19,8 @@ from service.store.reader import Reader
 NEXT_SECONDS_MIN, NEXT_SECONDS_MAX = 1.0, 10.0
 INSTANCES_PER_SECOND = 500
 """While a rollout is active, its instances report as often as this rate allows."""
+
+Found = TypeVar("Found")
 
 blueprint = Blueprint("receipts", __name__)
 
@@ -37,11 +40,10 @@ class _Offer(NamedTuple):
     prefix: str
     next_seconds: float
     chosen: frozenset[bytes | str]
-    keys: list[NewKey]
 
 
 class _Active:
-    """A worker's copy of the active rollouts."""
+    """A worker's copy of the active rollouts. It lacks their candidates, which can be large."""
 
     def __init__(self, state: Reader) -> None:
         self._state = state
@@ -49,11 +51,22 @@ class _Active:
         self._offers: dict[str, _Offer] = {}
 
     def prepare(self) -> Receipts:
+        index = self._read(self._refresh)
+        return partial(_receipt, index, self._offers, self._keys)
+
+    def _read(self, query: Callable[[int, Connection], Found]) -> Found:
+        """Run a query, which also gets the generation of the state file."""
         try:
-            index, _ = self._state.tables(partial(self._refresh, self._state.generation()))
+            return self._state.tables(partial(query, self._state.generation()))[0]
         except (StateUnreadable, TimeoutError) as error:
             raise RequestRejected(str(error)) from error
-        return partial(_receipt, index, self._offers)
+
+    def _keys(self, offer: _Offer) -> list[NewKey]:
+        found = self._read(lambda _, connection: rows.candidate(connection, int(offer.id)))
+        return [
+            NewKey(Key=offer.prefix + one.name.decode(errors="replace"), New=one.value)
+            for one in found or []
+        ]
 
     def _refresh(self, generation: int, connection: Connection) -> int:
         if (version := (generation, rows.version(connection))) != self._version:
@@ -65,21 +78,15 @@ class _Active:
         id_, prefix = str(rollout.id), rollout.prefix.decode()
         seconds = min(max(NEXT_SECONDS_MIN, rollout.total / INSTANCES_PER_SECOND), NEXT_SECONDS_MAX)
         if rollout.state != TRYING:
-            return _Offer(id_, prefix, seconds, frozenset(), [])
-        keys = (
-            self._offers[id_].keys
-            if id_ in self._offers
-            else [
-                NewKey(Key=prefix + one.name.decode(errors="replace"), New=one.value)
-                for one in rows.candidate(connection, rollout.id) or []
-            ]
-        )
+            return _Offer(id_, prefix, seconds, frozenset())
         names = [] if rollout.progress else [one.name for one in rollout.chosen]
         chosen = frozenset[bytes | str]([*names, *rows.trying(connection, rollout)])
-        return _Offer(id_, prefix, seconds, chosen, keys)
+        return _Offer(id_, prefix, seconds, chosen)
 
 
-def _receipt(index: int, offers: dict[str, _Offer], report: Report) -> Receipt:
+def _receipt(
+    index: int, offers: dict[str, _Offer], keys: Callable[[_Offer], list[NewKey]], report: Report
+) -> Receipt:
     """Create the response to a report, with the change to try if the process was chosen.
 
     The caller has already checked that the process may read all keys below its prefixes.
@@ -93,7 +100,7 @@ def _receipt(index: int, offers: dict[str, _Offer], report: Report) -> Receipt:
             continue
         trial = Candidate(Rollout=offer.id, Base=int(offer.id))
         if report.trial is None or report.trial.rollout != offer.id:
-            trial["Keys"] = [one for one in offer.keys if one["Key"].startswith(report.prefixes)]
+            trial["Keys"] = [one for one in keys(offer) if one["Key"].startswith(report.prefixes)]
         if trial.get("Keys") != []:
             receipt["Trial"] = trial
     return receipt

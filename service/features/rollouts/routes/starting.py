@@ -20,7 +20,7 @@ from service.api.native.requests import Body
 from service.api.native.views import JsonResponse, NativeBlueprint
 from service.api.openapi.annotations import note
 from service.api.reads.consistency import Freshness
-from service.api.services import local_rights, request_origin, services
+from service.api.services import request_origin, services
 from service.api.writes import IDEMPOTENCY_KEY, Passed, Write
 from service.domain.acl.authorizer import Authorizer, Range
 from service.domain.acl.rules import READ, WRITE
@@ -38,7 +38,13 @@ from service.features.history.web.documents import KeyDifference
 from service.features.rollouts import audience, plan, rows
 from service.features.rollouts.fleet import Fleet, FleetSnapshot
 from service.features.rollouts.routes import documents, refusals
-from service.features.rollouts.routes.body import BYTES_MAX, RolloutRequest, check_count, command_of
+from service.features.rollouts.routes.body import (
+    BYTES_MAX,
+    RolloutRequest,
+    check_count,
+    check_names,
+    command_of,
+)
 from service.features.rollouts.routes.documents import KEYS_MAX, RolloutDocument
 from service.features.rollouts.witnesses import Witness
 from service.features.schemas import checking
@@ -82,17 +88,16 @@ def _check_reader() -> None:
     view_checks("Needs the right to read the whole prefix, and to write the keys.", _check_reader)
 )
 def start_rollout(
-    body: Annotated[RolloutRequest, Body(BYTES_MAX)],
+    body: Annotated[RolloutRequest, Body(BYTES_MAX, turn="plans")],
 ) -> JsonResponse[RolloutDocument | RolloutPlan]:
     """Write many keys as one change. With steps, chosen instances try the change first."""
     shared, environ = services(), request.environ
     requested = command_of(body, shared.settings.kv_value_bytes_max)
     planner = _Planner(requested, prune=body.prune, dry_run=body.dry_run)
-    with shares.turn(local_rights().accessor, "plans"):
-        if body.dry_run:
-            planner.check_permission(shared.permissions.local(environ))
-            return JsonResponse(planner.read(planner.describe))
-        return shared.permissions.execute(environ, planner.is_permitted, partial(_execute, planner))
+    if body.dry_run:
+        planner.check_permission(shared.permissions.local(environ))
+        return JsonResponse(planner.read(planner.describe))
+    return shared.permissions.execute(environ, planner.is_permitted, partial(_execute, planner))
 
 
 def _execute(
@@ -277,6 +282,10 @@ class _Planner:
         prefix, kept = self.command.prefix, {one.name for one in self.command.keys}
         condition, parameters = past.within([Range.below(prefix)])
         query = f"SELECT key FROM kv WHERE {condition} LIMIT {2 * KEYS_MAX + 1}"
+        (size,) = connection.execute(
+            f"SELECT sum(length(key)) FROM ({query})", parameters
+        ).fetchone()
+        check_names(size or 0, "the keys that Prune must compare")
         names = (key[len(prefix) :] for (key,) in connection.execute(query, parameters))
         pruned = [NewValue(name, None) for name in names if name not in kept]
         if len(pruned) > KEYS_MAX:

@@ -1,7 +1,6 @@
 """Checks the values of writes, and of an editor that asks before it writes."""
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import nullcontext
 from functools import partial
 from sqlite3 import Connection
 from typing import Annotated, TypedDict, TypeVar
@@ -40,7 +39,7 @@ from service.features.schemas.documents import (
 THREADS = 4
 _LEVELS_MAX = 16
 _BELOW = "SELECT key FROM kv WHERE key > ? AND key < ? LIMIT ?"
-_BODY = Body(lambda: 2 * services().settings.kv_value_bytes_max + 65_536)
+_BODY = Body(lambda: 2 * services().settings.kv_value_bytes_max + 65_536, turn="schema checks")
 _Result = TypeVar("_Result")
 
 blueprint = NativeBlueprint(__name__)
@@ -72,8 +71,8 @@ class Checker:
             return rules, list(_newly_doubled(connection, rules, command))
 
         actor = origin_of(command).actor
-        # Many keys can have many schemas, which a request must not hold while it waits in line.
-        with shares.turn(actor, "transactions") if len(keys) > 1 else nullcontext():
+        # A request must not hold its schemas while it waits in line.
+        with shares.turn(actor, "schema checks"):
             rules, doubled = self._reads.in_transaction(read, freshness)
             verdict = self.run(actor, partial(rules.check_each, values, doubled))
         if verdict.refusals:
@@ -100,8 +99,8 @@ def _newly_doubled(connection: Connection, rules: Rules, command: Write) -> Iter
         exists = connection.execute("SELECT 1 FROM kv WHERE key = ?", (name,)).fetchone()
         if exists or name in written:
             rows = connection.execute(_BELOW, (name + b"/", name + b"0", len(deleted) + 16))
-            below = [key for (key,) in rows if not key.endswith(b"/")]
-            if not (exists and below) and (name in folders or staying(below)):
+            stays = [bool(staying([key])) for (key,) in rows if not key.endswith(b"/")]
+            if not (exists and stays) and (name in folders or any(stays)):
                 yield name
 
 

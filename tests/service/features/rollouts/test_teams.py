@@ -48,12 +48,21 @@ def undo(fleet: Fleet, token: str, folder: str) -> int:
     return fleet.call("POST", "/v1/revert", body, X_Consul_Token=token)[0]
 
 
+def withdraw(fleet: Fleet, token: str, folder: str) -> int:
+    """Withdraw a rollout that has written its keys."""
+    roll(fleet, token, folder)
+    id_ = fleet.call("GET", "/v1/rollouts")[1]["Rollouts"][0]["ID"]
+    fleet.apply(PromoteRollout(int(id_)))
+    fleet.until(id_, "confirming")
+    return fleet.call("POST", f"/v1/rollouts/{id_}/withdraw", X_Consul_Token=token)[0]
+
+
 def states(fleet: Fleet) -> dict[str, str]:
     """The states of the rollouts, by their prefixes."""
     return {one["Prefix"]: one["State"] for one in fleet.call("GET", "/v1/rollouts")[1]["Rollouts"]}
 
 
-@pytest.mark.parametrize("take", [bind, roll, undo])
+@pytest.mark.parametrize("take", [bind, roll, undo, withdraw])
 @pytest.mark.parametrize("other", ["app", "all"])
 def test_one_token_cannot_use_up_a_rollout_limit(
     guarded: Fleet,
@@ -66,9 +75,9 @@ def test_one_token_cannot_use_up_a_rollout_limit(
     monkeypatch.setattr(schema_rows, "SCHEMAS_MAX", 4)
     monkeypatch.setattr(plan, "ACTIVE_MAX", 4)
     monkeypatch.setattr(shares, "time", SimpleNamespace(monotonic=itertools.count(0, 0.5).__next__))
-    monkeypatch.setattr("service.features.history.routes.undoing.SMALL_KEYS_MAX", 0)
+    monkeypatch.setattr("service.features.history.undo.SMALL_KEYS_MAX", 0)
     found = [take(guarded, tokens["blog"], f"blog/{number}/") for number in range(4)]
-    assert found == [200, 200, 200, {bind: 400, roll: 409, undo: 429}[take]]
+    assert found == [200, 200, 200, {bind: 400, roll: 409, undo: 429, withdraw: 429}[take]]
     assert take(guarded, tokens[other], "app/") == 200
 
 

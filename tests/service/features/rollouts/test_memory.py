@@ -1,0 +1,129 @@
+"""Long names, long lists and waiting requests can't make a node load much."""
+
+import tracemalloc
+from collections.abc import Iterator
+from contextlib import contextmanager
+from unittest.mock import Mock
+
+import pytest
+
+from service.api import shares
+from service.domain.commands import KvPut
+from service.features.clients import table
+from service.features.clients.model import Process, Report
+from service.features.history import undo
+from service.features.rollouts import audience, plan, rows
+from service.features.rollouts.routes import body
+from service.features.schemas import checking
+from tests.support.acl_keeper import Keeper
+from tests.support.simulated_fleet import Fleet
+
+WIDE = "\N{GRINNING FACE}" + "k" * 50_000
+
+
+@contextmanager
+def memory_below(limit: int) -> Iterator[None]:
+    """Fail if the block has more bytes allocated at any moment."""
+    tracemalloc.start()
+    try:
+        yield
+        assert tracemalloc.get_traced_memory()[1] < limit
+    finally:
+        tracemalloc.stop()
+
+
+def store_long_names(fleet: Fleet, folder: str) -> None:
+    """Store 1 MB of names, which need 4 MB as strings."""
+    for number in range(20):
+        fleet.apply(KvPut(f"{folder}{number}{WIDE}".encode(), b""))
+
+
+def test_the_leader_reads_long_names_only_within_its_budget(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each of the nested prefixes has all names."""
+    monkeypatch.setattr(audience, "NAMES_MAX", 1_000)
+    store_long_names(fleet, "own/a/")
+    fleet.start("web", prefixes=("app/", "own/", "own/a/"))
+    fleet.begin()
+    with memory_below(2_000_000):
+        fleet.look()
+
+
+def test_changes_with_too_many_bytes_of_names_are_refused(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The names come from the request, the stored keys and the history."""
+    monkeypatch.setattr(body, "NAME_BYTES", 1)
+    monkeypatch.setattr(undo, "NAME_BYTES", 1)
+    rollback = {"Prefix": "app/", "To": fleet.put("app/a"), "Force": True}
+    store_long_names(fleet, "app/")
+    for status, problem in (
+        fleet.request({f"app/{WIDE}": b""}),
+        fleet.request({"app/a": b""}, Prune=True, DryRun=True),
+        fleet.call("POST", "/v1/rollback", rollback),
+    ):
+        assert (status, problem["detail"][:12]) == (413, "the names of")
+
+
+def test_a_schema_check_counts_names_by_their_memory(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Their bytes alone are below the limit."""
+    monkeypatch.setattr(checking, "BYTES_MAX", 2_000_000)
+    store_long_names(fleet, "app/")
+    assert checking.TOO_LARGE in str(fleet.call("PUT", "/v1/schema/app/", {}))
+
+
+def test_reports_count_by_their_memory() -> None:
+    """One emoji makes each character of a prefix need four bytes."""
+    process = Process("", "process1", "", 0, 0, Report("web", (WIDE,), 1))
+    assert table._size(process) > 4 * len(WIDE)
+
+
+def test_a_body_with_too_many_items_is_refused(fleet: Fleet) -> None:
+    """Commas within a string are no items."""
+    assert fleet.request({"app/\\": b""}, Steps=[1] * 100_001)[0] == 413
+    assert fleet.request({'app/"' + "," * 100_001: b""})[0] == 200
+
+
+def test_only_a_chosen_instance_makes_a_worker_load_a_candidate(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The second instance reports while the first one is chosen."""
+    fleet.start("web-1")
+    fleet.begin()
+    monkeypatch.setattr(rows, "candidate", load := Mock(wraps=rows.candidate))
+    fleet.start("web-2")
+    load.assert_not_called()
+
+
+def test_a_plan_that_contradicts_too_many_candidates_is_refused(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A single candidate always fits."""
+    monkeypatch.setattr(plan, "CONTRADICTED_BYTES_MAX", 1)
+    for folder, status in (("app/x/", 200), ("app/y/", 409)):
+        fleet.start("web", prefixes=(folder,))
+        fleet.request({f"{folder}a": b"1"}, Prefix=folder, Steps=["1"])
+        assert fleet.request({"app/a": b""}, Prune=True, DryRun=True)[0] == status
+
+
+def test_a_waiting_request_holds_no_schema_and_no_decoded_body(
+    guarded: Fleet, acl: Keeper, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Decoding the body, or reading the schema, would give another status."""
+    token = acl.token('key_prefix "app/" { policy = "write" }')
+    guarded.call("PUT", "/v1/schema/app/", {})
+    monkeypatch.setattr(shares, "WAIT_SECONDS_MAX", 0)
+    monkeypatch.delattr(checking.Rules, "read")
+    for kind, method, path in (
+        ("schema checks", "PUT", "/v1/kv/app/a"),
+        ("schema checks", "POST", "/v1/schemas/check"),
+        ("plans", "POST", "/v1/rollouts"),
+        ("undos", "POST", "/v1/revert"),
+        ("undos", "POST", "/v1/rollback"),
+    ):
+        with shares.turn(token["AccessorID"], kind):
+            reply = guarded.worker.call(method, path, b"?", X_Consul_Token=token["SecretID"])
+        assert reply.status == 429, path
