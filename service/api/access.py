@@ -63,7 +63,7 @@ class Access:
 
         :param dependencies: in this object, the method records what the result depends on. The
             cache of responses needs this information.
-        :raises BackendError: when the barrier failed, or the state can't be read.
+        :raises BackendError: when the leader can't confirm the read, or the state can't be read.
         """
         if params.available or params.max_stale_ms:
             result, local = evaluate(self._backend, params, partial(self._read, query, params))
@@ -120,12 +120,12 @@ class Access:
 
 
 def read_body(environ: Environ, bytes_max: int, setting: str = "", in_consul: str = "") -> bytes:
-    """The whole body of a request, unchanged. A body can arrive slowly, so the permissions that
-    the request has passed are checked again afterwards.
+    """Read the whole body of a request. Then repeat the request's permission checks, because its
+    token may have lost a permission while a slow client sent the body.
 
     :param setting: the setting that contains ``bytes_max``; empty if the limit is fixed.
     :param in_consul: Consul's name for the limit; empty if Consul has no limit for this request.
-    :raises RequestRefused: when the body is too long or incomplete, or a permission has ended.
+    :raises RequestRefused: when the body is too long or incomplete, or a permission was revoked.
     """
     body = _whole_body(environ, bytes_max, setting, in_consul)
     check_again(environ)
@@ -166,8 +166,10 @@ def _read(stream: Any, count: int) -> bytes:
 
 
 def _too_large(found: str, bytes_max: int, setting: str, in_consul: str) -> RequestRefused:
-    """Create the error for a long body. If Consul has the same error, the body is exactly Consul's
-    (docs/design/consul-api.md), and only the header contains kvorum's advice.
+    """Create the 413 error for a request body that exceeds ``bytes_max``.
+
+    A response header says whether a setting can raise the limit. If Consul has the same limit
+    (named ``in_consul``), the error text is exactly Consul's.
     """
     problem = f"Request body{found} too large, max size: {bytes_max} bytes."
     ours = (

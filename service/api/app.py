@@ -114,7 +114,9 @@ def _guard_views(app: Flask) -> None:
 
 
 def _check_query() -> None:
-    """As in Consul, check the syntax of the query first, then the method, then everything else."""
+    """Refuse a request with a malformed query string. As in Consul, this error takes precedence
+    over a wrong HTTP method.
+    """
     if request.url_rule is not None:
         check_query(request.environ["QUERY_STRING"])
 
@@ -125,7 +127,7 @@ def _check_cluster() -> None:
 
 
 def _wrong_method(error: MethodNotAllowed) -> ResponseTuple:
-    """Respond in Consul's form to OPTIONS, and to a method that the path lacks."""
+    """Respond as Consul does to OPTIONS, and to an HTTP method that the route does not support."""
     allow = ("Allow", ",".join(error.valid_methods or ()))
     if request.method == "OPTIONS":
         return b"", 200, [allow]
@@ -134,7 +136,7 @@ def _wrong_method(error: MethodNotAllowed) -> ResponseTuple:
 
 
 def failure(error: Exception, method: str) -> ResponseTuple:
-    """Create the response to a request that the agent did not carry out, or that has met a bug."""
+    """Convert an error from the agent, or an unexpected exception, to an HTTP response."""
     if isinstance(error, BackendError):
         return backend_failure(error, method)
     log.error("a request failed", exc_info=error)
@@ -143,7 +145,9 @@ def failure(error: Exception, method: str) -> ResponseTuple:
 
 
 def _finish(response: Response) -> Response:
-    """Write the security log, compress the body, and name the request and the cluster."""
+    """Post-process each response: log it if it matters for security, compress its body, and add the
+    headers with the request id and the cluster id if the client wants them.
+    """
     environ = request.environ
     body = b"" if response.is_streamed else response.get_data()
     headers = [header for header in response.headers if header[0] != "Content-Length"]
@@ -163,7 +167,7 @@ def _finish(response: Response) -> Response:
 
 class PathGuard:
     """Checks the origin and the path of each request before Flask's router runs, and counts the
-    responses. Requests for static files end here.
+    responses. Static files are served directly, without Flask.
 
     A request for an unclean path, such as ``/v1//kv/a``, is redirected to the clean path. A path
     with unprintable characters is refused.

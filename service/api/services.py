@@ -76,7 +76,7 @@ class Services:
         return self.live.now
 
     def instance(self, create: Callable[["Services"], Shared]) -> Shared:
-        """Return this worker's only object of a feature's class. The first call creates it."""
+        """Return a per-worker singleton: call ``create(self)`` once, and reuse its result."""
         if create not in self._instances:
             self._instances[create] = create(self)
         return cast("Shared", self._instances[create])
@@ -121,7 +121,9 @@ def services(app: App = current_app) -> Services:
 
 
 def on_start(blueprint: Blueprint) -> Callable[[Callable[[Services], None]], None]:
-    """Decorate a function that adds a feature's hooks to each new worker."""
+    """Return a decorator for a feature's setup function. Each worker calls this function once with
+    its :class:`Services`, when it registers ``blueprint``.
+    """
     return lambda set_up: blueprint.record_once(lambda state: set_up(services(state.app)))
 
 
@@ -134,7 +136,7 @@ def local_rights() -> Authorizer:
 
 
 def request_origin(actor: str) -> Origin:
-    """Return the origin of the current request.
+    """Return who sent the current request and why: token, address, author name and reason.
 
     :param actor: the accessor of the request's token; empty if access control is off.
     :raises RequestRefused: when the author or the reason is too long.
@@ -152,7 +154,7 @@ def request_params(parser: Callable[[str], Params] = parse) -> Params:
 
 
 def local_params(parser: Callable[[str], Params] = parse) -> Params:
-    """Like :func:`request_params`, but also refuse a request for another datacenter."""
+    """Parse the query of the current request, and refuse it if ``?dc`` names another datacenter."""
     params = request_params(parser)
     services().access.check_datacenter(params)
     return params

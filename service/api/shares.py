@@ -1,4 +1,6 @@
-"""Keeps one token from using up what all clients share. SECURITY.md describes the rule."""
+"""Limits each ACL token's share of common resources, such as queues and the slots for active
+rollouts, so that one token can't starve the others. See SECURITY.md.
+"""
 
 import math
 import time
@@ -27,7 +29,8 @@ _paid_at: dict[str, float] = {}
 def has_place(who: Authorizer, taken: Sequence[bool], limit: int) -> bool:
     """Whether a token may take one more of ``limit`` shared slots, such as active rollouts.
 
-    Hold a :func:`turn` until the slot is taken. Otherwise concurrent requests would all pass.
+    Hold the lock from :func:`turn` until the slot is taken. Otherwise concurrent requests would all
+    pass.
 
     :param taken: for each slot in use, whether it counts as this token's.
     """
@@ -41,7 +44,7 @@ def turn(accessor: str, kind: str) -> Iterator[None]:
     So one token can't fill a queue that all tokens share. Without access control, there is one lock
     for each client address.
 
-    :param kind: also names the work in the error.
+    :param kind: the name of the type of job. It appears in the error message.
     :raises RequestRefused: after :data:`WAIT_SECONDS_MAX`.
     """
     own = _turns.setdefault((kind, accessor or client_of(gevent.getcurrent())), BoundedSemaphore())

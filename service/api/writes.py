@@ -2,10 +2,11 @@
 client can safely repeat a write.
 
 A write with this header becomes one command. The command contains the idempotency key, a digest of
-the request, and the limits that determine when each node removes old idempotency keys. Of the
-origin, only the token is part of the digest. The rest of the origin and the generated id of a new
-session are left out, because these values can change when the client repeats the request. If the
-client repeats the creation of a session, the response contains the session id of the first attempt.
+the request, and the limits that determine when each node removes old idempotency keys. The digest
+includes the client's token. The client's address, author name and reason, and the generated id of a
+new session are left out, because these values can change when the client repeats the request. If
+the client repeats the creation of a session, the response contains the session id of the first
+attempt.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -62,8 +63,8 @@ class Done(NamedTuple):
     """The result of a write.
 
     :ivar result: the encoded result; see :mod:`service.domain.results`.
-    :ivar memo: the parameter ``memo`` of :meth:`Writes.propose`. If an earlier request with the
-        same idempotency key was applied, this is the value from that request.
+    :ivar memo: the bytes that the caller has stored with the result, such as the id of a new
+        session. For a retry with the same idempotency key, they come from the first attempt.
     :ivar headers: additional headers for the response.
     """
 
@@ -75,9 +76,10 @@ class Done(NamedTuple):
 class Passed(NamedTuple):
     """The result of successfully validating the values of a write, for example against schemas.
 
-    :ivar checks: the prefixes that had validation rules at that time, and the version of the rules.
+    :ivar checks: the prefixes that had schemas during the validation, and the schemas' version.
     :ivar headers: additional headers for the response.
-    :ivar command: replaces the command, if the check has completed it.
+    :ivar command: a command to propose instead of the original one, such as a rollout with its plan
+        filled in; None to propose the original.
     """
 
     checks: Checks
@@ -118,9 +120,7 @@ class Writes:
         self._live = live
 
     def origin(self, environ: Mapping[str, Any], actor: str) -> Origin:
-        """Return the origin of the request that the current greenlet serves; see
-        :func:`service.api.http.attribution.origin`.
-        """
+        """Return who sent the current request and why: token, address, author name and reason."""
         peer = environ.get("REMOTE_ADDR") or client_of(gevent.getcurrent())
         return attribution.origin(environ, actor, peer, self._live.now.api_trusted_proxies)
 
@@ -142,9 +142,10 @@ class Writes:
         :param seen_index: when the permission was checked, the last change of the ACL had this
             index. If the ACL has changed again since the check, the command is not applied. With
             None, a later change of the ACL does not matter.
-        :param requested: the command as the client has requested it, if ``command`` also depends on
-            the node, the permissions or the feature level. These can change between two attempts.
-        :param check: replaces :attr:`check`, and always runs, on an up-to-date state.
+        :param requested: the command as the client sent it, if ``command`` was adapted to this node
+            or to the client's permissions. Retries are recognized by this unadapted form.
+        :param check: validates the values instead of :attr:`check`. It runs on an up-to-date state,
+            even if no schema applies.
         :raises PermissionOutdated: when the ACL has changed since ``seen_index``.
         :raises BackendError: when the command was not applied, or its outcome is unknown.
         :raises RequestRefused: when the idempotency key can't be used, or a check has failed.
@@ -213,9 +214,10 @@ class Writes:
 
 
 def unwrap(once: Once | None, encoded: bytes, memo: bytes, headers: Headers) -> Done:
-    """Return the result of a write, which ``once`` may have wrapped.
+    """Extract the result of a write from the response of the state machine.
 
-    :param encoded: the result of the whole command.
+    :param once: the wrapper with the write's idempotency key; None if the write has no such key.
+    :param encoded: the encoded result of ``once``, or of the write itself if ``once`` is None.
     :raises Problem: when the nodes have refused the idempotency key.
     """
     if once is None:

@@ -20,7 +20,7 @@ _decoder = msgspec.msgpack.Decoder(Command)
 
 def encode(command: Command) -> bytes:
     """Encode a command for a proposal. The first byte is the feature level that the command needs.
-    The leader later adds the stamp.
+    The leader later prepends its timestamp.
     """
     return bytes([needed(command)]) + _encoder.encode(command)
 

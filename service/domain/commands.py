@@ -237,8 +237,8 @@ class SwitchAcl(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=32):
 
     :param denies: whether requests without a matching rule are refused; None to keep the present
         value.
-    :param initial: True if the leader proposes this command because the cluster has no switch yet.
-        Such a command changes nothing if the switch exists by now.
+    :param initial: True if the leader proposes this command to store the cluster's first value of
+        this setting. Such a command changes nothing if a value was stored in the meantime.
     """
 
     enabled: bool
@@ -322,15 +322,16 @@ class RestorePart(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=61
 
 
 class RestoreCommit(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=62):
-    """Replace the whole state with the stored parts, in one step.
+    """Finish a restore: atomically replace the whole state with the uploaded parts of the archive.
 
     :param parts: the number of parts in the archive. If any part is missing, the command fails.
     :param kv_index: the highest index at which any key was changed. Reads of missing keys return
         this index.
     :param sessions_index: the highest index at which any session was created or destroyed.
-    :param last_index: the highest index in the archive. This entry gets a higher data index.
-    :param members: the names of the members. If there are any, sessions of other nodes end.
-    :param tables: the names of the archived tables that the archive contains, even without rows.
+    :param last_index: the highest index in the archive. Clients see higher indexes from now on.
+    :param members: the names of the cluster's members. Restored sessions of any other node are
+        ended, unless this list is empty.
+    :param tables: the names of the features' tables in the archive, including empty tables.
     :param saved_ms: when an archive with tables was saved, in milliseconds since 1970.
     """
 
@@ -378,7 +379,7 @@ class RaiseLevel(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=50)
 
     @property
     def needs_level(self) -> int:
-        """See :func:`service.domain.levels.needed`."""
+        """The feature level that a node must support to apply this command."""
         return self.level
 
 
@@ -444,7 +445,7 @@ class Checked(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=78):
     """Wraps a command whose values a worker has validated against their schemas. The command is
     applied only if these schemas have not changed since.
 
-    :param version: see :class:`service.domain.effects.Checks`.
+    :param version: the version of the schemas that the worker used for the validation.
     """
 
     version: int

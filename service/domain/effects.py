@@ -1,9 +1,9 @@
 """Says what a command can do, before the command is applied.
 
-All shortcuts for writes rely on :func:`effects`: early results, the gathering of entries
-(docs/design/consensus.md), and the batches of the state machine. A wrong answer can acknowledge a
-write that then fails, so ``tests/service/agent/test_early_results.py`` compares the answers with
-the state.
+A node uses :func:`effects` to decide whether it may acknowledge a write before applying it, and
+which entries it may delay and process as a batch (docs/design/consensus.md). A wrong answer can
+acknowledge a write that then fails, so ``tests/service/agent/test_early_results.py`` compares the
+answers with the state.
 """
 
 from collections.abc import Sequence
@@ -23,7 +23,7 @@ class Effects(Redacted, msgspec.Struct, frozen=True, gc=False):
 
     :param keys: all keys that the command can change; None if they depend on the state.
     :param changes_acl: whether the command can change the index of the ACL's last change.
-    :param changes_checks: whether the command can change the :class:`Checks`.
+    :param changes_checks: whether the command can change the schemas that values must match.
     :param always_succeeds: whether the result is a successful ``WriteResult`` in every state.
     :param plain_put: whether the command only sets ``keys``, without any condition.
     :param compares: whether the command has a condition on the ModifyIndex of ``keys``.
@@ -129,7 +129,8 @@ class Checks(NamedTuple):
 
     :param version: the index at which the rules for the values have last changed.
     :param indexes: for each prefix, the index at which its rules were set.
-    :param has_digests: whether all nodes understand the digests of :meth:`version_for`.
+    :param has_digests: whether all nodes support versions that are a hash of only the schemas that
+        apply to a write; see :meth:`version_for`.
     """
 
     version: int = 0
@@ -178,7 +179,9 @@ def checked_names(command: Command) -> list[bytes]:
 
 
 def unchecked_values(command: Command) -> list[tuple[bytes, bytes]]:
-    """The keys and the values that a client's command tries to write, in their order."""
+    """Return the (key, value) pairs that a command tries to write, in order, so that they can be
+    validated against schemas.
+    """
     match command:
         case commands.KvPut():
             return [(command.key, command.value)]

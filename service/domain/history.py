@@ -25,7 +25,8 @@ class Revert(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=72):
 
 
 class Rollback(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=73):
-    """Return the key ``name``, or with ``tree`` all keys with this prefix, to the index ``to``.
+    """Restore the key ``name`` to the value that it had at the index ``to``. If ``tree`` is true,
+    restore all keys that begin with ``name``.
 
     :param seen: change nothing if one of these keys has changed after this index.
     """
@@ -62,10 +63,12 @@ class SetRetention(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=7
 
 
 class TrimHistory(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=76):
-    """Remove some of the history that is over its limits. Only the leader proposes this command.
+    """Remove a batch of old changes that exceed the history's limits of age or size. Only the
+    leader proposes this command.
 
-    :param now_ms: as ``until_ms`` of ``ExpireKeys``; 0 to apply only the limit of the size.
-    :param corrects_times: also correct the times of changes that are after ``now_ms``.
+    :param now_ms: the current time in milliseconds since 1970, from a clock that agrees with most
+        nodes; 0 to apply only the size limit.
+    :param corrects_times: whether to correct recorded times that are later than ``now_ms``.
     """
 
     now_ms: Natural

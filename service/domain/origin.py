@@ -1,4 +1,4 @@
-"""Says where a command comes from."""
+"""Defines the record of who made a change and why."""
 
 import msgspec
 

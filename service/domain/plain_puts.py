@@ -2,7 +2,7 @@
 consist of such puts. Both may have an idempotency key.
 
 The decoder of this module stops at the tag of any other command. So the agent's event loop can
-examine every entry, and never decodes a part of an archive for this purpose.
+examine every entry, and never decodes a large command, such as a part of a restore.
 """
 
 from collections.abc import Iterable

@@ -13,7 +13,7 @@ class WriteResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
 
     :param ok: False if a condition did not hold, or if the request is impossible (see ``error``).
         In both cases, the command has changed nothing.
-    :param index: the data index of the command.
+    :param index: the index of the write, as clients see it.
     :param error: Consul's error text for an impossible request. Empty if the command was applied,
         or if only a condition did not hold.
     :param modify_index: the key's ModifyIndex after the command; 0 if the key does not exist, if
@@ -30,9 +30,10 @@ class WriteResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
 
 
 class ExpiringResult(WriteResult, frozen=True):
-    """The result of a write that has set a deadline, in milliseconds since 1970.
+    """The result of a put with a TTL. The key expires at ``expires_ms`` (milliseconds since 1970).
 
-    :class:`WriteResult` itself can't get a field, because the state stores encoded results.
+    This is a separate class because encoded results are part of the replicated state, so the
+    encoding of :class:`WriteResult` must not change.
     """
 
     expires_ms: int = 0
@@ -76,11 +77,11 @@ class TxnResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
 
 
 class HistoryResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
-    """The result of a command of the history, or of a feature that builds on the history.
+    """The result of a command that uses the history of keys, such as a revert, rollback or purge.
 
     :param count: the number of changed keys, or of purged values.
-    :param refusal: the arguments of :class:`service.features.history.errors.Refused` if the command
-        has changed nothing for this reason.
+    :param refusal: why the command was refused, as the arguments for
+        :class:`service.features.history.errors.Refused`; None if it was applied.
     """
 
     index: int
@@ -109,7 +110,7 @@ class OnceResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
 
     :param result: the encoded result of the command if it was applied now or earlier; otherwise
         empty. It is also empty if a purge has removed the stored result.
-    :param memo: the memo that is stored with this result.
+    :param memo: the worker's own data from the first attempt, such as the id of a new session.
     :param first_index: the index at which a command with this idempotency key was applied; 0 if
         this is unknown.
     """

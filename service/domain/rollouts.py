@@ -1,5 +1,6 @@
-"""The commands of rollouts; see :mod:`service.domain.commands`. The id of a rollout is the data
-index of its :class:`StartRollout`.
+"""The replicated commands of rollouts. A rollout tries new values on a few application instances
+before it writes the keys for all. Its id is the index of its :class:`StartRollout`, as clients see
+it.
 """
 
 import enum
@@ -35,8 +36,8 @@ class Instance(Redacted, msgspec.Struct, array_like=True, frozen=True):
 
 
 class TrialRole(enum.IntEnum):
-    """Whether an instance was chosen to try a rollout's values, and if so, whether it is the first
-    in its group to try them.
+    """Whether an application instance was chosen to try a rollout's new values, and if so, whether
+    it tries them first among the instances that are configured alike.
     """
 
     NONE = 0
@@ -58,10 +59,11 @@ class Standing(enum.IntEnum):
 class WitnessRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=0):
     """What a rollout stores about one application instance that uses the changed keys.
 
-    :param group: the id of its group.
-    :param process: the digest of its oldest process; empty if none runs. With it, a new leader
-        notices that the instance has vanished, even if the node with its reports has died too.
-    :param failure: why it is failing, as a sentence without the name; empty if it is not.
+    :param group: the id of the group of instances that are configured like this one.
+    :param process: a hash of the id of the instance's oldest process; empty if none runs. It lets a
+        new leader notice that the instance has vanished.
+    :param failure: why the instance is failing, as a sentence without its subject; empty if the
+        instance is not failing.
     :param failures: how often it has recently begun to fail.
     :param crashes: how often it has crashed with the change.
     """
@@ -78,8 +80,10 @@ class WitnessRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=
 
 
 class GroupState(enum.IntEnum):
-    """The progress of a group's first trial, in which one instance tests the change. ``EMPTY``,
-    ``UNHEALTHY``, ``SHORT_LIVED`` and ``LATE`` are reasons why the rollout has skipped the group.
+    """A rollout first tests its change on one instance from each group of similar application
+    instances. This is the state of that test for one group.
+
+    ``EMPTY``, ``UNHEALTHY``, ``SHORT_LIVED`` and ``LATE`` are reasons why the group was skipped.
     """
 
     PENDING = 0
@@ -108,10 +112,10 @@ FleetRecord = WitnessRecord | GroupRecord
 
 
 class Progress(Redacted, msgspec.Struct, array_like=True, frozen=True):
-    """How far a rollout is.
+    """The progress of a rollout, which gives new values to application instances step by step.
 
-    :param confirm_ms: how long it watches the instances after the write.
-    :param baseline: the number of healthy instances at its start; None before the first look.
+    :param confirm_ms: how long the instances' health is watched after the keys are written.
+    :param baseline: the number of healthy instances at the start; None until they are counted.
     :param passed: the number of steps that have passed.
     :param total: the number of instances that use the changed keys now.
     :param waiting: what the rollout waits for, as the text that follows "waiting for".
@@ -131,9 +135,11 @@ class StartRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=7
     :param seen: change nothing if a key below the prefix has changed after this index.
     :param chosen: the instances of the first step.
     :param total: the number of instances that could have been chosen.
-    :param confirm_ms: see :class:`Progress`; 0 for the bake time.
-    :param first: the chosen instance, from level 5 on.
-    :param withdraws: the ids of rollouts whose candidates contradict this change.
+    :param confirm_ms: how long the instances' health is watched after the keys are written; 0 to
+        use ``bake_ms``.
+    :param first: the instance that tries the new values first; used from feature level 5 on.
+    :param withdraws: the ids of running rollouts to cancel, because their new values conflict with
+        this change.
     """
 
     prefix: bytes
@@ -165,7 +171,8 @@ class UpdateRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=
 
 
 class AdvanceRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=80):
-    """Begin the step after ``step``. Only the leader proposes this command, and only at level 4.
+    """Move a rollout from ``step`` to its next step, in which more application instances get the
+    new values. Only the leader proposes this command, and only at feature level 4.
 
     :param chosen: all instances of the new step, including those of earlier steps.
     """
@@ -177,9 +184,10 @@ class AdvanceRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag
 
 
 class WriteRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=81):
-    """Write the keys of a rollout that is at ``step``. Only the leader proposes this command.
+    """Store a rollout's new values in the keys, so that all clients see them. The rollout must
+    still be at ``step``. Only the leader proposes this command.
 
-    :param watched: at level 4, the healthy instances that use the keys.
+    :param watched: only at feature level 4, the healthy instances that use the keys.
     :param acl_index: change nothing unless this is still the index of the ACL's last change.
     :param checks_version: change nothing unless the schemas still have this version.
     :param origin: who has started the rollout.
@@ -194,20 +202,22 @@ class WriteRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=8
 
 
 class PromoteRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=82):
-    """Let the leader skip the remaining steps. If the keys are written, end the rollout as done."""
+    """Tell the leader to skip a rollout's remaining steps and write its keys. If the keys are
+    already written, end the rollout successfully.
+    """
 
     id: Natural
     origin: Origin = NOBODY
 
 
 class EndRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=83):
-    """End a rollout. If it is withdrawn after its keys were written, revert this change.
+    """End a rollout, either by cancelling (withdrawing) it or by keeping its written values.
 
-    :param withdraws: False ends a rollout whose keys are written as done.
-    :param reason: continues a sentence that begins with "withdrawn:".
-    :param failed: the names of the instances that have caused this.
+    :param withdraws: True cancels the rollout, and reverts its keys if they were already written.
+    :param reason: why the rollout was cancelled; users see this text after "withdrawn:".
+    :param failed: the names of the application instances whose failures have ended the rollout.
     :param expected: change nothing unless the rollout still has this state and this step.
-    :param confirms: False ends it as unconfirmed instead of done.
+    :param confirms: if the values are kept: True sets the state "done", and False "unconfirmed".
     """
 
     id: Natural

@@ -28,10 +28,10 @@ class Base(Protocol):
     """Reads the state as it was before the transaction."""
 
     def row(self, key: bytes) -> Row | None:
-        """Return a key; None if it does not exist. Instead of the value, the row can contain a
-        placeholder. This happens only if the transaction does not write the key, or if the first
-        value that it writes to the key differs from the stored value. To read the real value, call
-        :meth:`value`.
+        """Return a key's row; None if the key does not exist.
+
+        The row's value can be a placeholder, so call :meth:`value` to read it. The value is always
+        real if the transaction's first write to this key sets the same value again.
         """
         ...
 
@@ -83,7 +83,9 @@ class PutLock(NamedTuple):
 
 
 class Rewrite(NamedTuple):
-    """A successful write that leaves a key unchanged. A feature may still react to it."""
+    """Effect: a key was written with the content that it already had, so its row stays
+    unchanged.
+    """
 
     key: bytes
 
@@ -134,8 +136,8 @@ def evaluate(
     """Evaluate a transaction.
 
     :param index: the index of the transaction's log entry; 0 if the transaction only reads.
-    :param level: the feature level of the command. Verbs of later levels are unknown. At the
-        first level, failures quote long keys in full.
+    :param level: the feature level of the command. Verbs that need a higher level fail as unknown.
+        Above level 1, long keys are shortened in error messages.
     :returns: all failures, or the rows to return and the effects to apply.
     """
     show = quote_key if level == FIRST else quote_start

@@ -195,9 +195,8 @@ class AgentClient:
         return None if self._lease is None else self._lease.index(place)
 
     def answered_index(self, place: int | None = None) -> int:
-        """This node can acknowledge a write before applying it. Return the index of the last write
-        that the node may have acknowledged; see
-        :meth:`service.ipc.shared_memory.LeaseView.answered`.
+        """Return the log index of the last write that this node may have acknowledged. Reads must
+        wait for this index, because a write can be acknowledged before it is applied.
         """
         return 0 if self._lease is None else self._lease.answered(place)
 
@@ -272,7 +271,7 @@ class AgentClient:
         return msgspec.msgpack.decode(answer.body, type=response)
 
     def notify_feature(self, request: msgspec.Struct) -> None:
-        """Like :meth:`ask_feature`, but without a response; see :meth:`send`."""
+        """Send a one-way message to a feature in the agent. Without a connection, it is dropped."""
         self.send(feature_requests.wrap(request))
 
     def subscribe(self, on: bool, timeout: float = REQUEST_SECONDS_MAX) -> int:

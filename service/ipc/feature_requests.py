@@ -18,7 +18,7 @@ Handler = Callable[[Any], Awaitable[Any]]
 
 
 def wrap(request: msgspec.Struct, id_: int = NO_RESPONSE) -> AskFeature:
-    """The message that carries a request."""
+    """Encode a feature's request as a message to the agent. By default, it gets no response."""
     return AskFeature(id_, _name(type(request)), msgspec.msgpack.encode(request))
 
 

@@ -114,7 +114,8 @@ class Members(msgspec.Struct, frozen=True, tag="members"):
     """List the members. The list comes from the leader. With ``stale``, the list comes from the
     node that receives the request, and can be outdated.
 
-    :param released: also list the names that may return after :class:`Keep`.
+    :param released: also list the removed members that may rejoin, because :class:`Keep` removed
+        them.
     """
 
     stale: bool = False

@@ -213,7 +213,8 @@ class NodeState(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=15):
     :param leading: whether this node is the leader.
     :param contact: the time of the last message from a leader, in seconds of
         ``time.clock_gettime(CLOCK_BOOTTIME)``; 0.0 if no leader has sent a message. While a
-        follower gathers entries, this is the time at which it gathered the oldest one.
+        follower holds back entries to process them as a batch, this is the time at which the oldest
+        one arrived.
     :param applied: the index of the last applied log entry.
     :param generation: the generation of the state file.
     :param quitting: whether the node is stopping. While it is stopping, the workers must respond to
@@ -225,7 +226,7 @@ class NodeState(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=15):
     :param warnings: one sentence for each other member that has a problem.
     :param log_requests: whether workers must send a :class:`Logged` for each request.
     :param has_diverged: whether the state contains writes that the cluster has lost. Workers then
-        serve no ``?stale`` reads either.
+        refuse even ``?stale`` reads.
     :param cluster_id: empty before the cluster has formed.
     :param leaving: whether ``kvorum member keep`` is about to remove the node.
     """

@@ -88,7 +88,8 @@ class BackupReport(msgspec.Struct, frozen=True):
     """The scheduled backups of the cluster.
 
     :param last: the path or the URL of the last good backup; empty if there is none.
-    :param age_seconds: its age, or the time since the first attempt.
+    :param age_seconds: the age of the last good backup. If there is none, the time since the first
+        attempt to make one.
     :param failure: what failed in the last attempt; empty if nothing did.
     """
 

@@ -20,7 +20,7 @@ words. If these words change while a worker reads them, the worker asks the agen
 no lease. All words after the first four are written atomically. Their values never decrease while
 the node takes part in the cluster. After each change, the agent updates these words before the
 first four. docs/design/reads.md explains for each word why it is safe on a processor that reorders
-loads and stores. A new word needs a row in its table.
+loads and stores. If you add a word, explain it there too.
 
 A leader can acknowledge simple writes before they are applied (docs/design/consensus.md). So this
 memory also contains the index of the last write that this node may have acknowledged. Every read
@@ -69,7 +69,9 @@ def place_of(key: bytes) -> int:
 
 
 class LeasePage:
-    """The agent's side of the shared memory. Only one thread may use this object."""
+    """Publishes the leader's lease and the commit index in shared memory, for the web workers. Only
+    one thread of the agent may use this object.
+    """
 
     def __init__(self) -> None:
         self._fd = memfd_create(b"kvorum-lease")
@@ -134,9 +136,9 @@ class LeasePage:
 
 
 class LeaseView:
-    """A worker's side of the shared memory.
+    """Lets a web worker read the leader's lease and the commit index from shared memory.
 
-    :param path: :attr:`LeasePage.path`.
+    :param path: the path of the shared memory, from the agent's :attr:`LeasePage.path`.
     :raises OSError: when the memory can't be opened.
     """
 
@@ -172,7 +174,7 @@ class LeaseView:
         that this node may have acknowledged. Before a read, the local state must have reached this
         index.
 
-        :param place: as in :meth:`index`.
+        :param place: for a read of a single key: the key's slot in this memory (:func:`place_of`).
         """
         words = self._words
         return words[_LAST] if place is None else max(words[_FLOOR], words[place])

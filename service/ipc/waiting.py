@@ -40,7 +40,9 @@ class Waiter:
         self.get: Callable[[], Any] = self._waiter.get
 
     def __call__(self, outcome: Any) -> None:
-        """Resume the greenlet in the next iteration of the event loop."""
+        """Store a request's result or error, and resume the greenlet that waits for it in the next
+        iteration of the event loop.
+        """
         waiter = self._waiter
         resume = waiter.throw if isinstance(outcome, BackendError) else waiter.switch
         waiter.hub.loop.run_callback(resume, outcome)
@@ -101,7 +103,9 @@ class Proposals:
         self.unsent.append(number)
 
     def pop_unsent(self, now: float) -> tuple[list[int], list[bytes]]:
-        """Mark the writes for one frame as sent, and return their numbers and commands."""
+        """Take as many queued writes as fit into one message to the agent, and mark them as sent.
+        Return their request numbers and their commands.
+        """
         numbers, commands = [], []
         size = taken = 0
         for number in self.unsent:
@@ -118,7 +122,7 @@ class Proposals:
         return numbers, commands
 
     def settle(self, number: int, outcome: bytes | BackendError) -> bool:
-        """Complete a write.
+        """Pass a result or an error to the callback of the write with this request number.
 
         :returns: whether a write with this number was waiting.
         """
@@ -167,7 +171,7 @@ class Barriers:
 
     @property
     def due(self) -> bool:
-        """Whether to send the next barrier."""
+        """Whether reads are waiting for a new barrier request, and one may be sent to the agent."""
         return bool(self._gathering) and len(self._under_way) < UNDER_WAY_MAX
 
     def begin(self, number: int) -> bool:

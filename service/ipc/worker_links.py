@@ -58,7 +58,7 @@ class WorkerLink(asyncio.Protocol):
         self._frames: list[bytes] = []
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Send the first frame."""
+        """Send the protocol's ``Hello`` message to a worker that has just connected."""
         self._transport = cast("asyncio.Transport", transport)
         self.send(protocol.Hello(protocol.VERSION, os.getpid()))
 

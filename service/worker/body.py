@@ -34,8 +34,10 @@ _BARE_LF = re.compile(rb"(?<!\r)\n")
 
 
 class BodyBroken(OSError):
-    """The body is incomplete or malformed. An application that reads the body as a stream gets this
-    error. An application raises it to close the connection in the middle of a response.
+    """An HTTP body is incomplete or malformed.
+
+    The server raises this error while the application reads such a request body. The application
+    can raise it in the middle of a response, to make the server close the connection.
     """
 
     status = HTTPStatus.BAD_REQUEST
@@ -190,8 +192,8 @@ class Body(io.RawIOBase):
 
     :param begun: the part of the body that has already been decoded.
     :param receive: returns the next data from the client, or empty bytes at the end.
-    :param reserve: called with a number of bytes before the application reads that many more at
-        once than before. Both functions can raise :class:`NoRoom`.
+    :param reserve: reserves the given number of additional bytes of memory before a large read.
+        Both ``reserve`` and ``receive`` can raise :class:`NoRoom`.
     :ivar failed: whether the body can't be read to its end. In this case, it is unknown where the
         next request begins.
     """
@@ -216,7 +218,7 @@ class Body(io.RawIOBase):
         return self._decoder.rest
 
     def stream(self) -> io.BufferedReader:
-        """The stream for the application."""
+        """Return the request body as a buffered file object, for ``wsgi.input``."""
         return _Stream(self)
 
     def readable(self) -> bool:
@@ -267,7 +269,9 @@ class Body(io.RawIOBase):
 
 
 class _Stream(io.BufferedReader):
-    """Reserves room for the largest piece of a body that the application reads."""
+    """A request body as a file object. Before a ``read(size)``, it makes sure that ``size`` bytes
+    are reserved in the worker's memory budget.
+    """
 
     def __init__(self, body: Body) -> None:
         super().__init__(body, PIECE_BYTES)

@@ -2,7 +2,8 @@
 not read yet.
 
 Each connection reports what it keeps, unless this is less than :data:`SMALL_BYTES`. So short
-requests and responses are served at every limit. The worker avoids the limit in two ways:
+requests and responses are served even when the buffers are full. The worker avoids the limit in two
+ways:
 
 * A long body is read only when there is room for all of it. Until then, the request waits.
 * A response that does not fit waits in a file. The files have a limit of their own.
@@ -54,14 +55,16 @@ class Holder(Protocol):
 
     @property
     def stalled_since(self) -> float:
-        """The time of the client's last progress; infinite if the holder waits for the worker."""
+        """When the client last sent or received data; infinite while it waits for the worker."""
 
     def drop(self) -> None:
-        """Free the bytes as soon as possible. Never blocks."""
+        """Free the data buffered for the client soon, usually by disconnecting. Never blocks."""
 
 
 class Budget:
-    """Counts the bytes of all holders, and keeps their sum within ``limit``."""
+    """Counts the bytes that connections buffer in memory or on disk, and keeps their sum within
+    ``limit`` by closing connections.
+    """
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
@@ -71,12 +74,13 @@ class Budget:
         self._told_at = -math.inf
 
     def hold(self, holder: Holder, size: int) -> bool:
-        """Record that a holder now keeps ``size`` bytes. Above the limit, drop other holders.
+        """Record that ``holder``, such as a connection, now buffers ``size`` bytes. If the total
+        exceeds the limit, close other connections of the client that buffers the most.
 
         A holder counts as at most a quarter of the limit, so that no single request or response is
         too large.
 
-        :returns: False if there is no room, so that this holder must end.
+        :returns: False if the total is still too high. The caller must then give up its data.
         """
         client, size = holder.client, min(size, self.limit // 4)
         holders = self._clients.setdefault(client, {})
@@ -90,7 +94,7 @@ class Budget:
         return self.total <= (self.limit if client == greediest else self.limit * 5 // 4)
 
     def release(self, holder: Holder) -> None:
-        """Record that a holder keeps nothing."""
+        """Remove all bytes that ``holder``, such as a connection, has buffered from the total."""
         client = holder.client
         holders = self._clients.get(client, {})
         if size := holders.pop(holder, 0):
@@ -129,7 +133,9 @@ class Budget:
 
 @dataclass(eq=False)
 class _File:
-    """A file that counts once, even if several connections send it."""
+    """A temporary file with a response, and the connections that send it. Its size counts only once
+    towards the worker's disk limit.
+    """
 
     client: str
     senders: set[Holder] = field(default_factory=set)
@@ -159,11 +165,15 @@ class Buffers:
         self._waiting: dict[Holder, tuple[int, Event]] = {}
 
     def has_room(self, size: int) -> bool:
-        """Whether a response may wait in memory. Half of the limit stays free for requests."""
+        """Whether ``size`` bytes of an unsent response may be buffered in memory. Large responses
+        may fill only half of the memory budget, so that the rest stays free for requests.
+        """
         return size <= SMALL_BYTES or self.memory.total + size <= self.memory.limit // 2
 
     def hold_file(self, holder: Holder, file: Hashable, size: int) -> bool:
-        """Record that a connection sends a file of ``size`` bytes; see :meth:`Budget.hold`."""
+        """Count a temporary file that a connection sends towards the worker's disk limit. Return
+        False if the file does not fit.
+        """
         found = self._files.setdefault(file, _File(holder.client))
         if holder not in found.senders:
             found.senders.add(holder)
@@ -171,9 +181,9 @@ class Buffers:
         return self.disk.hold(found, size)
 
     def await_room(self, holder: Holder, size: int) -> bool:
-        """Wait until a connection may read a body that needs ``size`` bytes.
+        """Wait until the worker's memory budget has ``size`` bytes free for a request body.
 
-        :returns: False if there was no room within :data:`WAIT_SECONDS_MAX`.
+        :returns: False if the memory did not become free within :data:`WAIT_SECONDS_MAX`.
         """
         granted, deadline = Event(), time.monotonic() + WAIT_SECONDS_MAX
         self._uploads.pop(holder, None)
@@ -184,7 +194,7 @@ class Buffers:
         return self._waiting.pop(holder, None) is None
 
     def release(self, holder: Holder) -> None:
-        """Record that a connection keeps nothing any longer."""
+        """Return the memory and the disk space that a connection has reserved to the budgets."""
         self.memory.release(holder)
         for file in self._sent.pop(holder, ()):
             found = self._files[file]

@@ -12,7 +12,7 @@ log = logging.getLogger(__name__)
 
 
 def load_context(files: Files, kind: type[ssl.SSLContext] = ssl.SSLContext) -> ssl.SSLContext:
-    """Load the files.
+    """Create the server's TLS context from the files with its certificate, key and client CA.
 
     :param kind: the class of the context; gevent has its own.
     :raises OSError: when a file can't be read or used. An ``ssl.SSLError`` is an ``OSError``.
@@ -37,8 +37,8 @@ class Certificate:
         self.look()
 
     def look(self) -> None:
-        """Load the files if they have changed. If they don't work, keep the present certificate and
-        log the problem once.
+        """Reload the certificate and its key if their files have changed. If the new files are
+        invalid, keep the present certificate and log the problem once.
         """
         earlier = self._watched.refusal
         if (context := self._watched.look()) is not None:

@@ -4,7 +4,7 @@ Each connection has its own greenlet and I/O watchers, but no timers. :mod:`serv
 finds slow clients by the connection's state and the time of its last progress.
 
 Sending never blocks. The channel keeps what the kernel has not accepted, and sends it when the
-response is complete. At that time, the objects that made the response need no memory any longer.
+response is complete. So the application's objects are already freed while a slow client reads.
 :mod:`service.worker.buffers` limits what all channels keep.
 """
 
@@ -58,11 +58,11 @@ class ClientGone(Exception):
 
 
 class Channel:
-    """The socket of one client; see the module's docstring.
+    """Receives and sends the bytes of one client connection, and buffers unsent data.
 
     :param sock: a gevent socket or a :class:`~service.worker.https.TlsSocket`.
     :ivar state: the current state of the connection.
-    :ivar since: the time of the last progress, on the monotonic clock.
+    :ivar since: when the client last sent or received data, on the monotonic clock.
     :ivar watched: whether :mod:`service.worker.timeouts` will report a disconnection of the client.
     :ivar greenlet: the greenlet that serves the connection.
     """
@@ -116,9 +116,7 @@ class Channel:
 
     @property
     def stalled_since(self) -> float:
-        """The time of the client's last progress; infinite while the client waits for
-        the worker.
-        """
+        """When the client last sent or received data; infinite while it waits for the worker."""
         return math.inf if self.state is ANSWERING else self.since
 
     def drop(self) -> None:
@@ -143,8 +141,8 @@ class Channel:
             log.debug("the connection to a client was already closed: %s", error)
 
     def _hold(self, size: int) -> bool:
-        """Reserve ``size`` more bytes of memory until :meth:`_release`; False if there
-        is no room.
+        """Reserve ``size`` more bytes in the worker's memory budget, until :meth:`_release`. Return
+        False if the budget is used up.
         """
         self._held += size
         if self._held > SMALL_BYTES:
@@ -153,8 +151,8 @@ class Channel:
         return True
 
     def _hold_file(self, file: Hashable, size: int) -> None:
-        """Count a file against the disk limit until :meth:`_release`. If it is too much,
-        disconnect.
+        """Count a response's temporary file towards the worker's disk limit, until
+        :meth:`_release`. If the file does not fit, discard the response and disconnect.
         """
         self._held += 1  # so that the file is released
         if not self._buffers.hold_file(self, file, size):
@@ -165,7 +163,7 @@ class Channel:
         self._buffers.release(self)
 
     def _give_up(self) -> None:
-        """Discard the response, because there is no room for it. Further sending fails."""
+        """Discard the unsent response, because the worker's buffers are full. Later sends fail."""
         self._unsent = (b" ",)
         self._shut(socket.SHUT_RDWR)
 
@@ -225,7 +223,9 @@ class Channel:
             self._readable.stop()
 
     def _send(self, data: bytes) -> None:
-        """Send data without waiting. :meth:`_flush` sends the rest, and reports errors."""
+        """Send as much as the socket accepts without blocking, and buffer the rest. :meth:`_flush`
+        later sends the buffered data, and reports any error.
+        """
         try:
             sent = 0 if self._unsent else self._io.send(data)
         except OSError:
@@ -234,7 +234,7 @@ class Channel:
             self._keep(memoryview(data)[sent:])
 
     def _keep(self, rest: memoryview | Spool) -> None:
-        """Keep data for :meth:`_flush`: in memory if there is room, and otherwise in a file."""
+        """Buffer unsent data for :meth:`_flush`: in memory if they fit, and otherwise in a file."""
         if isinstance(rest, Spool):
             self._unsent += (rest,)
             self._hold_file(rest, len(rest))
@@ -276,7 +276,7 @@ class Channel:
         self._unsent, self.state, self.since = (), before, time.monotonic()
 
     def _send_piece(self, data: bytes) -> None:
-        """Send data that more data will follow, and wait until they are sent."""
+        """Send a chunk of a response that is not the last chunk, and wait until it is sent."""
         try:
             sent = 0 if self._unsent else self._io.send(data)
         except OSError:
@@ -308,7 +308,7 @@ class Channel:
             pass
 
     def _credit(self, count: int) -> None:
-        """Give the client more time, because it has received or sent ``count`` bytes. The
-        additional time is what these bytes take at the lowest allowed speed.
+        """Extend the connection's timeout, because the client has received or sent ``count`` bytes.
+        The additional time is what these bytes take at the lowest allowed speed.
         """
         self.since = min(time.monotonic(), self.since + count / BYTES_PER_SECOND_MIN)

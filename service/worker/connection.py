@@ -64,7 +64,7 @@ HEADER_BYTES = 200
 
 
 class Connection(ShortPathChannel):
-    """Serves one client; see the module's docstring.
+    """Reads the HTTP requests of one client connection, and responds to them in order.
 
     :param sock: a gevent socket. The connection closes this socket at the end.
     :param environ: the part of WSGI's environment that is the same for all requests of the
@@ -107,8 +107,8 @@ class Connection(ShortPathChannel):
     def drop(self) -> None:
         """Free the buffers of this connection, usually by ending it.
 
-        If the application is handling a request, this request gets its response instead. A blocking
-        query stops waiting.
+        If the application is handling a request, the connection stays open. The application is only
+        asked to respond now, which ends the wait of a blocking query.
         """
         if self.state is not ANSWERING:
             super().drop()
@@ -118,7 +118,8 @@ class Connection(ShortPathChannel):
     def give_way(self, *, refuse: bool) -> None:
         """End the connection after its next response.
 
-        :param refuse: whether a further request gets status 429, unless it is essential.
+        :param refuse: whether the next request gets status 429. Essential requests, such as health
+            checks, are still served.
         """
 
         def admit(head: bytes) -> None:
@@ -368,14 +369,21 @@ class Connection(ShortPathChannel):
         return bytes(gathered)
 
     def _reserve(self, size: int) -> None:
-        """Wait for room, because the application wants to read ``size`` bytes of a body at once."""
+        """Reserve memory before the application reads ``size`` more bytes of a request body at
+        once. For a large read, wait until the worker's memory budget allows it.
+
+        :raises NoRoom: when the memory does not become available.
+        """
         granted = size <= WHOLE_BODY_BYTES_MAX or self._buffers.await_room(self, COPIES * size)
         if not (granted and self._hold(COPIES * size)):
             self.give_way(refuse=False)
             raise NoRoom
 
     def _receive_more(self) -> bytes:
-        """Like :meth:`_receive_body`, for a body that the application reads."""
+        """Return the next bytes of a request body that the application reads as a stream.
+
+        :raises NoRoom: when the worker has aborted the upload to free resources.
+        """
         data = self._receive_body()
         if not data and self._overdue is HTTPStatus.TOO_MANY_REQUESTS:
             self.give_way(refuse=False)

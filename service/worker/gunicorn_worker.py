@@ -2,8 +2,8 @@
 greenlet; see docs/design/processes.md.
 
 The setting ``worker_connections`` limits the number of open connections. Above this limit,
-:mod:`service.worker.timeouts` makes room. Until there is room, new connections wait in the kernel's
-queue.
+:mod:`service.worker.timeouts` closes some connections. Until they are closed, new connections wait
+in the kernel's queue.
 """
 
 import socket

@@ -38,14 +38,16 @@ _SHORTEST_TIMER_SECONDS = 0.001
 
 
 class Shares:
-    """Shares the time of a worker among its clients; see the module's docstring."""
+    """Detects that the worker is overloaded, and then temporarily refuses the client that uses most
+    of its processor time.
+    """
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._asked_at: dict[str, float] = {}
 
     def run(self) -> None:
-        """Check the worker repeatedly, until the greenlet is killed."""
+        """Watch for overload and refuse the client that causes it, until the greenlet is killed."""
         while True:
             gevent.sleep(PAUSE_SECONDS)
             if not _is_overloaded():
@@ -89,7 +91,7 @@ class Shares:
             self._asked_at[client_of(gevent.getcurrent())] = time.monotonic()
 
     def _has_rivals(self, client: str) -> bool:
-        """Whether another client is active."""
+        """Whether any other client has sent a request in the last :data:`ACTIVE_SECONDS`."""
         oldest = time.monotonic() - ACTIVE_SECONDS
         self._asked_at = {one: at for one, at in self._asked_at.items() if at > oldest}
         return any(one != client for one in self._asked_at)
@@ -128,7 +130,7 @@ class Shares:
 
 
 def _is_overloaded() -> bool:
-    """Whether the event loop is too slow. A timer can only fire in the next turn of the loop.
+    """Whether the iterations of the event loop take too long, measured by waiting for timers.
 
     Only processor time counts, because no client is to blame if the whole machine stalls.
     """

@@ -130,7 +130,11 @@ class EncodedResponse:
         return copy
 
     def to_bytes(self, date: Date, minor: int, *, keeps: bool) -> bytes:
-        """The bytes to send."""
+        """Return the status line, the headers and the body as they are sent to the client.
+
+        :param minor: the minor HTTP version, 0 or 1.
+        :param keeps: whether the connection stays open after this response.
+        """
         connection = b"keep-alive" if keeps else b"close"
         return b"HTTP/1.%d %b\r\n%bConnection: %b\r\n%b\r\n%b" % (
             minor,
@@ -161,8 +165,8 @@ FAILED = refusal(HTTPStatus.INTERNAL_SERVER_ERROR)
 
 
 class Outlet(NamedTuple):
-    """Sends further pieces of a stream that has begun, without a switch to the stream's greenlet.
-    So one greenlet can send an event to thousands of clients.
+    """Lets any greenlet write to a streaming response whose headers were already sent. So one
+    greenlet can send an event to thousands of clients, without waking their greenlets.
 
     :ivar offer: sends a piece, from any greenlet. It never blocks, and returns whether the kernel
         has taken everything. If not, the stream's own greenlet must call ``drain``.
@@ -277,7 +281,9 @@ class Response:
             self.keeps = False  # the client would read the next response as the rest of this one
 
     def frame(self, size: int) -> tuple[bytes, bytes]:
-        """The bytes before and after a piece of a body whose length is unknown."""
+        """Return the bytes that chunked transfer encoding puts before and after a chunk of ``size``
+        bytes. Both are empty if the response is not chunked.
+        """
         return (b"%X\r\n" % size, b"\r\n") if self._chunked else (b"", b"")
 
     def _framed(self, data: bytes) -> bytes:

@@ -15,8 +15,8 @@ class Service:
     :ivar environ: the part of WSGI's environment that is the same for all requests.
     :ivar is_last: returns whether the server must close each connection after the next response,
         even if the client wants to keep it open.
-    :ivar finished: called with a connection when it ends, but only if the connection is watched.
-    :ivar admit: called with the head of each request while the worker is at a limit. The function
+    :ivar finished: called when a connection ends that was being watched for a disconnection.
+    :ivar admit: called with the head of each request while the worker is overloaded. The function
         raises :class:`~service.worker.parser.Refused` to refuse the request.
     """
 
@@ -37,8 +37,8 @@ class Service:
         self.handle_short = getattr(self.application, "handle_short", None)
 
     def is_essential(self, head: bytes) -> bool:
-        """Whether a request should be served even at a limit. The application decides this with its
-        method ``is_essential(head)``, if it has one.
+        """Whether a request should be served even under overload, as a health check should. The
+        application decides this with its method ``is_essential(head)``, if it has one.
         """
         decide = getattr(self.application, "is_essential", None)
         return decide is not None and bool(decide(head))

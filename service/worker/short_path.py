@@ -11,7 +11,8 @@ returns:
   than None replaces the result of ``lookup_cached`` (see :mod:`service.worker.connection`).
 
 The greenlet also does everything that must wait: it sends the rest of a response to a slow client,
-and it ends the connection. While the worker is at a limit or logs each request, it offers nothing.
+and it ends the connection. While the worker is overloaded or logs each request, the greenlet serves
+all requests.
 
 Without this module, the responses would be the same. But each request would need two or four
 switches between greenlets; see docs/design/processes.md.
@@ -45,7 +46,8 @@ or empty bytes to end the connection.
 
 
 class Caller(Protocol):
-    """The application's view of a connection on the short path.
+    """The client connection, as the application's ``handle_short`` sees it. That method serves
+    simple requests directly on the event loop.
 
     :ivar since: the time at which the request arrived, on the monotonic clock.
     """
@@ -60,8 +62,8 @@ class Caller(Protocol):
         """Return a callback that completes a pending request. The callback never blocks, and must
         be called exactly once, after ``handle_short`` has returned.
 
-        :param conclude: gets the argument of the callback. Like ``handle_short``, it returns the
-            response or declines. It may decline only if the request has had no effect.
+        :param conclude: converts the callback's argument to the response. If it returns anything
+            else, the request is served again in the normal way, so it must have had no effect.
         """
 
 
@@ -78,14 +80,16 @@ class ShortPathChannel(Channel):
         self._step: Step | None = None
 
     def later(self, conclude: Callable[[Any], Any]) -> Callable[[Any], None]:
-        """Return a callback that completes the pending request; see :meth:`Caller.later`."""
+        """Return a callback that passes its argument to ``conclude``, and sends the result as the
+        response to the pending request; see :meth:`Caller.later`.
+        """
         return partial(self._consult, conclude)
 
     # -- in the greenlet --
 
     def _await_request(self) -> bytes:
-        """Wait for a request that the short path does not serve, and return its first data. Return
-        empty bytes if the connection must end.
+        """Wait for a request that the event loop's callbacks can't serve themselves, and return its
+        first bytes. Return empty bytes if the connection must end.
         """
         while not self._overdue:
             if self.state is not IDLE:
@@ -129,8 +133,8 @@ class ShortPathChannel(Channel):
                 self._consult(lambda: None)  # the greenlet refuses the request
 
     def _consult(self, function: Callable[..., Any], *arguments: Any) -> None:
-        """Call a handler, and send its response. If it declines, pass the request to
-        the greenlet.
+        """Call the request handler ``function`` on the event loop, and send its response. If the
+        handler declines the request, wake the connection's greenlet to serve it normally.
         """
         try:
             result = function(*arguments)

@@ -63,7 +63,8 @@ _READ = 1
 
 
 class ConnectionTimeouts:
-    """Watches the clients of a worker; see the module's docstring.
+    """Closes the connections of slow clients, limits the number of connections, and detects clients
+    that disconnect during a request.
 
     :param most: the largest number of connections.
     :ivar connections: the current connections.
@@ -81,12 +82,12 @@ class ConnectionTimeouts:
         self._greenlet: Any = None
 
     def start(self) -> None:
-        """Start the checks."""
+        """Start to check the connections for slow and disconnected clients."""
         self._ready.start(self._tell)
         self._greenlet = gevent.spawn(self._look_again)
 
     def close(self) -> None:
-        """Stop the checks."""
+        """Stop checking the connections for slow and disconnected clients."""
         if self._greenlet is not None:
             self._greenlet.kill()
         self._ready.stop()
@@ -196,7 +197,7 @@ class ConnectionTimeouts:
 
 
 def _end(connection: Connection) -> None:
-    """End a connection to make room."""
+    """End a connection because the worker has too many open connections."""
     if connection.state is State.IDLE:
         connection.end_reading()  # a request that arrives at this moment still gets a response
     else:

@@ -33,10 +33,10 @@ ATTEMPTS = 10
 
 
 class Draft(NamedTuple):
-    """A change of the ACL.
+    """A change of the ACL that has not been proposed to the cluster yet.
 
     :ivar deletes: the ids of the records to delete, from :func:`service.domain.acl.records.row_id`.
-    :ivar bootstraps: see :class:`service.domain.commands.AclChange`.
+    :ivar bootstraps: True if the change creates the first management token.
     """
 
     puts: list[Record] = []  # noqa: RUF012 - the default list is never changed

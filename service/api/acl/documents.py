@@ -22,7 +22,7 @@ _NANOSECONDS = 10**9
 
 
 def token(found: Token, acl: Everything, secret: str) -> Document:
-    """Convert a token.
+    """Convert a token to its JSON object in Consul's API.
 
     :param acl: contains the current names of the token's policies and roles. Deleted policies and
         roles are omitted.
@@ -57,7 +57,7 @@ def listed_token(found: Token, acl: Everything) -> Document:
 
 
 def policy(found: Policy) -> Document:
-    """Convert a policy."""
+    """Convert a policy to its JSON object in Consul's API."""
     datacenters = {"Datacenters": found.datacenters} if found.datacenters else {}
     fields = {
         "ID": found.id,
@@ -80,7 +80,7 @@ def listed_policy(found: Policy) -> Document:
 
 
 def role(found: Role, acl: Everything) -> Document:
-    """Convert a role."""
+    """Convert a role to its JSON object in Consul's API."""
     links = {"Policies": _links(found.policies, acl.policies)} | _identities(
         found.service_identities, found.node_identities
     )

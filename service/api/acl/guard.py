@@ -21,7 +21,7 @@ from service.domain.acl.rules import READ, WRITE
 
 
 class Requirement(NamedTuple):
-    """What a request needs.
+    """A permission that a request must have before its view runs.
 
     :ivar text: a sentence for the OpenAPI document.
     :ivar check: raises :class:`RequestRefused` if the current request lacks the permission.
@@ -62,10 +62,12 @@ def may_write(resource: str) -> Requirement:
 
 
 def view_checks(text: str, first: Callable[[], object] = lambda: None) -> Requirement:
-    """Leave the check to the view, because it filters its result or reads the request first.
+    """Declare that a view checks permissions itself, for example because the required permission
+    depends on the request's body.
 
     :param text: a sentence that says what the view checks.
-    :param first: a rough check, so that a client without rights can't make the node read a body.
+    :param first: a coarse permission check that runs before the view, so that a client without any
+        rights can't make the node read a body.
     """
     return Requirement(text, first)
 
@@ -83,7 +85,7 @@ def permission(first: Requirement, *more: Requirement) -> Callable[[ViewFunction
 
 
 def guarded(view: ViewFunction) -> ViewFunction:
-    """Wrap a view with the checks that it has named. The application does this for all views."""
+    """Wrap a view so that the checks from its ``@permission`` decorator run on each request."""
     requirements = requirements_of(view)
 
     @wraps(view)
@@ -95,12 +97,14 @@ def guarded(view: ViewFunction) -> ViewFunction:
 
 
 def requirements_of(view: object) -> tuple[Requirement, ...]:
-    """Return what a view needs; empty if the view does not name its permission."""
+    """Return the requirements from a view's ``@permission`` decorator; empty if it has none."""
     return getattr(view, "requirements", ())
 
 
 def _run_guarded(run: Callable[[], Response]) -> Response:
-    """Run a view. Repeat a GET if access control was switched while the request waited."""
+    """Run a view. For a GET, run it a second time if access control was turned on, turned off or
+    given another default policy during the first run.
+    """
     permissions, reads = services().permissions, services().access.reads
     reads.await_switch()
     if request.method != "GET":

@@ -18,7 +18,7 @@ FAILED = 500
 
 
 def check_id(id_: str, what: str) -> str:
-    """Normalise an id.
+    """Validate the UUID of an ACL record, and return it in lower case with hyphens.
 
     :param what: ``token``, ``policy`` or ``role``.
     :raises RequestRefused: when the id is invalid.

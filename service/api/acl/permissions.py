@@ -46,10 +46,10 @@ NO_INDEX = (
 class Permissions:
     """The permission checks of a worker's requests.
 
-    :param reads: provides the barriers.
+    :param reads: used to wait until the local state is up to date.
     :param settings: the settings of this node.
     :ivar enabled: whether access control is on. This can change while the node runs.
-    :ivar epoch: rises with each such change.
+    :ivar epoch: a counter that rises whenever ``enabled`` or the default policy changes.
     """
 
     def __init__(self, resolver: Resolver, reads: StateReads, settings: Settings) -> None:
@@ -59,7 +59,7 @@ class Permissions:
         self._reads = reads
 
     def configure(self, settings: Settings) -> None:
-        """Use new settings."""
+        """Apply the ACL settings. If they have changed, discard all cached permissions."""
         switch = Switch(settings.acl_enabled, settings.acl_default_policy == "deny")
         if (switch.enabled, switch) != (self.enabled, self._resolver.switch):
             self.enabled, self._resolver.switch = switch.enabled, switch
@@ -85,8 +85,10 @@ class Permissions:
         return found[0].accessor if found else ""
 
     def owner(self, environ: Environ) -> str:
-        """The accessor id of the request's token; empty without a valid token. Turning access
-        control on or off does not change the result, so it can identify a running client.
+        """Return the accessor id of the request's token; empty without a valid token.
+
+        The token is looked up even while access control is off. So a client keeps the same identity
+        when access control is turned on or off.
         """
         with suppress(RequestRefused):
             return self._resolve(environ).accessor if secret_of(environ) else ""
@@ -106,7 +108,8 @@ class Permissions:
 
     def local(self, environ: Environ) -> Authorizer:
         """Find the permissions of a request in this node's own state. This also works without a
-        leader. If the state does not contain the token, search again after a barrier.
+        leader. If the state does not contain the token, catch up with the leader and search again,
+        because the token may be new.
         """
         if not self.enabled:
             return EVERYTHING
@@ -162,7 +165,9 @@ class Permissions:
     def require_local(
         self, environ: Environ, level: str, resource: str, name: str | bytes = b""
     ) -> Authorizer:
-        """Refuse a request that lacks a permission. The token is looked up with :meth:`local`."""
+        """Refuse a request that lacks a permission according to this node's own, possibly stale
+        state.
+        """
         return _require(self.local, environ, level, resource, name)
 
     def for_read(self, environ: Environ) -> Authorizer:
@@ -203,7 +208,12 @@ def _require(
     resource: str,
     name: str | bytes,
 ) -> Authorizer:
-    """Check and record a permission. An empty ``resource`` accepts every known token."""
+    """Refuse a request unless its token has the access ``level`` to a resource, and return the
+    token's permissions. The check is recorded, so that a long request can repeat it.
+
+    :param find: looks up the permissions of the request's token.
+    :param resource: such as ``key``; empty to require only that the token exists.
+    """
 
     def check() -> Authorizer:
         who = find(environ)

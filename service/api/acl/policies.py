@@ -19,7 +19,7 @@ _BUILTIN = "the builtin global-management policy"
 
 @in_thread_when_long
 def read_rules(text: str, *, strict: bool = False) -> tuple[Rule, ...]:
-    """Parse rules; see :func:`service.domain.acl.rules.read`."""
+    """Parse the rules of a policy from HCL or JSON, with :func:`service.domain.acl.rules.read`."""
     return read(text, strict=strict)
 
 

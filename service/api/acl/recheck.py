@@ -28,7 +28,9 @@ Checked = TypeVar("Checked")
 
 
 def start_recording(environ: dict[str, Any]) -> None:
-    """Record the checks of a request from now on."""
+    """Start to record a request's permission checks, so that :func:`check_again` can
+    repeat them.
+    """
     environ[_CHECKS] = {}
 
 
@@ -56,8 +58,8 @@ def check_again(environ: Environ) -> None:
 
 
 def checked_pieces(environ: Environ, pieces: Iterator[bytes]) -> Iterator[bytes]:
-    """Pass on the pieces of a stream while the request has its permissions. An idle stream yields
-    empty pieces, so that it is checked too.
+    """Yield the chunks of a streamed response, and repeat the request's permission checks before
+    each chunk. An idle stream must produce empty chunks, so that the checks still run.
     """
     try:
         for number, piece in enumerate(pieces):
@@ -74,9 +76,9 @@ def checked_pieces(environ: Environ, pieces: Iterator[bytes]) -> Iterator[bytes]
 
 
 def _end(pieces: Iterator[bytes], error: Exception) -> Iterator[bytes]:
-    """Raise an error inside a stream. A stream that catches the error ends normally, and may yield
-    a last piece with the reason. Otherwise the connection is closed, so that the client can't
-    mistake a part of the response for the whole.
+    """End a streamed response by throwing ``error`` into its generator. A generator that catches
+    the error ends normally, and may yield a last piece with the reason. Otherwise the connection is
+    closed, so that the client can't mistake a part of the response for the whole.
     """
     if isinstance(pieces, Generator):
         with suppress(RequestRefused, BackendError):

@@ -98,7 +98,11 @@ def delete_record(actor: str, kind: str, id_: str) -> ResponseTuple:
 
 
 def as_stored(record: Any, old: Any, done: AclResult | None) -> Any:
-    """Return a record as it is now stored, with the indexes and times from the result ``done``."""
+    """Add to a token, policy or role the indexes and times that it got when it was stored.
+
+    :param old: the previous version of the record; None for a new record.
+    :param done: the result of the write; None if nothing was written.
+    """
     if done is None:
         return record
     completed = msgspec.structs.replace(

@@ -46,7 +46,7 @@ class Margin(msgspec.Struct, frozen=True):
 
 
 def margin(voters_up: Iterable[bool]) -> Margin:
-    """Compute the margin of a cluster.
+    """Compute how many more voters may fail before the cluster loses its quorum.
 
     :param voters_up: for each voter, whether it works.
     """
@@ -56,7 +56,7 @@ def margin(voters_up: Iterable[bool]) -> Margin:
 
 
 def margin_of(report: NodeReport) -> Margin:
-    """The margin of the cluster, as one node sees it."""
+    """Compute from one node's report how many more voters may fail before the quorum is lost."""
     return margin(one.name not in report.unreachable for one in report.members if one.voter)
 
 
@@ -74,7 +74,8 @@ def outages(down: Sequence[str], left: Margin, start_command: str) -> list[Probl
     """The problems of a cluster in which members don't respond, worst first.
 
     :param down: the names of these members.
-    :param start_command: the setting of this name.
+    :param left: the size of the quorum, and how many more voters may fail.
+    :param start_command: the shell command that starts a node; ``NODE`` stands for its name.
     """
     found = [
         Problem(

@@ -19,7 +19,7 @@ ALIVE, FAILED = 1, 4
 
 
 def member(server: Server, settings: Settings) -> dict[str, Any]:
-    """An element of ``/v1/agent/members``."""
+    """Describe a server as a JSON object for the list in ``/v1/agent/members``."""
     host, port = endpoint(server)
     tags = {
         "acls": "1" if settings.acl_enabled else "0",

@@ -55,7 +55,7 @@ def transfer_like_consul() -> ResponseReturnValue:
 
 
 def _transfer(member: str) -> Members:
-    """Send the transfer to the agent.
+    """Ask the agent to transfer Raft leadership to ``member``.
 
     :param member: a name or id; empty for any voter.
     """

@@ -42,7 +42,8 @@ _ESSENTIAL = re.compile(
 
 
 class FastPath:
-    """The application for the web server.
+    """The outermost WSGI application. It serves the most frequent requests itself, and passes all
+    other requests to Flask.
 
     :param app: the complete application from :func:`service.api.app.create_app`.
     :ivar directory: where the web server keeps responses that don't fit into its memory.
@@ -77,8 +78,8 @@ class FastPath:
         )
 
     def handle_short(self, data: bytes, caller: Caller) -> object:
-        """Serve a plain write or a cached read without a greenlet, or decline; see
-        :mod:`service.worker.short_path`.
+        """Try to serve a simple PUT or a cached GET directly on the event loop, from the raw bytes
+        of the request. :mod:`service.worker.short_path` lists the possible results.
         """
         if self._log.on:
             return None
@@ -215,8 +216,9 @@ class FastPath:
 
     @staticmethod
     def is_essential(head: bytes) -> bool:
-        """Whether the web server should serve a request even at a limit. Health checks, metrics and
-        deletes are essential. So are renewals of sessions, because a client would lose its locks.
+        """Whether the web server should serve a request even when it is overloaded. Health checks,
+        metrics and deletes are essential. So are renewals of sessions, because a client would lose
+        its locks.
         """
         return _ESSENTIAL.match(head) is not None
 

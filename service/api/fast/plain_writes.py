@@ -1,10 +1,10 @@
-"""Takes a plain write from the bytes of the request to the agent, without a greenlet.
+"""Parses simple PUT requests and sends them to the agent directly on the event loop.
 
-A plain write is a PUT of one key that has no parameters, has only harmless headers, and has arrived
-in one piece. It may have an idempotency key, an author and a reason. :meth:`PlainWrites._command`
-is the only place that decides this. It never refuses a request. It only declines, and
-:meth:`service.api.keys.endpoints.KeyValue.handle` then decides. A test fails when a PUT gets a new
-step, so that this module can't skip the step unnoticed.
+A plain write is a PUT of one key that has no parameters, has only headers that need no special
+handling, and has arrived in one piece. It may have an idempotency key, an author and a reason.
+:meth:`PlainWrites._command` is the only place that decides this. It never refuses a request. It
+only declines, and :meth:`service.api.keys.endpoints.KeyValue.handle` then decides. A test fails
+when the normal handling of a PUT gets a new step, as a reminder to update this module.
 
 Without this module, the commands and responses would be the same, but a worker would need more
 processor time for each write; see docs/design/processes.md.
@@ -70,7 +70,9 @@ _TRUE = EncodedResponse(*complete({}, written(WriteResult(ok=True, index=0), NO_
 
 
 class _Headers(NamedTuple):
-    """The length of the body, the secret of the token, and all headers as WSGI's variables."""
+    """The parsed headers of a PUT: its Content-Length, the secret of its ACL token, and all headers
+    under their WSGI names.
+    """
 
     length: int
     secret: str
@@ -89,7 +91,9 @@ class PlainWrites:
         self._count = services.requests.count
 
     def handle_short(self, data: bytes, caller: Caller) -> object:
-        """Submit the write if ``data`` is a plain write; see :mod:`service.worker.short_path`."""
+        """If ``data`` is a complete, simple PUT of one key, send the write to the agent without
+        blocking. :mod:`service.worker.short_path` lists the possible results.
+        """
         try:
             command = self._command(data, caller.client)
         except RequestRefused:
@@ -105,7 +109,9 @@ class PlainWrites:
         return PENDING
 
     def _command(self, data: bytes, peer: str) -> KvPut | Once | Permitted | None:
-        """Return the command of a plain write; None if the request must take the normal path."""
+        """Convert the raw bytes of a simple PUT to the command to replicate. Return None if the
+        request needs the full handler, for example because it has query parameters.
+        """
         line = _LINE.match(data)
         if line is None or line[1].startswith(self._writes.checks.prefixes):
             return None
@@ -161,7 +167,8 @@ class PlainWrites:
 
 
 def _headers(lines: bytes) -> _Headers | None:
-    """Parse the header lines of a PUT. Return None unless they are valid and harmless.
+    """Parse the header lines of a PUT. Return None if a header is invalid, or is not on this
+    module's lists of headers that need no special handling.
 
     :param lines: each line begins with a line break.
     """

@@ -16,7 +16,7 @@ class Base64Refused(ValueError):
 
 
 def decode(text: str) -> bytes:
-    """Decode a text.
+    """Decode a Base64 text to bytes.
 
     :raises Base64Refused: with Go's error text.
     """

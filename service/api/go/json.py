@@ -38,7 +38,7 @@ class Number(str):
 
 
 class Pairs(list[tuple[str, Any]]):
-    """An object: its (name, value) pairs in their original order."""
+    """A decoded JSON object, as a list of its (name, value) pairs in their original order."""
 
 
 def decode(data: bytes, values_max: int = VALUES_MAX) -> Any:
@@ -67,7 +67,8 @@ def kind(value: Any) -> str:
 def misfit(value: Any, place: str, wanted: str) -> JsonRefused:
     """Go's error for a value of the wrong type.
 
-    :param place: ``Go value`` or ``Go struct field X.Y``.
+    :param place: how the message names the target: ``Go value`` or ``Go struct field X.Y``.
+    :param wanted: the name of the expected Go type.
     """
     return JsonRefused(f"json: cannot unmarshal {kind(value)} into {place} of type {wanted}")
 
@@ -111,7 +112,7 @@ def _clean(value: Any) -> Any:
 
 
 class _Scanner:
-    """Finds the end of the first value, or the first invalid byte."""
+    """Checks the syntax of the first JSON value in a body, and finds where this value ends."""
 
     def __init__(self, data: bytes, values_max: int) -> None:
         self._data = data
@@ -120,7 +121,7 @@ class _Scanner:
         self._values_max = values_max
 
     def scan(self) -> int:
-        """The end of the first value."""
+        """Check the syntax of the first JSON value, and return the byte offset at which it ends."""
         self._skip()
         if self._at >= len(self._data):
             raise JsonRefused("EOF")

@@ -15,7 +15,8 @@ AUTHOR_BYTES_MAX, REASON_BYTES_MAX = 256, 1024
 
 
 def origin(environ: Environ, actor: str, peer: str, trusted_proxies: str) -> Origin:
-    """Return the origin of a request, which is replicated together with its command.
+    """Return who sent a write and why: the client's token, address, author name and reason. This
+    information is replicated together with the write.
 
     :param actor: the accessor of the client's token; empty if access control is off.
     :param peer: the address at the other end of the connection.

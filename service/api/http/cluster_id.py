@@ -1,4 +1,5 @@
-"""Keeps an index with its cluster, because another cluster uses the same numbers for other changes.
+"""Keeps clients from using an index of one cluster with another cluster, in which the same number
+means a different change.
 
 A request with ``X-Kvorum-Cluster: *`` gets the cluster's id in the same header of the response. A
 request that names an id is refused by any other cluster.
@@ -13,7 +14,9 @@ ANY = "*"
 
 
 def check(named: str, own: str) -> None:
-    """Refuse a request that names another cluster. An empty id is unknown, and passes."""
+    """Refuse a request with status 410 if the cluster id that it has sent (``named``) differs from
+    this cluster's id (``own``). The check passes if either id is empty, or if ``named`` is ``*``.
+    """
     if own and named not in {"", ANY, own}:
         problem = f"the cluster {quote_start(named)} was replaced, so its indexes mean nothing here"
         raise RequestRefused(410, f"{problem}; read the data again, or reload the page")

@@ -1,7 +1,8 @@
 """Compresses a response with gzip if the client accepts gzip and the body becomes much shorter.
 
 Clients that are written in Go always accept gzip, and compression takes longer than the rest of a
-read. So each worker has a budget. While the budget is used up, responses are not compressed.
+read. So each worker has a budget that limits its compression work. While the budget is used up,
+responses are not compressed.
 """
 
 import re
@@ -52,7 +53,9 @@ class Compression:
         return (packed, status, [*headers, *_HEADERS]) if packed else response
 
     def _pack(self, data: bytes) -> bytes | None:
-        """Compress data. Return None if the budget is used up, or if the result is too long."""
+        """Compress data with gzip. Return None if the worker has recently done too much compression
+        work, or if the data do not shrink enough.
+        """
         now = time.monotonic()
         if self._paid_at > now + 1:  # a burst may use the budget of the next second
             return None

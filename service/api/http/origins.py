@@ -51,9 +51,10 @@ def is_browser(environ: Mapping[str, Any]) -> bool:
 
 
 def check_host(environ: Mapping[str, Any], settings: Settings) -> None:
-    """Check the name under which a browser reaches a node without access control.
+    """Protect against DNS rebinding: check the ``Host`` header of a browser's request to a node
+    without access control.
 
-    :raises RequestRefused: when the request has no TLS, and the name is unknown.
+    :raises RequestRefused: when the request has no TLS, and the host name is not an allowed one.
     """
     host = environ.get("HTTP_HOST", "")
     if environ["wsgi.url_scheme"] == "https" or not host:

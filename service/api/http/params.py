@@ -75,15 +75,17 @@ class Params:
 
     @property
     def accepts_old_data(self) -> bool:
-        """Whether the client has asked for a mode that works without a leader. A list of events
-        is a stale read even if the client has not asked for this.
+        """Whether the client has explicitly chosen a consistency mode that works without a leader,
+        such as ``?stale``.
         """
         asked = any(name in self.query for name in ("stale", "max_stale", "consistency"))
         return asked and (self.stale or self.available)
 
     @property
     def exact_keys(self) -> bool:
-        """Whether a listing must keep the bytes of keys that are not UTF-8."""
+        """Whether a listing must escape invalid UTF-8 in keys losslessly, instead of
+        using U+FFFD.
+        """
         return "exact-keys" in self.query
 
 

@@ -65,7 +65,10 @@ def stream_headers(media: str) -> Headers:
 
 
 def entries(rows: Sequence[Row], *, exact: bool = False) -> bytes:
-    """Keys as a JSON array of objects. For ``exact`` see :func:`text`."""
+    """Encode keys with their values and metadata as a JSON array of objects.
+
+    :param exact: escape invalid UTF-8 in keys losslessly, instead of replacing it by U+FFFD.
+    """
     return _ENCODER.encode(_entries(rows, exact))
 
 
@@ -125,7 +128,10 @@ def _session(session: Session) -> bytes:
 
 
 def texts(items: Iterable[bytes], *, exact: bool = False) -> bytes:
-    """Strings as a JSON array. For ``exact`` see :func:`text`."""
+    """Encode byte strings as a JSON array of strings.
+
+    :param exact: escape invalid UTF-8 losslessly, instead of replacing it by U+FFFD.
+    """
     return b"[%b]" % b",".join([text(item, exact=exact) for item in items])
 
 
@@ -192,7 +198,9 @@ def for_flask(
 
 
 def _from_file(environ: Mapping[str, Any], body: Spool) -> Iterator[bytes]:
-    """Return a body piece by piece, and report its file to the web server."""
+    """Iterate over a response body that is in a temporary file. The file's size counts towards the
+    web server's disk limit while the body is sent.
+    """
     hold_file(environ, body, len(body))
     return iter(body)
 

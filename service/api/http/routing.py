@@ -57,7 +57,7 @@ class PlainResponse(Response):
 
 
 class Application(Flask):
-    """A Flask application with the rules of this module."""
+    """A Flask application that matches paths and methods as Go's router does."""
 
     request_class = _ExactRequest
     response_class = PlainResponse

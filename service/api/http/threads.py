@@ -9,8 +9,8 @@ Result = TypeVar("Result")
 
 
 class _Raised(NamedTuple):
-    """An exception as the result of a thread. If the thread raised the exception instead, the pool
-    would print a traceback.
+    """Carries an exception out of a pool thread as a return value. If the thread raised the
+    exception instead, the pool would print a traceback.
     """
 
     error: Exception

@@ -67,21 +67,23 @@ class KeyValue:
 
     def add_handler(self, method: str, parameter: str, handler: Handler) -> None:
         """Let a feature handle the requests that have this method and this query parameter. The
-        response cache and the short path never serve such a request, unless the handler declines.
+        handler's responses are never cached. If the handler declines a request, the request is
+        served as usual.
         """
         self._handlers.append((method, parameter, handler))
 
     def add_key_headers(
         self, table: str, column: str, level: int, make: Callable[[Any], Headers]
     ) -> None:
-        """Add headers to each response that shows one key, if a feature's table has a row for it.
+        """Let a feature add headers to the GET of a single key. The headers are computed from the
+        key's row in the feature's SQL table, if there is such a row.
 
         The row is read together with the key, so both are from the same moment. The response cache
         keeps the headers, so the row may change only with a command that writes this key.
 
         :param table: its primary key must be the column ``key``.
         :param level: the feature level that creates the table.
-        :param make: gets the value of ``column``.
+        :param make: converts the value of ``column`` to the headers.
         """
         self._state.key_read.add(table, column, level)
         self._key_headers.append(make)
@@ -190,7 +192,7 @@ class KeyValue:
     def put_one(
         self, key: bytes, params: Params, environ: Environ, amend: Amend | None = None
     ) -> tuple[WriteResult, Headers]:
-        """Set a key. :func:`service.api.keys.conditions.written` creates the response.
+        """Handle the PUT of a key. Return the write's result and additional response headers.
 
         :param amend: a feature's function that changes or wraps the command, after the conditions
             of the request were added.

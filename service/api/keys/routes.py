@@ -1,4 +1,6 @@
-"""``/v1/kv/``. The fast path calls :class:`~service.api.keys.endpoints.KeyValue` too."""
+"""The Flask route for ``/v1/kv/``. It delegates to
+:class:`~service.api.keys.endpoints.KeyValue`.
+"""
 
 from flask import Blueprint, request
 from flask.typing import ResponseReturnValue

@@ -76,8 +76,9 @@ def _checks(node: Services) -> dict[str, str]:
 
 
 def _read_problem(node: Services) -> str:
-    """Try the first step of a linearizable read. Knowing the leader is not enough: a node may
-    receive the leader's messages, but be unable to reach the leader, or be far behind.
+    """Return why this node can't serve a linearizable read now; empty if it can. Knowing the leader
+    is not enough: a node may receive the leader's messages, but be unable to reach the leader, or
+    be far behind.
     """
     if not (node.settings.raft_forwarding or node.backend.node_state.leading):
         return ""  # with this setting, a healthy follower refuses all such reads

@@ -69,7 +69,7 @@ class Requests:
 
         :param waited: True for a blocking query. Its duration is not measured, because it mostly
             consists of waiting for a change.
-        :param traffic: whether the request counts for :meth:`pop_traffic`.
+        :param traffic: False for health checks and monitoring, which :meth:`pop_traffic` omits.
         """
         key = (method if method in _KNOWN_METHODS else "other", status)
         self.counts[key] = self.counts.get(key, 0) + 1
@@ -81,7 +81,7 @@ class Requests:
 
     @property
     def durations(self) -> Durations:
-        """The durations of all requests, in the wider buckets of ``/metrics``."""
+        """A histogram of the durations of requests, with the buckets that ``/metrics`` shows."""
         made = Durations(seconds=self._seconds)
         buckets = (*BOUNDS_SECONDS, math.inf), self._reads, self._writes, self._others
         for bound, *counts in zip(*buckets, strict=True):
@@ -89,7 +89,7 @@ class Requests:
         return made
 
     def pop_traffic(self) -> Traffic:
-        """The requests since the previous call, without blocking queries."""
+        """Return and reset the histograms of recent request durations, without blocking queries."""
         return Traffic(_pop(self._reads, self._reads_taken), _pop(self._writes, self._writes_taken))
 
 
@@ -126,7 +126,7 @@ def exposition(
 ) -> bytes:
     """The text of ``/metrics``.
 
-    :param sizes: see :class:`service.api.monitoring.sizes.Sizes`.
+    :param sizes: the metrics about the size of the state, such as the number of keys, by name.
     :param report: the agent's report; None if the agent does not respond.
     """
     samples = [sample for worker in workers for sample in _of_worker(worker)]

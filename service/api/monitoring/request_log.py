@@ -66,7 +66,9 @@ class RequestLog:
 
 
 def _without_secrets(target: str) -> str:
-    """Hide the ids of tokens and sessions, and each parameter that is not known to be harmless."""
+    """Redact a request's path and query for the log: hide the ids of tokens and sessions, and each
+    parameter that is not known to be free of secrets.
+    """
     path, mark, query = target[:TARGET_CHARACTERS_MAX].partition("?")
     path = quote(unquote(_AUTHORITY.sub("", path), "latin-1"), encoding="latin-1")
     path = _MISPLACED_TOKEN.sub(_HIDDEN, path)

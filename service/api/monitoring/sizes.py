@@ -20,7 +20,7 @@ PAUSE_SECONDS_MAX = 60.0
 
 
 class Sizes:
-    """The last measurement of one worker.
+    """Measures the size of the state, such as the number of keys, and caches the result.
 
     :param clock: returns the time in seconds.
     """
@@ -31,7 +31,7 @@ class Sizes:
         self._due = -math.inf
 
     def numbers(self) -> dict[str, float]:
-        """The values by the names of their metrics; empty if the state can't be read."""
+        """Return the metrics about the state's size, by name; empty if the state can't be read."""
         if (began := self._clock()) >= self._due:
             self._due = began + PAUSE_SECONDS_MAX  # meanwhile, other requests get the old values
             self._numbers = self._measure()

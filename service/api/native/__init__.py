@@ -1,1 +1,1 @@
-"""What the routes that Consul lacks have in common. Begin with ``views.py``."""
+"""Shared code for kvorum's own routes, which Consul does not have. Read ``views.py`` first."""

@@ -1,4 +1,6 @@
-"""Splits a long list into pages. A client sends the ``next`` of one page as ``start``."""
+"""Splits a long list into pages. To get the following page, a client passes the field ``next`` of a
+response as the query parameter ``start``.
+"""
 
 from collections.abc import Callable, Iterable
 from typing import Annotated, TypeVar
@@ -31,5 +33,5 @@ def page(
 
 
 def next_text(start: bytes | None) -> str | None:
-    """The value of ``next`` for the parameter ``start`` of the next page."""
+    """Percent-encode the first key of the following page, for the response's field ``next``."""
     return None if start is None else quote(start, safe="")

@@ -18,9 +18,9 @@ AS_PROBLEM = "kvorum.as_problem"
 
 
 class Problem(RequestRefused):
-    """The request has failed.
+    """An error of one of kvorum's own routes. The client receives it as problem+json (RFC 9457).
 
-    :param kind: a declared type, or only an HTTP status if clients need to know no more.
+    :param kind: the problem type, or an HTTP status for a generic type.
     :param detail: a sentence that names the invalid value and the limit.
     :param outcome: "unknown" if the request may have had an effect.
     :param fields: further fields of the JSON object.
@@ -39,7 +39,9 @@ class Problem(RequestRefused):
         super().__init__(self.kind.status, detail.encode(errors="replace").decode(), tuple(headers))
 
     def response(self, method: str, *, indent: bool = False) -> ResponseTuple:
-        """Create the response. The response to a write also has the outcome in a header."""
+        """Create the problem+json response. For a write, a header says whether the write was
+        rejected or may have had an effect.
+        """
         body = json(self.kind.document(self.text, self.outcome) | self.fields)
         outcome = [] if method in READ_METHODS else [(OUTCOME, self.outcome)]
         return pretty(body) if indent else body, self.status, [PROBLEM, *outcome, *self.headers]
@@ -57,7 +59,7 @@ def type_of_status(status: int, name: str = "") -> ProblemType:
 
 
 def as_problem(error: RequestRefused | BackendError, method: str) -> Problem:
-    """Convert an error from the agent, or from code that Consul's routes use too."""
+    """Convert a refused request or an error from the agent to a :class:`Problem` (RFC 9457)."""
     if isinstance(error, Problem):
         return error
     if isinstance(error, RequestRefused):
@@ -73,7 +75,8 @@ def problem_response(
 ) -> ResponseTuple:
     """Create the response to any error of kvorum's own routes.
 
-    :param environ: is changed, so it must belong to this request alone.
+    :param environ: the request. This function sets a flag in it, so the dictionary must not be
+        shared with other requests.
     """
     cast("dict[str, object]", environ)[AS_PROBLEM] = True
     if type(error) is RequestRefused and error.status == HTTPStatus.FORBIDDEN:

@@ -32,8 +32,8 @@ _STRING_OR_COMMA = re.compile(rb'"[^"]*"?|,')
 class Parser:
     """Converts a parameter of the query.
 
-    :param convert: gets the name and the bytes of the first value, which are empty if a required
-        parameter is missing. For the type ``array``, it gets a list of all values.
+    :param convert: called with the parameter's name and its first value as bytes (empty if it is
+        missing). If the schema's type is ``array``, it gets a list of all values instead.
     :param schema: the JSON Schema for the OpenAPI document; a string by default.
     """
 
@@ -42,14 +42,14 @@ class Parser:
         self.schema = {"type": "string", **schema}
 
     def parse(self, name: str, texts: Collection[str]) -> object:
-        """Convert the values that a request has for a name, or raise a :class:`Problem`."""
+        """Convert the values of the query parameter ``name``; raise :class:`Problem` if invalid."""
         values = [text.encode("utf-8", "surrogateescape") for text in texts]
         is_array = self.schema["type"] == "array"
         return self._convert(name, values if is_array else next(iter(values), b""))
 
 
 def between(minimum: int, maximum: int) -> Parser:
-    """A whole number within these limits."""
+    """Return a parser for a query parameter that is an integer from ``minimum`` to ``maximum``."""
 
     def convert(name: str, value: bytes) -> int:
         if value.isdigit() and len(value) <= len(str(maximum)) and minimum <= int(value) <= maximum:
@@ -61,7 +61,9 @@ def between(minimum: int, maximum: int) -> Parser:
 
 
 def choice(*choices: str, if_empty: str = "") -> Parser:
-    """One of several texts."""
+    """Return a parser for a query parameter that must be one of ``choices``. An empty value is read
+    as ``if_empty``.
+    """
 
     def convert(name: str, value: bytes) -> str:
         if (text := value.decode(errors="replace") or if_empty) not in choices:
@@ -72,9 +74,9 @@ def choice(*choices: str, if_empty: str = "") -> Parser:
 
 
 def folder_of(name: str, prefix: bytes) -> bytes:
-    """Make a folder of a prefix. So ``app`` means ``app/``, and does not include ``app-dev/``.
+    """Add a missing slash to the end of a key prefix, so that ``app`` does not match ``app-dev/``.
 
-    :param name: the parameter, for error messages.
+    :param name: the name of the query parameter, for error messages.
     :raises Problem: when the prefix is empty or too long.
     """
     folder = prefix.removesuffix(b"/") + b"/"

@@ -37,8 +37,8 @@ Marker = TypeVar("Marker")
 
 
 class JsonResponse(Generic[Document_co]):
-    """A document with headers. It is encoded at once, so a thread can do this work, and many
-    requests can share the bytes.
+    """A JSON response body with its headers. The constructor encodes the JSON, so that the encoding
+    can run in a thread, and many requests can share the bytes.
     """
 
     def __init__(self, document: Document_co, headers: Headers | None = None) -> None:
@@ -56,7 +56,8 @@ class JsonResponse(Generic[Document_co]):
 
 
 class Media(NamedTuple):
-    """Marks the result of a view that encodes its own response, as an argument of ``Annotated``.
+    """Declares the content type of a view that encodes its own response, for the OpenAPI document.
+    Use it in the view's return type, as an argument of ``Annotated``.
 
     :param documents: the possible types of the JSON objects in the response.
     """
@@ -93,7 +94,9 @@ class NativeView:
                 self.query[name.rstrip("_").replace("_", "-")] = one, parser
 
     def __call__(self, **variables: object) -> Any:
-        """Handle the current request. ``variables`` are those of the path."""
+        """Call the view for the current request. ``variables`` are the values from the
+        URL's path.
+        """
         reads = request.method == "GET" or "params" in self.signature.parameters
         params = request_params(parse if reads and not self._is_text else parse_for_write)
         if not self._any_datacenter:
@@ -120,7 +123,8 @@ class NativeView:
 
 
 class NativeBlueprint(Blueprint):
-    """A blueprint whose views follow the rules of this module.
+    """A blueprint for kvorum's own routes. It parses the query and the body according to each
+    view's signature, and encodes the view's result as JSON.
 
     :param module: the ``__name__`` of the module with the views.
     :param any_datacenter: ignore ``?dc``, and don't refuse a request for another datacenter.

@@ -63,7 +63,7 @@ def _current_document(_shared: Services) -> Schema:
 
 
 def document(app: Flask) -> Schema:
-    """Create the whole description of an application."""
+    """Create the OpenAPI document from the routes of an application."""
     schemas: Schema = {}
     paths: dict[str, Schema] = {}
     for rule in app.url_map.iter_rules():
@@ -113,7 +113,7 @@ def _operation(rule: Rule, view: NativeView, schemas: Schema) -> Schema:
 
 
 def _content(kind: Any, schemas: Schema) -> Schema:
-    """Describe the type of a body or of a result."""
+    """Create the OpenAPI ``content`` object for a request or response body of the type ``kind``."""
     if get_origin(kind) is JsonResponse:
         (kind,) = get_args(kind)
     # msgspec can't describe a union of several objects.

@@ -17,7 +17,8 @@ another state file, restores an archive or stops, all waiting requests get a res
 When the node is cut off, the requests that need a leader fail (:mod:`service.api.reads.cut_off`).
 
 A stream of changes is a waiting request too (:meth:`Blocking.stream`), with the same limits. It has
-no query. Instead, its feed is woken (:meth:`Blocking.follow`).
+no query. Instead, the object that reads its changes (its feed) is notified
+(:meth:`Blocking.follow`).
 """
 
 import logging
@@ -102,8 +103,8 @@ class Blocking:
         three quarters of the allowed connections. At the limit, the client with the most waiting
         requests must give way: its further requests are refused with status 429. For a request of
         another client, one of its waiting requests gets its response early.
-    :ivar alarm: reports that the node is cut off.
-    :ivar reported: feeds were woken for all changes up to this log index.
+    :ivar alarm: reports when this node has lost contact with the leader.
+    :ivar reported: watch streams were notified of all changes up to this log index.
     :ivar quitting: whether the worker stops.
     """
 
@@ -141,7 +142,7 @@ class Blocking:
         return len(self._waiters)
 
     def queries(self) -> dict[tuple[Query, str], int]:
-        """Map each waiting query and the address of its client to the index in the request."""
+        """Map each waiting (query, client address) pair to the ``?index`` that the client sent."""
         return {
             (query, waiter.client): waiter.index
             for query, group in self._groups.items()
@@ -200,8 +201,9 @@ class Blocking:
 
         Call :meth:`make_room` before the response begins.
 
-        :returns: a latch that is set when the client has gone or must give way, or when the worker
-            stops. It fails when the node is cut off.
+        :returns: a latch that is set when the stream must end: the client has disconnected, another
+            client needs the slot, or the worker stops. It raises an error if the node loses the
+            leader.
         :raises BackendError: when the agent does not report changes.
         """
         waiter = self._enter(_ENDLESS)
@@ -224,12 +226,13 @@ class Blocking:
         self._subscriptions.add(feed)
 
     def unfollow(self, feed: Feed) -> None:
-        """Stop waking a feed."""
+        """Stop notifying ``feed`` of changed keys and tables; the opposite of :meth:`follow`."""
         self._feeds.remove(feed)
         self._subscriptions.remove(feed)
 
     def make_room(self) -> None:
-        """If too many requests wait, end the oldest one of the client that has the most.
+        """At the limit of waiting requests, free a slot: find the client with the most waiting
+        requests, and end its oldest request.
 
         :raises RequestRefused: when the client of this request has the most waiting requests.
         """
@@ -440,7 +443,9 @@ def _wake(feeds: Iterable[Feed]) -> None:
 
 
 def _to_keep(result: Result) -> Result:
-    """Drop the data of a result unless it is short, so that waiting requests need little memory."""
+    """Return the form of a result that a blocking query holds while it waits. Large values and
+    bodies are removed to save memory.
+    """
     data = result.row.value if result.row else result.body
     if result.found is None and len(data or b"") <= KEPT_BYTES_MAX:
         return result
@@ -448,8 +453,10 @@ def _to_keep(result: Result) -> Result:
 
 
 def _newer(shared: Result, own: Result) -> Result:
-    """Choose between a group's result and the first result of a request. The evaluation for the
-    group may have begun before the request arrived.
+    """Return the result that was read at the higher applied index.
+
+    :param shared: the result that was computed for all requests that wait for the same query.
+    :param own: the result that one request read when it arrived.
     """
     return shared if shared.applied >= own.applied else own
 

@@ -79,7 +79,9 @@ def contact(backend: AgentClient) -> Contact:
 
 
 def has_lost_contact(backend: AgentClient, params: Params) -> bool:
-    """Whether a result that was recent enough when a request began may be too old now."""
+    """Whether this node knows no leader, or has not heard from it for too long: for more than
+    :data:`SILENCE_MILLISECONDS` or the request's ``?max_stale``.
+    """
     known, milliseconds = contact(backend)
     return known == "false" or milliseconds > SILENCE_MILLISECONDS or _is_too_old(backend, params)
 
@@ -109,7 +111,11 @@ def effective(local: bool) -> Headers:
 def as_available(
     backend: AgentClient, params: Params, read: Callable[[Freshness], Found]
 ) -> tuple[Found, bool]:
-    """Read in the mode ``available``; see :func:`evaluate`."""
+    """Try a linearizable read. If it fails, read this node's own state instead, unless this state
+    is older than ``?max_stale``.
+
+    :returns: the result, and whether it is such a possibly stale fallback.
+    """
     reason: BackendError = RequestRejected("No cluster leader")
     if backend.node_state.leader_known:
         try:

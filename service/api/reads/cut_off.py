@@ -22,7 +22,7 @@ Listener = Callable[[NoLeader], None]
 
 
 class CutOffAlarm:
-    """Ends the blocking queries and streams of a worker when the node is cut off."""
+    """Ends a worker's blocking queries and streams when the node loses contact with the leader."""
 
     def __init__(self, backend: AgentClient) -> None:
         self._backend = backend
@@ -30,7 +30,8 @@ class CutOffAlarm:
         self._running = False
 
     def subscribe(self, listener: Listener) -> None:
-        """Call ``listener`` once no barrier has passed for :data:`CUT_OFF_SECONDS`.
+        """Call ``listener`` when this node has been unable to confirm with a leader that it is up
+        to date for :data:`CUT_OFF_SECONDS`.
 
         :param listener: gets the error for the client. It must not block.
         """
@@ -55,7 +56,9 @@ class CutOffAlarm:
             self._running = False
 
     def _confirm(self) -> NoLeader | None:
-        """Repeat a barrier until it passes. Return the error if the time is over first."""
+        """Try for up to :data:`CUT_OFF_SECONDS` to confirm with the leader that this node is up to
+        date. Return None on success, and otherwise the error for the waiting clients.
+        """
         deadline = time.monotonic() + CUT_OFF_SECONDS
         reason = ""
         while (left := deadline - time.monotonic()) > 0:

@@ -37,8 +37,8 @@ Read = TypeVar("Read")
 
 
 class Turns:
-    """Limits how many requests of a kind are in progress, and so the memory for their results. One
-    client never gets all turns, so its requests can't delay those of another client for long.
+    """A semaphore that limits concurrent requests, both in total and for each client. So one client
+    can't delay the others for long. A turn is one slot of the semaphore.
 
     :param total: the number of turns.
     :param each: the number of turns that one client can have.
@@ -49,15 +49,15 @@ class Turns:
         self._clients: WeakValueDictionary[str, BoundedSemaphore] = WeakValueDictionary()
 
     def is_at_limit(self, client: str) -> bool:
-        """Whether a client must wait for one of its own requests before it gets another turn."""
+        """Whether a client already runs as many concurrent requests as one client may."""
         own = self._clients.get(client)
         return own is not None and own.locked()
 
     @contextmanager
     def acquire(self, seconds: float | None = None) -> Iterator[None]:
-        """Wait for a turn.
+        """Wait for a free slot for the current client, and hold it during the ``with`` block.
 
-        :raises RequestRefused: when there was no turn within ``seconds``.
+        :raises RequestRefused: when no slot became free within ``seconds``.
         """
         own = self._clients.setdefault(client_of(gevent.getcurrent()), BoundedSemaphore(self._each))
         with ExitStack() as taken:
@@ -71,8 +71,9 @@ class Turns:
 class Threads:
     """A thread pool for reads that would block the event loop.
 
-    Reads that always overlap would keep the agent from compacting its log. So after a long read,
-    its slot in the pool stays blocked until all reads have ended and a pause has passed.
+    The agent can compact its log only if there are moments without an open read transaction. So
+    after a long read, its slot in the pool stays blocked until all reads have ended and a pause has
+    passed.
     """
 
     def __init__(self) -> None:
@@ -89,9 +90,8 @@ class Threads:
     ) -> Read:
         """Call a function in a thread, and wait for its result.
 
-        :param name: if a call with an equal name still waits for its turn, return the result of
-            that call. It has not begun, so its result is as recent as that of a separate call.
-            None for a call that is never shared.
+        :param name: identifies calls that may share a result. If a call with an equal name is
+            queued and has not started, its result is returned. None: never share a result.
         """
         if name is None:
             return self._run(read, arguments)

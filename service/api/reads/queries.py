@@ -104,11 +104,11 @@ class Result(Redacted, msgspec.Struct, frozen=True):
         result also depends on something other than the state, such as the time, the value is 0.
     :ivar row: a single key; None if the key does not exist.
     :ivar body: the JSON of a listing or of sessions; None for an empty result.
-    :ivar found: any other result.
+    :ivar found: the result of a query that is not about keys or sessions, such as ACL records.
     :ivar local: whether this node read the result without asking the leader; None if the parameters
         of the request already determine this.
     :ivar filtered: whether the client's permissions cover only a part of the query.
-    :ivar extras: the features' data about a single key; see :class:`service.store.reader.Found`.
+    :ivar extras: for a single key: values from the features' tables, which become response headers.
     """
 
     index: int
@@ -126,7 +126,9 @@ Read = TypeVar("Read")
 
 
 class _Outcome(NamedTuple, Generic[Read]):
-    """The result of a function that has read the state. ``applied`` is as in :class:`Result`."""
+    """The data that a read transaction has returned (``found``), and the index of the last log
+    entry that was applied to the state at that time (``applied``).
+    """
 
     found: Read
     applied: int
@@ -143,7 +145,9 @@ Answered = TypeVar("Answered", bound=_Applied)
 
 
 class _Granted(NamedTuple):
-    """The permissions of a client. ``as_of`` is as in :class:`Result`."""
+    """A client's permissions (``may``), and the log index at which they were read (``as_of``). The
+    index is 0 if the permissions also depend on the time, because the token can expire.
+    """
 
     may: Authorizer
     as_of: int
@@ -158,7 +162,7 @@ class StateReads:
     A single key is read on the event loop, in microseconds. Listings are read and converted to JSON
     in a thread, in one transaction, because nothing may block the event loop for long.
 
-    :ivar required: finds the log entry that a read must include.
+    :ivar required: finds the log index that the local state must have reached before a read.
     """
 
     def __init__(self, backend: AgentClient, state: Reader, resolver: Resolver) -> None:
@@ -185,8 +189,7 @@ class StateReads:
         :param consistent: if True, a quorum must confirm the barrier, even if the leader holds a
             lease.
         :param seconds: the maximum duration of the barrier.
-        :param required: the result of :attr:`required`, if the caller has already asked it for the
-            same read.
+        :param required: the log index that the state must have reached, if the caller knows it.
         :raises BackendError: when the barrier failed, or the state can't be read.
         """
         freshness = Freshness(fresh, consistent, seconds)
@@ -223,7 +226,7 @@ class StateReads:
 
     @property
     def leader_known(self) -> bool:
-        """Whether this node knows a leader, so that a barrier will probably succeed."""
+        """Whether this node knows a leader, so that a linearizable read will probably succeed."""
         return self._backend.node_state.leader_known
 
     def barrier(self) -> None:
@@ -235,8 +238,10 @@ class StateReads:
         self._await_switch(done.applied)
 
     def await_switch(self) -> None:
-        """Wait until this worker enforces access control as the local state demands. A state that
-        can't be read shows nothing, and must not keep an operator from asking for the status.
+        """If the local state says that access control was turned on or made stricter, wait until
+        this worker has received the new setting.
+
+        An unreadable state is ignored, so that an operator can still ask for the node's status.
         """
         if self._backend.met and not all(self._resolver.switch):
             with suppress(StateUnreadable, TimeoutError):
@@ -244,7 +249,7 @@ class StateReads:
                     self._await_switch(self._state.applied())
 
     def session(self, id_: str) -> Sessions:
-        """Read a session from this node's own state, whatever the client may read.
+        """Read a session from this node's own state, without checking any permission.
 
         :raises BackendError: when the state can't be read.
         """
@@ -254,8 +259,7 @@ class StateReads:
             raise RequestRejected(str(error)) from error
 
     def in_transaction(self, read: Callable[[Connection], Read], freshness: Freshness) -> Read:
-        """In a separate thread, call a function that reads the state in one transaction. For
-        ``freshness`` see :meth:`read`.
+        """Call ``read`` in a thread, once the local state is as recent as ``freshness`` demands.
 
         :param read: the function. Its argument is a database connection in a read transaction. The
             function is called again if the state file is replaced in the meantime.
@@ -273,12 +277,12 @@ class StateReads:
         freshness: Freshness,
         name: Hashable = None,
     ) -> Read:
-        """Run a function on the state and on a token's permissions; see :meth:`in_transaction`.
+        """Call ``read`` in a thread, with a token's permissions and an open read transaction.
 
-        :param token: returns the secret, or None while access control is off. This can change
-            during the barrier.
-        :param name: lets simultaneous requests share one call of ``read``, even if their tokens
-            differ. The result may depend only on the name, the state and the token's rights.
+        :param token: returns the token's secret, or None while access control is off. It is a
+            function because access control can be turned on while the read waits for the leader.
+        :param name: concurrent requests with an equal name and equal permissions may share one call
+            of ``read``. So the name must cover all other inputs of ``read``.
         :raises RequestRefused: when the token does not exist.
         """
 
@@ -355,12 +359,11 @@ class StateReads:
         place: int | None = None,
         required: int | None = None,
     ) -> Answered:
-        """Read the state, and make sure that it includes the required log entry.
+        """Call ``local`` to read the state, and return a result that is as recent as ``freshness``
+        demands. If the state is behind, wait for it and read again.
 
-        :param place: for a single key: the key's place in the shared memory; otherwise None. Only
-            reads of a single key use the leader's lease. For a listing, the lease would not help:
-            the required entry is usually not applied yet, so the listing would have to be read
-            twice.
+        :param place: for a read of a single key: the slot in shared memory that holds the index of
+            the key's last write; otherwise None.
         :param required: the index of the log entry that the read must include, if this index is
             known.
         """

@@ -21,7 +21,8 @@ class RequiredIndex:
         self._state = state
 
     def known(self, freshness: Freshness, place: int | None) -> int | None:
-        """Return the index without waiting; None if the read needs a barrier.
+        """Return the log index that the local state must have reached for a read, without waiting.
+        Return None if the leader must be asked for this index.
 
         :param place: for a single existing key: the key's place in the shared memory
             (:func:`service.ipc.shared_memory.place_of`).
@@ -35,15 +36,18 @@ class RequiredIndex:
             raise unreadable(self._backend, error) from error
 
     def confirmed(self, freshness: Freshness) -> int:
-        """Execute a barrier, and return the index. The agent has then applied this entry.
+        """Ask the leader which log index a linearizable read must include. Return this index once
+        the local state has reached it.
 
-        :raises BackendError: when the barrier failed.
+        :raises BackendError: when no leader has confirmed an index in time.
         """
         passed = self._backend.barrier(timeout=freshness.seconds, lease=not freshness.consistent)
         return self.after_barrier(*passed)
 
     def after_barrier(self, index: int, generation: int) -> int:
-        """Open the state file that a barrier names, and return the barrier's index."""
+        """Finish a read barrier: reopen the state database if the agent now uses another file,
+        whose number is ``generation``. Return ``index`` unchanged.
+        """
         try:
             if generation != self._state.generation():
                 self._state.reopen()
@@ -53,7 +57,9 @@ class RequiredIndex:
 
 
 def unreadable(backend: AgentClient, error: Exception) -> RequestRejected:
-    """Convert a failed read of the state into the request's error. Report damage to the agent."""
+    """Convert a failed read of the state database to an error for the client. If the database seems
+    damaged, ask the agent to verify it.
+    """
     if isinstance(error, StateDamaged):
         backend.suspect()
     return RequestRejected(str(error))

@@ -49,15 +49,15 @@ class CacheDependencies:
     """Describes a new response, so that the cache can decide later whether to send this response
     again. The endpoint sets the variables while it creates the response.
 
-    :param head: the head of the request.
-    :param epoch: the epoch in which the request arrived; see :class:`ResponseCache`.
+    :param head: the request line and the headers, which are the cache key.
+    :param epoch: the cache's generation when the request arrived. A new one empties the cache.
     :param required: the index of the log entry that the response must include; None if this index
         is not known yet.
     :ivar as_of: the index of the newest log entry that the response includes; 0 if the response
         can't be cached, because it does not depend only on the state.
     :ivar freshness: the consistency that the request asks for.
-    :ivar place: the place of the key, if the response shows a single existing key
-        (:func:`service.ipc.shared_memory.place_of`).
+    :ivar place: if the response shows a single existing key: the slot in shared memory that holds
+        the index of the key's last write.
     """
 
     __slots__ = ("as_of", "epoch", "freshness", "head", "place", "required")
@@ -75,7 +75,8 @@ class Entry(NamedTuple):
     """A cached response.
 
     :ivar request_id: the client's X-Request-Id, for an error response; empty if there is none.
-    :ivar contact: for a ``?stale`` read: the header lines to replace; otherwise empty.
+    :ivar contact: for a ``?stale`` read: the header lines about the last contact with the leader,
+        which get current values at each cache hit. Empty for other reads.
     """
 
     response: EncodedResponse
@@ -117,7 +118,7 @@ class ResponseCache:
         the cached response is recent enough, the result is an error response.
 
         :param head: the whole head: request line and header lines.
-        :param epoch: the number of the present epoch.
+        :param epoch: the cache's current generation. Responses of earlier ones are discarded.
         :returns: the response. If there is none, a :class:`CacheDependencies` to pass to
             :meth:`store` with the new response.
         """
@@ -138,9 +139,10 @@ class ResponseCache:
         return self._reuse(entry, required, began) or CacheDependencies(head, epoch, required)
 
     def handle_short(self, data: bytes, epoch: int, caller: Caller) -> object:
-        """Like :meth:`find`, but never block; see :mod:`service.worker.short_path`.
+        """Try to serve a GET from the cache directly on the event loop, without blocking.
+        :mod:`service.worker.short_path` lists the possible results.
 
-        :param data: all bytes that have arrived.
+        :param data: the raw bytes of the request.
         """
         head = data[:-4]
         entry = self._by_head.get(head)
@@ -199,8 +201,8 @@ class ResponseCache:
         variables: Mapping[str, str],
     ) -> None:
         """Store a response, unless the response is too long or depends on something other than the
-        state. A response is also not stored if a new epoch has begun since the request arrived, or
-        if no earlier request had the same header lines.
+        state. A response is also not stored if the cache was invalidated since the request arrived,
+        or if no earlier request had the same header lines.
 
         :param variables: the headers of the request. For identical header lines, the web server
             always provides the same object.

@@ -1,7 +1,7 @@
 """Knows the keys that the blocking queries and the streams of this worker wait for.
 
-A query waits only for the keys that its token may read. So a change of a hidden key causes no work
-for this query, and has no effect on the time of any response.
+A query waits only for the keys that its token may read. So a change of any other (hidden) key
+causes no work for this query, and has no effect on the time of any response.
 
 The agent gets the same ranges of keys, and applies puts of these keys at once
 (:mod:`service.agent.apply_batching`). Otherwise a blocking query would see a put only with the next
@@ -29,26 +29,31 @@ so the number of lengths must be limited.
 
 
 class Feed(Protocol):
-    """Reads the changes of some keys for streams, and checks the permissions of these streams."""
+    """The source of events for streaming responses that watch the same keys. It reads the changes
+    of these keys, and checks the permissions of the streams' clients.
+    """
 
     @property
     def ranges(self) -> Iterable[Range]:
-        """The key ranges that the feed watches. They are fixed, and all its streams may
-        read them.
+        """The key ranges whose changes cause a call of :meth:`wake`. The ranges never change, and
+        contain only keys that all clients of this object may read.
         """
 
     @property
     def tables(self) -> Container[str]:
-        """The tables whose changes also wake the feed."""
+        """The names of the SQL tables whose changes cause a call of :meth:`wake`."""
 
     def wake(self) -> None:
-        """Note that the keys, the tables or any permissions may have changed. Never blocks."""
+        """Called when a watched key, a watched table or the ACL may have changed. Never blocks."""
 
 
 @dataclass(slots=True, eq=False)
 class _Scope:
-    """The queries that have the same token, and the same key or prefix. ``ranges`` are the keys
-    that these queries can show with the permissions ``may``. A feed has a scope of its own.
+    """A set of blocking queries with the same token and the same key or prefix, or a single source
+    of watch streams (:class:`Feed`).
+
+    :ivar may: the permissions of the token.
+    :ivar ranges: the watched key ranges, limited to the keys that the token may read.
     """
 
     queries: set[Query | Feed] = field(default_factory=set)
@@ -82,12 +87,12 @@ class Subscriptions:
             self._move(scope, frozenset(_readable(query, may)))
 
     def add(self, feed: Feed) -> None:
-        """Record that a feed waits for its keys."""
+        """Register a source of watch streams, so that changes in ``feed.ranges`` wake it."""
         self._scopes[feed] = _Scope({feed})
         self._move(self._scopes[feed], frozenset(feed.ranges))
 
     def remove(self, query: Query | Feed) -> None:
-        """Record that a query or a feed no longer waits."""
+        """Stop watching keys for a blocking query, or for a source of watch streams."""
         name = _scope_name(query) if isinstance(query, Query) else query
         if scope := self._scopes.get(name):
             scope.queries.discard(query)
@@ -95,7 +100,8 @@ class Subscriptions:
                 self._move(self._scopes.pop(name), frozenset())
 
     def touched(self, keys: list[bytes], prefixes: list[bytes]) -> list[Query | Feed]:
-        """Return the queries and feeds whose results may have changed, each of them once.
+        """Return the blocking queries and the sources of watch streams that a change may affect,
+        without duplicates.
 
         :param keys: the keys that were written or deleted.
         :param prefixes: all keys with these prefixes were deleted.
@@ -113,7 +119,7 @@ class Subscriptions:
         return [query for scope in scopes for query in scope.queries]
 
     def renew(self) -> None:
-        """Send all ranges again if the connection to the agent is new."""
+        """After a reconnection to the agent, tell it again which key ranges this worker watches."""
         if self._connection != self._backend.connection:
             self._connection = self._backend.connection
             for part in self._ranges:
@@ -162,9 +168,7 @@ def _readable(query: Query, may: Authorizer | None) -> list[Range]:
 
 
 def _stem(part: Range) -> bytes | None:
-    """Return bytes with which all keys of a range begin. Return None for a single key, which can
-    be looked up directly.
-    """
+    """Return a common prefix of all keys in a range; None if the range has only one key."""
     if part == Range.only(part.first):
         return None
     if part.end == upper_bound(part.first):

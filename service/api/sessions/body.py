@@ -84,7 +84,7 @@ class _Body:
 
 @in_thread_when_long
 def parse(body: bytes, node: str) -> tuple[_Body, int]:
-    """Decode the body.
+    """Decode the JSON body of a request that creates a session.
 
     :param node: the name of this node.
     :returns: the fields of the body, and the lock delay in nanoseconds.

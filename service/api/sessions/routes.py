@@ -134,7 +134,9 @@ def _read(params: Params, make_query: Callable[[], Query]) -> ResponseTuple:
 
 
 def _read_sessions(query: Query, state: Reader, who: Authorizer) -> Result:
-    """Read the session with an id, the sessions of a node, or all sessions if there is no key."""
+    """Read the sessions that a query selects and the client may see. ``query.key`` is a session id
+    or a node name; if it is empty, all sessions are selected.
+    """
     name = query.key.decode("utf-8", "replace")  # SQLite accepts only valid text
     id_, node = (name, None) if query.source.single else (None, name or None)
     if not who.may_on_any(READ, "session"):
@@ -156,8 +158,8 @@ def _may_write(name: str, prefix: str = "") -> tuple[Authorizer, int]:
     a log entry for it.
 
     :param prefix: the beginning of the error text for an invalid session id.
-    :returns: the client's permissions, and an index at which the session is missing. The index
-        is 0 if the session exists, or if access control is off.
+    :returns: the client's permissions, and the index for the response if the session does not
+        exist. The index is 0 if the session exists, or if access control is off.
     """
     permissions = services().permissions
     if not permissions.enabled:

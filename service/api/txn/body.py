@@ -32,7 +32,7 @@ _IGNORED = "Namespace"
 
 
 class _Operation(Redacted, msgspec.Struct, forbid_unknown_fields=True):
-    """The documented fields of an operation."""
+    """One key operation in the body of a transaction, with the fields that Consul documents."""
 
     Verb: str
     Key: str
@@ -43,7 +43,7 @@ class _Operation(Redacted, msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _Item(Redacted, msgspec.Struct, forbid_unknown_fields=True):
-    """An element of the list."""
+    """One element of the JSON array in the body of a transaction: ``{"KV": {...}}``."""
 
     KV: _Operation
 

@@ -52,7 +52,7 @@ class _Narrowed(NamedTuple):
     """A transaction without the reads that the token does not permit.
 
     :ivar positions: the position in the request of each remaining operation.
-    :ivar readable: see :class:`service.domain.commands.BoundedTxn`.
+    :ivar readable: maps the prefix of a ``get-tree`` to the key ranges that the token may read.
     :ivar headers: the header that marks a partial result, if anything was left out.
     """
 
@@ -65,7 +65,7 @@ class _Narrowed(NamedTuple):
 class Transactions:
     """Handles a worker's requests to ``/v1/txn``.
 
-    :param access: provides the reads.
+    :param access: the worker's access to the replicated state.
     """
 
     def __init__(self, backend: AgentClient, access: Access, live: ReloadableSettings) -> None:
@@ -142,8 +142,10 @@ class Transactions:
         )
 
     def _command(self, requested: Txn, narrowed: _Narrowed) -> Txn:
-        """Choose the command. Older nodes know only :class:`Txn`, which reads whole prefixes
-        and quotes whole keys in its failures.
+        """Create the command that replicates a transaction.
+
+        It is a :class:`BoundedTxn` if the transaction uses a newer verb, or if it has reads or long
+        keys and all nodes support that class. Otherwise it is the older :class:`Txn`.
         """
         verbs = {operation.verb for operation in narrowed.operations}
         supported = self._backend.node_state.level >= levels.COMMANDS[BoundedTxn.__name__]
@@ -256,8 +258,10 @@ def _is_denied(who: Authorizer, operation: TxnOperation) -> bool:
 def _seen(
     who: Authorizer, operations: Sequence[TxnOperation], rows: Sequence[Row]
 ) -> Sequence[Row]:
-    """Remove the rows that the client may not read. Such rows can come from a :class:`Txn`, or from
-    the stored result of a request whose token has since lost a permission.
+    """Remove the keys that the client may not read from the results of a transaction.
+
+    Such keys occur because the older command :class:`Txn` does not filter its reads, and because a
+    retry gets the stored result even if the token has since lost a permission.
     """
     if who is EVERYTHING or GETTING.isdisjoint([operation.verb for operation in operations]):
         return rows
@@ -278,9 +282,10 @@ def _check_values(operations: Iterable[TxnOperation], bytes_max: int) -> None:
 def _failures(
     failures: Sequence[tuple[int, str]], positions: Sequence[int] | None = None
 ) -> list[bytes]:
-    """Encode the members of a failed transaction's response.
+    """Encode the JSON fields ``Results`` and ``Errors`` of a failed transaction's response.
 
-    :param positions: see :class:`_Narrowed`; None if no operation was dropped.
+    :param positions: for each evaluated operation, its position in the client's request. None if
+        all operations of the request were evaluated.
     """
     errors = b",".join(
         b'{"OpIndex":%d,"What":%b}'
@@ -294,7 +299,7 @@ def _failures(
 
 
 def _results(rows: Sequence[Row]) -> Iterator[bytes]:
-    """Encode the members of a successful transaction's response, piece by piece."""
+    """Encode the JSON fields of a successful transaction's response, in chunks."""
     opening = b'"Results":[{"KV":'
     for piece in scans.pieces(rows):
         yield opening
@@ -308,7 +313,9 @@ def _object(parts: Iterable[bytes]) -> bytes:
 
 
 def _response(status: int, body: bytes | Spool, params: Params, headers: Headers) -> LongResponse:
-    """Create the response to a transaction. A body in a file is not indented."""
+    """Create the response to a transaction. ``?pretty`` is ignored if the body is so large that it
+    was written to a temporary file.
+    """
     if params.pretty and isinstance(body, bytes):
         body = pretty(body)
     return body, status, [JSON, *headers]

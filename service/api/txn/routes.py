@@ -1,4 +1,6 @@
-"""``/v1/txn``. The fast path calls :class:`~service.api.txn.endpoints.Transactions` too."""
+"""The Flask route for ``/v1/txn``. It delegates to
+:class:`~service.api.txn.endpoints.Transactions`.
+"""
 
 from flask import Blueprint, request
 from flask.typing import ResponseReturnValue

@@ -33,7 +33,7 @@ class HclRefused(Exception):
 
 
 class Literal(NamedTuple):
-    """A number, a text or a boolean."""
+    """A parsed HCL value that is a number, a string or a boolean."""
 
     kind: str
     value: str
@@ -41,14 +41,14 @@ class Literal(NamedTuple):
 
 
 class Items(NamedTuple):
-    """An object."""
+    """A parsed HCL object: the items between a pair of braces."""
 
     items: list["Item"]
     place: str
 
 
 class Values(NamedTuple):
-    """A list."""
+    """A parsed HCL list: the values between a pair of square brackets."""
 
     values: list["Value"]
     place: str

@@ -53,7 +53,7 @@ class Policy(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=1):
 
     @property
     def hash(self) -> bytes:
-        """The hash of the fields that can change."""
+        """The hash of the policy's editable fields, which Consul's API shows as ``Hash``."""
         return _digest(self.name, self.description, self.rules, *self.datacenters)
 
 
@@ -71,7 +71,7 @@ class Role(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=2):
 
     @property
     def hash(self) -> bytes:
-        """The hash of the fields that can change."""
+        """The hash of the role's editable fields, which Consul's API shows as ``Hash``."""
         return _digest(self.name, self.description, *self.policies, *_identities(self))
 
 
@@ -116,7 +116,7 @@ _KINDS: dict[type[Record], str] = {Token: TOKENS, Policy: POLICIES, Role: ROLES}
 
 
 def kind_of(record: Record) -> str:
-    """The kind of a record."""
+    """Return the name of a record's kind: token, policy or role."""
     return _KINDS[type(record)]
 
 
@@ -126,7 +126,9 @@ def row_id(kind: str, id_: str) -> str:
 
 
 def row_id_of(record: Record) -> str:
-    """Return the result of :func:`row_id` for a record."""
+    """Return a record's id in the database, which is unique among all tokens, policies
+    and roles.
+    """
     return row_id(kind_of(record), record.accessor if isinstance(record, Token) else record.id)
 
 
@@ -203,7 +205,7 @@ def complete_times(token: Token, stamp_ms: int) -> Token:
 
 
 def made(token: Token) -> Token:
-    """Return the token with its hash."""
+    """Return a copy of the token whose field ``hash`` is computed from its editable fields."""
     return msgspec.structs.replace(token, hash=token_hash(token))
 
 

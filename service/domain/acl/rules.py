@@ -67,8 +67,9 @@ class Rule(NamedTuple):
 def read(text: str, *, strict: bool = False) -> tuple[Rule, ...]:
     """Parse the rules in a text.
 
-    :param strict: refuse an invalid rule for one of :data:`FOLLOW_OPERATOR`, instead of ignoring
-        it. kvorum 1.0 stored such rules without a check, and their policies must keep working.
+    :param strict: refuse an invalid rule for a resource in :data:`FOLLOW_OPERATOR`, instead of
+        ignoring it. kvorum 1.0 stored such rules without a check, and their policies must keep
+        working.
     :raises RulesRefused: when the text or one of the rules is invalid.
     """
     try:
