@@ -70,14 +70,14 @@ def pack(acl: Everything) -> Iterator[bytes]:
 
 
 class AclOfArchive:
-    """The ACL in an archive.
+    """Validates the ACL records of an archive one by one, and detects duplicates.
 
     Records may refer to missing policies and roles, because Consul also keeps references to deleted
     policies and roles.
 
     :param keep_secrets: keep the secrets in addition to their hashes.
     :ivar count: the number of records.
-    :ivar indexes: the indexes of the ACL in the archive.
+    :ivar indexes: the index of the last change of each ACL table, and of the ACL's bootstrap.
     """
 
     def __init__(self, *, keep_secrets: bool) -> None:
@@ -87,7 +87,7 @@ class AclOfArchive:
         self._taken: set[tuple[str, str | bytes]] = set()
 
     def token(self, record: Record) -> Token:
-        """Add a token. Its secret is kept only if ``keep_secrets`` is True.
+        """Decode and validate a token. Its secret is kept only if ``keep_secrets`` is True.
 
         :raises ArchiveInvalid: when the record is invalid, or appears twice. :meth:`policy` and
             :meth:`role` raise the same exception.
@@ -108,7 +108,7 @@ class AclOfArchive:
         )
 
     def policy(self, record: Record) -> Policy:
-        """Add a policy."""
+        """Decode and validate a policy of the archive."""
         found = consul_acl_records.policy_of(record)
         what = _named("policy", found.name, record)
         if not ARCHIVED_NAME.fullmatch(found.name):
@@ -121,7 +121,7 @@ class AclOfArchive:
         return msgspec.structs.replace(found, id=self._id("policy", found.id, what))
 
     def role(self, record: Record) -> Role:
-        """Add a role."""
+        """Decode and validate a role of the archive."""
         found = consul_acl_records.role_of(record)
         what = _named("role", found.name, record)
         if not ROLE_NAME.fullmatch(found.name):
@@ -136,7 +136,7 @@ class AclOfArchive:
             self.indexes[INDEXES[name]] = index
 
     def _id(self, kind: str, id_: str, what: str) -> str:
-        """Normalise an id."""
+        """Count a record, and return its id in lower case. The id must be a unique UUID."""
         if not is_uuid(id_):
             raise unreadable(f"{what} has the id {id_!r}, which is not a UUID")
         self._claim(kind, id_.lower(), f"{what} has the same id as another record")

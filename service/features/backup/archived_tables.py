@@ -35,9 +35,10 @@ _WAY_OUT = "to restore the archive without its tables, use the format consul"
 
 @cache
 def by_feature() -> list[list[StateTable]]:
-    """For each feature, the archived tables that its module ``tables`` declares. A worker can't ask
-    the registry, because the registry belongs to the write side. These modules need SQLAlchemy, so
-    a worker imports them only when it first handles an archive with tables.
+    """Return, for each feature, the tables that belong in an archive.
+
+    This imports each feature's module ``tables``. These modules load SQLAlchemy, so a web worker
+    does not import them until it handles an archive.
     """
     found = []
     for feature in pkgutil.iter_modules(features.__path__, f"{features.__name__}."):
@@ -48,7 +49,7 @@ def by_feature() -> list[list[StateTable]]:
 
 
 def at_level(level: int) -> list[StateTable]:
-    """The tables that a state with a feature level writes into an archive."""
+    """Return the feature tables that an archive contains when it is saved at this feature level."""
     if level < LEVEL:
         return []
     return [
@@ -60,10 +61,12 @@ def at_level(level: int) -> list[StateTable]:
 
 
 class TablesOfArchive:
-    """The tables in an archive. All methods raise OSError when the disk fails.
+    """Loads the tables of an archive into a temporary database, to validate them before a restore.
+
+    All methods raise OSError when the disk fails.
 
     :param directory: the place of the temporary database; None for the system's default.
-    :ivar found: the tables that the archive has had so far.
+    :ivar found: the tables that were read from the archive so far, by name.
     """
 
     def __init__(self, header: Header, directory: Path | None) -> None:
@@ -79,13 +82,13 @@ class TablesOfArchive:
         self._stack.close()
 
     def add_keys(self, keys: Iterable[bytes]) -> None:
-        """Add the names of keys, so that checks can refer to them."""
+        """Load the archive's key names, so that table rows that refer to a key can be validated."""
         if self._known:
             with engine.as_os_error():
                 self._open().executemany("INSERT OR IGNORE INTO kv VALUES (?)", zip(keys))
 
     def add(self, piece: Piece) -> bool:
-        """Add rows. Return False if this build lacks the feature of their table.
+        """Load a batch of a table's rows. Return False if this build does not know the table.
 
         :raises ArchiveInvalid: when a row is invalid, or the table is of a later version.
         """

@@ -135,7 +135,7 @@ def pack_autopilot(found: AutopilotConfiguration, create_index: int, modify_inde
 
 
 def pack_index(name: bytes, index: int) -> bytes:
-    """Encode the record that says at which data index the table ``name`` last changed."""
+    """Encode the record that holds the index of the last change of the table ``name``."""
     return pack_record(INDEX, Key=name, Value=index)
 
 
@@ -201,6 +201,6 @@ def index_of(record: Record) -> tuple[bytes, int]:
 
 
 def highest_index(record: Record) -> int:
-    """Return the highest index in a record of any type that a restore uses."""
+    """Return the highest index, such as a CreateIndex or ModifyIndex, in an archive's record."""
     names = (b"Value",) if record.number == INDEX else (b"CreateIndex", b"ModifyIndex")
     return max(map(Given(record).number, names))

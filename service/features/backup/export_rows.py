@@ -21,7 +21,9 @@ _TOMBSTONES = "SELECT key, x'', modify_index FROM tombstones ORDER BY key"
 
 
 class Heads(NamedTuple):
-    """The data index and the term of the last applied entry. The other fields are the indexes at
+    """The indexes of the state that is saved in an archive.
+
+    ``index`` and ``term`` belong to the last applied entry. The other fields are the indexes at
     which the keys, the tombstones and the sessions last changed.
     """
 
@@ -33,7 +35,7 @@ class Heads(NamedTuple):
 
 
 def heads(connection: Connection) -> Heads:
-    """Read the fields of :class:`Heads`."""
+    """Read the applied index and term, and when keys, tombstones and sessions last changed."""
     index, term, kv_index, _ = connection.execute(statements.META).fetchone()
     (deleted,) = connection.execute(
         "SELECT ifnull(max(modify_index), 0) FROM tombstones"
@@ -55,9 +57,7 @@ def tombstones(connection: Connection) -> Iterator[list[tuple[bytes, int]]]:
 
 
 def autopilot(connection: Connection) -> Stored | None:
-    """Read the autopilot's configuration, which is a part of Consul's format. Return None if no
-    configuration was set, or if this build has no feature with the table.
-    """
+    """Read the autopilot's configuration for an archive; None if it is unset or has no table."""
     if not connection.execute("SELECT 1 FROM sqlite_schema WHERE name = 'autopilot'").fetchall():
         return None
     row = connection.execute(_AUTOPILOT).fetchone()

@@ -39,14 +39,14 @@ _BEHAVIORS = ("release", "delete")
 class Parts:
     """Converts the records of an archive into commands, and writes the commands into a file.
 
-    :param spool: an empty file.
+    :param spool: the empty file that receives the commands.
     :param id: the id of the restore.
     :param value_bytes_max: the maximum size of a value, in an archive in Consul's format.
     :param entry_bytes_max: the maximum size of a command. Larger values and records are split.
     :param keep_secrets: keep the secrets of tokens in addition to their hashes.
     :param tables: whether to restore the tables of an archive in kvorum's format.
     :param directory: the place for temporary files; None for the system's default.
-    :param run: calls a function that needs seconds, and returns its result.
+    :param run: executes the slow validation of the tables, for example in a thread.
     :ivar tables: maps the name of each table that is restored to its feature level.
     :ivar level: the feature level that the commands need.
     :ivar skipped: how many records of each type were skipped because kvorum can't store them.
@@ -143,7 +143,7 @@ class Parts:
             self._add(record_kinds.ACL_INDEXES, record_kinds.encode(self._acl.indexes))
 
     def flush(self) -> None:
-        """Write the collected records as a command."""
+        """Write the buffered keys and records to the temporary file, as one ``RestorePart``."""
         if self._tombstones:
             self._records.append((record_kinds.TOMBSTONES, record_kinds.encode(self._tombstones)))
         if not self._rows and not self._records:
@@ -155,13 +155,13 @@ class Parts:
         self._rows, self._records, self._tombstones, self._bytes = [], [], [], 0
 
     def written(self) -> Iterator[bytes]:
-        """The commands, in order."""
+        """Read the encoded restore commands back from the temporary file, in order."""
         self._spool.seek(0)
         while length := self._spool.read(_LENGTH_BYTES):
             yield self._spool.read(int.from_bytes(length, "big"))
 
     def _grow(self, size: int) -> None:
-        """Begin a new part if the current part has no space for ``size`` more bytes."""
+        """Count ``size`` more bytes for the current command. If they don't fit, start a new one."""
         if self._bytes and (
             self._bytes + size > min(PART_BYTES, self._room // 2)
             or len(self._rows) + len(self._tombstones) >= PART_ROWS
@@ -241,7 +241,7 @@ class Parts:
         self._add_rest(record_kinds.MORE_OF_RECORD, body, self._room)
 
     def _add_rest(self, name: str, data: bytes, first: int) -> None:
-        """Split ``data`` from the offset ``first`` on into pieces, and add one command for each."""
+        """Add the rest of an oversized value or record, ``data[first:]``, as further commands."""
         for start in range(first, len(data), self._room):
             self.level = record_kinds.MORE_LEVEL
             self._grow(self._room)

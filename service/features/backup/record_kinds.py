@@ -1,7 +1,7 @@
-"""Names and encodes the records that a restore sends through the log beside the keys.
+"""Names and encodes what a restore replicates in addition to keys, such as sessions and tokens.
 
-The table that declares a :class:`service.store.tables.RecordKind` with the same name receives the
-record.
+Each record has a name. The restore stores the record in the table that declares a
+:class:`service.store.tables.RecordKind` with this name.
 """
 
 from __future__ import annotations

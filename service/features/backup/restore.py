@@ -114,7 +114,7 @@ def rehearse(read: Callable[[int], bytes]) -> None:
     :param read: returns the next bytes of the archive. Its argument is the maximum number of bytes.
     :raises ArchiveInvalid: when a node would refuse the archive. The limit for values comes from
         ``KVORUM_KV_VALUE_BYTES_MAX``, or is the default.
-    :raises SettingsInvalid: when this variable is invalid.
+    :raises SettingsInvalid: when ``KVORUM_KV_VALUE_BYTES_MAX`` is not a number.
     :raises KvorumError: when the directory for temporary files has no room for the tables.
     """
     limit = os.environ.get("KVORUM_KV_VALUE_BYTES_MAX") or str(Settings().kv_value_bytes_max)
@@ -126,7 +126,7 @@ def rehearse(read: Callable[[int], bytes]) -> None:
 def check_archive(
     read: Callable[[int], bytes], value_bytes_max: int, directory: Path | None
 ) -> None:
-    """Like :func:`rehearse`, with a given limit for values.
+    """Validate an archive without restoring it; raise ``ArchiveInvalid`` if a restore would fail.
 
     :param directory: the place for temporary files; None for the system's default.
     """
@@ -177,7 +177,7 @@ def body_reader(environ: Environ) -> Callable[[int], bytes]:
 class _Restore:
     """Proposes the commands of one restore.
 
-    :param check: checks the permission of the request again.
+    :param check: raises ``RequestRefused`` if the request's token has lost its permission.
     """
 
     def __init__(self, backend: AgentClient, parts: Parts, check: Callable[[], None]) -> None:
@@ -212,10 +212,11 @@ class _Restore:
         self._step(encode(commit), COMMIT_SECONDS_MAX, self._abandon_unless_permitted)
 
     def _abandon_unless_permitted(self) -> None:
-        """Before the commit is retried, discard the uploaded parts if the token is now refused.
+        """Before retrying a restore's final command, discard the upload if the token is refused.
 
-        This raises no refusal, because the first commit may have succeeded and replaced the ACL.
-        Without the parts, the retry changes nothing, and only reports whether that has happened.
+        The refusal is not raised, because the first attempt may have succeeded and replaced all
+        tokens. Without the upload, the retry changes nothing, but still reports the first attempt's
+        outcome.
         """
         try:
             self._check()
@@ -223,11 +224,10 @@ class _Restore:
             self._backend.propose(encode(RestoreAbandon(self._parts.id)))
 
     def _prepare_commit(self, origin: Origin) -> RestoreCommit:
-        """Create the last command, or refuse the restore before any part is sent.
+        """Create the command that finishes the restore, and check that the cluster can apply it.
 
-        :raises RequestRefused: when the archive would leave too few indexes for later writes.
-        :raises LevelTooLow: when the indexes must jump or the archive has tables, but not all
-            members support this.
+        :raises RequestRefused: when the archive's highest index exceeds ``JUMP_INDEX_MAX``.
+        :raises LevelTooLow: when the cluster's feature level is too low for this archive.
         """
         parts = self._parts
         self._backend.barrier()  # the node's index and its list of members must be up to date

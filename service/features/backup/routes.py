@@ -33,7 +33,7 @@ def restore() -> ResponseTuple:
 
 
 def _has_tables(params: Params, default: str) -> bool:
-    """Whether a request asks for kvorum's format."""
+    """Whether ``?format=`` selects kvorum's archive format, which adds tables to Consul's."""
     name = params.query.get("format", [default])[0]
     if name not in FORMATS:
         raise RequestRefused(400, f"format is {name[:40]!r}; allowed: {', '.join(FORMATS)}")

@@ -69,7 +69,7 @@ def store_position(connection: Connection, position: Position) -> None:
 
 
 def clear(connection: Connection) -> None:
-    """Remove all stored parts."""
+    """Delete the keys and records that a restore has staged."""
     connection.execute("DELETE FROM restoring_kv")
     connection.execute("DELETE FROM restoring_records")
 
@@ -77,7 +77,7 @@ def clear(connection: Connection) -> None:
 def stage(
     connection: Connection, rows: Sequence[Row], records: Sequence[tuple[str, bytes]]
 ) -> None:
-    """Store a part of the archive."""
+    """Add keys and records of an archive to the staging tables of the restore in progress."""
     for start in range(0, len(rows), ROWS_MAX):
         chunk = rows[start : start + ROWS_MAX]
         columns = [
@@ -113,10 +113,9 @@ def swap_in(
     kv_index: int,
     sessions_index: int,
 ) -> None:
-    """Replace the content of the state with the stored keys and records. Unlock keys whose session
-    does not exist.
+    """Replace the state with the staged archive. Unlock keys whose session does not exist.
 
-    :param tables: the tables of the state. Each says what a restore does to it.
+    :param tables: all tables of the state. Each declares whether a restore empties or keeps it.
     :raises CommandInvalid: when a stored record is invalid.
     """
     kinds = {kind.name: kind for table in tables for kind in table.records}
@@ -148,7 +147,7 @@ def swap_in(
 
 
 def _move(connection: Connection, index: int) -> None:
-    """Copy the stored keys into the table of keys, about :data:`MOVED_BYTES` at a time."""
+    """Copy the archive's staged keys into the table ``kv``, about :data:`MOVED_BYTES` at a time."""
     first, total = None, 0
     for key, size in connection.execute(_SIZES):
         first, total = key if first is None else first, total + size

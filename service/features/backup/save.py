@@ -36,7 +36,7 @@ _OK = 200
 
 
 class Written(NamedTuple):
-    """The content of ``state.bin``.
+    """The result of writing the state as ``state.bin``, the main file of an archive.
 
     :ivar left_out: describes the ACL records that the archive does not contain; empty if it
         contains the whole state.

@@ -27,7 +27,7 @@ _Integer = Annotated[int, msgspec.Meta(ge=-INTEGER_SIGNED_MAX - 1, le=INTEGER_SI
 
 
 def pieces(connection: Connection, table: StateTable) -> Iterator[tuple[int, bytes]]:
-    """Encode a table. Return each piece with its number of rows. An empty table has one piece."""
+    """Yield a table's rows in batches, as (row count, MessagePack). Yield at least one batch."""
     order = ", ".join(column.name for column in table.table.primary_key)
     rows: list[msgspec.Raw] = []
     size = 0
@@ -42,7 +42,7 @@ def pieces(connection: Connection, table: StateTable) -> Iterator[tuple[int, byt
 
 
 def insert(connection: Connection, table: StateTable, piece: bytes) -> int:
-    """Add the rows of a piece to a table, and return their number.
+    """Insert a MessagePack list of rows into a table, and return the number of rows.
 
     :raises ValueError: when a row does not have the columns of the table.
     :raises IntegrityError: when a row violates a constraint of the table.

@@ -26,7 +26,7 @@ FUTURE_SECONDS_MAX = 60.0
 
 
 def register(context: FeatureContext) -> None:
-    """Add the task, the metrics and the report."""
+    """Register the leader's backup task, its metrics, and its field in the node's status."""
     schedule = Schedule(context)
     context.add_leader_task(
         schedule.step,
@@ -43,7 +43,7 @@ class Schedule:
 
     :param run: makes one backup.
     :param wall: returns the seconds since 1970.
-    :param steady: returns seconds that never jump.
+    :param steady: a monotonic clock, in seconds.
     """
 
     def __init__(
@@ -100,7 +100,7 @@ class Schedule:
         }
 
     def report(self) -> dict[str, Any]:
-        """The field ``backup`` of the node's report."""
+        """Return the field ``backup`` of the node's status: the last backup, and any failure."""
         if (found := self._read()) is None:
             return {}
         last = found.name and f"{found.place.rstrip('/')}/{found.name}"
@@ -124,8 +124,10 @@ class Schedule:
         )
 
     def _age(self, found: Ledger) -> float:
-        """The seconds since the last good backup. Whatever the clocks say, it is at least the time
-        for which this process has known the backup.
+        """Return the seconds since the last good backup.
+
+        The wall clock may be wrong, so the result is at least the monotonic time since this process
+        first saw that backup's record.
         """
         if self._seen != (found.at_ms, found.name):
             self._seen, self._seen_at = (found.at_ms, found.name), self._steady()

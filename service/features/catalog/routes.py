@@ -36,7 +36,7 @@ blueprint.register_blueprint(operator_routes.blueprint)
 class _Found:
     """Reads the servers with the consistency that the current request asks for.
 
-    :param source: determines the index of the response.
+    :param source: the catalog query to run. It determines the response's ``X-Consul-Index``.
     :ivar servers: the servers that the client may see.
     :ivar sees_service: whether the client may see the service ``consul``.
     :raises RequestRefused: when the request is invalid, or its token is unknown.

@@ -62,7 +62,7 @@ def move_indexes(connection: Connection, index: int, *, nodes: bool, checks: boo
 
 
 def read_autopilot(connection: Connection) -> Stored | None:
-    """Read the configuration in effect; None if no configuration was ever set."""
+    """Read the autopilot's configuration; None if it was never set."""
     row = connection.execute(
         "SELECT configuration, create_index, modify_index FROM autopilot"
     ).fetchone()
@@ -74,6 +74,6 @@ def read_autopilot(connection: Connection) -> Stored | None:
 
 
 def put_autopilot(connection: Connection, stored: Stored) -> None:
-    """Store the configuration and replace the previous one."""
+    """Store the autopilot's configuration, replacing the previous one."""
     row = (msgspec.msgpack.encode(stored.configuration), stored.create_index, stored.modify_index)
     connection.execute("INSERT OR REPLACE INTO autopilot VALUES (1, ?, ?, ?)", row)

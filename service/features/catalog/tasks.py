@@ -43,7 +43,7 @@ def register(context: FeatureContext) -> None:
 
 
 class Autopilot:
-    """Maintains the list of members while this node leads. See the module's docstring.
+    """On the leader, records which members are alive, and optionally removes dead ones.
 
     A member counts as healthy for at least the election timeout after its last message, even if the
     autopilot setting ``LastContactThreshold`` is shorter.

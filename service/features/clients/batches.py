@@ -13,9 +13,9 @@ Result = TypeVar("Result")
 
 
 class Batches(Generic[Item, Result]):
-    """Calls ``ask`` with one batch at a time. Items that arrive meanwhile form the next batch.
+    """Combines items from concurrent requests into batches, and processes one batch at a time.
 
-    :param ask: returns one result for each item.
+    :param ask: processes a batch, and returns one result for each item.
     :param pause_seconds: the pause after each batch.
     """
 

@@ -18,7 +18,7 @@ Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
 
 def digest(accessor: str, id_: str) -> bytes:
-    """Return a short hash that identifies a process, from its token's accessor and its own id."""
+    """Hash a token's accessor and a client process's id into a short identifier for the process."""
     return blake2b(f"{accessor}/{id_}".encode(), digest_size=8).digest()
 
 
@@ -129,7 +129,7 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
 
 
 class Mark(NamedTuple):
-    """Identifies one report by its token's accessor, its process id and its sequence number."""
+    """Identifies a client's status report: token accessor, process id and sequence number."""
 
     accessor: str
     id: str
@@ -137,12 +137,14 @@ class Mark(NamedTuple):
 
 
 class _Entry(msgspec.Struct, array_like=True, gc=False):
-    """A client. Its accessor and its id together identify it, so no token can affect the entries
-    of another token. The agent sets both times.
+    """What a node stores about one client.
 
-    :param accessor: of the client's token; empty if it has none.
-    :param received_at: on the monotonic clock of the node, in seconds.
-    :param heard_at: on the node's :class:`service.features.clients.table.ListeningClock`.
+    The accessor and the id together identify the client, so no token can overwrite the entries of
+    another token.
+
+    :param accessor: the accessor of the client's token; empty if it has none.
+    :param received_at: when the entry arrived, in seconds on the node's monotonic clock.
+    :param heard_at: the same moment, on a clock that stops while the node can't receive reports.
     """
 
     accessor: str
@@ -153,9 +155,9 @@ class _Entry(msgspec.Struct, array_like=True, gc=False):
 
 
 class Process(_Entry, tag=0):
-    """A process with its newest report.
+    """A client process with its newest status report.
 
-    :param failed_from: when it last turned unhealthy, on the clock of ``received_at``.
+    :param failed_from: when it last turned unhealthy, in seconds on the node's monotonic clock.
     :param failed_until: when it last said that it was unhealthy.
     :param was_healthy: whether its health check has ever passed.
     """
@@ -166,7 +168,10 @@ class Process(_Entry, tag=0):
     was_healthy: bool = False
 
     def record_failure(self, earlier: "Process | None") -> None:
-        """Update when the process was last unhealthy, from this report and its previous entry."""
+        """Update the times at which this process was unhealthy, from its newest status report.
+
+        :param earlier: the entry for the process's previous report, if any.
+        """
         if earlier is not None:
             self.failed_from, self.failed_until = earlier.failed_from, earlier.failed_until
             self.was_healthy = earlier.was_healthy
@@ -183,10 +188,10 @@ class Process(_Entry, tag=0):
 
 
 class Fetcher(_Entry, tag=1):
-    """A client that waits for changes with a blocking query or a stream, but does not report.
+    """A client that watches keys with a blocking query or a stream, but sends no status reports.
 
     :param ranges: the keys that it waits for and may read.
-    :param index: it has received the changes up to this index.
+    :param index: the index up to which the client has received changes.
     """
 
     ranges: tuple[Range, ...]
@@ -197,18 +202,21 @@ Entry = Process | Fetcher
 
 
 class Store(msgspec.Struct):
-    """Worker to agent: keep these entries. The response says for each whether there was room."""
+    """A worker's request that the agent store these records of clients.
+
+    The response has one boolean for each entry: False if it exceeded the memory quota.
+    """
 
     entries: list[Entry]
 
 
 class Page(msgspec.Struct):
-    """A part of the entries of one node. They stay encoded, so an agent can pass them on cheaply.
+    """One page of a node's records of its clients, kept encoded so that forwarding is cheap.
 
     :param node: the name of the node.
-    :param now: the time on the clock of ``received_at``.
-    :param heard: the time on the clock of ``heard_at``.
-    :param chunks: each is a list of entries.
+    :param now: the node's monotonic time when it created the page, in seconds.
+    :param heard: the same moment, on a clock that stops while the node can't receive reports.
+    :param chunks: lists of client records, each encoded as MessagePack.
     :param next: the start of the next page; None for the last page.
     """
 
@@ -220,20 +228,20 @@ class Page(msgspec.Struct):
 
 
 class AskSurvey(msgspec.Struct):
-    """Worker to agent: collect the entries of all members. The response is a :class:`Survey`."""
+    """A worker's request that the agent fetch all members' client records, as a :class:`Survey`."""
 
 
 class AskGoodbyes(msgspec.Struct):
     """Asks all members which of the given processes have reported a normal exit (a goodbye).
 
-    :param processes: their digests.
+    :param processes: the hashes that identify the client processes, from :func:`digest`.
     """
 
     processes: list[bytes]
 
 
 class Survey(msgspec.Struct):
-    """The entries of all members that have responded, and the names of the other members."""
+    """The client records of all members that responded, and the names of those that did not."""
 
     pages: list[Page]
     unreachable: list[str]

@@ -1,8 +1,8 @@
-"""What the agents tell each other about their clients, outside of Raft.
+"""Exchanges the status reports of client processes between nodes, outside of Raft.
 
-A process can move to another node, and leaves an outdated entry behind. This entry would look like
-a lost process as soon as the other node has restarted. So each node sends its goodbyes to all
-members, and asks them whether they know more about the processes that have fallen silent.
+A process that switches to another node leaves an outdated report on its old node, where it could be
+mistaken for a crashed process. So each node tells all members about normal exits (*goodbyes*), and
+asks them for newer reports of the processes that have stopped reporting to it.
 """
 
 import asyncio
@@ -29,13 +29,13 @@ SURVEY_BYTES_MAX = 48 * 1024 * 1024
 
 
 class Request(msgspec.Struct):
-    """A node's request to another member.
+    """A node's request to exchange the status reports of client processes with another member.
 
-    :param recipient: the id of this member.
-    :param start: the start of the page that the sender asks for; None for no page.
-    :param goodbyes: the goodbyes that the sender has received.
-    :param silent: the last reports of processes that have fallen silent at the sender.
-    :param missing: the digests of processes of which the sender finds no report.
+    :param recipient: the id of the member that the request is meant for.
+    :param start: the position from which to list the recipient's clients; None to list none.
+    :param goodbyes: the reports in which processes have told the sender of their normal exit.
+    :param silent: the last reports of processes that have stopped reporting to the sender.
+    :param missing: the hashed ids of processes for which the sender asks whether they have exited.
     """
 
     cluster_id: str
@@ -70,7 +70,7 @@ class Peers:
 
     @ROUTE.handler
     def handle_peer(self, request: Request, _origin: Origin) -> Response:
-        """Respond to another member."""
+        """Record the client exits that another member announces, and answer its queries."""
         own, table = self._node.identity, self._table
         if (request.cluster_id, request.recipient) != (self._node.cluster_id, own.incarnation):
             raise ErrorResponse(409, "the request is for another node")
@@ -81,7 +81,7 @@ class Peers:
         return Response(page, outdated, table.ended(request.missing))
 
     async def survey(self) -> Survey:
-        """Collect the entries of all members. This needs neither a leader nor a quorum."""
+        """Collect the client records of all members. This needs neither a leader nor a quorum."""
         survey, others = Survey([], []), self._node.others()
         start: int | None = 0
         while start is not None:

@@ -1,4 +1,4 @@
-"""How the views of all features learn about the clients of the cluster."""
+"""Lets the HTTP handlers of any feature fetch the status reports of the cluster's clients."""
 
 from functools import partial
 

@@ -37,7 +37,7 @@ Receipts = Callable[[Report], Receipt]
 class ReceiptSource:
     """The hook that creates the responses to client reports. By default, they are empty.
 
-    :ivar prepare: is called for each batch of reports.
+    :ivar prepare: called once per batch of reports; returns a function from report to response.
     """
 
     def __init__(self, _shared: Services) -> None:

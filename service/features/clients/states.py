@@ -1,4 +1,4 @@
-"""Merges the entries of all nodes, and finds the state of a process."""
+"""Merges all nodes' client reports, and rates each process: current, behind, rejected or lost."""
 
 from collections.abc import Iterable
 from sqlite3 import Connection
@@ -36,7 +36,7 @@ class LatestReport(NamedTuple):
 class ClusterReports:
     """The clients of the whole cluster.
 
-    :ivar processes: by their accessor and their id.
+    :ivar processes: the newest status report of each process, by (token accessor, process id).
     :ivar unreachable: the names of the nodes whose clients are missing.
     """
 
@@ -46,7 +46,7 @@ class ClusterReports:
         self.unreachable = unreachable
 
     def add(self, page: Page) -> None:
-        """Add the entries of a page. This takes a few milliseconds."""
+        """Merge in a page of one node's client records, keeping each process's newest report."""
         for chunk in page.chunks:
             for entry in _ENTRIES.decode(chunk):
                 age = page.now - entry.received_at
@@ -64,7 +64,7 @@ def _recency(seen: LatestReport) -> tuple[int, bool, float]:
 
 
 def ranges_of(prefixes: Iterable[str]) -> list[Range]:
-    """The keys below the prefixes of a report."""
+    """Convert each prefix to the range of the keys that begin with it."""
     return [Range.below(prefix.encode()) for prefix in prefixes]
 
 
@@ -90,9 +90,9 @@ class Revisions:
         return found
 
     def state(self, report: Report, silent_seconds: float, revision: int) -> str:
-        """The state of a process.
+        """Rate a client process as ``lost``, ``rejected``, ``behind`` or ``current``.
 
-        :param revision: the last change of the keys that it is compared with.
+        :param revision: the index that the process must have reached to be ``current``.
         """
         if silent_seconds >= LOST_SECONDS or report.crash:
             return LOST
@@ -102,7 +102,7 @@ class Revisions:
         return CURRENT if self.is_reached(report, revision) else BEHIND
 
     def is_reached(self, report: Report, revision: int) -> bool:
-        """Whether a process uses a revision of this cluster, or a later one."""
+        """Whether a process got its settings from this cluster, at ``revision`` or later."""
         # This node may lag, so an index from the future counts only if the cluster is unknown.
         is_ours = report.cluster == self._cluster if report.cluster else report.index <= self._now
         return is_ours and report.index >= revision

@@ -1,4 +1,4 @@
-"""The entries that one node has received. They exist only in the memory of its agent."""
+"""Stores what one node knows about its clients, such as their status reports, in memory only."""
 
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable, Iterable
@@ -35,21 +35,24 @@ class ListeningClock:
         self._counted, self._ticked_at, self._listens = 0.0, clock(), True
 
     def __call__(self) -> float:
-        """The seconds so far."""
+        """Return the total seconds in which this node could receive client reports."""
         step = min(self._clock() - self._ticked_at, STEP_SECONDS_MAX)
         return self._counted + (step if self._listens else 0.0)
 
     def tick(self, *, listens: bool) -> None:
-        """Call this method more often than every :data:`STEP_SECONDS_MAX`."""
+        """Advance the clock. Call this at least every :data:`STEP_SECONDS_MAX` seconds.
+
+        :param listens: whether the node can now receive client reports. If not, the clock stops.
+        """
         self._counted, self._ticked_at, self._listens = self(), self._clock(), listens
 
 
 class Table:
-    """The newest entry of each client, within a limit of memory.
+    """Holds the newest record of each client, within a memory limit.
 
-    No entry is removed for the sake of another client. Instead, one token at one address may use
-    only as much memory as is still free, and one token at all addresses three times as much. So a
-    greedy client always leaves room for others.
+    No record is evicted for another client. Instead, there are quotas: the records of one token
+    from one address may use at most as many bytes as remain free, and all records of a token three
+    times as many. So a greedy client always leaves memory for others.
 
     :param clock: returns the time in seconds.
     """
@@ -63,7 +66,7 @@ class Table:
         self._free = BYTES_MAX
 
     def store(self, entry: Entry) -> bool:
-        """Keep an entry, unless a newer one is known. Return False if there is no room."""
+        """Store a client's record unless it is outdated. Return False if it exceeds the quota."""
         key = entry.accessor, entry.id
         is_goodbye = isinstance(entry, Process) and entry.report.goodbye
         if isinstance(entry, Process):
@@ -87,7 +90,7 @@ class Table:
         return True
 
     def is_outdated(self, mark: Mark) -> bool:
-        """Whether this node knows a newer report of a process, or its goodbye."""
+        """Whether the report ``mark`` is superseded by a newer report or by its process's exit."""
         key = mark[:2]
         known, goodbye = self._shard(key).get(key), self._goodbyes.get(digest(*key))
         if goodbye is not None and goodbye[0] >= mark.sequence:
@@ -116,7 +119,7 @@ class Table:
             self._remove(mark[:2])
 
     def sweep(self, shard: int) -> list[Process]:
-        """Remove the old entries of a shard, and return its processes that have not ended."""
+        """Remove expired client records from a shard. Return its processes that have not exited."""
         now, heard, found = self._clock(), self.heard(), []
         for key, entry in list(self._shards[shard].items()):
             if isinstance(entry, Fetcher) or entry.report.goodbye:
@@ -139,7 +142,7 @@ class Table:
             self._goodbyes.popitem(last=False)
 
     def page(self, node: str, start: int) -> Page:
-        """Encode the shards from ``start`` on, until the page is full."""
+        """Encode about :data:`PAGE_BYTES` of client records, beginning at the shard ``start``."""
         page, size = Page(node, self._clock(), self.heard(), [], None), 0
         for number in range(start, SHARDS):
             if size >= PAGE_BYTES:

@@ -1,4 +1,4 @@
-"""The agent's side of the clients: it keeps their reports, and collects those of all members."""
+"""The agent's tasks that store clients' status reports, and exchange them with other members."""
 
 import asyncio
 import logging
@@ -83,16 +83,16 @@ class Clients:
         self._refused = 0
 
     def numbers(self) -> dict[str, float]:
-        """Values for ``/metrics``, as of the last sweep."""
+        """Return the metrics: client processes per state at the last count, and refused reports."""
         names = *STATES, UNHEALTHY
         states = {f"client_processes_{name}": float(self._states[name]) for name in names}
         return states | {"client_reports_refused_total": self._refused}
 
     async def store(self, request: Store) -> list[bool]:
-        """Keep entries, and return for each whether there was room.
+        """Store client records. Return for each whether it fitted into the memory quota.
 
-        :raises NotLeader: when this node knows no leader. Its clients must move to another node,
-            because the other nodes may be unable to ask this one.
+        :raises NotLeader: when this node knows no leader. It may be cut off, so its clients must
+            report to another node.
         """
         listens = self._listens()
         # A process does not wait for an election to say goodbye, and would then look lost.
@@ -115,17 +115,17 @@ class Clients:
         return await self.peers.ended(request.processes)
 
     async def keep_time(self) -> None:
-        """Call :meth:`tick` regularly."""
+        """Once a second, advance the clock that measures how long clients have been silent."""
         while True:
             self.tick()
             await asyncio.sleep(TICK_SECONDS)
 
     def tick(self) -> None:
-        """Note that this node runs, and whether it takes reports."""
+        """Advance the clock that measures clients' silence. It stops while no leader is known."""
         self._table.heard.tick(listens=self._listens())
 
     async def pass_goodbyes_on(self) -> None:
-        """Call :meth:`send_goodbyes` soon after a process has reported its exit."""
+        """Keep telling the other members about client processes that have just exited normally."""
         async with asyncio.TaskGroup() as sending:
             while await self._has_goodbyes.wait():
                 self._has_goodbyes.clear()
@@ -134,20 +134,18 @@ class Clients:
                 await asyncio.sleep(GOODBYE_PAUSE_SECONDS)
 
     async def send_goodbyes(self) -> None:
-        """Tell the other members which processes have exited. A member that misses this
-        asks later.
-        """
+        """Tell the other members which client processes have exited since the last call."""
         goodbyes, self._goodbyes = self._goodbyes, []
         await self.peers.compare(goodbyes=goodbyes)
 
     async def keep_sweeping(self) -> None:
-        """Call :meth:`sweep` regularly."""
+        """Every few seconds, remove outdated client records and update the metrics."""
         while True:
             await asyncio.sleep(SWEEP_SECONDS)
             await self.sweep()
 
     async def sweep(self) -> None:
-        """Remove old and outdated entries, and count the processes."""
+        """Remove expired and superseded client records, and count the processes for the metrics."""
         table, silent = self._table, []
         table.sweep_goodbyes()
         processes: list[Process] = []

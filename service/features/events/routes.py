@@ -130,7 +130,7 @@ def _check(event: FireEvent) -> None:
 
 
 def _check_filters(event: FireEvent) -> None:
-    """Compile the filters. This takes time, so the permission is checked first."""
+    """Refuse an event whose node, service or tag filter is not a valid regular expression."""
     for name, given in zip(
         _FILTERS, (event.node_filter, event.service_filter, event.tag_filter), strict=True
     ):

@@ -29,7 +29,9 @@ COLLECTED_VALUE_BYTES_MAX = 8 * 1024
 
 
 def refusable(execute: Callable[[Transaction, int, int, Any], int]) -> Apply:
-    """Decorate a command's handler, so that its count or its ``Refused`` becomes the result.
+    """Decorate a command handler that returns a number of affected items or raises ``Refused``.
+
+    The wrapper converts both outcomes to a ``HistoryResult``.
 
     The handler must not change anything before it raises ``Refused``.
     """
@@ -49,7 +51,7 @@ def refusable(execute: Callable[[Transaction, int, int, Any], int]) -> Apply:
 def write_old_values(
     transaction: Transaction, index: int, stamp_ms: int, command: Revert | Rollback
 ) -> int:
-    """Write the keys of :func:`service.features.history.undo.plan`, and return their number."""
+    """Give keys their earlier contents for a revert or rollback. Return how many keys changed."""
     connection = transaction.open()
     steps = undo.plan(connection, command)
     for step in steps:
@@ -109,7 +111,7 @@ def purge(transaction: Transaction, index: int, _stamp_ms: int, command: Purge) 
 def set_retention(
     transaction: Transaction, index: int, _stamp_ms: int, command: SetRetention
 ) -> int:
-    """Change the limits and the rules for values. Values that are already kept stay."""
+    """Set the history's age and size limits, and which prefixes keep old values from now on."""
     connection = transaction.open()
     rules = rows.read_rules(connection) | command.rules
     if sum(keep is not None for keep in rules.values()) > errors.RULES_MAX:
@@ -132,7 +134,7 @@ def set_retention(
 
 @refusable
 def trim(transaction: Transaction, _index: int, stamp_ms: int, command: TrimHistory) -> int:
-    """Remove a part of what is over the limits."""
+    """Remove one batch of the history that exceeds its age or size limit."""
     if command.corrects_times and transaction.level >= rows.SHARES_LEVEL:
         times.correct(transaction.open(), max(command.now_ms, stamp_ms))
     retention.trim(transaction.open(), min(command.now_ms, stamp_ms))

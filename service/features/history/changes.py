@@ -22,10 +22,10 @@ _CHANGE = (
 class Change(NamedTuple):
     """Who has made a change, when, and why.
 
-    :param accessor: None if no token was used.
+    :param accessor: the accessor of the token that made the change; None without a token.
     :param keys: the number of keys that were changed.
-    :param summary: what the change has done, if its keys don't tell.
-    :param prefix: the folder of a schema or of a rollout.
+    :param summary: a description such as "reverted change 7"; empty for an ordinary write.
+    :param prefix: for a change of a schema or a rollout, the folder that it applies to.
     """
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
@@ -42,10 +42,10 @@ class Change(NamedTuple):
 
 
 class Part(NamedTuple):
-    """A change with some of its keys, in byte order.
+    """One page of the keys that a change has modified, in byte order.
 
     :param next: the first key of the next part; None if this is the last part.
-    :param trimmed: whether the retention has removed some keys of the change.
+    :param trimmed: whether the history's limits have removed the records of some of these keys.
     """
 
     change: Change
@@ -57,9 +57,10 @@ class Part(NamedTuple):
 class Selection(NamedTuple):
     """The changes that a client asks for and may see.
 
-    :param ranges: the keys, in byte order.
-    :param other_kinds: whether to include all changes that are not changes of keys. Otherwise,
-        only those are included whose folder is within ``ranges``, or is one of ``folders``.
+    :param ranges: the key ranges whose changes are included, in byte order.
+    :param other_kinds: whether to include all other changes too, such as those of the ACL. If
+        False, schema and rollout changes are still included if their folder is within ``ranges`` or
+        in ``folders``.
     :param author: only the changes of this author; empty for all.
     """
 
@@ -100,7 +101,7 @@ def find(connection: Connection, index: int) -> Change | None:
 
 
 def is_trimmed(connection: Connection, change: Change) -> bool:
-    """Whether the retention has removed some keys of a change."""
+    """Whether the history's age or size limit has removed some of a change's revisions."""
     query = "SELECT count(*) < ? FROM revisions WHERE at = ?"
     return change.keys > 1 and bool(
         connection.execute(query, (change.keys, change.index)).fetchone()[0]
@@ -115,10 +116,10 @@ def parts(
     *,
     newest_first: bool,
 ) -> Iterator[Part]:
-    """List changes, each in one or more parts.
+    """List the selected changes with their keys. A large change is split into several parts.
 
     :param indexes: the lowest and the highest index.
-    :param start: the change at which ``indexes`` begins is listed from this key on.
+    :param start: the key at which to resume the first change, if a previous page ended within it.
     """
     first = indexes[1] if newest_first else indexes[0]
     for index in _indexes(connection, selection, indexes, newest_first=newest_first):
@@ -208,8 +209,10 @@ def _is_current(connection: Connection, key: bytes, index: int) -> bool:
 
 
 def _revision_at(connection: Connection, key: bytes, index: int) -> tuple[int, Content | None, int]:
-    """Return the index and the content of the key's last revision up to an index, and the index of
-    its newest trimmed revision.
+    """Look up the revision of a key that was current at ``index``.
+
+    :returns: the revision's index, its content, and the index of the key's newest revision that the
+        history no longer keeps (0 if none).
     """
     parameters = {"key": key, "at": index}
     head = connection.execute(

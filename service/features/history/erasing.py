@@ -1,9 +1,9 @@
 """Erases purged values from the files of this node (docs/design/history.md).
 
-The state contains the index of the last purge. The file ``state-purged`` names the last purge that
-this node has finished, and the state file that was clean then. While the two differ, the node
-rewrites its state, and then erases its log and its snapshots. So the node also finishes a purge
-after a crash, and after it has installed a snapshot from a node that had not finished yet.
+After a purge, the node rewrites its state file, and erases its old log entries and snapshots. It
+then notes the purge's index and the state file's generation in the file ``state-purged``. Whenever
+this note does not match the current state, the node repeats the work. So a purge is also finished
+after a crash, or after installing a snapshot that may still contain the values.
 """
 
 import asyncio
@@ -34,7 +34,7 @@ PAUSE_SECONDS = 5.0
 
 
 async def run(context: FeatureContext) -> None:
-    """Finish each purge on this node, until the task is cancelled."""
+    """After each purge, erase the purged values from this node's files. Runs until cancelled."""
     reported = ""
     while True:
         await asyncio.sleep(POLL_SECONDS)
@@ -87,7 +87,7 @@ async def _erase(context: FeatureContext, purge: int) -> None:
 
 
 async def _rewrite_state(context: FeatureContext) -> int:
-    """Replace the state file with a clean copy. Return the index of its last entry."""
+    """Rewrite the state file without traces of deleted data, and return its applied index."""
     machine, driver = context.node.machine, context.server.driver
     rewrite = Rewrite(machine.store, context.settings.data_dir)
     outcomes: asyncio.Queue[object] = asyncio.Queue()

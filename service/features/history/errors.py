@@ -17,12 +17,13 @@ RULES_MAX = 256
 
 
 class Refused(Exception):
-    """The request is refused, and has changed nothing. The state can store the arguments as the
-    result of a command, so they contain no sentences.
+    """A query or command of the history was refused, and has changed nothing.
+
+    The arguments can become part of the replicated state, so they are codes rather than messages.
 
     :param kind: one of this module's constants.
     :param keys: the first keys that cause the refusal.
-    :param index: the index that the refusal names, such as the oldest one that works.
+    :param index: an index for the error message, such as the oldest one that is still readable.
     """
 
     def __init__(self, kind: str, keys: Sequence[bytes] = (), index: int | None = None) -> None:

@@ -45,20 +45,22 @@ class Difference(NamedTuple):
 
     @property
     def size(self) -> int:
-        """About the number of bytes that the difference needs."""
+        """The approximate size of the key and its two values, in bytes."""
         values = (len(one.value or b"") for one in (self.old, self.new) if one)
         return 64 + len(self.key) + sum(values)
 
 
 def content(value: bytes | None, flags: int | None) -> Content | None:
-    """Convert the columns of a value. The flags are NULL if the key did not exist."""
+    """Build a key's content from its columns. Return None if ``flags`` is NULL (no such key)."""
     return None if flags is None else Content(value, to_unsigned(flags))
 
 
 def first_after(index: str) -> str:
-    """Return SQL for the index of a key's first revision after the SQL expression ``index``.
+    """Return an SQL subquery for the index of a key's first revision after ``index``.
 
-    The key is that of the query's current row of ``heads``. It must have such a revision.
+    The enclosing query must provide the key as ``heads.key``, and such a revision must exist.
+
+    :param index: an SQL expression, such as ``:at``.
     """
     return f"""(
         WITH RECURSIVE walk (at) AS (
@@ -74,8 +76,10 @@ def first_after(index: str) -> str:
 
 
 def within(ranges: Sequence[Range], column: str = "key") -> tuple[str, dict[str, object]]:
-    """An SQL condition for the keys in some ranges, and its parameters. Of more than
-    :data:`RANGES_MAX` ranges, the condition also includes the keys between the last ones.
+    """Return an SQL condition that matches the keys in ``ranges``, and its parameters.
+
+    Ranges beyond :data:`RANGES_MAX` are merged into one, so the condition can then match extra
+    keys.
     """
     if len(ranges) > RANGES_MAX:
         ranges = [*ranges[: RANGES_MAX - 1], Range(ranges[RANGES_MAX - 1].first, ranges[-1].end)]
@@ -164,8 +168,10 @@ _LAST_UNRECORDED = """
 
 
 def check_complete(connection: Connection, ranges: Sequence[Range], index: int) -> None:
-    """Refuse an index unless all later changes of some keys are known, with or without values. The
-    changes do not say what a restore has replaced, so each index before a restore is refused.
+    """Raise ``Refused`` unless the history lists every change in ``ranges`` after ``index``.
+
+    An index before the last restore is always refused, because a restore does not list the keys
+    that it changes.
     """
     ledger, restored = rows.read_ledger(connection), last_restore(connection)
     if index < max(ledger.floor, ledger.trimmed, restored):
@@ -175,7 +181,7 @@ def check_complete(connection: Connection, ranges: Sequence[Range], index: int) 
 
 
 def is_readable(connection: Connection, ranges: Sequence[Range], index: int) -> bool:
-    """Whether it is known what some keys were like at an index, with or without values."""
+    """Whether the history of ``ranges`` reaches back to ``index``. Values may still be missing."""
     ledger = rows.read_ledger(connection)
     if replaced_by(connection, index):
         return False
@@ -187,13 +193,13 @@ def is_readable(connection: Connection, ranges: Sequence[Range], index: int) -> 
 
 
 def check_readable(connection: Connection, ranges: Sequence[Range], index: int) -> None:
-    """Refuse an index unless :func:`is_readable`. The error names a later index that works."""
+    """Raise ``Refused``, naming a usable index, if the history does not reach back to ``index``."""
     if not is_readable(connection, ranges, index):
         raise Refused(TRIMMED, index=oldest_readable(connection, ranges, index))
 
 
 def _was_replaced_later(connection: Connection, ranges: Sequence[Range], index: int) -> bool:
-    """Whether ``ranges`` is a single key whose content at ``index`` is in a later revision.
+    """Whether ``ranges`` is one key, and a later change has recorded its content at ``index``.
 
     Such a key can be read even if the history of other keys does not reach back that far.
     """
@@ -234,7 +240,8 @@ def oldest_readable(connection: Connection, ranges: Sequence[Range], refused: in
     """The oldest index from which on all values of some keys are known. This may read the whole
     history, so a node must not call it while it applies an entry.
 
-    :param refused: the index that a client has asked for.
+    :param refused: the index that a client could not read. If a restore has discarded it, the
+        result is not before that restore.
     """
     oldest = max(_oldest_complete(connection, ranges), replaced_by(connection, refused))
     condition, parameters = within(ranges)
@@ -250,8 +257,9 @@ def oldest_readable(connection: Connection, ranges: Sequence[Range], refused: in
 def keys_at(
     connection: Connection, ranges: Sequence[Range], index: int, changed_after: int = -1
 ) -> Iterator[Row]:
-    """The keys that existed right after an index, in byte order and without locks. A value that is
-    no longer kept is None. Call :func:`check_readable` first.
+    """Yield the keys as they were right after ``index``, in byte order and without lock data.
+
+    A value that is no longer kept is None. Call :func:`check_readable` first.
 
     :param changed_after: leave out the keys that have no revision after this index.
     """
@@ -280,7 +288,7 @@ _UNCHANGED = """
 def with_values(
     connection: Connection, ranges: Sequence[Range], found: Iterable[Row]
 ) -> Iterator[Row]:
-    """Pass on the result of :func:`keys_at`, but refuse a key whose value is no longer kept."""
+    """Yield the rows of ``found``. Raise ``Refused`` at a row whose value is no longer kept."""
     for row in found:
         if row.value is None:
             raise Refused(PURGED, [row.key], oldest_readable(connection, ranges))
@@ -296,7 +304,7 @@ def pairs(old: Iterable[Row], new: Iterable[Row]) -> Iterator[tuple[Row | None, 
 
 
 def differences(found: Iterable[tuple[Row | None, Row | None]]) -> Iterator[Difference]:
-    """Describe those results of :func:`pairs` that differ."""
+    """Yield a ``Difference`` for each (old, new) pair of rows whose values or flags differ."""
     for pair in found:
         old, new = (row and Content(row.value, row.flags) for row in pair)
         if old != new:

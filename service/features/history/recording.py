@@ -1,4 +1,4 @@
-"""Records the time and the origin of each change. Triggers have already recorded its revisions."""
+"""Records when and by whom each change was made. SQL triggers record the keys' old contents."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -35,7 +35,7 @@ Actor = tuple[int, str, str]
 
 @contextmanager
 def observe(transaction: Transaction, entries: Entries) -> Iterator[None]:
-    """Record the changes of some entries; see :data:`service.store.registry.Observer`."""
+    """Wrap the applying of log entries, and then record the time and author of their changes."""
     first, stamp_ms, command = entries[0]
     if transaction.level < rows.LEVEL:
         yield
@@ -77,8 +77,10 @@ def observe(transaction: Transaction, entries: Entries) -> Iterator[None]:
 
 
 def _begin(connection: Connection, index: int, stamp_ms: int) -> None:
-    """Begin the history. If there are keys already, their owners may expect that replaced values
-    are gone. So no values are kept until an operator asks for them.
+    """Initialize the history when the cluster reaches the feature level that introduces it.
+
+    If the cluster already has keys, its users may rely on overwritten values being gone. So old
+    values are then not kept until an operator turns this on.
     """
     if connection.execute("SELECT kv_index FROM meta").fetchone()[0] == 0:
         index = stamp_ms = 0  # no key has ever existed, so the history is complete
@@ -97,7 +99,11 @@ def _named(accessor: str, description: str) -> Actor:
 
 
 def _distrust_archive(connection: Connection) -> None:
-    """After a restore, reset the history's derived data, because the archive's may be wrong."""
+    """After a restore, repair the history's bookkeeping, because an archive can be forged.
+
+    This resets the byte count, moves the positions of trimming into their valid range, and deletes
+    unused or inconsistent rows of the table ``actors``.
+    """
     connection.execute(
         "UPDATE history SET bytes = 0, swept = max(0, min(swept, last)),"
         " aged = max(0, min(aged, last)), trimmed = max(trimmed, newest)"
@@ -153,7 +159,7 @@ def _keep_net_effect(connection: Connection, index: int, key: bytes, before: obj
 def _add_notice(
     connection: Connection, notices: Sequence[Notice], origin: Sequence[object]
 ) -> None:
-    """Record a change that its command has described in notices, such as a rollout's start."""
+    """Add a history row for a command that describes itself in text, as a rollout's start does."""
     index, kind, _, prefix = notices[0]
     summary = "; ".join(notice.summary for notice in notices)[:SUMMARY_CHARACTERS_MAX]
     connection.execute(
@@ -166,7 +172,7 @@ def _add_notice(
 
 
 def _add_changes(connection: Connection, found: Sequence[Sequence[object]]) -> None:
-    """Add a change for each entry that has revisions."""
+    """Add a row to the table ``changes`` for each log entry in ``found`` that changed a key."""
     for start in range(0, len(found), ROWS_MAX):
         chunk = found[start : start + ROWS_MAX]
         # Each number of rows needs its own prepared statement, so empty rows round the number up.

@@ -1,4 +1,4 @@
-"""Selects and removes rows of the history, and keeps the ledger, the heads and the shares correct.
+"""Deletes rows of the history, and updates its size counters and its record of what is missing.
 
 :mod:`service.features.history.retention` decides what is removed.
 """
@@ -44,10 +44,10 @@ _REMOVAL_FROM_SHARES = (
 
 
 class Selection(NamedTuple):
-    """Some revisions, up to the id ``last``.
+    """The revisions that trimming may consider: those in ``source`` with ids up to ``last``.
 
     :ivar source: SQL for a table with a WHERE clause.
-    :ivar change_bytes: SQL for the part of its change that counts towards a revision's size.
+    :ivar change_bytes: SQL for the bytes that each revision is charged for its change's metadata.
     """
 
     source: str = "revisions WHERE 1"
@@ -59,14 +59,16 @@ _ALL_ROWS = Selection()
 
 
 def surplus_of(*conditions: str) -> list[str]:
-    """Restrict SQL conditions to the surplus of each key."""
+    """Extend each SQL condition so that it excludes every key's newest :data:`SPARED` revisions."""
     return [f"{one} AND {_IS_SURPLUS}" for one in conditions]
 
 
 def earlier(window: str, condition: str) -> str:
-    """Return an SQL condition for the older revisions of the keys that ``window`` selects.
+    """Return an SQL condition that matches the predecessors of some revisions of keys.
 
-    Each key's revisions are followed backwards while the row ``older`` meets ``condition``.
+    :param window: an SQL condition that selects the revisions to start from.
+    :param condition: SQL that tests a predecessor under the alias ``older``. The search through a
+        key's revisions stops at the first one that fails this test.
     """
     step = f"""SELECT older.id, older.key, older.previous FROM {{}} AS newer CROSS JOIN revisions
         AS older ON older.at = newer.previous AND older.key = newer.key WHERE {condition}"""
@@ -78,9 +80,11 @@ def earlier(window: str, condition: str) -> str:
 def next_rows(
     connection: Connection, after: int, size_max: int, limit: int, among: Selection = _ALL_ROWS
 ) -> tuple[int, int]:
-    """Select the revisions after an id: at least one, and otherwise no more than a size.
+    """Find the next batch of revisions to trim, after the id ``after``.
 
-    :returns: their number, and the last id.
+    The batch has at most ``limit`` rows. Only a single row may exceed ``size_max`` bytes.
+
+    :returns: the number of revisions in the batch, and the id of the last one.
     """
     while True:
         count, last, size = connection.execute(
@@ -113,10 +117,11 @@ def remove_revisions(
     last: int,
     writer: int | None = None,
 ) -> None:
-    """Remove the revisions that meet an SQL condition, and note what is unknown from now on.
+    """Delete the revisions that meet any SQL condition, and mark their keys' history as incomplete.
 
-    :param after: with ``last``, the parameters of :data:`WINDOW`.
-    :param writer: who makes room; None if the floor may rise for all keys.
+    :param after: the value of ``:after`` in the conditions, as ``last`` is that of ``:last``.
+    :param writer: the id of the token whose history is trimmed. With None, removing a deleted key's
+        last revision marks the earlier history of all keys as incomplete.
     """
     connection.execute(
         "CREATE TEMP TABLE IF NOT EXISTS removed"
@@ -143,7 +148,7 @@ def remove_revisions(
 
 
 def remove_change(connection: Connection, index: int, stamp_ms: int) -> None:
-    """Remove a change that is not a change of keys, and raise the floor for all keys to it."""
+    """Delete a non-key change, such as a restore, and mark all earlier history as incomplete."""
     delete_changes(connection, "at = :at", at=index)
     connection.execute(
         "UPDATE history SET floor = ?1, floor_ms = ?2 WHERE floor < ?1", (index, stamp_ms)
@@ -151,7 +156,7 @@ def remove_change(connection: Connection, index: int, stamp_ms: int) -> None:
 
 
 def delete_changes(connection: Connection, condition: str, **parameters: int) -> None:
-    """Delete the changes that meet an SQL condition, and the actors that only they name."""
+    """Delete the changes that meet an SQL condition, and the ``actors`` rows left unused."""
     shares.add_changes(connection, condition, parameters, -1)
     size, actors = connection.execute(
         f"SELECT coalesce(sum({CHANGE_BYTES}), 0), json_group_array(DISTINCT actor) FROM changes"

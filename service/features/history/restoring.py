@@ -125,7 +125,10 @@ def _add_boundary(connection: Connection, restore: Restore) -> None:
 
 
 def _correct_boundary(connection: Connection, index: int) -> None:
-    """After a restore, mark which of its revisions are deletions, and remove needless ones."""
+    """Correct the revisions that were recorded for the restore at ``index``, once its keys are in.
+
+    Mark those of keys that no longer exist as deletions, and remove those that describe no change.
+    """
     added = f"""
         SELECT key, id, number, previous, old_flags IS NOT NULL, {_EXISTS.format("revisions")}
         FROM revisions WHERE at = :at AND key >= :start ORDER BY key
@@ -143,7 +146,11 @@ def _correct_boundary(connection: Connection, index: int) -> None:
 
 
 def _paged(connection: Connection, query: str, index: int) -> Iterator[Any]:
-    """The rows of a query whose first column is a key. The caller may change the tables."""
+    """Yield a query's rows, fetched in pages so that the caller may write to the tables meanwhile.
+
+    :param query: SQL that is ordered by its first column, a key, and begins at the key ``:start``.
+    :param index: the value of ``:at`` in the query.
+    """
     start = b""
     while found := connection.execute(
         f"{query} LIMIT {PAGE_ROWS}", {"start": start, "at": index}

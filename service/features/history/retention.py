@@ -1,13 +1,13 @@
-"""Removes the history that is too old or too large, a bounded part with each log entry.
+"""Removes the history that is too old or too large, one bounded batch per log entry.
 
-Of each key, the oldest revisions always go first. So the remaining ones have no gap.
+A key's oldest revisions are always removed first, so its remaining history has no gaps.
 
-* **Age.** When a revision is older than the limit, its old value is removed, and so is the revision
-  that wrote this value. The revision itself stays until it is replaced, because it says who wrote
-  the next value.
-* **Size.** The writer with the largest share loses values, or whole revisions if its values are
-  small. Keys with many revisions go first (:mod:`service.features.history.share_trimming`).
-  Feature level 4 has no shares, and always removes whole revisions.
+**Age.** A value that was overwritten longer ago than the limit is removed, together with the record
+of who wrote it.
+
+**Size.** The token that uses the most history loses its old values, or whole revisions if the
+values are small. Keys with many revisions are trimmed first. Feature level 4 does not track usage
+per token, and always removes whole revisions.
 """
 
 from sqlite3 import Connection
@@ -46,7 +46,7 @@ _OLD_ATTACHMENTS = (
 
 
 def is_due(now_ms: int, connection: Connection, *, urgent: bool = False) -> bool:
-    """Whether :func:`trim` would remove something.
+    """Whether the history exceeds its age or size limit, and so needs trimming.
 
     :param urgent: ignore a small excess, such as a short burst of writes can cause.
     """
@@ -65,7 +65,7 @@ def is_due(now_ms: int, connection: Connection, *, urgent: bool = False) -> bool
 
 
 def trim(connection: Connection, now_ms: int) -> None:
-    """Remove a part of what is over the limits.
+    """Remove one batch of the history that exceeds its age or size limit.
 
     :param now_ms: the time in milliseconds since 1970; 0 to ignore the age.
     """
@@ -112,7 +112,7 @@ def _last_older(connection: Connection, after: int, before_ms: int, limit: int) 
 
 
 def _trim_shares(connection: Connection, bytes_max: int) -> None:
-    """Take from the largest share, step by step, until the history fits or the budget is spent."""
+    """Trim the tokens that use the most history, until it fits or one batch of work is done."""
     end, budget, target = shares.count(connection, 4 * ROWS_MAX), ROWS_MAX, bytes_max
     connection.execute("DELETE FROM writers WHERE id AND NOT record_bytes")
     while budget > 0:
@@ -143,7 +143,7 @@ def _trim_at_level_4(connection: Connection, ledger: Ledger) -> None:
 
 
 def _trim_step_at_level_4(connection: Connection, ledger: Ledger, excess: int, limit: int) -> int:
-    """Trim about ``excess`` bytes as feature level 4 does. Return the number of processed rows."""
+    """Trim about ``excess`` bytes of history, whoever wrote them. Return the work done, in rows."""
     count, last = removal.next_rows(connection, ledger.swept, excess, limit)
     if count:
         connection.execute("UPDATE history SET swept = ?", (last,))

@@ -1,6 +1,4 @@
-"""The constants of the history, and the queries of its ledger and its rules. The tables are
-described in :mod:`service.features.history.tables`.
-"""
+"""The history's constants, and the queries for its limits, its size and its per-prefix rules."""
 
 from sqlite3 import Connection
 from typing import NamedTuple
@@ -34,8 +32,8 @@ class Ledger(NamedTuple):
     :param floor: before this index, it is unknown which keys existed. It rises when the history
         begins, with the restore of an archive without history, and when a deleted key is too old.
     :param floor_ms: the time of the entry ``floor``.
-    :param trimmed: no revision after this index was trimmed.
-    :param bytes: the size of all changes, revisions and attachments.
+    :param trimmed: the highest index of any revision that the limits have removed.
+    :param bytes: the current size of the history, including the records of ended rollouts.
     :param swept: the id of the last revision that was checked for the limit of the size.
     :param aged: the id of the last revision that was older than ``days``.
     """
@@ -54,17 +52,17 @@ _COLUMNS = ", ".join(Ledger._fields)
 
 
 def has_shares(connection: Connection) -> bool:
-    """Whether the state's feature level tracks how much history each writer uses."""
+    """Whether the state's feature level tracks how many bytes of history each token uses."""
     return engine.level(connection) >= SHARES_LEVEL
 
 
 def read_ledger(connection: Connection) -> Ledger:
-    """Read the ledger."""
+    """Read the single row with the history's limits, its size, and how far back it is complete."""
     return Ledger(*connection.execute(f"SELECT {_COLUMNS} FROM history").fetchone())
 
 
 def store_ledger(connection: Connection, found: Ledger) -> None:
-    """Replace the ledger."""
+    """Write the single row with the history's limits, its size, and how far back it is complete."""
     marks = ", ".join("?" * len(found))
     connection.execute(f"REPLACE INTO history (id, {_COLUMNS}) VALUES (1, {marks})", found)
 

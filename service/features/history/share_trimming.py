@@ -1,13 +1,12 @@
-"""Makes room in the history at the expense of one writer.
+"""Shrinks the history by removing what one *writer* (a token) has written.
 
-A writer has four cursors in the table ``writers``. Each passes the writer's revisions once, from
-the oldest to the newest:
+The table ``writers`` has four cursors per writer, which move from its oldest revision to its
+newest. A revision is *surplus* if its key has many newer ones. The cursor ``surplus_values``
+removes the old values of surplus revisions. Once it is at the end, ``oldest_values`` removes the
+old values of any revision. ``surplus_records`` and ``oldest_records`` remove whole revisions in the
+same way.
 
-* ``surplus_values`` removes the old values of keys that have many newer revisions.
-* ``oldest_values`` removes all old values. It moves only while ``surplus_values`` is at the end.
-* ``surplus_records`` and ``oldest_records`` remove whole revisions in the same way.
-
-A revision can become surplus after the cursor has passed it. So each step also looks at the earlier
+A revision can become surplus after a cursor has passed it. So each step also checks the earlier
 revisions of the keys that it passes.
 """
 
@@ -22,10 +21,12 @@ _PART_OF_CHANGE = f"(SELECT ({CHANGE_BYTES}) / keys FROM changes WHERE at = revi
 
 
 class Share:
-    """One step at the expense of a writer. Its methods remove about ``excess`` bytes at most, and
-    return their work in rows; 0 if there was nothing to remove.
+    """Trims one batch of the history that one token, the ``writer``, has written.
 
-    :param end: the id of the last counted revision.
+    Each method removes at most about ``excess`` bytes. It returns the number of rows that it has
+    examined; 0 if there was nothing to remove.
+
+    :param end: the id of the newest revision that may be trimmed.
     :param limit: the most revisions to look at.
     :param is_alone: whether there is no other writer, which allows faster queries.
     """
@@ -46,7 +47,7 @@ class Share:
             self._own, self._window = f"revisions WHERE {free}", f"{WINDOW} AND {free}"
 
     def trim_values(self, excess: int) -> int:
-        """Remove old values, and keep who has changed which key."""
+        """Remove up to about ``excess`` bytes of old values, but keep the record of each change."""
         count, after, last = self._advance("surplus_values", excess)
         is_kept = "(older.old IS NOT NULL OR older.old_flags IS NULL)"
         spared = removal.earlier(
@@ -64,7 +65,7 @@ class Share:
         return count
 
     def trim_records(self, excess: int) -> int:
-        """Remove revisions of this writer, and all older ones of the same keys to leave no gap."""
+        """Delete a batch of this token's revisions, and all older revisions of the same keys."""
         count, after, last = self._advance("surplus_records", excess)
         earlier = removal.earlier(self._window, f"(older.id <= :after OR NOT {self._is_own})")
         conditions = removal.surplus_of(earlier, self._window)
@@ -77,7 +78,7 @@ class Share:
         return count
 
     def _trim_other_kind(self, before: float) -> bool:
-        """Remove the writer's oldest record that is no key revision, such as an ended rollout.
+        """Delete this token's oldest history record of a non-key change, such as a rollout.
 
         Only records before the index ``before`` count. Return whether one was removed.
         """
@@ -102,22 +103,33 @@ class Share:
         return True
 
     def _trim_attachment(self, change: str, column: str, before: float) -> int:
-        """Run a statement on the oldest attachment before an index whose ``column`` is not 0."""
+        """Trim this token's oldest *attachment*: extra history data, such as an ended rollout.
+
+        Only rows before the index ``before`` whose ``column`` is not 0 are considered.
+
+        :param change: an UPDATE or DELETE statement without its WHERE clause.
+        :returns: the number of affected rows.
+        """
         oldest = f"SELECT min(at) FROM attachments WHERE writer = ? AND at < ? AND {column}"
         statement = f"{change} WHERE at = ({oldest})"
         return self._connection.execute(statement, (self._writer, before)).rowcount
 
     def _next_index(self, cursor: str) -> float:
-        """The index of the revision that a cursor passes next; infinite at the end."""
+        """Return the index of this token's next revision to trim; infinity if there is none.
+
+        :param cursor: the column of the table ``writers`` that says how far trimming has come.
+        """
         after = f"SELECT {cursor} FROM writers WHERE id = ?"
         query = f"SELECT at FROM {self._own} AND id > ({after}) ORDER BY id LIMIT 1"
         found = self._connection.execute(query, (self._writer,)).fetchone()
         return int(found[0]) if found else math.inf
 
     def _advance(self, cursor: str, excess: int) -> tuple[int, int, int]:
-        """Move the writer's trim position in the column ``cursor`` past about ``excess`` bytes.
+        """Select this token's next revisions to trim, about ``excess`` bytes, and move past them.
 
-        Return the number of revisions passed, the old position and the new position.
+        :param cursor: the column of the table ``writers`` that holds the last processed revision
+            id.
+        :returns: the number of selected revisions, and the cursor's old and new value.
         """
         connection, where = self._connection, f"WHERE id = {self._writer:d}"
         after, end = connection.execute(

@@ -37,8 +37,9 @@ _CHARGE = f"""
 
 
 def count(connection: Connection, limit: int) -> int:
-    """Add about ``limit`` new rows to their writers' usage. Return the last counted
-    revision's id.
+    """Add the sizes of about ``limit`` new history rows to the usage of the tokens that wrote them.
+
+    :returns: the id of the newest revision that is now included in the usage.
     """
     connection.execute("INSERT OR IGNORE INTO writers (id) VALUES (0)")
     after, *ends = connection.execute(
@@ -61,10 +62,13 @@ def count(connection: Connection, limit: int) -> int:
 def add_revisions(
     connection: Connection, source: str, parameters: Mapping[str, object], record: str, value: str
 ) -> None:
-    """Adjust the writers' usage in bytes for some revisions. Skip those not yet counted.
+    """Adjust each token's history usage for the revisions in ``source``.
+
+    Revisions that :func:`count` has not reached yet are skipped.
 
     :param source: a table with a WHERE clause.
-    :param record: SQL for the bytes to add for each row; ``value`` is the same for its value.
+    :param record: SQL for the bytes of metadata to add per revision; negative to subtract.
+    :param value: SQL for the bytes of the old value to add per revision; negative to subtract.
     """
     rows = f"SELECT id, {record} AS record, {value} AS value FROM {source} AND +at <= {_COUNTED}"
     # Without OFFSET, SQLite merges the queries, and sorts whole values instead of their lengths.
@@ -74,7 +78,10 @@ def add_revisions(
 def add_changes(
     connection: Connection, condition: str, parameters: Mapping[str, object], sign: int
 ) -> None:
-    """Like :func:`add_revisions`, for the changes that meet an SQL condition."""
+    """Add the sizes of the matching changes to the history usage of the tokens that made them.
+
+    :param sign: 1 to add the sizes, or -1 to subtract them.
+    """
     rows = f"SELECT actor AS writer, {sign} * ({CHANGE_BYTES}) AS record, 0 AS value FROM changes"
     _add(connection, f"({rows} WHERE {condition} AND +at <= {_COUNTED})", parameters)
 
@@ -89,7 +96,10 @@ def _add(connection: Connection, source: str, parameters: Mapping[str, object]) 
 
 
 def forget(connection: Connection, writer: int, keys: Iterable[tuple[bytes, int]]) -> None:
-    """Note that the changes of some keys are unknown, each up to an index."""
+    """Record that trimming has removed the history of some keys, so that reads of it are refused.
+
+    :param keys: pairs of a key and the index up to which its history is lost.
+    """
     if not (found := [(key + b"\0", index) for key, index in keys]):
         return
     connection.execute("DELETE FROM forgotten WHERE at <= (SELECT floor FROM history)")
@@ -104,8 +114,8 @@ def forget(connection: Connection, writer: int, keys: Iterable[tuple[bytes, int]
 def _merged(keys: list[bytes], indexes: Mapping[bytes, int], limit: int) -> list[tuple[bytes, int]]:
     """Cover sorted keys with at most ``limit`` prefixes, each with the highest index of its keys.
 
-    Where the keys branch, each branch gets an equal part of the limit, and small branches pass on
-    what they leave. So a flood in one folder can't widen the prefixes of another folder.
+    The limit is divided fairly among the branches of the keys' prefix tree. So very many keys in
+    one folder can't force shorter, less precise prefixes on another folder.
     """
     if len(keys) <= limit:
         return [(key, indexes[key]) for key in keys]

@@ -1,4 +1,4 @@
-"""The tables of the history, and the triggers that fill them. All indexes are data indexes.
+"""The tables of the history, and the triggers that fill them.
 
 A *change* is an entry that has changed something. A *revision* is the effect of a change on one
 key. It contains what the key was *before* the change. So the current value is stored only once, and

@@ -1,4 +1,4 @@
-"""The agent's tasks: the leader keeps the history within its limits, and each node purges."""
+"""Background tasks: the leader trims the history, and each node erases purged values on disk."""
 
 import math
 import time
@@ -34,8 +34,8 @@ class FutureTimes:
     async def step(self) -> None:
         """Propose a correction if the newest change's timestamp stays in the future.
 
-        This node's own clock may be the wrong one. So it first waits at least as long as the time
-        span of the changes that it would correct.
+        This node's own clock may be the wrong one. So the further apart the affected timestamps
+        are, the longer the node waits before it overwrites them.
         """
         context, now_ms = self._context, time.time_ns() // 1_000_000
         _, newest_ms = context.read(partial(times.last_until, math.inf))
@@ -61,7 +61,7 @@ def _numbers(context: FeatureContext) -> dict[str, float]:
 
 
 def register(context: FeatureContext) -> None:
-    """Add the tasks and the metric."""
+    """Register the history's size metric, and its tasks for trimming, purging and timestamps."""
     context.add_metrics(partial(_numbers, context))
     context.add_task(partial(erasing.run, context))
     context.add_leader_task(

@@ -1,7 +1,7 @@
-"""Keeps the times of the changes in the order of their indexes, whatever the leaders' clocks say.
+"""Keeps the timestamps of changes from decreasing, even if a leader's clock is wrong.
 
-If a stamp is before the previous one, the log does not tell which of them is wrong. So the change
-first gets the previous time. If that time stays in the future, the leader has it corrected.
+A change that is stamped earlier than its predecessor gets the predecessor's timestamp. If that
+timestamp turns out to be in the future, the leader later proposes a correction.
 """
 
 from sqlite3 import Connection

@@ -35,7 +35,7 @@ class Size(NamedTuple):
 
 
 class Step(NamedTuple):
-    """Gives a key the old content of the revision with the id ``revision``."""
+    """One write of an undo: reset ``key`` to what it was before the revision with this row id."""
 
     key: bytes
     revision: int
@@ -47,9 +47,9 @@ def keys_of(name: bytes, *, tree: bool) -> Range:
 
 
 def plan(connection: Connection, command: Revert | Rollback) -> list[Step]:
-    """Return the steps of a command, in the order of their keys.
+    """Return the writes that a revert or rollback must make, ordered by key.
 
-    :raises Refused: when the command must change nothing. See :func:`explained`.
+    :raises Refused: when the undo is impossible, for example because a key is locked.
     """
     if isinstance(command, Revert):
         check_change(connection, command.change)
@@ -79,8 +79,9 @@ def measure(connection: Connection, command: Revert | Rollback, limit: int = -1)
 
 
 def explained(connection: Connection, command: Revert | Rollback, refused: Refused) -> Refused:
-    """Add the oldest index that works to a refusal of :func:`plan`. Only workers do this, because
-    the search would delay all later entries.
+    """If an undo was refused for lack of history, add the oldest usable index to the error.
+
+    The search is slow, so call this only in a web worker, never while applying a log entry.
     """
     if refused.kind not in (errors.TRIMMED, errors.PURGED) or refused.index is not None:
         return refused
@@ -93,7 +94,7 @@ def explained(connection: Connection, command: Revert | Rollback, refused: Refus
 
 
 def check_change(connection: Connection, index: int) -> None:
-    """Refuse an index unless it is a change of keys whose keys are all known."""
+    """Raise ``Refused`` unless ``index`` is a change of keys that is still fully in the history."""
     change, ledger = changes.find(connection, index), rows.read_ledger(connection)
     if change is None or change.kind != rows.KEYS:
         raise unknown_change(connection, index)
@@ -107,7 +108,7 @@ def check_change(connection: Connection, index: int) -> None:
 
 
 def unknown_change(connection: Connection, index: int) -> Refused:
-    """The error for an index at which a client sees no change."""
+    """Create the error for a change that was not found: it is no longer kept, or does not exist."""
     ledger = rows.read_ledger(connection)
     if 0 < index <= (complete := max(ledger.floor, ledger.trimmed)):
         return Refused(errors.TRIMMED, index=complete + 1)

@@ -35,7 +35,7 @@ class Calls:
         self._paused_until = 0.0
 
     def run(self, call: Callable[[], Returned]) -> Returned:
-        """Return the result of a call.
+        """Run a call to Redis with a timeout, and return its result.
 
         :raises CacheUnavailable: the call has failed, is late, or was not made.
         """

@@ -21,7 +21,7 @@ KEYS_A_SCAN = 1_000
 
 
 class Entries:
-    """The entries of one cluster. Connections are opened when needed, and again after a failure.
+    """Reads and writes one cluster's cached keys in Redis. It connects and reconnects on demand.
 
     All methods raise :class:`redis.RedisError` when Redis fails. If the server does not follow the
     protocol, the library can raise any other exception, too.
@@ -38,7 +38,7 @@ class Entries:
         )
 
     def confirmed_ms(self, key: bytes, row: Row | None) -> int | None:
-        """Return the time in a key's entry; None unless the entry equals ``row``."""
+        """Return when the leader confirmed the cached value; None unless that value is ``row``."""
         content = _content(row)
         try:
             # Fetch one byte more than expected. A foreign entry may have hundreds of megabytes.
@@ -60,7 +60,7 @@ class Entries:
         self._redis.unlink(self._name(key))
 
     def remove_all(self) -> None:
-        """Remove all entries, also those of version 1.1.0, whose names have one more part."""
+        """Delete all of this cluster's cached keys from Redis, including those of version 1.1.0."""
         cursor = None
         while cursor != 0:
             cursor, names = self._redis.scan(cursor or 0, self._prefix + b"*kv:*", KEYS_A_SCAN)

@@ -46,7 +46,7 @@ class Monitor:
         self._entries.close()
 
     def check(self) -> None:
-        """Update :attr:`report`, and log each change of it."""
+        """Empty the cache after a new purge, probe Redis, and log any change of its status."""
         try:
             if (purge := self.purge) != self._erased:
                 self._entries.remove_all()

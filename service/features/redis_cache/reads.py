@@ -28,7 +28,7 @@ METRICS = {
 
 
 class Cache:
-    """A worker's side of the cache."""
+    """Serves a web worker's ``?cached`` reads with the help of Redis."""
 
     def __init__(self, shared: Services) -> None:
         self._shared = shared
@@ -91,7 +91,7 @@ class Cache:
         return "HIT" if confirmed_ms and abs(age_ms) < age_ms_max else "MISS", max(0, age_ms)
 
     def _confirm(self, query: Query, own: Result, params: Params) -> tuple[Result, bool]:
-        """Read the key again after a barrier. If no leader responds, return ``own`` instead.
+        """Read the key after a read barrier. Without a leader, return the local result ``own``.
 
         A cache hit works without a leader, so a cache miss should not fail either.
         """

@@ -97,7 +97,7 @@ def advance(transaction: Transaction, index: int, stamp_ms: int, command: Advanc
 
 @refusable
 def write(transaction: Transaction, index: int, stamp_ms: int, command: WriteRollout) -> int:
-    """Write a rollout's keys after its trial, and move it to the state ``confirming``."""
+    """Write a rollout's keys after its trial, and start watching all instances (``confirming``)."""
     rollout = _active(transaction, command.id, (TRYING, command.step))
     is_checked = transaction.checks.is_current(command.checks_version, [rollout.prefix])
     if command.acl_index != transaction.acl_index() or not is_checked:

@@ -34,9 +34,11 @@ def by_prefixes(view: ClusterReports) -> ByPrefixes:
 def background(
     connection: Connection, rollout: Rollout, cluster: str, now: float, now_ms: int
 ) -> Background:
-    """Find when a rollout began and when recent failed ones on its keys ran, on a monotonic clock.
+    """Collect the start time of a rollout, and the periods of recent failed rollouts on its keys.
 
-    :param now: the time on this clock, in seconds.
+    The result's times are on the caller's monotonic clock.
+
+    :param now: the current time on the monotonic clock, in seconds.
     :param now_ms: the same moment, in milliseconds since 1970.
     """
 
@@ -52,7 +54,8 @@ def background(
 class Audience:
     """The clients whose settings a change would alter. Finding them can take long.
 
-    :ivar processes: those that take part in rollouts, by their digests.
+    :ivar processes: the last report of each affected process, by its hashed id. Processes that have
+        opted out of rollouts are left out.
     """
 
     def __init__(
@@ -65,14 +68,14 @@ class Audience:
         self.processes = {key: one for key, one in self._all.items() if one.process.report.rollouts}
 
     def count_untried(self, view: ClusterReports) -> int:
-        """The number of clients that get no trial, because they don't report or have opted out."""
+        """Count the clients that can't try the change: they send no status reports, or opt out."""
         keys = Range.below(self._prefix)
         fetchers = (one for one in view.fetchers if any(map(keys.shared_with, one.ranges)))
         opted_out = {one.instance_id for one in self._running() if not one.rollouts}
         return len({(one.address, one.accessor) for one in fetchers}) + len(opted_out)
 
     def unread_keys(self) -> list[str]:
-        """The changed keys that every running process has reported as unknown."""
+        """Return the changed keys that no running process uses, according to their reports."""
         unread = self._layers.keys
         for prefixes, unknown in {(one.prefixes, one.unknown) for one in self._running()}:
             ignored = {prefix + name for prefix in prefixes for name in unknown}

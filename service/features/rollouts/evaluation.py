@@ -1,10 +1,11 @@
-"""Decides which instances get a change, and how its rollout ends. This module does no I/O, so a
-simulator can drive it. docs/rollouts.md gives the rules.
+"""Decides which application instances try a change, and how its rollout ends (docs/rollouts.md).
 
-A rollout goes through these stages: the first instances of the groups, the steps, the batches of
-programs that restart, and the confirm time. Each stage passes only on evidence. An
-:class:`Evaluator` lives in the leader's memory. The next leader continues from its records, and
-begins the present stage again, so the time without a leader does not count.
+A rollout has these stages: one instance of each group tries the change; more instances follow in
+the requested steps; programs that must restart get it in batches; and finally the keys are written
+and all instances are watched. A stage passes only when instances report that they are healthy.
+
+An :class:`Evaluator` lives in the leader's memory. A new leader rebuilds it from replicated
+records, and restarts the current stage. This module does no I/O, so a simulator can drive it.
 """
 
 import math
@@ -55,7 +56,7 @@ _SKIPPED = {
 class Decision(NamedTuple):
     """The next state of a rollout.
 
-    :param state: ``confirming`` to write the keys, or else the outcome.
+    :param state: ``confirming`` to write the keys, or a final state such as ``withdrawn``.
     :param failed: the names of the instances that have caused the outcome.
     """
 
@@ -78,9 +79,9 @@ class _Wait(NamedTuple):
 class Evaluator:
     """Decides from the instances' reports whether one rollout advances, waits or ends.
 
-    :param stored: the last result of :meth:`records` that has reached the log.
-    :param now: on the leader's monotonic clock, in seconds; the time of the first snapshot.
-    :ivar progress: what the next leader must know besides the records.
+    :param stored: the replicated records of the rollout's instances and groups, by id.
+    :param now: the time of the first evaluation, in seconds on the leader's monotonic clock.
+    :ivar progress: how far the rollout has come. It is replicated, so a new leader can continue.
     """
 
     _snapshot: FleetSnapshot
@@ -137,7 +138,7 @@ class Evaluator:
         return Decision(WITHDRAWN, reason, _names(wait.lacking))
 
     def _begin(self) -> None:
-        """On the first evaluation, record the groups and how many instances are healthy."""
+        """On the first evaluation, record the instance groups and count healthy instances."""
         rollout, present = self._rollout, self._present()
         if rollout.progress is None:  # release 1.1 has begun it, and has stored only names
             chosen = {one.name for one in rollout.chosen}
@@ -402,9 +403,10 @@ class Evaluator:
         self._groups[group] = replace(known, state=state, tries=known.tries + tries)
 
     def _find_groups(self, state: GroupState) -> None:
-        """Record newly seen groups of instances with the given state.
+        """Add a record with ``state`` for each group of instances that has none yet.
 
-        With ``PENDING``, also retry the skipped groups that now have a healthy instance.
+        If ``state`` is ``PENDING``, a group that the trial has skipped becomes pending too,
+        provided that it now has a healthy instance.
         """
         for id_ in self.fleet.groups:
             if members := self._present(id_):
@@ -420,7 +422,7 @@ class Evaluator:
         self._baked: set[Witness] = set()
 
     def _patience(self) -> float:
-        """The seconds after which a stage is overdue."""
+        """Return how many seconds a rollout's stage may wait for instances before it times out."""
         start_period = max((one.start_period for one in self.fleet.witnesses.values()), default=0)
         return max(OVERDUE_BAKES * self._bake, OVERDUE_SECONDS_MIN) + start_period
 

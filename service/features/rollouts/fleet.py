@@ -31,12 +31,12 @@ START_PERIOD_SECONDS_MAX = 3600.0
 
 
 class FleetSnapshot(NamedTuple):
-    """What the leader knows at one moment.
+    """What the leader knows at one moment about the client processes that a rollout affects.
 
-    :ivar processes: the last report of each process that takes part, by its digest.
-    :ivar goodbyes: the digests of other processes that have ended, or no longer take part.
+    :ivar processes: the last status report of each affected process, by its hashed id.
+    :ivar goodbyes: the hashed ids of processes that have exited, or are no longer affected.
     :ivar unreachable: the names of the nodes whose reports are missing.
-    :ivar busy: the ids of the instances that try the candidate of another rollout.
+    :ivar busy: the ids of the instances that are trying the change of another rollout.
     """
 
     now: float
@@ -50,8 +50,9 @@ class Background(NamedTuple):
     """The facts that tell whether a reported revision or failure belongs to this rollout.
 
     :ivar cluster: the id of this cluster.
-    :ivar started_at: the start of the rollout; ``NEVER`` if the old failures are already stored.
-    :ivar attempts: the start and the end of recent rollouts on these keys that were not done.
+    :ivar started_at: when the rollout began, to recognize failures that are older; ``NEVER`` if an
+        earlier evaluation has already recorded those.
+    :ivar attempts: the start and end times of recent failed rollouts on the same keys.
     """
 
     cluster: str
@@ -62,10 +63,10 @@ class Background(NamedTuple):
 class Fleet:
     """Tracks the health of all instances that use a rollout's keys. These are its *witnesses*.
 
-    :ivar witnesses: by their ids. One that has left stays only if its failures still matter.
+    :ivar witnesses: the instances by id. A stopped instance is kept only if it has failed.
     :ivar groups: the witnesses by the ids of their groups.
-    :ivar group_names: by the same ids.
-    :ivar missing: the digests of the running processes that the last snapshot has lacked.
+    :ivar group_names: the display name of each group, by the group's id.
+    :ivar missing: the hashed ids of tracked processes for which no node had a report last time.
     """
 
     _rollout: Rollout
@@ -144,7 +145,7 @@ class Fleet:
         self._check_presence(witness)
 
     def _excuse(self, witness: Witness, failed_from: float, failed_until: float) -> None:
-        """Don't blame the rollout for an instance that was failing shortly before it began.
+        """Ignore an instance's failures if it was already failing shortly before the rollout.
 
         Failures that began during an earlier rollout of these keys are not excused here. Otherwise
         a bad change would pass on its second attempt.
@@ -158,7 +159,7 @@ class Fleet:
             witness.standing = Standing.OLD_FAILURE
 
     def _follow(self, witness: Witness, key: bytes, seen: LatestReport | None) -> None:
-        """Update a process, and remove it if it has ended."""
+        """Update a process from its latest report. Drop it if it exited, crashed or fell silent."""
         process = witness.processes[key]
         known = process.seen and process.seen.process.report
         if seen is None:

@@ -22,8 +22,9 @@ Outcome = tuple[int, str]
 
 
 class LastChecks:
-    """Runs the checks in the background, so that the leader keeps watching all rollouts. Each token
-    has at most one check in line.
+    """Runs the final schema checks of rollouts in threads, so that they don't block the leader.
+
+    Only one check at a time is queued or running for the rollouts of each token.
     """
 
     def __init__(self) -> None:
@@ -68,8 +69,10 @@ def _isolated(state: Path, prefix: bytes, changes: Changes) -> Outcome:
 
 
 def _check(state: Path, prefix: bytes, changes: Changes, budget: Budget) -> Outcome:
-    """A transaction would keep the node from compacting its log during the whole check. Instead,
-    the version is read first, so the nodes refuse the write if a schema changes in between.
+    """Validate a rollout's changes. Return the schemas' version, and the error (empty if none).
+
+    The check uses no transaction, because a long one would block log compaction. Instead, it reads
+    the version first, and the nodes refuse the write if a schema has changed since.
     """
     with closing(engine.open_reader(state)) as connection:
         version = schema_rows.checks(connection).version_for([prefix])

@@ -93,7 +93,7 @@ def contradicted(
 def check_start(connection: Connection, command: StartRollout, keys: Sequence[NewValue]) -> None:
     """Raise :class:`service.features.history.errors.Refused` unless a rollout may begin.
 
-    :param keys: the result of :func:`changing`.
+    :param keys: those of the command's values that differ from the stored ones.
     """
     prefix = command.prefix
     if command.seen is not None:
@@ -122,9 +122,7 @@ def busy(connection: Connection, rollouts: Iterable[Rollout]) -> set[bytes]:
 
 
 def busy_names(rollouts: Iterable[Rollout]) -> set[str]:
-    """The names of the instances that try a rollout's change. Feature level 4 has no
-    instance ids.
-    """
+    """Return the names of the instances that are now trying the change of any of these rollouts."""
     return {one.name for other in rollouts if other.state == rows.TRYING for one in other.chosen}
 
 
@@ -143,8 +141,9 @@ def without_old_value(
 
 
 def overwritten(connection: Connection, rollout: Rollout) -> bytes | None:
-    """A key of a rollout that someone else has changed in the meantime. At level 4, all keys below
-    its prefix count.
+    """Return a key of the rollout that another write has changed during it; None if there is none.
+
+    At feature level 4, a change of any key below the rollout's prefix counts.
     """
     since, prefix = rollout.written or rollout.id, rollout.prefix
     if engine.level(connection) < rows.EVIDENCE_LEVEL:

@@ -21,10 +21,10 @@ Item = TypeVar("Item")
 
 
 class Recorder:
-    """Keeps the replicated state in step with an evaluator. Only differences enter the log.
+    """Creates the log commands that replicate the leader's in-memory progress of one rollout.
 
-    :param stored: the records in the state.
-    :ivar version: that of the rollout, once all commands of this object are applied.
+    :param stored: the records of instances and groups that are already replicated.
+    :ivar version: the version that the rollout has once all commands created so far are applied.
     """
 
     def __init__(

@@ -1,6 +1,7 @@
 """Reads and writes rollouts.
 
-The *candidate* of a rollout is its change, which lies beside the keys until it is written.
+A rollout's *candidate* is its set of new values. They are stored in a separate table while
+instances try them.
 """
 
 from collections.abc import Iterable
@@ -36,16 +37,16 @@ class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """A rollout. All times are the leader's, in milliseconds since 1970.
 
     :param count: the number of keys that it changes.
-    :param step: counts from 1; 0 without steps.
+    :param step: the number of the current step, from 1; 0 for a rollout without steps.
     :param step_ms: when the step, or the state ``confirming``, began.
-    :param chosen: the instances that try the candidate, or have tried it.
+    :param chosen: the instances that try the change, or have tried it.
     :param total: the number of instances that use the keys.
-    :param watched: while ``confirming`` at level 4, the instances that were healthy before.
+    :param watched: the instances that were healthy when the keys were written (feature level 4).
     :param promoted: whether the remaining steps shall be skipped.
     :param written: the index of the change that has written the keys; 0 if there is none.
     :param failed: the names of the instances that have caused the outcome.
-    :param progress: None for a rollout of level 4. Its record then ends before this field.
-    :param version: the number of its updates.
+    :param progress: what a new leader needs to continue the rollout; None at feature level 4.
+    :param version: the number of ``UpdateRollout`` commands that were applied to the rollout.
     """
 
     id: int
@@ -130,7 +131,7 @@ def is_rollout(row: Any) -> bool:
 
 
 def is_candidate(row: Any) -> bool:
-    """Whether an archive's row of the table of candidates is valid."""
+    """Whether an archived row of the table ``candidates`` holds a valid list of new values."""
     try:
         return bool(_KEYS.decode(row[-1]))
     except ValueError:
@@ -156,7 +157,7 @@ def attach(connection: Connection, first: int = 0, last: int = 1 << 62) -> None:
 
 
 def version(connection: Connection) -> int:
-    """The index of the last change of any rollout; 0 if there was none. This works at any level."""
+    """Return the index of the last change of any rollout; 0 if there was none."""
     query = "SELECT coalesce(max(modify_index), 0) FROM table_indexes WHERE name = 'rollouts'"
     return int(connection.execute(query).fetchone()[0])
 
@@ -168,7 +169,7 @@ def find(connection: Connection, id_: int) -> Rollout | None:
 
 
 def active(connection: Connection) -> list[Rollout]:
-    """The rollouts that have not ended, oldest first. This works at any level."""
+    """Return the rollouts that have not ended, oldest first."""
     if engine.level(connection) < LEVEL:
         return []
     found = connection.execute(f"SELECT record FROM rollouts WHERE {_ACTIVE} ORDER BY +id")
@@ -207,7 +208,7 @@ def fleet(connection: Connection, rollout: Rollout) -> dict[bytes, FleetRecord]:
 
 
 def trying(connection: Connection, rollout: Rollout) -> set[bytes]:
-    """The ids of the instances chosen to try a rollout's change; their names at feature level 4."""
+    """Return the ids of the instances now trying a rollout's change; empty at feature level 4."""
     if rollout.state != TRYING or rollout.progress is None:
         return set()
     query = "SELECT substr(key, 9) FROM rollout_fleets WHERE rollout = ? AND is_chosen = 1"
@@ -228,18 +229,18 @@ def store_fleet(
 
 
 def candidate(connection: Connection, id_: int) -> list[NewValue] | None:
-    """The change of a rollout; None if it is no longer kept."""
+    """Read the new values that a rollout proposes; None if they are no longer stored."""
     row = connection.execute("SELECT keys FROM candidates WHERE id = ?", (id_,)).fetchone()
     return _KEYS.decode(row[0]) if row else None
 
 
 def store_candidate(connection: Connection, id_: int, keys: list[NewValue]) -> None:
-    """Store the change of a new rollout."""
+    """Store the new values that a rollout proposes, without writing them to the keys."""
     connection.execute("INSERT INTO candidates VALUES (?, ?)", (id_, msgspec.msgpack.encode(keys)))
 
 
 def store(connection: Connection, index: int, rollout: Rollout) -> None:
-    """Add or replace a rollout. If it has ended, remove what is no longer kept."""
+    """Store a rollout. If it has ended, delete its working data, and prune older ended rollouts."""
     fields = msgspec.structs.astuple(rollout)
     record = msgspec.msgpack.encode(fields if rollout.progress else fields[:-2])
     has_steps = bool(rollout.steps)

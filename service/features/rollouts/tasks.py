@@ -49,7 +49,7 @@ REASON_CHARACTERS_MAX, FAILED_NAMED_MAX = 10_000, 250
 
 
 def register(context: FeatureContext) -> None:
-    """Add the task and the metrics."""
+    """Register the leader's task that drives the rollouts, and the metrics of rollouts."""
     isolation.LARGE.directory = context.settings.data_dir
     context.add_leader_task(
         partial(_look_and_pause, Driver(context)),
@@ -62,8 +62,10 @@ def register(context: FeatureContext) -> None:
 
 
 async def _look_and_pause(driver: "Driver") -> float | None:
-    """Take a pause that no change of a rollout ends. Otherwise each look that records something
-    would wake the next one, and changing reports could keep the leader busy.
+    """Evaluate the active rollouts once, and then sleep.
+
+    The scheduler's own pause would end as soon as an evaluation updates a rollout. Sleeping here
+    keeps the leader from evaluating in a busy loop.
     """
     if (seconds := await driver.step()) is None:
         return None
@@ -83,7 +85,7 @@ def _numbers(context: FeatureContext) -> dict[str, float]:
 
 
 class Driver:
-    """Looks at the reports, and proposes the next commands of each rollout.
+    """Evaluates clients' status reports, and proposes the commands that advance or end rollouts.
 
     :param clock: returns the time in seconds.
     """
@@ -166,7 +168,11 @@ class Driver:
         return commands
 
     def _give_way(self, rollout: Rollout, active: list[Rollout]) -> Decision | None:
-        """Decide to end a rollout if too many processes are tracked, and its token has the most."""
+        """Enforce the limit on the client processes that all rollouts together may track.
+
+        Above the limit, return a decision to end ``rollout`` if it belongs to the token whose
+        rollouts track the most processes. Otherwise return None.
+        """
         if self._sizes.total() <= FOLLOWED_MAX:
             return None
         held = Counter[str]()
@@ -181,9 +187,10 @@ class Driver:
     def _recorder(
         self, connection: Connection, rollout: Rollout, now: float, now_ms: int
     ) -> Recorder:
-        """Return a rollout's recorder. Rebuild it from the state if their versions differ.
+        """Return the object that tracks and replicates a rollout's progress.
 
-        They differ if an update was lost, or came from another leader.
+        The cached object is rebuilt from the state if its version is not the rollout's. This
+        happens when an update was lost, or came from another leader.
         """
         known = self._recorders.get(rollout.id)
         if known is not None and known.version == rollout.version:

@@ -1,7 +1,7 @@
-"""Says what has happened to one instance of a rollout: whether it is healthy or failing.
+"""Tracks whether one application instance is healthy or failing during a rollout.
 
-Every instance that uses a changed key is a *witness*, with or without the change, and whenever it
-has started. This module does no I/O. All times are seconds on the leader's monotonic clock.
+Every instance that uses a key of the rollout is a *witness*, even if it has not received the
+change. This module does no I/O. All times are seconds on the leader's monotonic clock.
 """
 
 import math
@@ -25,11 +25,11 @@ FORGIVEN_SECONDS = 1800.0
 
 @dataclass(slots=True)
 class ProcessStatus:
-    """A process that has not ended, with the meaning of its last report.
+    """The health of a running client process during a rollout, derived from its last report.
 
     :ivar joined_at: when its first known report arrived.
-    :ivar heard_at: when its last report arrived, plus the time in which its node took no reports.
-    :ivar seen: this report; None if only an earlier leader has seen the process.
+    :ivar heard_at: when its last report arrived, moved later by any outage of the receiving node.
+    :ivar seen: its last report; None if only an earlier leader has seen the process.
     :ivar passed_at: when it was last known to be healthy; ``NEVER`` if it has failed since.
     :ivar problem: a phrase such as "rejected the change"; empty if all is well.
     """
@@ -54,13 +54,14 @@ class Witness:
 
     For the first fields, see :class:`service.domain.rollouts.WitnessRecord`.
 
-    :ivar processes: by their digests, the oldest first.
-    :ivar joined_at: ``NEVER`` if it was there at the leader's first look.
-    :ivar changed_at: when it was first healthy with the change, so a slow start is no bake time;
-        infinite while it does not run the change.
+    :ivar processes: its running processes by their hashed ids, the oldest first.
+    :ivar joined_at: when it appeared; ``NEVER`` if it was running at this leader's first
+        evaluation.
+    :ivar changed_at: when it was first healthy with the change; infinite while it does not run it.
     :ivar healthy_at: since when it is healthy; infinite while it is not.
-    :ivar ended_at: the last report of the process that has ended last.
-    :ivar expected_until: until when a parent may still replace its last worker.
+    :ivar ended_at: the time of the final report of its most recently ended process.
+    :ivar expected_until: until when it counts as present without processes, because its parent
+        process may be restarting a worker.
     :ivar distracted_until: until when its failures may be due to the trial of another rollout.
     :ivar is_present: False if it has left or is dead.
     """
@@ -106,9 +107,7 @@ class Witness:
 
     @property
     def is_excused(self) -> bool:
-        """Whether the instance's failures are ignored, because it was failing without
-        the change.
-        """
+        """Whether the rollout ignores this instance's failures, as they began before the change."""
         return self.standing in (Standing.SICK, Standing.OLD_FAILURE)
 
     @property
@@ -134,11 +133,9 @@ class Witness:
         return any(one.passed_at > NEVER for one in self.processes.values()) and self.can_begin(now)
 
     def was_healthy_after(self, moment: float, *, with_change: bool = True) -> bool:
-        """Whether the instance has reported good health after ``moment``, by default with the
-        change.
+        """Whether all of this instance's processes at ``moment`` later reported good health.
 
-        Every process that ran at that moment must have done so. So a healthy process can't hide
-        that another one was killed.
+        :param with_change: count only the reports of processes that run the rollout's change.
         """
         has_evidence = False
         for one in self.processes.values():
@@ -199,8 +196,9 @@ class Witness:
             self.failure = ""
 
     def has_lasted(self, seconds: float) -> bool:
-        """Whether the instance has been healthy for ``seconds``; with the change, if it
-        tries it.
+        """Whether the instance has been healthy for ``seconds``.
+
+        If it was chosen to try the change, only the time since it applied the change counts.
         """
         since = max(self.healthy_at, self.changed_at if self.role else NEVER)
         return self.was_healthy_after(since + seconds, with_change=bool(self.role))

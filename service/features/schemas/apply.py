@@ -1,4 +1,4 @@
-"""Applies the command that binds or removes a schema. It never looks into the schema."""
+"""Applies the command that binds a schema to a prefix or removes it, without parsing the schema."""
 
 from service.domain.commands import SetSchema
 from service.domain.results import HistoryResult

@@ -50,7 +50,7 @@ class CheckResult(NamedTuple):
     warnings: list[Violation]
 
     def add(self, binding: Binding, found: Iterable[Violation]) -> None:
-        """Add violations of a schema. If there are enough already, ``found`` is not evaluated."""
+        """Add violations as refusals or warnings by the schema's mode, up to ``VIOLATIONS_MAX``."""
         known = self.refusals if binding.enforce else self.warnings
         known += islice(found, VIOLATIONS_MAX - len(known))
 
@@ -70,15 +70,16 @@ class Rules(NamedTuple):
         return cls(checks, {one.prefix: one for one in found if one})
 
     def of(self, key: bytes) -> Binding | None:
-        """The schema that governs one of the keys."""
+        """Return the schema bound to the longest prefix of ``key``; None if there is none."""
         return self.bindings.get(_longest(self.checks, key))
 
     def check_each(
         self, values: Iterable[tuple[bytes, bytes]], doubled: Iterable[bytes] = ()
     ) -> CheckResult:
-        """Check each value against the part of the schema for its key, without any other key.
+        """Validate each value on its own, skipping schema rules that involve several keys.
 
-        :param doubled: keys that would also be folders. A list or a map must not be both.
+        :param doubled: names that the write would make both a key and a folder. This is a violation
+            where the schema expects a list or a map.
         """
         verdict, budget = CheckResult([], []), Budget(WRITE_SECONDS)
         bound = [(binding, one) for one in values if (binding := self.of(one[0]))]
@@ -147,12 +148,15 @@ def check_result(
 
 
 def check_stored(stored: Stored, binding: Binding) -> list[Violation]:
-    """Check the existing values of a schema's prefix, without the rules across keys."""
+    """Validate the stored values below a schema's prefix, skipping rules that span several keys."""
     return list(islice(_together(stored, binding, None, Budget(FOLDER_SECONDS)), VIOLATIONS_MAX))
 
 
 def describe(binding: Binding, key: bytes) -> tuple[str, str]:
-    """The rule for a key in one sentence, and its description. Each is empty if there is none."""
+    """Return a sentence on what the schema allows for a key, and its ``description`` field.
+
+    Either result is empty if it is not available.
+    """
     from service.features.schemas import validation  # noqa: PLC0415 - see the module's docstring
 
     work = partial(validation.describe, binding.schema, _relative(binding, key))
@@ -164,7 +168,7 @@ def describe(binding: Binding, key: bytes) -> tuple[str, str]:
 
 
 def mistake(schema: bytes) -> str:
-    """Say why a schema can't be bound; empty if it can."""
+    """Return why a schema is invalid or too complex to use; empty if it is acceptable."""
     from service.features.schemas import parsing  # noqa: PLC0415 - see the module's docstring
 
     size = 128 * len(schema)  # the library can keep an error for every few bytes
@@ -177,7 +181,7 @@ def mistake(schema: bytes) -> str:
 
 
 def _size(values: Values) -> int:
-    """Estimate the bytes of decoded values. Each folder copies the rest of its keys."""
+    """Estimate the bytes of memory that these keys and values need once they are decoded."""
     return sum(
         len(key) * key.count(b"/") + len(value) + 64 * sum(map(value.count, b",[{"), 1)
         for key, value in values
@@ -185,14 +189,17 @@ def _size(values: Values) -> int:
 
 
 def _longest(checks: Checks, key: bytes) -> bytes:
-    """The longest bound prefix of a key; empty if there is none."""
+    """Return the longest prefix of ``key`` that has a schema; empty if there is none."""
     return next(filter(key.startswith, reversed(checks.prefixes)), b"")
 
 
 def _together(
     stored: Stored, binding: Binding, changes: Mapping[bytes, bytes | None] | None, budget: Budget
 ) -> Iterator[Violation]:
-    """Check the keys of a folder together. With ``changes``, the rules across keys count, too."""
+    """Validate a folder's keys as one document, with ``changes`` applied.
+
+    If ``changes`` is None, rules that span several keys, such as ``required``, are skipped.
+    """
     folder = stored.folder
     if stored.values is None:
         yield Violation(folder, TOO_LARGE)

@@ -34,7 +34,7 @@ def sentence(violations: Sequence[Violation]) -> str:
 
 
 def refused(violations: Sequence[Violation]) -> Problem:
-    """Create the refusal for one of kvorum's own routes."""
+    """Create the 422 problem+json error that lists the violations of a schema."""
     return Problem(VIOLATED, sentence(violations), violations=broken_rules(violations))
 
 

@@ -1,8 +1,8 @@
 """Runs a costly schema check in a child process, whose memory and time the kernel limits.
 
-Starting a process takes far longer than an ordinary check. So a web worker first tries a small
-input in its own process, with a short time limit. The agent first tries a small child process.
-So an ordinary check never waits for a costly one.
+Starting a process takes far longer than an ordinary check. So a web worker first tries to check a
+small input in its own process, with a short time limit. The agent instead makes its first attempt
+in a separate child with tight limits. Either way, an ordinary check never waits for a costly one.
 """
 
 import _thread
@@ -33,10 +33,10 @@ Result = TypeVar("Result")
 
 
 class Slot:
-    """The memory for one child process at a time.
+    """A lock that lets one schema-checking child process run at a time, with a memory limit.
 
     :param niceness: how far the child's priority is below that of the node.
-    :ivar directory: all processes that name the same directory share the slot.
+    :ivar directory: if set, it is locked with ``flock``, so the lock also holds across processes.
     """
 
     def __init__(self, bytes_max: int, niceness: int) -> None:
@@ -46,7 +46,7 @@ class Slot:
 
     @contextmanager
     def taken(self) -> Iterator[None]:
-        """Block the thread until the slot is free."""
+        """Hold the exclusive right to run a child process. Block until it is available."""
         with self._lock, ExitStack() as stack:
             if self.directory:
                 with suppress(OSError):  # some file systems can't lock a directory
@@ -60,11 +60,11 @@ LARGE, SMALL = Slot(MEMORY_BYTES_MAX, niceness=10), Slot(SMALL_MEMORY_BYTES_MAX,
 
 
 def run(work: Callable[[Budget], Result], size: int, budget: Budget) -> Result:
-    """Call a function within the limits. This blocks the thread.
+    """Run a schema check with limited time and memory, in a child process if it is costly.
 
-    :param work: it can be called twice, and must be fit for ``pickle``.
+    :param work: the check. It must be picklable, and safe to call twice.
     :param size: an estimate of the bytes that its input needs when it is decoded.
-    :raises TooCostly: when it has reached a limit.
+    :raises TooCostly: when the check exceeds its time or memory limit.
     """
     budget.spend()
     if budget.is_isolated:
@@ -78,7 +78,7 @@ def run(work: Callable[[Budget], Result], size: int, budget: Budget) -> Result:
 
 
 def run_in_child(work: Callable[[Budget], Result], budget: Budget, slot: Slot = LARGE) -> Result:
-    """Like :func:`run`, without an attempt in this process."""
+    """Run a schema check in a child process. Raise ``TooCostly`` if it exceeds a limit."""
     if (seconds := budget.seconds_left()) <= 0:
         raise TooCostly
     try:
@@ -92,7 +92,7 @@ def run_in_child(work: Callable[[Budget], Result], budget: Budget, slot: Slot = 
 
 
 def _spawn(work: Callable[[Budget], Result], seconds: float, slot: Slot) -> tuple[Result, float]:
-    """Return the result, and the processor time that the child has used."""
+    """Run ``work`` in a child process. Return its result and the CPU seconds that it used."""
     with (
         os.fdopen(memfd_create(b"in"), "w+b") as given,
         os.fdopen(memfd_create(b"out"), "rb") as taken,

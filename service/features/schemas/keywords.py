@@ -39,9 +39,9 @@ class Gathered(NamedTuple):
 class KeyReader(fields.Reader):
     """Builds a JSON document from keys, and validates it against a schema.
 
-    :param scope: the folder whose keys are all given, with its slash. It is empty for the whole
-        prefix, and None if there is no such folder.
-    :ivar folders: by the id of the list or the map.
+    :param scope: the folder of which all keys are given, so that rules such as ``required`` apply
+        in it. It is relative to the schema's prefix; None if no folder is complete.
+    :ivar folders: the lists and maps that were built from folders, by their ``id()``.
     """
 
     def __init__(self, root: Schema, scope: str | None, budget: Budget) -> None:
@@ -76,7 +76,7 @@ class KeyReader(fields.Reader):
         return id(value) in self.folders and not self.folders[id(value)].is_complete
 
     def errors(self, content: Any) -> Generator[ValidationError, None, None]:
-        """Validate the document that this object has read. Close the result after use."""
+        """Yield the schema errors of ``content``. The caller must close the generator."""
         before = _reader.set(self)
         try:
             yield from _Validator(self.root).iter_errors(content)
@@ -154,7 +154,7 @@ def _canonical(value: Any) -> str:
 
 
 def _multiple_of(validator: Any, step: float, value: Any, _schema: Any) -> _Errors:
-    """Divide the decimal numbers, so that 0.3 is a multiple of 0.1."""
+    """Check ``multipleOf`` with exact fractions, so that 0.3 is a multiple of 0.1."""
     if validator.is_type(value, "number") and Fraction(str(value)) % Fraction(str(step)):
         yield ValidationError("")
 

@@ -1,4 +1,4 @@
-"""Limits the work of a check. Anyone who may write one folder can choose both schema and value."""
+"""Limits the cost of schema validation, because a hostile client can choose schema and value."""
 
 import time
 from functools import lru_cache
@@ -21,7 +21,7 @@ _OPTIONS.max_mem = PATTERN_MEMORY_BYTES_MAX
 
 
 class TooCostly(Exception):
-    """A check has reached a limit."""
+    """A schema check has exceeded its limit of time, memory or complexity."""
 
 
 class Budget:
@@ -47,7 +47,8 @@ class Budget:
     def spend(self, alternatives: int = 1) -> None:
         """Check that the budget is not used up. Call this before each small step of a validation.
 
-        :param alternatives: how many alternatives of a schema the step makes.
+        :param alternatives: the number of schema branches, as of ``anyOf``, that the step
+            considers.
         :raises TooCostly: when the time is used up, or there are too many alternatives.
         """
         if alternatives > ALTERNATIVES_MAX:

@@ -42,7 +42,8 @@ class Parsed(NamedTuple):
     """A schema that is safe to use.
 
     :ivar parts: the schema and all schemas in it, each with its place, such as ``#/items``.
-    :ivar names: the names of all fields. Unlike other names in a JSON value, they are not secret.
+    :ivar names: the property names that the schema declares. Error messages may show only these,
+        because other names in a value could be secret.
     """
 
     root: dict[str, Any]
@@ -74,7 +75,7 @@ def parse(text: bytes) -> Parsed:
 
 
 def mistake(text: bytes, budget: Budget) -> str:
-    """Say why a schema can't be bound; empty if it can."""
+    """Return why the schema ``text`` is invalid or unsupported; empty if it is acceptable."""
     try:
         _examine(text, budget)
     except Unusable as error:
@@ -111,7 +112,7 @@ def _no_constant(name: str) -> NoReturn:
 
 
 def _inner(part: dict[str, Any]) -> Iterator[tuple[str, Any, Any]]:
-    """Each schema directly in a part: its keyword, its container and its name in the container."""
+    """Yield (keyword, container, name) for each direct subschema, which is ``container[name]``."""
     for keyword, value in part.items():
         if keyword in _SINGLE:
             yield keyword, part, keyword
@@ -162,7 +163,7 @@ def _check_keywords(part: dict[str, Any], place: str) -> None:
 def _follow(
     root: dict[str, Any], part: Any, places: dict[int, str], path: list[int], finished: set[int]
 ) -> None:
-    """Refuse references that lead nowhere, or that apply to the same value in a circle."""
+    """Refuse a ``$ref`` that has no target, or that loops without descending into the value."""
     if id(part) in finished:
         return
     place = quote_start(places[id(part)])

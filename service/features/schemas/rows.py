@@ -1,4 +1,4 @@
-"""Reads the schemas and their version."""
+"""Reads the stored schemas, and tracks the index of their last change."""
 
 from sqlite3 import Connection
 from typing import NamedTuple
@@ -33,7 +33,7 @@ class Binding(NamedTuple):
 
 
 def checks(connection: Connection) -> Checks:
-    """Read the bound prefixes, in their order, and the index of the last change of a schema."""
+    """Read the sorted prefixes that have a schema, and the index of the last change of a schema."""
     if (level := engine.level(connection)) < LEVEL:
         return NO_CHECKS
     query = "SELECT coalesce(max(modify_index), 0) FROM table_indexes WHERE name = 'schemas'"

@@ -36,11 +36,13 @@ _parse_short, _parse_long = lru_cache(maxsize=32)(parse), lru_cache(maxsize=2)(p
 def problems(
     text: bytes, keys: fields.Keys, scope: str | None, budget: Budget, ignored: tuple[str, ...] = ()
 ) -> list[tuple[str, str]] | str:
-    """Find the first keys that break a rule, each with its rule; or say why this is impossible.
+    """Validate keys against a schema.
 
     :param text: the schema.
-    :param scope: see :class:`service.features.schemas.keywords.KeyReader`.
-    :param ignored: the prefixes of keys that may break rules.
+    :param scope: the folder of which all keys are given, so that rules such as ``required`` apply
+        in it; None if no folder is complete.
+    :param ignored: the prefixes of keys whose violations are left out.
+    :returns: the first (key, broken rule) pairs, or a message if the validation could not run.
     """
     try:
         parsed, found = _parsed(text), dict[str, str]()
@@ -61,7 +63,12 @@ def problems(
 
 
 def describe(text: bytes, key: str, budget: Budget) -> tuple[str, str]:
-    """The rule for a key in one sentence, and its description. Each is empty if there is none."""
+    """Return a sentence on what a schema allows for a key, and its ``description`` field.
+
+    Either result is empty if it is not available.
+
+    :param text: the schema, as JSON.
+    """
     with suppress(Exception):  # as above
         reader = KeyReader(_parsed(text).root, None, budget)
         options = _options_of(reader, reader.options(reader.root), key)
@@ -124,7 +131,7 @@ def _limit(name: str, schema: Any) -> str:
 
 
 class _Wording:
-    """Converts the errors of the validator. Their own texts would contain the value."""
+    """Writes messages for jsonschema's errors, whose own messages would reveal secret values."""
 
     def __init__(self, parsed: Parsed, reader: KeyReader, content: Any) -> None:
         self._names, self._reader, self._content = parsed.names, reader, content
@@ -164,7 +171,7 @@ class _Wording:
 
 
 def _closest(error: ValidationError) -> list[ValidationError]:
-    """The errors of the alternative that the writer has most likely meant."""
+    """For a failed ``anyOf`` or ``oneOf``, return the errors of the branch that fits best."""
     alternatives: dict[object, list[ValidationError]] = {}
     for one in error.context:
         alternatives.setdefault(one.relative_schema_path[0], []).append(one)

@@ -8,7 +8,7 @@ LEVEL = 3
 
 
 def add(connection: Connection, key: bytes, at_ms: int) -> None:
-    """Store the deadline of a key that was just written, and so has none."""
+    """Store when a key expires. The key must not have a deadline yet."""
     connection.execute("INSERT INTO deadlines VALUES (?, ?)", (key, at_ms))
 
 

@@ -15,7 +15,7 @@ GATHER_MS = 100
 
 
 async def expire(context: FeatureContext) -> float | None:
-    """Propose one deletion if keys are due. Return the seconds until the next one."""
+    """Propose the deletion of expired keys. Return the seconds to wait, or None for the default."""
     earliest_ms = context.read(rows.earliest)
     now_ms = time.time_ns() // 1_000_000
     if earliest_ms is None or not context.clock_agrees():
@@ -27,7 +27,7 @@ async def expire(context: FeatureContext) -> float | None:
 
 
 def register(context: FeatureContext) -> None:
-    """Add the task."""
+    """Register the leader's task that deletes expired keys."""
     context.add_leader_task(
         partial(expire, context),
         purpose="delete expired keys",

@@ -90,7 +90,7 @@ def _file(environ: Environ, name: str, depth: int) -> ResponseTuple:
 
 @lru_cache(128)
 def _read(file: Path, depth: int, _modified_ns: int) -> _Content:
-    """Read and compress a file. The time is part of the cache's key, so an edit shows at once.
+    """Read and compress a file, with a cache. ``_modified_ns`` makes an edited file miss the cache.
 
     :param depth: the number of folders between ``/ui/`` and the address of the page.
     """

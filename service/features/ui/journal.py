@@ -31,7 +31,7 @@ class ClusterView(NamedTuple):
 
 
 class Journal:
-    """Turns the changes of a node's view into events.
+    """Records the cluster events that this node observes, such as elections and outages.
 
     :param node: the name of this node.
     :param now_ms: the time of the node's start, in milliseconds since 1970.
@@ -97,7 +97,7 @@ def merge(events: Iterable[Event]) -> list[Event]:
 
 
 def _news(event: Event) -> tuple[tuple[object, ...], object]:
-    """What an event is about, and the state that it reports."""
+    """Return an event's subject and the subject's new state, to detect duplicate events."""
     match event.kind:
         case "down" | "back":
             return ("reachable", event.node), event.kind

@@ -69,12 +69,12 @@ class Vitals(msgspec.Struct, frozen=True):
 
 
 class Surveyed(msgspec.Struct, frozen=True):
-    """A member, as the surveying node sees it.
+    """The status of one member, as seen by the node that polls all members for the web UI.
 
     :param responds: whether the member has responded to the latest request.
     :param responded_at_ms: the time of the last response; None if there was none.
-    :param vitals: the last known values. None if the member has never responded, or runs a version
-        without surveys.
+    :param vitals: what the member last reported about itself; None if it has never responded, or if
+        its version is too old to report.
     """
 
     id: str
@@ -87,10 +87,10 @@ class Surveyed(msgspec.Struct, frozen=True):
 
 
 class Survey(msgspec.Struct, frozen=True):
-    """All members at one moment.
+    """The status of all members at one moment, as one node has collected it for the web UI.
 
-    :param own: the values of the surveying node.
-    :param traffic: the requests to all members, by the number of the step.
+    :param own: the status of the collecting node.
+    :param traffic: the request statistics of all members, by the number of the 5-second interval.
     :param warnings: one sentence for each member that has a wrong address.
     :param clock_warnings: one sentence for each member whose clock differs from this node's.
     :param events: the events of the last 24 hours, oldest first.
@@ -115,7 +115,8 @@ class AskNews(msgspec.Struct, frozen=True):
     """Asks the agent for the Raft events and the state of all members.
 
     :param cursor: the cursor of the previous response; 0 for the first request.
-    :param steps: the number of traffic steps in the survey; 0 if no survey is needed.
+    :param steps: how many 5-second intervals of request statistics to return. With 0, the response
+        has only the Raft events.
     """
 
     cursor: int
@@ -123,7 +124,7 @@ class AskNews(msgspec.Struct, frozen=True):
 
 
 class News(msgspec.Struct, frozen=True):
-    """The response to :class:`AskNews`.
+    """The agent's response to a worker: new Raft events and, if requested, all members' status.
 
     :param cursor: send this number with the next request to get only newer events.
     """

@@ -22,7 +22,7 @@ _REPORTED = ("url", "commit_index", "applied_index", "disk_free_bytes", "version
 
 
 class Overview:
-    """The conclusions from one survey.
+    """Derives the cluster's health, leader and problems from the polled status of its members.
 
     :ivar members: all members, in the order of their names.
     :ivar leader: the working leader of the highest term; None if there is none.
@@ -202,7 +202,7 @@ class Overview:
 
 
 def flat(event: Event) -> dict[str, Any]:
-    """An event as clients get it: its details are fields like the others."""
+    """Convert an event to a JSON object, with the items of ``details`` as top-level fields."""
     fields = msgspec.structs.asdict(event)
     del fields["details"]
     return fields | event.details

@@ -40,8 +40,8 @@ _KINDS: dict[type, str] = _SAMPLED | {
 class EventLog:
     """The most recent events.
 
-    :ivar cursor: the number of the last event. The numbers begin with the time in microseconds, so
-        they continue to rise after a restart.
+    :ivar cursor: the sequence number of the last event. Counting starts at the current time in
+        microseconds, so the numbers keep rising after a restart.
     """
 
     def __init__(self) -> None:
@@ -54,13 +54,13 @@ class EventLog:
         self.cursor += 1
 
     def after(self, cursor: int) -> list[Event]:
-        """The events after a cursor, oldest first. The cursor 0 stands for the present."""
+        """Return the events with a sequence number above ``cursor``, oldest first; none for 0."""
         count = min(max(self.cursor - cursor, 0), EVENTS_KEPT) if cursor else 0
         return list(islice(reversed(self._events), count))[::-1]
 
 
 class Recorder:
-    """Records the events of a running server, from its creation until :meth:`stop`.
+    """Records a server's Raft messages and role changes, until :meth:`stop` is called.
 
     :param add: called with each event.
     """

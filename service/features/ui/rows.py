@@ -41,14 +41,14 @@ class Key(NamedTuple):
 
 
 class Folder(NamedTuple):
-    """A prefix that ends with a slash. ``keys`` is at most :data:`FOLDER_COUNT_MAX` + 1."""
+    """A prefix that ends with a slash. ``keys`` counts its keys, up to ``FOLDER_COUNT_MAX + 1``."""
 
     name: bytes
     keys: int
 
 
 class Page:
-    """Entries in byte order.
+    """One page of a listing of keys and folders, in byte order.
 
     :param limit: the maximum number of entries. Very long names make a page shorter.
     :ivar next: the key at which the next page starts; None if this is the last page.

@@ -50,12 +50,12 @@ JOURNAL_SECONDS = 1.0
 
 
 class Request(msgspec.Struct, frozen=True):
-    """A node's request to another member.
+    """A node's request for another member's status, Raft events and request statistics.
 
     :param name: the name of the sender. The response leaves out the messages to the sender, because
         the sender records them itself.
-    :param cursor: see :meth:`service.features.ui.raft_events.EventLog.after`.
-    :param first_step: the number of the first step of traffic that the sender needs.
+    :param cursor: the cursor of the previous response, to get only newer events; 0 at first.
+    :param first_step: the number of the first 5-second interval of statistics to return.
     """
 
     cluster_id: str
@@ -65,10 +65,10 @@ class Request(msgspec.Struct, frozen=True):
 
 
 class Response(msgspec.Struct, frozen=True):
-    """The response to a :class:`Request`.
+    """A member's status, Raft events and request statistics, in response to a poll.
 
     :param id: the id of the responding node.
-    :param traffic: always empty. Version 1.0 requires this field, and sends sums in it.
+    :param traffic: always empty. It exists only because nodes of version 1.0 require the field.
     """
 
     id: NodeId
@@ -96,14 +96,14 @@ class _Peer:
 
 
 class _Linger:
-    """Calls a function when :meth:`extend` has not been called for :data:`LINGER_SECONDS`."""
+    """An idle timer: calls ``end`` :data:`LINGER_SECONDS` after the last :meth:`extend`."""
 
     def __init__(self, end: Callable[[], None]) -> None:
         self._end = end
         self._timer: asyncio.TimerHandle | None = None
 
     def extend(self) -> None:
-        """Start the time again."""
+        """Restart the idle timer, so that it fires :data:`LINGER_SECONDS` from now."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_later(LINGER_SECONDS, self._end)
@@ -133,13 +133,13 @@ class Surveyor:
         return {"ui_watched": float(self._recorder is not None or bool(self._polls))}
 
     async def keep_journal(self) -> None:
-        """Note the changes of the cluster, until the task is cancelled."""
+        """Once a second, record changes of the leader, the members and their reachability."""
         while True:
             self._journal.record(self._view(), now_ms())
             await asyncio.sleep(JOURNAL_SECONDS)
 
     async def count(self, served: Served) -> None:
-        """Add the requests that a web worker has served."""
+        """Add a web worker's request statistics for one interval to this node's totals."""
         self._traffic[served.step] = served.traffic.plus(self._traffic.get(served.step, Traffic()))
         _drop_old(self._traffic)
 
@@ -159,7 +159,7 @@ class Surveyor:
 
     @ROUTE.handler
     def handle_peer(self, request: Request, _origin: Origin) -> Response:
-        """Respond to another member, and continue to record events."""
+        """Answer another member's poll with this node's status. Keep recording Raft events."""
         if request.cluster_id != self._node.cluster_id:
             raise ErrorResponse(409, "this node belongs to another cluster")
         self._record()
@@ -218,7 +218,7 @@ class Surveyor:
         return Survey(own, members, _total_traffic(list(known.values()), steps), *warnings, events)
 
     def _poll_only(self, members: list[Member]) -> None:
-        """Make sure that exactly these members are asked regularly."""
+        """Start polling the status of these members, and stop polling all others."""
         for member in self._polls.keys() - members:
             self._polls.pop(member).cancel()
         for member in members - self._polls.keys():
@@ -229,9 +229,9 @@ class Surveyor:
             self._polls[member].add_done_callback(first.cancel)
 
     async def _poll(self, member: Member, first: "asyncio.Future[None]") -> None:
-        """Ask a member again and again. One connection is used, because TLS handshakes are costly.
+        """Poll a member's status over one reused connection, until the task is cancelled.
 
-        :param first: completed after the first attempt.
+        :param first: a future that is resolved when the first poll has succeeded or failed.
         """
         peer = self._peers.setdefault(member.id, _Peer())
         peer.responds, peer.cursor = False, 0

@@ -35,8 +35,9 @@ class Text(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _Limits:
-    """Limits the checks of a worker. They have their own thread, so reads and transactions never
-    wait in line behind them.
+    """Limits how many syntax checks a web worker runs and queues.
+
+    The checks have their own thread, so reads and transactions never wait behind them.
     """
 
     def __init__(self, _shared: Services) -> None:

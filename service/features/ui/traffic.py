@@ -10,9 +10,7 @@ from service.ipc.client import AgentClient
 
 
 def report_traffic(requests: Requests, backend: AgentClient) -> None:
-    """Send this worker's request statistics to the agent after each busy interval.
-    Never returns.
-    """
+    """Send this worker's request statistics to the agent every 5 seconds. Never returns."""
     while True:
         step, passed_ms = divmod(now_ms(), STEP_MS)
         gevent.sleep((STEP_MS - passed_ms) / 1000)

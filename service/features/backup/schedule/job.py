@@ -1,5 +1,6 @@
-"""Runs one backup in a child process, whose memory is free again afterwards. If the store or the
-disk hangs, only this process waits.
+"""Runs one backup in a child process.
+
+So the backup's memory is freed afterwards, and a hanging destination can't block the node.
 """
 
 import asyncio
@@ -17,10 +18,10 @@ KILL_SECONDS = 2.0
 
 
 class Job(msgspec.Struct, frozen=True):
-    """What the child reads from its standard input, as JSON.
+    """The parameters of one backup. Its child process reads them from standard input, as JSON.
 
-    :param place: the setting ``backup_to``.
-    :param keep: the setting ``backup_keep``.
+    :param place: where to store the backup (the setting ``backup_to``).
+    :param keep: which old backups to keep (the setting ``backup_keep``).
     :param may_tell_secrets: whether the archive may contain the tokens.
     :param parent: the process id of the agent.
     """
@@ -34,10 +35,10 @@ class Job(msgspec.Struct, frozen=True):
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """What the child writes to its standard output, as JSON.
+    """The result of one backup. Its child process writes it to standard output, as JSON.
 
     :param name: the name of the new, verified backup; empty if there is none.
-    :param failure: what failed; empty if nothing did. Clients of the status can read this text.
+    :param failure: what failed; empty if nothing did. The node's status shows this text to clients.
     :param detail: more about the backup or the failure, only for the log. It can name a key.
     """
 
@@ -47,7 +48,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
 
 async def run(job: Job) -> Outcome:
-    """Run the child, and kill it if it takes too long or if the caller is cancelled."""
+    """Make a backup in a child process. Kill the process on a timeout or on cancellation."""
     pipe = asyncio.subprocess.PIPE
     try:
         child = await asyncio.create_subprocess_exec(

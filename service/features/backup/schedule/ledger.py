@@ -13,7 +13,7 @@ RESTORES_LEVEL = 5
 
 
 class Ledger(NamedTuple):
-    """The row of the table.
+    """The replicated status of the scheduled backups: the last good backup, and the failures.
 
     :param at_ms: when the last good backup began, in milliseconds since 1970. Without such a
         backup, the time of the first attempt; 0 before that.
@@ -31,7 +31,7 @@ class Ledger(NamedTuple):
 
 
 def read(connection: Connection) -> Ledger:
-    """Read the record, at any feature level."""
+    """Read the status of the scheduled backups; empty if the feature level has no such table."""
     if engine.level(connection) < LEVEL:
         return Ledger()
     row = connection.execute("SELECT at_ms, place, name, failure, failures FROM backups").fetchone()
@@ -39,12 +39,12 @@ def read(connection: Connection) -> Ledger:
 
 
 def store(connection: Connection, ledger: Ledger) -> None:
-    """Replace the record."""
+    """Store the status of the scheduled backups."""
     connection.execute("INSERT OR REPLACE INTO backups VALUES (1, ?, ?, ?, ?, ?)", ledger)
 
 
 def record_restore(connection: Connection, index: int) -> None:
-    """Forget the last good backup, because it has the data that a restore has replaced."""
+    """Record a restore's index, and forget the last good backup, so that a new one becomes due."""
     connection.execute("UPDATE backups SET place = '', name = ''")
     connection.execute("REPLACE INTO table_indexes VALUES ('restores', ?)", (index,))
 

@@ -13,7 +13,8 @@ def surplus(names: Iterable[str], new: Backup, keep: Keep) -> list[Backup]:
     """The backups to remove. The rule counts the days and weeks (in UTC) that have a backup, so
     neither a pause nor a jump of the clock makes many backups expire at once.
 
-    :param names: all files in the place. Only earlier backups of the same cluster are chosen.
+    :param names: the names of all files at the backup destination. Only earlier backups of this
+        cluster are removed.
     :param new: the backup that was just verified.
     """
     earlier = [one for one in backups_among(names) if one.cluster == new.cluster and one < new]

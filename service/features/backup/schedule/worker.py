@@ -34,7 +34,7 @@ RESERVE_BYTES = 64 * 1024 * 1024
 
 
 def back_up(job: Job) -> Outcome:
-    """Make one backup. Old backups are removed only after it has passed all checks."""
+    """Make and verify one backup. Only if this succeeds, remove the backups that have expired."""
     directory = Path(job.data_dir)
     try:
         place = place_at(job.place)
@@ -61,7 +61,7 @@ def back_up(job: Job) -> Outcome:
 
 
 def _remove_unfinished(place: Place, present: dict[str, int], cluster: str) -> None:
-    """Remove what a killed process of this cluster has left."""
+    """Delete the partial files that killed backups of this cluster have left at the destination."""
     for name in present:
         if name.startswith(f"kvorum-{cluster}-") and name.endswith(f".snap{PARTIAL}"):
             place.remove(name)
@@ -86,7 +86,7 @@ def _save(job: Job, archive: IO[bytes]) -> tuple[Backup, str]:
 
 
 def _check_room(connection: Connection, directory: Path) -> None:
-    """Refuse a backup that could fill the node's disk. At most two copies exist at a time."""
+    """Refuse the backup unless the node's disk has space for two temporary copies of the state."""
     pages, unused, page_bytes = (
         connection.execute(f"PRAGMA {name}").fetchone()[0]
         for name in ("page_count", "freelist_count", "page_size")
@@ -100,7 +100,7 @@ def _check_room(connection: Connection, directory: Path) -> None:
 
 
 def _store(place: Place, name: str, archive: IO[bytes]) -> None:
-    """Store the checked archive, and verify that the place returns the same bytes."""
+    """Copy the archive to the backup destination, then read it back and compare the checksums."""
     wanted = _digest(archive)
     archive.seek(0)
     place.store(name, archive)

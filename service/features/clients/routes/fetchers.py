@@ -1,7 +1,7 @@
-"""Tells the agent which clients wait for changes without reporting.
+"""Tells the agent about *fetchers*: clients that watch keys but send no status reports.
 
-The worker looks at its waiting requests once a second, so the requests themselves do no extra
-work. The agent remembers a client for 30 seconds, which covers the gaps between its queries.
+The web worker scans its open blocking queries and streams once a second, so these requests do no
+extra work. The agent remembers a client for 30 seconds, which covers the gaps between its queries.
 """
 
 from collections.abc import Iterator
@@ -43,7 +43,7 @@ class Fetchers:
         self._sent: dict[_Waiting, int] = {}
 
     def run(self) -> None:
-        """Call :meth:`look` regularly. Never returns."""
+        """Tell the agent once a second which clients are watching keys. Never returns."""
         while True:
             for _ in range(REPEAT_AFTER):
                 gevent.sleep(PAUSE_SECONDS)
@@ -51,7 +51,7 @@ class Fetchers:
             self._sent.clear()
 
     def look(self) -> None:
-        """Send the waiting clients that are new, or that have received a change."""
+        """Tell the agent about watching clients that are new, or whose index has changed."""
         news = [one for one in dict(self._waiting()).items() if self._sent.get(one[0]) != one[1]]
         self._sent.update(news)
         for start in range(0, len(news), BATCH_MAX):

@@ -129,10 +129,10 @@ class _Scope(NamedTuple):
 
 
 class _Listing:
-    """Selects what a token may learn about the clients that use some keys.
+    """Builds the response of ``GET /v1/clients``, limited to what the caller's token may see.
 
-    If the token may not read all prefixes of a process, the process is compared only with the keys
-    of the request. Its own index and its texts could tell of other keys, so they are left out.
+    A listed process may use prefixes that the caller can't read. Its state is then judged only by
+    the requested keys, and its reported index and messages are hidden.
     """
 
     def __init__(self, who: Authorizer, keys: Range, revisions: Revisions) -> None:
@@ -241,7 +241,7 @@ def _revision(instances: list[Instance], last_change: int) -> str:
 def _note(processes: list[Instance]) -> str:
     """Create a sentence such as "1 of 2 processes lost; the other is current".
 
-    :param processes: the worst one first.
+    :param processes: the processes of one instance, sorted with the worst state first.
     """
     processes = [
         msgspec.structs.replace(one, state=UNHEALTHY)

@@ -53,14 +53,14 @@ def put_report(process: str, body: Annotated[Report, _BODY]) -> JsonResponse[Rec
 
 
 class _Reports:
-    """Passes the reports that a worker receives to the agent."""
+    """Validates the status reports of client processes, and passes them to the agent in batches."""
 
     def __init__(self, shared: Services) -> None:
         self._shared = shared
         self._batches = Batches(self._pass_on, PAUSE_SECONDS)
 
     def put(self, id_: str, environ: Environ) -> ResponseTuple:
-        """Do the work of :func:`put_report` without Flask."""
+        """Handle ``PUT /v1/clients/ID`` on the fast path, which bypasses Flask."""
         try:
             return self.store(id_, _BODY.read(environ, Report), environ).response()
         except (RequestRefused, BackendError) as error:
@@ -95,7 +95,7 @@ class _Reports:
 
 
 def _authorize(shared: Services, environ: Environ, report: Report) -> Authorizer:
-    """Return the permissions of a client that may read all prefixes of its report."""
+    """Return the client's permissions. Refuse it unless it may read all prefixes in its report."""
     who = shared.permissions.local(environ)
     if _hidden(who, report) is not None:
         who = shared.permissions.fresh(environ)  # this node may not know a new permission yet

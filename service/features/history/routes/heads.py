@@ -105,8 +105,9 @@ _DELETED = (
 
 
 def _examined(connection: Connection, ranges: Sequence[Range]) -> tuple[list[Range], bytes | None]:
-    """Shorten ranges to :data:`EXAMINED_MAX` keys with history. Also return the first
-    key left out.
+    """Cut ``ranges`` off after :data:`EXAMINED_MAX` keys with history, to bound a search's work.
+
+    :returns: the shortened ranges, and the first key that was cut off (None if none was).
     """
     budget = EXAMINED_MAX
     for place, one in enumerate(ranges):

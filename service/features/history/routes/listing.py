@@ -97,7 +97,7 @@ def _start_of(part: Part, before: Part) -> str | None:
 
 
 def _parse_start(start: bytes) -> tuple[int, bytes]:
-    """Parse ``start``: the index at which a page begins, and the first key of this change."""
+    """Parse the page cursor ``INDEX[:KEY]``: the change, and the key within it, to resume at."""
     text = start or b"%d" % INDEX_MAX
     if (found := _START.fullmatch(text)) is None:
         raise Problem(400, f"start is {quote_start(text)}; expected the value of next")

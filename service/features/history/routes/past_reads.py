@@ -45,7 +45,7 @@ def _set_up(shared: Services) -> None:
 
 
 def get_at(shared: Services, key: bytes, params: Params, environ: Environ) -> LongResponse:
-    """Read a key or a prefix as it was, in Consul's format."""
+    """Handle ``GET /v1/kv/KEY?at=``: read a key or a prefix at a past index or time."""
     try:
         moment = Moment.parse("at", params.query["at"][0])
         if params.keys or params.recurse:
@@ -69,7 +69,7 @@ def _read_at(
     *,
     directory: Path,
 ) -> tuple[bytes | Spool | None, Headers]:
-    """Return the body, or None if there was no such key, and the headers that depend on it."""
+    """Read a key or prefix at a past moment. Return the body (None for a 404) and the headers."""
     many = params.keys or params.recurse
     if not (many or who.may(READ, "key", key)):
         raise denied(READ, "key", key)

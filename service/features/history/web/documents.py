@@ -94,12 +94,12 @@ def time_text(stamp_ms: int) -> str:
 
 
 def key_text(key: bytes, *, exact: bool) -> str:
-    """A key for a JSON document. For ``exact`` see :func:`service.api.http.responses.text`."""
+    """Encode a key as a JSON string. With ``exact``, bytes that are not UTF-8 are preserved."""
     return cast("str", msgspec.Raw(text(key, exact=exact)))
 
 
 def attribution(index: int, change: Change | None) -> Attribution:
-    """Describe who has made a change. For None, everything but the index is unknown."""
+    """Build the JSON fields for who made a change, when and why; blank if ``change`` is None."""
     if change is None:
         return Attribution(Index=index, Time=None, Actor=None, Author="", Address="", Reason="")
     found = Attribution(
@@ -118,7 +118,7 @@ def attribution(index: int, change: Change | None) -> Attribution:
 
 
 def difference(found: Difference, *, exact: bool) -> KeyDifference:
-    """Describe a key before and after."""
+    """Build the JSON object with a key's old and new value and flags."""
     made: dict[str, Any] = {"Key": key_text(found.key, exact=exact)}
     _add_content(made, "Old", "OldFlags", found.old)
     _add_content(made, "New", "NewFlags", found.new)
@@ -126,7 +126,7 @@ def difference(found: Difference, *, exact: bool) -> KeyDifference:
 
 
 def part(found: Part, *, exact: bool) -> ChangePart:
-    """Describe a part of a change."""
+    """Build the JSON object for a change, or for one page of a large change's keys."""
     made: dict[str, Any] = {
         **attribution(found.change.index, found.change),
         "Kind": found.change.kind,

@@ -16,10 +16,10 @@ BATCH_BYTES = 48 * 1024
 
 
 class Cursor(NamedTuple):
-    """The position of a stream.
+    """The position of a watch stream in the history.
 
     :param after: all changes up to this index were sent.
-    :param key: the first key of the next part, if the change ``after + 1`` was sent in part.
+    :param key: the key to resume at if the change ``after + 1`` was only partly sent.
     """
 
     after: int
@@ -27,9 +27,9 @@ class Cursor(NamedTuple):
 
 
 class Batch(NamedTuple):
-    """Encoded events, and the position after them.
+    """Encoded events for a watch stream, and the stream's position after them.
 
-    :param data: in a file if it is long, so that slow clients need no memory for it.
+    :param data: the events. Long data is in a temporary file, so that slow clients hold no memory.
     """
 
     data: bytes | Spool
@@ -81,7 +81,7 @@ def stored(data: bytes, directory: Path) -> bytes | Spool:
 
 
 def heartbeat(index: int) -> bytes:
-    """The event that tells a client its position. Browsers ignore an event without data."""
+    """Encode a heartbeat event, which tells a client that it has all changes up to ``index``."""
     return encode("heartbeat", {"Index": index}, index)
 
 

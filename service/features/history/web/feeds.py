@@ -46,8 +46,8 @@ _PARKED_SECONDS = 3600.0
 class Topic(NamedTuple):
     """What a stream shows. Streams with equal topics get the same bytes.
 
-    :param selection: its ranges are a tuple, so that the topic can be hashed.
-    :param exact: see :func:`service.api.http.responses.text`.
+    :param selection: the changes that the client may see. It must be hashable.
+    :param exact: whether the JSON preserves the bytes of keys that are not valid UTF-8.
     """
 
     prefixes: tuple[bytes, ...]
@@ -56,7 +56,7 @@ class Topic(NamedTuple):
 
     @classmethod
     def of(cls, who: Authorizer, prefixes: tuple[bytes, ...], *, exact: bool) -> "Topic":
-        """The topic of a client that asks for some prefixes, which are sorted and don't overlap."""
+        """Describe what a client may see below ``prefixes``, which must be sorted and disjoint."""
         parts = [select(who, prefix) for prefix in prefixes]
         ranges = tuple(one for part in parts for one in part.ranges)
         folders = tuple(one for part in parts for one in part.folders)
@@ -65,17 +65,20 @@ class Topic(NamedTuple):
 
 @dataclass(slots=True, eq=False, repr=False)
 class Stream:
-    """An open request. At any time, either its feed or its own greenlet may send.
+    """One client's open ``/v1/watch`` request.
+
+    A greenlet that is shared by similar streams sends the events. If the socket is full, the
+    request's own greenlet takes over.
 
     :param address: the address of the client.
     :param token: the client's secret; None if access control is off.
     :param may: the permissions at the last check. They contain the token's accessor.
-    :param cursor: the position after the last event. Its index is the last delivered one.
-    :param outlet: None if the web server has none. Then all events go through WSGI.
-    :param reports: whether the client says that it reports its state itself.
+    :param cursor: the position in the history up to which events were sent.
+    :param outlet: writes directly to the socket; None if all events must go through WSGI.
+    :param reports: whether the client also sends status reports to ``/v1/clients``.
     :param ended: ends the stream when it is set, or when it fails.
-    :param unsent: not None while the stream's own greenlet must send. It is empty if the outlet
-        has the data.
+    :param unsent: the data that the request's own greenlet must send; empty if ``outlet`` has
+        buffered it, and None if nothing is pending.
     """
 
     topic: Topic
@@ -97,7 +100,7 @@ class Stream:
         return False
 
     def drain(self) -> Iterator[bytes]:
-        """Wait until the client has taken the rest."""
+        """Finish sending the events that did not fit into the socket, or yield them for WSGI."""
         if self.outlet is not None:
             self.outlet.drain()
         elif self.unsent:
@@ -106,7 +109,7 @@ class Stream:
 
 
 class Feeds:
-    """The feeds of a worker."""
+    """A worker's open watch streams, grouped into one *feed* per set of visible changes."""
 
     def __init__(self, shared: Services) -> None:
         self._shared = shared
@@ -117,7 +120,7 @@ class Feeds:
         return [stream for feed in self._feeds.values() for stream in feed.streams]
 
     def serve(self, stream: Stream) -> Iterator[bytes]:
-        """Send changes to a stream until it ends. Yield the pieces that must go through WSGI.
+        """Send changes to a stream until it ends. Without direct socket access, yield the bytes.
 
         :raises Exception: the error with which the stream has ended.
         """
@@ -143,10 +146,10 @@ class Feeds:
 
 
 class _Feed:
-    """The streams of one topic; see :class:`service.api.reads.subscriptions.Feed`.
+    """Reads each change once, and sends it to all watch streams that show the same keys.
 
-    The *head* is the cursor of the streams that are up to date. A read for other streams ends at
-    the head, so that these streams join the rest even while changes keep coming.
+    The *head* is the position of the streams that are up to date. Lagging streams are served only
+    up to the head, so that they join the up-to-date ones even while changes keep coming.
     """
 
     def __init__(self, shared: Services, topic: Topic) -> None:
@@ -172,7 +175,7 @@ class _Feed:
         self._pause.interrupt()
 
     def resume(self, stream: Stream) -> None:
-        """Send further events to a stream. Never blocks."""
+        """Mark a watch stream as ready to receive more events. Never blocks."""
         self._ready.setdefault(stream.cursor, []).append(stream)
         if stream.cursor.after > self._head.after:
             self.wake()
@@ -245,14 +248,16 @@ class _Feed:
             self._head = head
 
     def _beat(self) -> None:
-        """Send the heartbeats, but none between the parts of a change."""
+        """Send a heartbeat to each ready stream, unless it is midway through a large change."""
         self._skip()
         self._dirty = self._dirty or self._offset is None
         for cursor in [one for one in self._ready if not one.key]:
             self._deliver(cursor, Batch(events.heartbeat(cursor.after), cursor))
 
     def _read(self, cursor: Cursor | None, until: int | None = None) -> Result | None:
-        """Read a batch in a thread. If the cursor is too old, end its streams and return None.
+        """Read the events after ``cursor`` from the history, in a thread.
+
+        If these events are no longer kept, end the streams at this position and return None.
 
         :param cursor: None to get only the position at the end of the history.
         :param until: the last index to read; None for the end of the history.
@@ -301,9 +306,7 @@ class _Feed:
             self._ready.setdefault(following, []).extend(still_ready)
 
     def _checker(self) -> Callable[[Stream], bool]:
-        """Return a function that checks a stream against an ACL that is at least as new as
-        everything that was read so far.
-        """
+        """Refresh the cached ACL, and return a test of whether a stream's rights are unchanged."""
         if self._access.permissions.enabled:
             self._access.resolver.resolve("")  # empties the resolver's cache if the ACL has changed
         return partial(self._is_allowed, {})

@@ -1,4 +1,4 @@
-"""How the views of all features read the history, and how they report its refusals."""
+"""Helpers with which HTTP handlers query the history, and turn its errors into responses."""
 
 import re
 from collections.abc import Callable, Hashable, Sequence
@@ -106,7 +106,7 @@ class Moment(NamedTuple):
         raise Problem(400, f"{name} is {quote_start(text)}; {expected}")
 
     def resolve(self, connection: Connection) -> int:
-        """Return the index.
+        """Convert this moment to an index. A time becomes the last change at or before it.
 
         :raises Problem: when the index is in the future.
         """
@@ -145,9 +145,9 @@ def read(
 ) -> tuple[Found, Headers]:
     """Read the history in a thread, with the permissions and the consistency of a request.
 
-    :param name: see :meth:`service.api.reads.queries.StateReads.in_transaction_as`.
+    :param name: identifies the query, so that identical concurrent reads can share one result.
     :returns: the result of ``query``, and the headers of the response.
-    :raises LevelTooLow: when the history has not begun yet.
+    :raises LevelTooLow: when the cluster's feature level has no history yet.
     """
     if params.index:
         raise Problem(400, "this request does not wait for changes; use GET /v1/watch")
@@ -181,8 +181,9 @@ def show(
 ) -> JsonResponse[Found]:
     """Respond to the current request with the JSON document that a query returns.
 
-    :param prefixes: the keys that the request asks for, if the result is filtered by the ACL.
-    :param name: see :func:`read`.
+    :param prefixes: the requested prefixes. If the token may not read all their keys, a header
+        marks the response as filtered.
+    :param name: identifies the query, so that identical concurrent reads can share one result.
     """
 
     def encoded(who: Authorizer, connection: Connection) -> JsonResponse[Found]:
@@ -205,7 +206,7 @@ def outcome(encoded: bytes) -> HistoryResult:
 
 
 def problem_of(refused: Refused) -> Problem:
-    """Put a refusal of the history into words."""
+    """Convert a ``Refused`` error of the history to an HTTP error with a readable message."""
     status, title, text = _REFUSALS[refused.kind]
     detail = text.format(keys=", ".join(map(quote_start, refused.keys)), index=refused.index)
     problem = Problem(ProblemType(refused.kind, status, title), detail)

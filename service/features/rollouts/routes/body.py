@@ -54,7 +54,7 @@ class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, re
 
 
 def command_of(asked: RolloutRequest, value_bytes_max: int) -> StartRollout:
-    """Convert a request. The command has no instances and no origin yet.
+    """Validate a request and convert it to a command. The caller adds the instances and the author.
 
     :raises Problem: when the request is invalid.
     """

@@ -161,7 +161,7 @@ def _withdraw(id_: int) -> Rollout:
 
 
 def _newest_withdrawn(rollouts: list[Rollout]) -> RolloutDocument:
-    """Show the newest of some rollouts that is withdrawn."""
+    """Describe the newest withdrawn rollout in the list. Raise a 409 error if none is withdrawn."""
     if not (withdrawn := [one for one in rollouts if one.state == WITHDRAWN]):
         raise _too_late(rollouts[-1])
     return documents.describe(withdrawn[-1])
@@ -170,7 +170,7 @@ def _newest_withdrawn(rollouts: list[Rollout]) -> RolloutDocument:
 def _propose(id_: int, command: Callable[[str], EndRollout | PromoteRollout]) -> Rollout:
     """Replicate a command unless the rollout has ended, and return the rollout afterwards.
 
-    :param command: gets the accessor of the request's token.
+    :param command: creates the command, given the accessor of the request's token.
     """
     found, actor, is_paced = queries.read_fresh(partial(_check_writer, id_))
     if not found.is_active:

@@ -31,9 +31,9 @@ def _set_up(shared: Services) -> None:
 
 
 class _Offer(NamedTuple):
-    """An active rollout.
+    """What a worker tells client processes about one active rollout.
 
-    :param chosen: the ids of the instances that shall run its candidate; at level 4 their names.
+    :param chosen: the ids of the instances that must try the change; names at feature level 4.
     """
 
     id: str

@@ -35,7 +35,7 @@ _KINDS = {
 
 
 def problem_of(refused: Refused, more: str = "") -> Problem:
-    """Put a refusal of a rollout or of the history into words.
+    """Convert a ``Refused`` error of a rollout or of the history to an HTTP error.
 
     :param more: a sentence that is added to the usual text of a rollout's refusal.
     """

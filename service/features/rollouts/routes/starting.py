@@ -132,9 +132,9 @@ class _Planned(NamedTuple):
     """The command that starts a rollout, with the details that a dry run shows.
 
     :param keys: the values that differ from the stored ones.
-    :param expiring: see :func:`service.features.rollouts.plan.expiring`.
+    :param expiring: the keys that keep their values, but lose their TTLs.
     :param reversals: the trial changes of other rollouts that this request would undo.
-    :param untried: the number of clients that get no trial.
+    :param untried: the number of affected clients that can't try the change before it is written.
     """
 
     command: StartRollout
@@ -148,9 +148,9 @@ class _Planned(NamedTuple):
 
 
 class _Planner:
-    """Completes the command of a request from the state and the reports.
+    """Plans a requested rollout: finds the keys that change, and the first instance to try them.
 
-    :ivar last: the command after the last check.
+    :ivar last: the planned command from the most recent call of :meth:`check`.
     """
 
     def __init__(self, command: StartRollout, *, prune: bool, dry_run: bool) -> None:
@@ -184,7 +184,7 @@ class _Planner:
         return Passed(planned.checks, warning_headers(planned.warnings), planned.command)
 
     def read(self, query: Callable[[Connection], Found]) -> Found:
-        """Collect the reports if they are needed, and run a query on an up-to-date state."""
+        """Run a query on an up-to-date state. For a staged rollout, first fetch client reports."""
 
         def permitted(who: Authorizer, connection: Connection) -> Found:
             self.check_permission(who)
@@ -267,9 +267,7 @@ class _Planner:
         return found
 
     def _members(self, connection: Connection, users: audience.Audience) -> list[Witness]:
-        """Return the running instances that use the changed keys. Their times are
-        relative to now.
-        """
+        """Return the running application instances that use the changed keys."""
         now_ms = time.time_ns() // 10**6
         rollout = plan.started(self.command, past.now(connection) + 1, now_ms, 1)
         fleet = Fleet(audience.background(connection, rollout, self._cluster, 0, now_ms), (), 0)
@@ -301,7 +299,7 @@ class _Planner:
 
 
 def _check_share(who: Authorizer, connection: Connection, prefix: bytes) -> None:
-    """Refuse a new rollout if the token already has its share of the active rollouts.
+    """Refuse a new rollout if the token has used up its quota of active rollouts.
 
     Rollouts with an overlapping prefix are not counted, because they can't run beside the new one.
     """
@@ -314,7 +312,7 @@ def _check_share(who: Authorizer, connection: Connection, prefix: bytes) -> None
 def _with_first_instance(
     connection: Connection, command: StartRollout, members: list[Witness]
 ) -> StartRollout:
-    """Choose the instance with which a rollout begins, if any is healthy and free."""
+    """Add the first instance to try the change, if one is healthy and in no other trial."""
     others = (one for one in rows.active(connection) if one.id not in command.withdraws)
     busy = plan.busy(connection, others)
     if not (free := [one for one in members if one.id not in busy and one.can_begin(0)]):

@@ -162,7 +162,7 @@ def _propose(command: SetSchema) -> tuple[HistoryResult, Headers]:
 
 
 def _admit(who: Authorizer, prefix: bytes, schema: bytes) -> None:
-    """Refuse a schema that can't be used, or that exceeds the token's share."""
+    """Refuse a schema that is invalid, or that would exceed the token's quota of schemas."""
     if mistake := checker().run(who.accessor, partial(checking.mistake, schema)):
         raise Problem(400, f"the schema can't be used: {mistake}")
     bound = services().access.reads.in_transaction(rows.checks, Freshness(fresh=True)).prefixes

@@ -1,4 +1,4 @@
-"""Checks the values of writes, and of an editor that asks before it writes."""
+"""Validates values against schemas: on each write, and on request (``POST /v1/schemas/check``)."""
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
@@ -46,14 +46,14 @@ blueprint = NativeBlueprint(__name__)
 
 
 class Checker:
-    """Runs checks in its own threads, of which each token gets only one."""
+    """Runs schema checks in a thread pool. Each token can use only one thread at a time."""
 
     def __init__(self, shared: Services) -> None:
         self._reads = shared.access.reads
         self._pool: ThreadPool | None = None
 
     def run(self, accessor: str, work: Callable[[], _Result]) -> _Result:
-        """Call a function in one of the threads, for the token with this accessor."""
+        """Run a schema check in the thread pool, after the token's earlier checks have ended."""
         if self._pool is None:
             self._pool = ThreadPool(THREADS)
         with shares.turn(accessor, "checks"):
@@ -105,7 +105,7 @@ def _newly_doubled(connection: Connection, rules: Rules, command: Write) -> Iter
 
 
 def checker() -> Checker:
-    """The checker of the current request's worker."""
+    """Return the object that runs this web worker's schema checks."""
     return services().instance(Checker)
 
 
