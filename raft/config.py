@@ -16,7 +16,7 @@ MIB = 1024 * KIB
 
 
 class Setting(NamedTuple):
-    """A setting. ``minimum`` and ``maximum`` are inclusive."""
+    """Describes one setting of :class:`RaftConfig`. ``minimum`` and ``maximum`` are inclusive."""
 
     name: str
     unit: str
@@ -27,7 +27,9 @@ class Setting(NamedTuple):
 
     @property
     def rule(self) -> str:
-        """How the value must relate to other settings; empty if it is independent."""
+        """A text that says how this setting must relate to other settings; empty if it is
+        independent.
+        """
         return "; ".join(f"must {how} {other}" for name, how, other in RULES if name == self.name)
 
 
@@ -177,7 +179,7 @@ class RaftConfig:
 
     @property
     def stall_ticks(self) -> int:
-        """The setting ``disk_stall_ms`` in ticks.
+        """The setting ``disk_stall_ms``, converted to ticks.
 
         A leader gives up its leadership if its disk or its followers stall writes for this long.
         """

@@ -77,7 +77,7 @@ def recover_cluster(
         members must start with empty stores, and with ids that were never used.
     :param leave_out: indexes of entries that must not be applied. These entries are replaced with
         no-ops.
-    :param records: named records to write in the same step.
+    :param records: the application's (name, value) pairs, stored together with the changed log.
     :returns: the index and the term at which the new configuration begins.
     :raises ChangeRefused: when the configuration has no voter or is joint, when an entry of
         ``leave_out`` is not in the log or is applied already, or when the log has already reached
@@ -131,7 +131,7 @@ def restore_cluster(
     :param read: a function that returns the next bytes of the state. Its argument is the largest
         number of bytes to return. At the end of the state, the result is empty. The state machine's
         ``restore`` must accept these bytes.
-    :param records: named records to write in the same step as the beginning of the log.
+    :param records: the application's (name, value) pairs, stored together with the new log.
     :raises ChangeRefused: when the configuration has no voter or is joint, when the index or the
         term is out of range, or when the stores are not empty. In all these cases, nothing has
         changed.
@@ -163,7 +163,9 @@ def _begin(
     write: Write,
     records: Records,
 ) -> None:
-    """Store the state as a snapshot, and then begin an empty log after the snapshot."""
+    """Store the bytes from ``write`` as a snapshot at ``boundary``, and begin an empty
+    log there.
+    """
     sink = snapshot_store.create(boundary)
     try:
         write(sink.write)
@@ -175,8 +177,8 @@ def _begin(
 
 
 def _memory(term: int, commit: int) -> tuple[HardState, tuple[str, bytes]]:
-    """The hard state and the positions of a node at the beginning of a new cluster. There is no
-    vote, and no member has a position.
+    """Return what a node stores at the beginning of a new cluster: a hard state without a vote, and
+    an empty record of the log positions that the members have acknowledged.
 
     The positions of the old cluster must be removed. Otherwise, such a position could be beyond the
     end of the new log. The node would then stop, because it would assume that its disk contains an

@@ -93,7 +93,8 @@ def answer_vote(state: State, message: VoteRequest) -> None:
 def own_vote_durable(state: State, number: int) -> None:
     """Count a candidate's vote for itself once the vote is durable.
 
-    :param number: the number of the last :class:`~raft.core.ready.Ready` whose writes are durable.
+    :param number: the sequence number of the last batch of disk writes
+        (:class:`~raft.core.ready.Ready`) that is durable.
     """
     if (
         state.role is Role.CANDIDATE

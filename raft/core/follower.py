@@ -33,8 +33,8 @@ def tick(state: State) -> None:
 
 
 def check_append(message: AppendRequest) -> None:
-    """Check that all configurations in the message can be decoded. This check comes before all
-    other steps, so that an invalid message changes nothing.
+    """Check that all membership entries in an append request can be decoded. Call this before
+    handling the request, so that an invalid request changes nothing.
 
     :raises MalformedMessage: when a configuration is invalid.
     """

@@ -97,8 +97,8 @@ def on_rejected(state: State, message: AppendRejected) -> None:
 
 
 def on_heartbeat_response(state: State, message: HeartbeatResponse) -> None:
-    """Handle a follower's response to a round of heartbeats. The response helps to confirm reads,
-    and shows that the follower is reachable.
+    """Handle a follower's response to a heartbeat. The response shows that the follower is
+    reachable, and counts toward the quorum that waiting linearizable reads need.
     """
     progress = _contact(state, message.sender)
     if progress is None:
@@ -157,8 +157,8 @@ def change(state: State, wanted: Change, context: int, seen: int | None) -> None
     :param seen: the index of the configuration that the caller last read. If another configuration
         is in force, the change is refused. None turns this check off.
     :raises ChangeRefused: when the change is invalid, when the leader is transferring its
-        leadership, or when the leader has not committed an entry of its own term yet. The rule
-        about the leader's own term was added to Raft in 2015, to correct an error.
+        leadership, or when the leader has not committed an entry of its own term yet. Without the
+        last rule, changes by two successive leaders could create quorums that do not overlap.
     :raises ChangePending: while another change is not yet applied.
     :raises ChangeOutdated: when ``seen`` is not the index of the configuration in force.
     :raises InsideJointChange: when a joint change is in progress and the change is not
@@ -206,7 +206,7 @@ def transfer(state: State, target: NodeId) -> None:
 
 
 def unreachable(state: State, peer: NodeId) -> None:
-    """Find out again which entries a peer has, because messages to the peer were lost."""
+    """Handle the loss of messages to a peer: go back to probing which entries the peer has."""
     progress = state.progress.get(peer)
     if progress is not None and progress.state is ProgressState.REPLICATE:
         state.serve(progress, ProgressState.PROBE)

@@ -35,7 +35,7 @@ INDEX_JUMP_MAX = 2**48
 class RaftLog:
     """The log of one node in memory: all entries since the last compaction.
 
-    :param boundary: where the log begins.
+    :param boundary: the last compacted entry, after which the log begins.
     :param entries: the entries after the boundary, as loaded from the disk. They are durable.
     :param commit: the commit index, as loaded from the disk. If the log ends before this index, the
         index of the last entry is used instead.
@@ -71,17 +71,17 @@ class RaftLog:
 
     @property
     def last_index(self) -> int:
-        """The index of the last entry, or of the boundary if the log is empty."""
+        """The index of the last entry. For an empty log, the index of the last compacted entry."""
         return self.boundary.index + len(self._entries)
 
     @property
     def last_term(self) -> int:
-        """The term of the last entry, or of the boundary if the log is empty."""
+        """The term of the last entry. For an empty log, the term of the last compacted entry."""
         return self._entries[-1].term if self._entries else self.boundary.term
 
     def term_at(self, index: int) -> int | None:
-        """The term of the entry at ``index``. The result is None if this entry is before the
-        boundary, or does not exist yet.
+        """The term of the entry at ``index``. None if the entry does not exist yet, or is older
+        than the last compacted entry.
         """
         if index == self.boundary.index:
             return self.boundary.term
@@ -95,9 +95,9 @@ class RaftLog:
         return self.term_at(index) == term
 
     def check_agrees(self, index: int, term: int, holder: str) -> None:
-        """Check that an entry of another log fits the committed entries of this log. The entry must
-        be committed, or belong to the log of the current leader. Such an entry always fits, unless
-        disks have lost acknowledged entries (paper, section 5.4).
+        """Check that another node's entry, given by ``index`` and ``term``, does not contradict the
+        committed entries of this log. The other entry must be committed, or belong to the current
+        leader. A contradiction then means that disks have lost data (paper, section 5.4).
 
         :param holder: the id of the node that has the entry.
         :raises LogDiverged: when the two logs can't have the same committed entries.
@@ -221,8 +221,8 @@ class RaftLog:
     def take_unwritten(self, number: int) -> tuple[Entry, ...]:
         """Return the entries that must be written to the disk. Each entry is returned only once.
 
-        :param number: the number of the :class:`~raft.core.ready.Ready` that will contain the
-            entries.
+        :param number: the sequence number of the batch of work (:class:`~raft.core.ready.Ready`)
+            that will contain the entries.
         """
         if self.handed == self.last_index:
             return ()
@@ -232,7 +232,8 @@ class RaftLog:
         return entries
 
     def written(self, number: int) -> None:
-        """Record that the entries of every Ready up to ``number`` are durable.
+        """Record that all disk writes up to the sequence number ``number`` are durable. Each write
+        got its number in :meth:`take_unwritten`.
 
         An entry that was replaced while it was being written does not count as durable.
         """
@@ -270,8 +271,8 @@ class RaftLog:
         self.boundary = boundary
 
     def reset(self, boundary: Boundary) -> None:
-        """Remove all entries, because a snapshot replaces them. The driver receives no further
-        entries until it has installed the snapshot.
+        """Remove all entries, because a snapshot up to ``boundary`` replaces them. No later entries
+        are applied until the snapshot is installed.
         """
         self._entries.clear()
         self._writes.clear()
@@ -281,9 +282,7 @@ class RaftLog:
         self.durable = self.applying = boundary.index
 
     def installed(self) -> None:
-        """Record that the state machine has loaded the snapshot. Before this call, the driver may
-        still report that older entries were applied.
-        """
+        """Record that the state machine has loaded the snapshot that has replaced the log."""
         self.applied = self.boundary.index
 
     def _truncate(self, index: int) -> None:

@@ -64,7 +64,7 @@ Step = AddLearner | AddVoter | Demote | Remove | Relocate
 
 @dataclass(frozen=True, slots=True)
 class JointChange:
-    """Several steps at once, through a joint configuration (paper, section 6).
+    """A change of several members at once, through joint consensus (paper, section 6).
 
     :param leaves_by_itself: whether the leader ends the joint change as soon as the joint
         configuration is committed. Otherwise, the joint change lasts until a caller requests
@@ -108,7 +108,9 @@ def new_voters(configuration: Configuration, change: Change) -> tuple[Member, ..
 
 
 def promotion_of(configuration: Configuration, promotion: Promotion) -> Change:
-    """The membership change that carries out a promotion."""
+    """Return the membership change that turns a learner into a voter. If the learner is meant to
+    replace a member, the same change removes that member.
+    """
     member = next(member for member in configuration.learners if member.id == promotion.learner)
     if promotion.replaces is None:
         return AddVoter(member)
@@ -215,7 +217,7 @@ def _removed(configuration: Configuration, node: NodeId) -> Configuration:
 
 
 def _without(configuration: Configuration, node: NodeId) -> Configuration:
-    """The configuration after a node was deleted from the voters, learners and promotions."""
+    """Return the configuration without ``node`` as a voter, a learner or a future voter."""
     return replace(
         configuration,
         voters=tuple(member for member in configuration.voters if member.id != node),
@@ -316,8 +318,8 @@ def _are_of(promotions: Sequence[Promotion], learners: set[NodeId]) -> bool:
 
 
 class ConfigurationTrail:
-    """The configuration at the log's boundary and all later configurations in the log. The last one
-    is in force.
+    """The history of the cluster's membership: the configuration at the last compacted entry, and
+    all later configurations in the log. The last one is in force.
     """
 
     def __init__(self, boundary: Boundary, entries: tuple[Entry, ...]) -> None:
@@ -332,7 +334,7 @@ class ConfigurationTrail:
     @property
     def current_index(self) -> int:
         """The index of the entry that contains the configuration in force. If no entry in the log
-        contains a configuration, the result is the index of the boundary.
+        contains a configuration, the result is the index of the last compacted entry.
         """
         return self._trail[-1][0]
 
@@ -361,7 +363,9 @@ class ConfigurationTrail:
         return undone
 
     def at(self, index: int) -> Configuration:
-        """The configuration in force at ``index``. ``index`` must not be below the boundary."""
+        """The configuration in force at ``index``, which must not precede the last
+        compacted entry.
+        """
         return next(
             configuration for since, configuration in reversed(self._trail) if since <= index
         )

@@ -299,7 +299,8 @@ class ReadIndexResponse(_Base):
 @dataclass(frozen=True, slots=True)
 class PositionNotice(_Base):
     """Tells the recipient how much of the log each member has acknowledged. Every member stores
-    this information, so that it is not lost together with the leader.
+    this information, so that it can tell a restarted node whether that node's disk has lost
+    entries.
 
     :sent by: leader
     :acted on by: follower, pre-candidate, candidate
@@ -338,12 +339,11 @@ class PositionResponse(_Base):
     """The response to a :class:`PositionRequest`: how much of the log the recipient had
     acknowledged, as far as the sender knows.
 
-    :param position_term: the term of the :class:`~raft.core.model.Position`; 0 when the sender
-        remembers no position.
-    :param position_index: the index of the position; 0 when the sender remembers no position.
+    :param position_term: the term of the recipient's last acknowledgement; 0 if unknown.
+    :param position_index: the last index that the recipient had acknowledged; 0 if unknown.
     :param commit_index: the index of an entry that the sender knows to be committed. The recipient
         compares this entry with its own log. The index is 0 if the sender names no entry.
-    :param commit_term: the term of this entry.
+    :param commit_term: the term of the entry at ``commit_index``.
     :sent by: every role
     :acted on by: every role
     :after: nothing

@@ -35,11 +35,11 @@ from raft.errors import InvariantViolation, NotLeader
 
 
 class RaftNode:
-    """One member of a cluster.
+    """The Raft algorithm for one member of a cluster, without any I/O.
 
     :param node_id: the id of the node. A node that has lost its data must get a new id.
     :param config: the settings.
-    :param boundary: where the log begins, as loaded from the disk.
+    :param boundary: the last compacted entry, as loaded from the disk.
     :param entries: the log after the boundary, as loaded from the disk.
     :param hard_state: the term, vote and commit index, as loaded from the disk.
     :param applied: the index of the last entry that the state machine has applied.
@@ -129,12 +129,12 @@ class RaftNode:
 
     @property
     def log_boundary(self) -> Boundary:
-        """The boundary of the log. All entries up to this boundary are compacted."""
+        """The index, term and cluster configuration of the last compacted log entry."""
         return self.state.log.boundary
 
     @property
     def log_bytes(self) -> int:
-        """The size of the log's entries, as :func:`raft.core.model.weight_of` counts it."""
+        """The size of the log's entries in bytes, including a fixed overhead for each entry."""
         return self.state.log.bytes
 
     @property
@@ -149,7 +149,7 @@ class RaftNode:
 
     @property
     def installing(self) -> Boundary | None:
-        """The boundary of the snapshot that is being installed, or None."""
+        """The last index, term and configuration of the snapshot being installed, or None."""
         return self.state.installing
 
     @property
@@ -192,7 +192,7 @@ class RaftNode:
         return self.state.log.tail_begin(entries_max, bytes_max)
 
     def configuration_at(self, index: int) -> Configuration:
-        """The membership in force at ``index``, which must not be below the log's boundary."""
+        """The membership in force at ``index``, which must not precede the last compacted entry."""
         return self.state.trail.at(index)
 
     @property
@@ -200,8 +200,7 @@ class RaftNode:
         """The number of the last round of heartbeats that this leader has begun. In each term, the
         first round has the number 1. The result is 0 on a node that does not lead.
 
-        If the driver has not received the heartbeats of this round yet, the next Ready contains
-        them.
+        The heartbeats of this round may not have been sent yet.
         """
         return self.state.reads.round if self.state.role is Role.LEADER else 0
 
@@ -285,8 +284,8 @@ class RaftNode:
         )
 
     def read(self, context: int) -> None:
-        """Ask for an index at which a linearizable read may be served. ``Ready.reads`` will contain
-        the answer.
+        """Ask for an index at which a linearizable read may be served. A later result of
+        :meth:`ready` has the answer in ``reads``, under the request id ``context``.
 
         :raises NotLeader: when no leader is known.
         """
@@ -329,7 +328,7 @@ class RaftNode:
             elections.become_follower(self.state, self.state.term, None, reason)
 
     def ready(self) -> Ready | None:
-        """Take the work that the driver must do now; see :mod:`raft.core.ready`.
+        """Take the pending work (a Ready): data to write, messages to send and entries to apply.
 
         :returns: the next Ready, or None if there is nothing to do. A Ready may contain only a part
             of the committed entries. So after a Ready with committed entries, call this method
@@ -362,7 +361,7 @@ class RaftNode:
         )
 
     def advance(self, number: int) -> None:
-        """Record that the data of every Ready up to ``number`` are durable."""
+        """Record that all results of :meth:`ready` up to sequence number ``number`` are on disk."""
         state = self.state
         if (
             state.installing is not None
@@ -381,8 +380,8 @@ class RaftNode:
         self.state.log.applied_to(index)
 
     def boundary_at(self, index: int) -> Boundary:
-        """The boundary for a snapshot at ``index``. The entry at ``index`` must already be applied,
-        and must not be compacted yet.
+        """Return the index, term and configuration that label a snapshot taken at ``index``. The
+        entry at ``index`` must already be applied, and must not be compacted yet.
         """
         term = self.state.log.term_at(index)
         if term is None or index > self.state.log.applied:
@@ -426,7 +425,7 @@ class RaftNode:
         invariants.check(self.state)
 
     def _has_work(self) -> bool:
-        """Whether the driver has anything to write, to apply or to install."""
+        """Whether any data wait to be written or applied, or a snapshot waits to be installed."""
         state = self.state
         return (
             state.must_save
@@ -458,8 +457,8 @@ class RaftNode:
 
     @property
     def _positions_due(self) -> bool:
-        """Whether the members' positions must be written to the disk now: they have changed since
-        they were last written, and at least one election timeout has passed since then.
+        """Whether it is time to save how much of the log each member has acknowledged: these values
+        have changed, and they were last saved at least one election timeout ago.
         """
         changes, tick = self.state.saved_positions
         return (

@@ -9,8 +9,8 @@ other members. A node that starts asks the others for its own position before it
 cluster (:mod:`raft.core.startup`).
 
 The leader sends the positions to all members together with its heartbeats. Each node writes the
-positions to its disk from time to time. A crash can destroy the newest positions. If another member
-has lost its newest entries, this loss may then remain undetected. There is no other risk.
+positions to its disk from time to time. So a crash can lose the newest positions. At worst, another
+member's loss of its newest entries then remains undetected.
 """
 
 import json
@@ -21,7 +21,7 @@ from raft.errors import MalformedMessage
 
 
 class Positions:
-    """The latest known position of each member.
+    """Each member's position: the last term and log index that it is known to have acknowledged.
 
     :param saved: the positions that were on the disk at the start.
     :ivar changes: the number of changes so far. A caller that writes or sends the positions
@@ -34,25 +34,25 @@ class Positions:
         self.changes = 0
 
     def of(self, node: NodeId) -> Position | None:
-        """The last known position of a member."""
+        """The last term and log index that ``node`` is known to have acknowledged."""
         return self._known.get(node)
 
     def note(self, position: Position) -> None:
-        """Remember a position, unless a later position of the same member is known."""
+        """Remember how much of the log a member has acknowledged, unless a later value is known."""
         known = self._known.get(position.node)
         if known is None or (position.term, position.index) > (known.term, known.index):
             self._known[position.node] = position
             self.changes += 1
 
     def forget_others(self, members: Iterable[NodeId]) -> None:
-        """Keep only the positions of ``members``. The positions of removed members are not needed
-        any more, because the ids of removed members are never used again.
+        """Forget the acknowledged log positions of all nodes that are not in ``members``. This is
+        safe, because the ids of removed members are never used again.
         """
         kept = set(members)
         self._known = {node: position for node, position in self._known.items() if node in kept}
 
     def all(self) -> tuple[Position, ...]:
-        """Every position, ordered by member."""
+        """The last acknowledged log position of every member, ordered by the member's id."""
         return tuple(self._known[node] for node in sorted(self._known))
 
 
@@ -62,7 +62,7 @@ def encode_positions(positions: tuple[Position, ...]) -> bytes:
 
 
 def decode_positions(data: bytes) -> tuple[Position, ...]:
-    """Decode positions from the record on disk.
+    """Decode the stored bytes that say how much of the log each member has acknowledged.
 
     :raises MalformedMessage: when the bytes are not valid positions.
     """

@@ -145,21 +145,21 @@ class Progress:
             self._round_target, self._round_since = last_index, tick
 
     def has_caught_up(self, tick: int, ticks_max: int) -> bool:
-        """Whether the last round took at most ``ticks_max`` ticks, and the current round has not
-        exceeded this limit yet.
+        """Whether the follower lags at most ``ticks_max`` ticks behind the leader's log. The lag is
+        the time that the follower needs to reach an index after the leader; see :meth:`time_round`.
         """
         return self._round_in_time and tick - self._round_since <= ticks_max
 
     def become_probe(self) -> None:
-        """From now on, send only one append at a time, beginning after ``match``, until the logs
-        agree.
+        """From now on, send the follower only one append at a time, until the last entry that both
+        logs share is found. Begin after the last acknowledged index.
         """
         self._enter(ProgressState.PROBE)
         self.next = self.match + 1
 
     def become_replicate(self) -> None:
-        """From now on, send appends without waiting for responses, because the logs agree up to
-        ``match``.
+        """From now on, send the follower appends without waiting for responses, because the last
+        entry that both logs share is known.
         """
         self._enter(ProgressState.REPLICATE)
         self.next = self.match + 1

@@ -25,7 +25,7 @@ def majority(voters: int) -> int:
 
 
 def agreed(voters: Sequence[str], value: Callable[[str], int]) -> int:
-    """The highest number that a majority of the voters has reached.
+    """The highest ``n`` for which a majority of the voters has ``value(voter) >= n``.
 
     :param value: a function that returns the number that a voter has reached, for example the last
         index that the voter has acknowledged.
@@ -39,8 +39,8 @@ def agreed(voters: Sequence[str], value: Callable[[str], int]) -> int:
 def jointly_agreed(
     incoming: Sequence[str], outgoing: Sequence[str], value: Callable[[str], int]
 ) -> int:
-    """The highest number that a majority of the incoming voters and a majority of the outgoing
-    voters have reached (paper, section 6).
+    """The highest ``n`` for which a majority of the new (incoming) voters and a majority of the old
+    (outgoing) voters have ``value(voter) >= n`` (paper, section 6).
     """
     return min(agreed(incoming, value), agreed(outgoing, value))
 

@@ -17,8 +17,8 @@ from raft.core.model import NodeId
 
 @dataclass(frozen=True, slots=True)
 class PendingRead:
-    """A read that waits for confirmation. ``origin`` is the node that requested the read, and
-    ``context`` is the number by which this node identifies the read.
+    """A linearizable read that waits until a quorum confirms the leader. ``origin`` is the node
+    that requested the read, and ``context`` is the id that ``origin`` gave to the request.
     """
 
     origin: NodeId
@@ -27,8 +27,8 @@ class PendingRead:
 
 @dataclass(frozen=True, slots=True)
 class ReadRound:
-    """Reads that wait for the same round. ``index`` is the commit index at the beginning of the
-    round.
+    """Linearizable reads that wait for a quorum to answer the same round of heartbeats. ``index``
+    is the commit index at the beginning of the round.
     """
 
     round: int
@@ -52,17 +52,17 @@ class ReadQueue:
 
     @property
     def wants_round(self) -> bool:
-        """Whether a new round should begin now: reads are waiting, and all earlier rounds with
-        reads are confirmed.
+        """Whether the leader should begin a round of heartbeats now: new reads are waiting, and no
+        earlier reads still wait for the answers to their heartbeats.
         """
         return bool(self._waiting) and not self._rounds
 
     def add(self, read: PendingRead) -> None:
-        """Add a read, which waits for the next round."""
+        """Queue a linearizable read until the next round of heartbeats confirms the leader."""
         self._waiting.append(read)
 
     def begin_round(self, commit: int, *, take_reads: bool) -> int:
-        """Begin a round.
+        """Record that the leader begins a round of heartbeats, which can confirm waiting reads.
 
         :param commit: the current commit index.
         :param take_reads: whether the waiting reads join this round. Pass False until the leader
@@ -76,7 +76,7 @@ class ReadQueue:
         return self.round
 
     def confirm(self, round_: int) -> list[ReadRound]:
-        """Record that a quorum has answered ``round_`` or a later round.
+        """Record that a quorum has answered the heartbeats numbered ``round_``, or later ones.
 
         :returns: the rounds whose reads may now be served.
         """

@@ -116,9 +116,10 @@ def _check_plausible(state: State, message: Message) -> None:
 
 
 def admit_later_term(state: State, message: Message) -> bool:
-    """Adopt the later term of a message, with two exceptions. Neither a pre-vote request nor a
-    granted pre-vote changes the term. A node that hears from a leader ignores a candidate's request
-    for a vote, unless the leader has chosen the candidate as its successor.
+    """Adopt the term of a message that is ahead of this node's term, with two exceptions. First,
+    pre-vote requests and granted pre-votes never change the term. Second, a node that still hears
+    from a leader ignores vote requests, unless the leader has chosen the candidate as its
+    successor.
 
     :returns: whether this node must handle the message.
     """

@@ -104,8 +104,8 @@ def broadcast_heartbeat(state: State) -> None:
 
 
 def confirm_reads(state: State) -> None:
-    """Serve the reads that are confirmed now. A read is confirmed when a quorum has answered its
-    round of heartbeats.
+    """Answer the waiting linearizable reads for which a quorum has confirmed this leader, by
+    responding to heartbeats that were sent after the read arrived.
     """
 
     def reached(peer: NodeId) -> int:

@@ -26,8 +26,8 @@ longest log, so it would win again.
 
 
 def tick(state: State) -> None:
-    """Count one tick of a leader. After a stall of ``disk_stall_ms``, transfer the leadership. Step
-    down if the transfer fails, for example because the successor can't get the last entries.
+    """Check once per tick whether a leader's writes make progress. If they have been stuck for
+    ``disk_stall_ms``, transfer the leadership. Step down if the transfer fails.
     """
     if state.role is not Role.LEADER:
         return
@@ -66,7 +66,7 @@ def _successor(state: State) -> Progress | None:
     """Choose the voter that should replace a stalled leader: the one with the longest log.
 
     Followers that do not respond are left out. So are followers that are receiving a snapshot,
-    because a new leader would restart the transfer.
+    because a new leader would have to send the snapshot from the beginning.
 
     :returns: None if the remaining followers are not a quorum. This node then stays the leader, so
         that reads continue.

@@ -41,8 +41,8 @@ SKIPPED_TERMS_MIN, SKIPPED_TERMS_MAX = 16, 272
 
 
 def begin(state: State) -> None:
-    """Ask every other member how much of the log this node had acknowledged. A node without other
-    members takes part in the cluster at once.
+    """Begin a restarted node's check for lost data: ask every other member how much of the log this
+    node had acknowledged. A node without other members skips the check.
     """
     state.startup = start = Startup(state.draw(CONTEXTS), state.term, state.log.last_index)
     _ask(state, start)
@@ -50,8 +50,9 @@ def begin(state: State) -> None:
 
 
 def tick(state: State) -> None:
-    """Repeat the request to members that have not answered: once in each heartbeat interval while
-    the node waits or has no leader, and otherwise once in each election timeout.
+    """After a restart, keep asking the members that have not yet said how much of the log this node
+    had acknowledged. Ask once per heartbeat interval while the node is still starting or has no
+    leader, and otherwise once per election timeout.
     """
     start, config = state.startup, state.config
     if start is None:
@@ -92,8 +93,9 @@ def on_request(state: State, message: PositionRequest) -> None:
 def on_response(state: State, message: PositionResponse) -> None:
     """Handle another member's answer, which says how much of the log this node had acknowledged.
 
-    An answer can show a loss after this node has already committed new entries. Stopping would then
-    save nothing, because the node has taken over the log of a leader. So it only reports the loss.
+    If the answer shows that the disk has lost data, the node normally stops with an error. But if
+    it has already committed new entries since its restart, stopping would come too late, so it only
+    reports the loss to the application.
 
     :raises AcknowledgedDataLost: when this node had acknowledged more than its disk contained.
     :raises LogDiverged: when the member has committed an entry that contradicts this node's log.
@@ -116,8 +118,8 @@ def on_response(state: State, message: PositionResponse) -> None:
 
 
 def on_notice(state: State, message: PositionNotice) -> None:
-    """Remember the positions that the leader has sent. Ignore positions of nodes that are not
-    members.
+    """Remember the leader's report of how much of the log each member has acknowledged. Ignore the
+    values for nodes that are not members.
     """
     for position in message.positions:
         if position.node in state.configuration:
@@ -127,8 +129,8 @@ def on_notice(state: State, message: PositionNotice) -> None:
 def hear_leader(state: State) -> None:
     """Record that this node follows a leader in the current term.
 
-    If the node still waits for answers after its restart, it also asks the leader how much it had
-    acknowledged. The leader may be a new member that the node has not asked yet.
+    A restarted node that is still checking its disk for lost data asks the leader how much of the
+    log the node had acknowledged. The leader may be a new member that the node has not asked yet.
     """
     start = state.startup
     if start is None:
@@ -139,8 +141,8 @@ def hear_leader(state: State) -> None:
 
 
 def announce(state: State) -> None:
-    """On the leader: send the positions to all members when a position has changed. Also send them
-    again after each election timeout, because messages can be lost.
+    """On the leader: tell all members how much of the log each of them has acknowledged. Do so when
+    a value has changed, and after each election timeout, because messages can be lost.
     """
     state.note_positions()
     changes, tick = state.announced
@@ -154,7 +156,7 @@ def announce(state: State) -> None:
 
 
 def _silent(state: State, start: Startup) -> set[NodeId]:
-    """The other members that have not answered."""
+    """The members that have not yet told this restarted node what it had acknowledged."""
     return {member.id for member in state.configuration.members} - start.answered - {state.node_id}
 
 
@@ -170,11 +172,11 @@ def _ask(state: State, start: Startup) -> None:
 
 
 def _held(state: State, start: Startup, term: int) -> tuple[int, int]:
-    """Return the (term, last index) that this node's data reach, to detect lost data.
+    """Return this node's (term, last log index), for the check whether its disk has lost data.
 
     Another member remembers an acknowledgement of this node in ``term``. If that acknowledgement is
     higher than the result, this node has lost data. The result describes the disk at the start, or
-    the current state if the node has been active in ``term`` since then.
+    the current state if the node has voted or followed a leader in ``term`` since its start.
 
     Terms are compared first, because the leader of a later term may rightly shorten the log.
     """
@@ -184,9 +186,9 @@ def _held(state: State, start: Startup, term: int) -> tuple[int, int]:
 
 
 def _note_first_commit(state: State, start: Startup) -> tuple[int, int]:
-    """The index and the term of the first new entry that this node has committed since its start;
-    (0, 0) if there is none. If the cluster lost entries at that start, the logs differ from this
-    entry on. The node remembers the entry, because a compaction removes it from the log.
+    """Remember and return the index and term of the first entry that was appended and committed
+    after this node's restart; (0, 0) if there is none. Members that restart later compare this
+    entry with their logs, to detect that the logs have diverged.
     """
     log = state.log
     if start.first_commit == (0, 0) and log.commit > start.last_index:
@@ -196,7 +198,8 @@ def _note_first_commit(state: State, start: Startup) -> tuple[int, int]:
 
 
 def _take_part_if_enough(state: State, start: Startup) -> None:
-    """Let a restarted node take part in the cluster if enough members have answered it.
+    """End a restarted node's check for lost data, and let it take part in the cluster, if enough
+    members have said how much of the log it had acknowledged.
 
     The node waits up to two election timeouts for the answers of all members. After that, the
     leader's answer is enough, and so are answers from members that form a quorum with this node.

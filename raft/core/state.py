@@ -1,4 +1,4 @@
-"""The complete state of a node in the core, and the outbox for the next Ready.
+"""The complete Raft state of a node, and the outbox in which its outgoing messages wait.
 
 The modules of the roles (follower, candidate, leader) make the decisions, and :class:`State` keeps
 the data. The methods of :class:`State` enforce the rules: a new term clears the vote, only the role
@@ -39,7 +39,7 @@ class Startup:
         contain a different number.
     :param term: the node's term, as loaded from the disk.
     :param last_index: the last index of the log, as loaded from the disk.
-    :ivar asked: the members that were asked for this node's position.
+    :ivar asked: the members that were asked how much of the log this node had acknowledged.
     :ivar answered: the members that have answered.
     :ivar waits: whether the node still waits for answers before it takes part in the cluster.
     :ivar active_terms: the terms in which the node has voted or followed a leader since its start.
@@ -73,8 +73,9 @@ class Stall:
     :ivar stored: the last index that a quorum had stored at the previous tick.
     :ivar quorum_ticks: the time for which ``stored`` has not risen although entries wait.
     :ivar durable: the last index on the leader's own disk at the previous tick.
-    :ivar write_ticks: the time for which committed entries have waited for the present write.
-    :ivar disk_ticks: the sum of these times for all writes since the last quick one.
+    :ivar write_ticks: the time for which committed entries have waited for the leader's current
+        disk write.
+    :ivar disk_ticks: the sum of ``write_ticks`` over consecutive slow disk writes.
     :ivar gives_way: whether the leader has asked a successor to take over.
     """
 
@@ -85,7 +86,7 @@ class Stall:
 
 
 class Outbox:
-    """The messages, results and observations for the next Ready."""
+    """The messages, results and events that the core has produced and not yet handed out."""
 
     def __init__(self) -> None:
         self.messages: list[Message] = []
@@ -199,7 +200,7 @@ class State:
     @property
     def may_campaign(self) -> bool:
         """Whether this node may become a candidate. It must be a voter, or must have been a voter
-        before a change that is not known to be committed.
+        before a membership change that is not known to be committed.
 
         In the second case, this node may be the only one whose log contains the change. Then no
         other node can win an election (dissertation, section 4.2.2). A node that has no
@@ -217,7 +218,7 @@ class State:
 
         The leader's lease relies on this rule (dissertation, sections 4.2.3 and 6.4.1), so the rule
         applies even to candidates of a later term. A leader always ignores candidates. A node that
-        has just started also ignores them, until it knows how much of the log it had acknowledged.
+        has just started also ignores them, until it has checked that its disk has lost no data.
         """
         return self.role is Role.LEADER or self.is_starting or self.tick_count < self.silent_until
 
@@ -237,7 +238,7 @@ class State:
         self.outbox.messages_after_persist.append(message)
 
     def observe(self, observation: Observation) -> None:
-        """Report an event to the driver's observers."""
+        """Queue an event, such as a change of leader, for delivery to the application."""
         self.outbox.observations.append(observation)
 
     def restart_election_timer(self) -> None:
@@ -304,8 +305,8 @@ class State:
             self.forwarded_reads.clear()
 
     def hear_round(self, round_: int) -> None:
-        """On a follower: remember in which tick a round of heartbeats arrived. After one election
-        timeout, forget it again.
+        """On a follower: remember for one election timeout when the leader's heartbeat with the
+        sequence number ``round_`` arrived.
         """
         if not self.rounds_heard or self.rounds_heard[-1][0] != self.tick_count:
             self.rounds_heard.append((self.tick_count, round_))
@@ -380,9 +381,7 @@ class State:
                 progress.become_snapshot()
 
     def agreed(self, value: Callable[[NodeId], int]) -> int:
-        """The highest number that a quorum has reached. ``value`` returns the number that a node
-        has reached.
-        """
+        """The highest ``n`` for which a quorum of the voters has ``value(voter) >= n``."""
         return jointly_agreed(self.configuration.voter_ids, self.configuration.outgoing_ids, value)
 
     def _refuse_reads(self) -> None:

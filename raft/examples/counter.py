@@ -25,7 +25,7 @@ class Counter(MemoryMachine):
         return b"%d" % self.total
 
     def load(self, state: bytes) -> None:
-        """Replace the sum with the sum from another node."""
+        """Replace the sum with the one in ``state``, a snapshot that :meth:`dump` has created."""
         self.total = int(state)
 
 

@@ -16,12 +16,12 @@ class Capture(Protocol):
 
     @property
     def index(self) -> int:
-        """The index of the last entry whose effects are in this view."""
+        """The index of the last log entry whose effects are in the captured state."""
         ...
 
     @property
     def term(self) -> int:
-        """The term of the last entry whose effects are in this view."""
+        """The term of the last log entry whose effects are in the captured state."""
         ...
 
     def write(self, sink: Callable[[bytes], object]) -> None:
@@ -29,7 +29,7 @@ class Capture(Protocol):
         ...
 
     def close(self) -> None:
-        """Release the view."""
+        """Release the resources that hold the captured state."""
         ...
 
 
@@ -94,7 +94,9 @@ class StateMachine(Protocol):
         ...
 
     def capture(self) -> Capture:
-        """Create a consistent view of the current state. This must be quick."""
+        """Create a frozen view of the state, from which a snapshot is written. This
+        must be quick.
+        """
         ...
 
     def check_snapshot(self, index: int, term: int, read: Callable[[int], bytes]) -> None:

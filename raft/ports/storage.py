@@ -26,7 +26,7 @@ class WriteBatch(NamedTuple):
     :param hard_state: the new hard state, or None if it is unchanged.
     :param entries: contiguous entries. They replace all entries in the log from
         ``entries[0].index`` on.
-    :param records: named records to write. Other records stay unchanged.
+    :param records: (name, value) pairs for the :class:`StableStore`. Other names keep their values.
     """
 
     hard_state: HardState | None = None
@@ -35,7 +35,7 @@ class WriteBatch(NamedTuple):
 
 
 class LoadedLog(NamedTuple):
-    """The log at the start of a node: ``entries`` follow ``boundary`` without a gap."""
+    """The log as read from disk: the last compacted entry (``boundary``) and all later entries."""
 
     boundary: Boundary
     entries: tuple[Entry, ...]
@@ -78,7 +78,8 @@ class LogStore(Protocol):
         """Remove all entries, and let the log begin after ``boundary``, in one transaction. This is
         needed when an installed snapshot does not match the log.
 
-        :param records: as in :class:`WriteBatch`.
+        :param records: (name, value) pairs for the :class:`StableStore`, written in the same
+            transaction.
         """
         ...
 
@@ -150,7 +151,7 @@ class SnapshotSink(Protocol):
         ...
 
     def write(self, piece: bytes) -> None:
-        """Append a piece."""
+        """Append bytes to the snapshot."""
         ...
 
     def commit(self, checksum: str | None = None, check: SnapshotCheck | None = None) -> None:
@@ -173,12 +174,13 @@ class SnapshotSink(Protocol):
 
 
 class SnapshotStore(Protocol):
-    """Stores snapshots of the whole state, each with its boundary. Any thread may use the store.
-    When a new snapshot is complete, the store removes all older snapshots.
+    """Stores snapshots of the whole state, each with its last index, term and configuration. Any
+    thread may use the store. When a new snapshot is complete, the store removes all older
+    snapshots.
     """
 
     def create(self, boundary: Boundary) -> SnapshotSink:
-        """Begin a snapshot."""
+        """Begin a snapshot that ends at ``boundary``, and return the sink for its bytes."""
         ...
 
     def latest(self) -> SnapshotSource | None:

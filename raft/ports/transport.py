@@ -88,13 +88,13 @@ class Transport(Protocol):
 
 @runtime_checkable
 class Connecting(Protocol):
-    """An optional part of a :class:`Transport` that uses connections."""
+    """An optional extra interface for transports that keep connections to their peers."""
 
     def ensure_connection(self, peer: NodeId) -> bool:
-        """Return whether the connection for bulk messages to a peer is open. If it is not, begin to
-        open it. This method never blocks.
+        """Return whether the connection that carries entries and proposals to ``peer`` is open. If
+        it is not, begin to open it. This method never blocks.
 
-        A follower forwards proposals only over an open connection. So if the leader has failed,
-        they have certainly not left the node, and can wait for the next leader.
+        A follower forwards proposals only over an open connection. So if the leader has failed, the
+        proposals have certainly not left the node, and can wait for the next leader.
         """
         ...

@@ -1,4 +1,4 @@
-"""Checks the arguments of calls before the node changes anything or sends a message.
+"""Validates proposals and membership changes before the node changes or sends anything.
 
 Each node makes the same checks as the leader, so an invalid call fails in the same way on every
 node. A batch that is too large for one message is refused, because the transport would drop the
@@ -53,7 +53,9 @@ MESSAGE_BYTES = 64
 
 
 def none_before(_commands: Sequence[bytes]) -> tuple[()]:
-    """The default for :data:`Precede`. It adds no commands before a batch."""
+    """Return no commands. This is the default for the hook :data:`Precede`, with which an
+    application can insert its own commands before a proposed batch.
+    """
     return ()
 
 
@@ -138,7 +140,7 @@ def check_quota(config: RaftConfig, waiting: int, size: int) -> None:
 
 
 def stamped(commands: Sequence[bytes], stamp: Stamp) -> list[bytes]:
-    """Apply the application's function ``stamp`` to each command.
+    """Pass each command through the application's hook ``stamp``, which may add a timestamp.
 
     :raises ProposalInvalid: when ``stamp`` raises an exception or returns a value that is not
         bytes.
@@ -163,9 +165,9 @@ def stamped(commands: Sequence[bytes], stamp: Stamp) -> list[bytes]:
 def prepared(
     node: RaftNode, commands: Sequence[bytes], stamp: Stamp, precede: Precede
 ) -> list[bytes]:
-    """Prepare a batch at the leader: apply ``stamp`` to each command, and return the resulting
-    commands. This function also appends the additional commands from ``precede`` to the log, so
-    that they come before the batch.
+    """Run the application's two hooks on a batch that the leader is about to append. ``precede``
+    returns extra commands that must come before the batch; they are appended here. ``stamp``
+    rewrites each command, for example to add the time. Return the rewritten batch.
 
     :param node: the leader. The caller must propose the returned commands to this node next, before
         any other commands.

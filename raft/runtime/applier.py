@@ -78,7 +78,7 @@ class Applier:
         self._thread = Thread(target=self._run, name="raft-apply", daemon=True)
 
     def start(self) -> None:
-        """Start the thread."""
+        """Start the thread that applies entries to the state machine."""
         self._thread.start()
 
     def apply(self, entries: tuple[Entry, ...], *, awaited: bool) -> None:

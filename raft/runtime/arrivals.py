@@ -65,8 +65,8 @@ class Arrivals:
             return True
 
     def settle(self) -> None:
-        """End the reservation, because the reserved snapshot was installed or rejected. Another
-        snapshot may arrive now.
+        """Let new snapshots arrive again, after the one reserved by :meth:`claim` was installed or
+        rejected.
         """
         with self._lock:
             self._arrived, self._busy = None, False

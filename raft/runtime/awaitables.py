@@ -1,4 +1,4 @@
-"""Converts the driver's callbacks into awaitables for :class:`raft.runtime.server.RaftServer`."""
+"""Helpers that turn the callback-based requests of a Raft node into asyncio awaitables."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -16,7 +16,9 @@ Answer = TypeVar("Answer")
 async def result(
     future: "asyncio.Future[Answer]", waiter: Batch | Read | Transfer | None
 ) -> Answer:
-    """Wait for the answer to a request. If the caller is cancelled, the request is dropped."""
+    """Await ``future``, the answer to the request ``waiter``. If the calling task is cancelled, let
+    the request expire at once.
+    """
     try:
         return await future
     except asyncio.CancelledError:

@@ -46,7 +46,7 @@ class Backlog:
     loop's thread.
 
     :param apply: called with the entries when they should be applied.
-    :ivar delay: see :data:`Delay`.
+    :ivar delay: a function that decides how many seconds new entries may wait (:data:`Delay`).
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, apply: Apply) -> None:
@@ -60,15 +60,15 @@ class Backlog:
 
     @property
     def age_seconds(self) -> float:
-        """How long the oldest collected entry has waited; 0 if there is none."""
+        """How long the oldest committed entry has waited here to be applied; 0 if there is none."""
         return self._loop.time() - self._since if self._entries else 0.0
 
     def add(self, entries: tuple[Entry, ...], *, awaited: bool, leads: bool = False) -> None:
-        """Add committed entries.
+        """Queue committed entries. They are applied at once, or in one batch after a short delay.
 
         :param awaited: whether a caller waits for the result of one of these entries. If True, all
             collected entries are applied at once.
-        :param leads: whether this node leads. A leader's usual delay is 0.
+        :param leads: whether this node leads. By default, a leader applies entries at once.
         """
         if not self._entries:
             self._since = self._loop.time()
@@ -84,7 +84,7 @@ class Backlog:
             self._timer = self._loop.call_at(max(self._loop.time(), self._due), self.flush)
 
     def flush(self, *, awaited: bool = False) -> None:
-        """Apply all collected entries now. See :meth:`add` for ``awaited``."""
+        """Apply all queued entries now. ``awaited`` says whether a caller needs their results."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -14,7 +14,7 @@ def ignore(_value: object) -> None:
 
 
 def call(callback: Callable[[Any], None], value: object) -> None:
-    """Call a function of the application with a value."""
+    """Call ``callback(value)``, and pass any exception to the event loop's exception handler."""
     try:
         callback(value)
     except Exception as error:  # noqa: BLE001 - the application's errors must not stop the node
@@ -41,6 +41,6 @@ class Observers:
         return end
 
     def tell(self, observation: Observation) -> None:
-        """Call all observers with an observation."""
+        """Pass an event, such as a change of leader, to all registered functions."""
         for observer in self._observers:
             call(observer, observation)

@@ -2,9 +2,9 @@
 
 A follower normally learns the commit index from the next append. If no append follows, the follower
 would wait for the next regular heartbeat, and so would its reads and the application's watchers. So
-the leader announces the first commit after a pause, the last commit before a pause, and the index
-of each read of a follower. A pause is a tick without a commit, so a stream of writes causes no
-extra messages.
+the leader announces the first commit after a pause, the last commit before a pause, and each commit
+that a follower's read waits for. A pause is a tick without a commit, so a stream of writes causes
+no extra messages.
 """
 
 from raft.core.messages import Heartbeat, Message, ReadIndexResponse

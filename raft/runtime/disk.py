@@ -38,8 +38,8 @@ class DiskStatistics:
 
 
 class Disk:
-    """Writes Readies to the log store in order, and reports on the event loop when they are
-    durable.
+    """Writes the Raft core's output (Ready objects) to the log store, in order and in a thread of
+    its own. Reports on the event loop when the data are durable.
 
     :param store: the log store. Only this thread may use it between :meth:`start` and :meth:`stop`.
     :param on_durable: called with the Readies of one transaction, in order.
@@ -70,15 +70,17 @@ class Disk:
 
     @property
     def idle(self) -> bool:
-        """Whether the thread has finished and reported all submitted work."""
+        """Whether the disk thread has finished all submitted work and told the event loop so."""
         return self._outstanding == 0
 
     def start(self) -> None:
-        """Start the thread."""
+        """Start the thread that writes to the log store."""
         self._thread.start()
 
     def persist(self, ready: Ready) -> None:
-        """Submit a Ready. The thread makes it durable after all work that was submitted earlier."""
+        """Queue the entries and the hard state of ``ready`` for writing, after all
+        earlier writes.
+        """
         self._outstanding += 1
         self._inbox.put(ready)
 

@@ -49,8 +49,8 @@ logger = logging.getLogger(__name__)
 
 
 class Driver:
-    """One running node. All methods run on the event loop's thread. The functions that are passed
-    as parameters must not raise exceptions.
+    """Connects one node's Raft core to the clock, disk, network and state machine. All methods run
+    on the event loop's thread. The callbacks in the parameters must not raise.
 
     :param stamp: a function that the leader applies to each command before the command is appended
         to the log. For example, the function adds the current time to the command.
@@ -136,7 +136,7 @@ class Driver:
         self._retiring = self._stopped = False
 
     def start(self) -> None:
-        """Start the threads and the regular ticks."""
+        """Start the disk thread, the state machine's thread and the timer for Raft's ticks."""
         self.disk.start()
         self.applier.start()
         self.snapshotter.attach(self)
@@ -167,7 +167,7 @@ class Driver:
         self.schedule()
 
     def retire(self) -> None:
-        """Refuse new calls, and do not become the leader again. Calls in progress continue."""
+        """Prepare to stop: refuse new requests and start no elections. Open requests continue."""
         self._retiring = True
         self.requests.refuse(STOPPING)
 
@@ -184,8 +184,8 @@ class Driver:
         return self._stopped
 
     def know(self, addresses: Mapping[NodeId, str], *, verified: bool = False) -> None:
-        """Give the node the addresses of other servers. If several addresses are known for a
-        server, :mod:`raft.runtime.reach` selects one.
+        """Tell the node the addresses of other servers. ``verified`` means that the application has
+        reached the servers there; such addresses override those in the cluster's configuration.
         """
         self._links.know(addresses, verified=verified)
 
@@ -309,11 +309,11 @@ class Driver:
         return self.node.campaigns_next and (self._retiring or self._stall.lasts(self.node.config))
 
     def _has_given_up(self, target: NodeId) -> bool:
-        """Whether this node still leads and has given up the transfer to ``target``."""
+        """Whether this node still leads and has given up transferring leadership to ``target``."""
         return self.node.role is Role.LEADER and self.node.transfer_target != target
 
     def _turn(self) -> None:
-        """Take one Ready from the core and do its work. The order of the steps matters:
+        """Take the core's pending work (a Ready) and do it. The order of the steps matters:
 
         1. Waiting reads are passed to the core before the Ready is taken, so that the heartbeats of
            this turn also confirm these reads.
@@ -356,8 +356,8 @@ class Driver:
             self._carry_out(ready, leads=leads)
 
     def _carry_out(self, ready: Ready, *, leads: bool) -> None:
-        """Do the work that remains after a Ready's messages were sent: queue its entries for the
-        disk and the state machine, answer callers, and report events.
+        """Do all work of ``ready`` except sending its messages: queue its entries for the disk and
+        the state machine, answer callers, and report events.
         """
         self._persisting.handle(ready)
         for appended in ready.appended:
@@ -444,6 +444,6 @@ class Driver:
         self._observe(observation)
 
     def _go_on(self) -> None:
-        """Submit the reads and the batches that had to wait for a leader."""
+        """Submit the reads and proposals that were held back while no leader was available."""
         self.reads.take_held()
         self.requests.submit_held()

@@ -17,7 +17,7 @@ from raft.runtime.proposals import Batch
 class Forwarded:
     """Accepts the batches of commands that followers forward to this leader.
 
-    :param precede: see :class:`raft.runtime.server.RaftServer`.
+    :param precede: the application's hook that returns extra commands to append before a batch.
     """
 
     def __init__(self, node: RaftNode, transport: Transport, precede: Precede) -> None:
@@ -27,8 +27,8 @@ class Forwarded:
         self._loop = asyncio.get_running_loop()
 
     def handle(self, message: ProposeRequest, stamp: Callable[[bytes], bytes] | None) -> None:
-        """Pass a follower's batch to the core. If the core refuses the batch, the follower gets the
-        error. A server that is not a member may change nothing.
+        """Pass the commands that a follower has forwarded to the Raft core. If the core refuses
+        them, the follower gets the error. Commands from a server that is not a member are refused.
 
         :param stamp: a function that is applied to each command before the command is appended.
             None if this leader is stopping. In this case, the batch is refused, and the follower

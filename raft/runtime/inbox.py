@@ -23,7 +23,7 @@ class Task:
 
 
 class Inbox(Generic[Work]):
-    """The queue. The event loop adds items, and one worker thread takes them out."""
+    """A queue of work. The event loop adds items, and one worker thread takes them out."""
 
     def __init__(self) -> None:
         self._queue: SimpleQueue[Work | Task | None] = SimpleQueue()
@@ -31,7 +31,7 @@ class Inbox(Generic[Work]):
         self._ahead: list[Work | Task | None] = []
 
     def put(self, item: Work | Task) -> None:
-        """Add work or a task."""
+        """Queue an item for the worker thread: data to process, or a function to run (a Task)."""
         self._queue.put(item)
 
     def close(self) -> None:

@@ -37,13 +37,14 @@ def boot_time_ns() -> int:
 
 
 def nobody(_end_ns: int, _commit: int) -> None:
-    """The default for :data:`Publish`. It does nothing, because by default no other process reads
-    under the lease.
+    """Do nothing. This is the default for the callback :data:`Publish`, with which an application
+    can tell other processes when the leader's lease ends.
     """
 
 
 class Lease:
-    """The lease of one node, for all terms in which this node leads.
+    """Tracks the leader lease of one node: the time in which no other node can be elected, so that
+    this node may serve reads without asking a quorum.
 
     :param length_ns: the length of the lease in nanoseconds. The lease begins when a round of
         heartbeats is sent. 0 turns the lease off.
@@ -79,8 +80,8 @@ class Lease:
         """The end of the lease, in nanoseconds of the lease's clock; 0 if there is no lease. No
         other node can lead before this time.
 
-        :param round_: the last round of ``term`` that a quorum has answered; 0 if the leader must
-            not use a lease.
+        :param round_: the last round of heartbeats that a quorum has answered in ``term``; 0 if the
+            leader must not use a lease.
         """
         if term != self._term or not round_:
             return 0
@@ -89,10 +90,10 @@ class Lease:
         return self._end_ns
 
     def publish(self, term: int, round_: int, commit: int) -> None:
-        """Publish the end of the lease and the commit index. After the node has lost its lease, the
-        first call publishes 0 as the end, and further calls publish nothing.
+        """Pass the end of the lease and the commit index to the application's callback. A lost
+        lease is reported once, with 0 as its end.
 
-        Call this method in each turn before any message is sent. Then the published commit index
+        Call this method each time before the node sends messages. Then the published commit index
         always includes every acknowledged write, and the lease always ends before another node is
         asked to take over the leadership.
         """

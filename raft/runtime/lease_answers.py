@@ -1,7 +1,7 @@
 """Answers read requests of followers under the leader's lease, without a round of heartbeats
 (dissertation, section 6.4.1).
 
-Such a request is an ordinary :class:`ReadIndexRequest` whose number contains the flag
+Such a request is an ordinary :class:`ReadIndexRequest` whose id (``context``) contains the flag
 :data:`raft.runtime.reads.LEASE_WILL_DO`. A leader with an older version of this library ignores the
 flag, and confirms the read by a round of heartbeats.
 """
@@ -16,8 +16,8 @@ from raft.runtime.reads import LEASE_WILL_DO
 
 
 class LeaseAnswers:
-    """Collects the read requests that the leader may answer under its lease, and answers them in
-    the driver's next turn.
+    """Collects the followers' read requests that the leader may answer under its lease, without
+    asking a quorum. :meth:`give` answers them together.
 
     :param holds_lease: returns whether the node leads and no other node can lead at this moment.
     """
@@ -28,11 +28,11 @@ class LeaseAnswers:
         self._asked: list[ReadIndexRequest] = []
 
     def handle(self, message: Message) -> bool:
-        """Keep a read request until the driver's next turn, if the leader may answer the request
-        under its lease. The response must wait, because it contains the commit index, and this
-        index must be published first.
+        """Queue a follower's read request if the follower accepts an answer that relies on the
+        leader's lease. :meth:`give` answers it later, after the application has been told the
+        commit index.
 
-        :returns: whether the message was kept. If False, the caller must handle the message.
+        :returns: whether the message was queued. If False, the caller must handle the message.
         """
         if not isinstance(message, ReadIndexRequest) or not message.context & LEASE_WILL_DO:
             return False

@@ -27,4 +27,4 @@ on which thread. The function must be quick and must not raise exceptions.
 
 
 def unmeasured(_what: Measured, _seconds: float) -> None:
-    """The default for :data:`Measure`. It ignores the duration."""
+    """Ignore a measured duration. This is the callback if the application collects no metrics."""

@@ -20,15 +20,16 @@ from raft.runtime.snapshotter import Snapshotter
 
 
 class Persisting:
-    """Persists the Readies of one node. All methods run on the loop's thread.
+    """Writes the Raft core's output (Ready objects) to disk, and then sends the messages that had
+    to wait for the write. All methods run on the event loop's thread.
 
     :param send: sends messages.
     :param before_install: called before a snapshot is installed. This function passes all collected
         committed entries to the state machine, because these entries precede the snapshot.
     :param installed: called with the index of each snapshot after its installation.
-    :param schedule: schedules the next turn of the driver.
+    :param schedule: asks the driver to fetch new work from the core soon.
     :param fail: called with the error when the node can't continue.
-    :param measure: see :mod:`raft.runtime.measures`.
+    :param measure: called with the duration of each write, for metrics.
     """
 
     def __init__(
@@ -60,7 +61,7 @@ class Persisting:
         """
 
     def handle(self, ready: Ready) -> None:
-        """Persist a Ready, after all earlier Readies."""
+        """Make the entries, hard state and snapshot of ``ready`` durable, after earlier writes."""
         if ready.positions is not None:
             self._keep(ready.positions)
         if not ready.must_persist and not ready.messages_after_persist:
@@ -84,7 +85,7 @@ class Persisting:
         self.disk.call(lambda: self._stable_store.put(POSITIONS_RECORD, data), lambda: None)
 
     def _in_place(self, ready: Ready) -> None:
-        """Continue after the installation of a snapshot: persist the Readies that had to wait."""
+        """Report that the snapshot of ``ready`` is installed, and resume the paused log writes."""
         waiting, self._held_back = self._held_back or deque(), None
         if ready.snapshot is not None:
             self._installed(ready.snapshot.index)

@@ -69,7 +69,9 @@ room for four times as many messages.
 
 
 def nothing(_entries: Sequence[Entry]) -> tuple[()]:
-    """The default for :data:`Foresee`. It predicts no results."""
+    """Predict no results. This is the default for the hook :data:`Foresee`, with which an
+    application can provide the results of committed entries before they are applied.
+    """
     return ()
 
 
@@ -80,8 +82,8 @@ class Batch:
     :ivar deadline: the time at which the caller gets an error if there is still no result.
         ``began`` is the time of the call. Both times are in seconds of the event loop's clock.
     :ivar size: the size of the batch in bytes, including the overhead of each entry.
-    :ivar attempt_deadline: an earlier deadline after a change of leader. It ends if the batch is
-        held again.
+    :ivar attempt_deadline: a second deadline, set when the leader changes after the batch was sent.
+        It is cleared when the batch is queued for another attempt.
     """
 
     context: int
@@ -93,7 +95,7 @@ class Batch:
     attempt_deadline: float = math.inf
 
     def is_late(self, now: float) -> bool:
-        """Whether the node stops waiting for the results of this batch."""
+        """Whether a deadline for the results of this batch has passed at the time ``now``."""
         return self.deadline <= now or self.attempt_deadline <= now
 
 
@@ -107,12 +109,13 @@ class _InLog:
 
 
 class Proposals:
-    """The batches of all callers. The module's docstring describes their states. All methods run on
-    the event loop's thread.
+    """Tracks each batch of proposed commands until its caller has the results or an error. All
+    methods run on the event loop's thread.
 
     :param patience: after a change of leader, the node waits this number of seconds for the results
         of a batch. The value is one election timeout.
-    :param foresee: see :class:`raft.runtime.server.RaftServer`, which also explains ``measure``.
+    :param foresee: the application's hook that predicts the results of committed entries before
+        they are applied.
     """
 
     def __init__(
@@ -134,19 +137,17 @@ class Proposals:
 
     @property
     def holds_any(self) -> bool:
-        """Whether any batch is held, because it was not possible to send it yet."""
+        """Whether any batch of proposed commands still waits to be sent to a leader."""
         return bool(self._held)
 
     def awaits(self, index: int) -> bool:
-        """Whether a caller waits for the result of an entry up to ``index``. The node may have
-        appended this entry in an earlier term.
-        """
+        """Whether a caller waits for the result of any log entry up to ``index``."""
         return bool(self._in_log) and self._in_log[0].first_index <= index
 
     @property
     def outside_bytes(self) -> int:
-        """The total size of all held and forwarded batches, in bytes. Appended batches are not
-        included, because the core counts them.
+        """The total size in bytes of the proposals that wait for a leader or were forwarded to it.
+        Proposals that this node has appended as the leader are not included.
         """
         return self._held_bytes + self._forwarded_bytes
 
@@ -156,9 +157,9 @@ class Proposals:
         return len(self._held) + len(self._submitted) + len(self._forwarded) + len(self._in_log)
 
     def hold(self, batch: Batch, *, first: bool = False) -> None:
-        """Hold a batch until a leader can take it.
+        """Queue a batch of commands that can't be sent yet, until a leader can take it.
 
-        :param first: whether to put the batch before all other held batches.
+        :param first: whether to put the batch before all other queued batches.
         """
         self._held_bytes += batch.size
         batch.attempt_deadline = math.inf
@@ -168,7 +169,9 @@ class Proposals:
             self._held.append(batch)
 
     def next_held(self) -> Batch | None:
-        """Remove and return the first held batch. Return None if no batch is held."""
+        """Remove and return the first batch that waits to be sent to a leader; None if
+        none waits.
+        """
         if not self._held:
             return None
         batch = self._held.popleft()
@@ -227,15 +230,15 @@ class Proposals:
         return None
 
     def look_ahead(self, entries: Sequence[Entry]) -> None:
-        """Pass committed entries to ``foresee``, which predicts their results if possible. Only the
-        leader calls this method.
+        """On the leader: let the application's hook ``foresee`` predict the results of committed
+        entries, so that callers can be answered before the entries are applied.
         """
         if entries:
             self._foreseen = entries, self._foresee(entries)
 
     def tell_foreseen(self) -> None:
-        """Send the results to the callers of all batches whose results ``foresee`` has predicted
-        completely. Call this method after :meth:`appended`.
+        """Answer the callers whose commands are committed and whose results the application has
+        predicted in :meth:`look_ahead`. Call this method after :meth:`appended`.
         """
         (entries, results), self._foreseen = self._foreseen, ((), ())
         if not results:
@@ -269,7 +272,7 @@ class Proposals:
             self._succeed(batch, outcome)
 
     def applied(self, applied: Applied) -> None:
-        """Answer the batches whose entries were applied."""
+        """Give the state machine's results to the callers whose commands were just applied."""
         first = applied.entries[0].index
         last = applied.entries[-1].index
         while self._ahead and self._ahead[0][0] <= last:
@@ -344,8 +347,8 @@ class Proposals:
                 self._give_up(waiting.batch, now)
 
     def stop(self) -> None:
-        """Answer all callers with an error. Held batches had no effect; the outcome of the other
-        batches is unknown.
+        """Answer all callers with an error. Batches that were never sent had no effect; the outcome
+        of the other batches is unknown.
         """
         while (batch := self.next_held()) is not None:
             batch.settle(NodeStopped("the node is stopping"))
@@ -362,7 +365,7 @@ class Proposals:
             batch.settle(LeadershipLost("the node is stopping"))
 
     def _back(self, context: int) -> Batch | None:
-        """Remove a batch from the forwarded batches and return it."""
+        """Stop tracking the forwarded batch with the id ``context``. Return it; None if unknown."""
         _, batch = self._forwarded.pop(context, (None, None))
         if batch is not None:
             self._forwarded_bytes -= batch.size
@@ -373,7 +376,7 @@ class Proposals:
 
 
 def too_late(batch: Batch, now: float, leader: NodeId | None) -> Rejected:
-    """The error for a batch that was held until its deadline."""
+    """The error for a batch of commands that could not be sent to a leader before its deadline."""
     if leader is None:
         return NotLeader()
     return DeadlinePassed(

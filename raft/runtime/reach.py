@@ -26,7 +26,7 @@ from raft.ports.transport import Transport
 
 
 class Addresses:
-    """The addresses that one node knows. The module's docstring describes their sources.
+    """The addresses of other servers, from the cluster's configuration and from the application.
 
     :ivar verified: the addresses at which the application has reached other servers.
     """
@@ -43,7 +43,7 @@ class Addresses:
         self._seen |= self._configured
 
     def tell(self, addresses: Mapping[NodeId, str], newest: Configuration | None = None) -> None:
-        """Store addresses from the application.
+        """Store addresses of other servers that the application has supplied.
 
         :param newest: this node's configuration if this node leads, otherwise None. A leader has
             the newest configuration, so the addresses in this configuration have priority.
@@ -112,7 +112,9 @@ class Links:
         self._transport = transport
 
     def know(self, addresses: Mapping[NodeId, str], *, verified: bool) -> None:
-        """Store addresses from the application; see :meth:`raft.RaftServer.know`."""
+        """Store peer addresses that the application has supplied, and update the transport.
+        ``verified`` addresses override those in the cluster's configuration.
+        """
         if verified:
             self.addresses.verified = _checked(addresses)
         else:
@@ -121,7 +123,9 @@ class Links:
         self._connect()
 
     def configured(self) -> None:
-        """Use the addresses of a new configuration that is now in force."""
+        """Give the transport the members' addresses after the cluster's configuration
+        has changed.
+        """
         self.addresses.configure(self._node.configuration)
         self._connect()
 
@@ -133,8 +137,8 @@ class Links:
             self._connect()
 
     def appended(self, message: AppendRequest) -> None:
-        """Handle an append message: if this node now has all committed entries, use the addresses
-        in its configuration.
+        """After an append from the leader: if this node now has all committed entries, prefer the
+        addresses in its configuration to those that the application has supplied.
         """
         if holds_all_of(message, self._node) and self.addresses.caught_up(self._node.configuration):
             self._connect()

@@ -3,7 +3,7 @@ confirmed a log index for the read, and then until the local state machine has a
 up to this index.
 
 Reads change nothing, so it is safe to repeat an unanswered request. The node repeats the request
-until the deadline. All reads that arrive in the same turn of the driver share one request.
+until the deadline. Reads that arrive together share one request to the leader.
 """
 
 from collections import deque
@@ -69,7 +69,9 @@ class Reads:
 
     @property
     def waits_for_machine(self) -> bool:
-        """Whether a confirmed read waits for the state machine."""
+        """Whether a read has its read index, but the state machine has not applied that
+        index yet.
+        """
         return bool(self._confirmed)
 
     @property
@@ -100,19 +102,21 @@ class Reads:
         self._new = []
 
     def refuse(self, error: RaftError) -> None:
-        """Refuse all new reads."""
+        """Fail with ``error`` all reads for which the leader has not been asked for an
+        index yet.
+        """
         refused, self._new = self._new, []
         for read in refused:
             read.settle(error)
 
     def take_held(self) -> None:
-        """Some reads had to wait for a leader. Include these reads in the next request."""
+        """Include the reads that were waiting for a leader in the next request for a read index."""
         self._new.extend(self._held)
         self._held.clear()
 
     def answered(self, state: ReadState, applied: int) -> None:
-        """Handle the response to a request. The leader has either confirmed the reads of this
-        request, or refused them. Refused reads are requested again.
+        """Handle the leader's response to a request for a read index. The reads that share this
+        request are either confirmed or refused. Refused reads are requested again.
         """
         _, reads = self._asked.pop(state.context, (0.0, []))
         if state.index == 0:
@@ -162,7 +166,7 @@ class Reads:
                 read.settle(ReadRefused("the state machine did not reach the read index in time"))
 
     def stop(self) -> None:
-        """Refuse all reads."""
+        """Fail all waiting reads, because the node stops."""
         waiting = [
             *self._new,
             *self._held,

@@ -21,7 +21,7 @@ grow for a long time.
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """The data with which a node starts."""
+    """The Raft data, such as log, term and vote, that a node has loaded from disk at its start."""
 
     hard_state: HardState
     log: LoadedLog
@@ -62,7 +62,7 @@ def recover(
 
 
 def check_range(found: Recovered) -> None:
-    """Check that the term and the last index are not too high. Otherwise the node must not start.
+    """Refuse to start a node whose stored term or last log index is implausibly high.
 
     These numbers never become too high in normal operation. But an earlier version of this library
     accepted forged messages with very high terms. If all nodes have such a term, use

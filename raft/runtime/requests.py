@@ -42,16 +42,18 @@ STOPPED = "the node has stopped"
 
 
 class Requests:
-    """Accepts requests on one node. All methods run on the event loop's thread.
+    """Accepts proposals, reads, membership changes and transfers of leadership on one node. All
+    methods run on the event loop's thread.
 
     :param proposals: the batches of commands that wait for results. ``reads`` contains the callers
         that wait for a read, and ``transfers`` those that wait for a transfer of leadership.
-    :param stamp: see :class:`raft.runtime.server.RaftServer`, which also explains ``precede``.
+    :param stamp: the application's hook that rewrites each command at the leader. The hook
+        ``precede`` returns extra commands to append before a batch.
     :param transport: the transport of the node. A batch that is too large for one message of this
         transport is refused.
     :param holds_lease: returns whether this node leads and no other node can lead at this moment.
     :param apply_now: passes all collected committed entries to the state machine.
-    :param schedule: schedules a turn of the driver.
+    :param schedule: asks the driver to fetch new work from the core soon.
     :param fail: called with an error that shows a bug in this library. The node then stops.
     :ivar lease_reads: the number of reads that this node has served under its own lease, without a
         message.
@@ -229,8 +231,8 @@ class Requests:
         )
 
     def submit_held(self) -> None:
-        """Submit the held batches in order. Stop at the first batch that can't be sent now, so that
-        no later batch overtakes it.
+        """Submit the proposals that were waiting for a leader, in order. Stop at the first batch
+        that can't be sent now, so that no later batch overtakes it.
         """
         now = self._loop.time()
         while (batch := self._proposals.next_held()) is not None:
@@ -241,9 +243,9 @@ class Requests:
                 return
 
     def _submit(self, batch: Batch) -> bool:
-        """Pass a batch to the core.
+        """Pass a batch of commands to the Raft core, which appends it or forwards it to the leader.
 
-        :returns: False if the batch can't be sent now. The caller must then hold the batch.
+        :returns: False if the batch can't be sent now. The caller must then queue it for later.
         """
         batch.context = self.next_context()
         config, leads = self._node.config, self._node.role is Role.LEADER

@@ -42,7 +42,7 @@ Result = TypeVar("Result")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ports:
-    """The implementations of the five interfaces (ports) that a node needs."""
+    """The log store, stable store, snapshot store, transport and state machine of a node."""
 
     log_store: LogStore
     stable_store: StableStore
@@ -192,7 +192,7 @@ class RaftServer:
 
     @property
     def driver(self) -> Driver:
-        """The running driver, for callers that prefer callbacks to awaitables.
+        """The object that runs this node. It offers callbacks instead of awaitables.
 
         :raises NodeStopped: before the start and after the stop.
         """

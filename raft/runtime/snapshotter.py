@@ -56,11 +56,11 @@ class Host(Protocol):
     applier: Applier
 
     def schedule(self) -> None:
-        """Schedule a turn of the driver, which handles new work from the core."""
+        """Ask the driver to fetch and do the Raft core's pending work soon."""
         ...
 
     def observe(self, observation: Observation) -> None:
-        """Report an observation to the application."""
+        """Report an event, such as an installed snapshot, to the application."""
         ...
 
 
@@ -110,13 +110,13 @@ class Snapshotter:
 
     @property
     def host(self) -> Host:
-        """The driver that was passed to :meth:`attach`."""
+        """The driver that runs this Raft node, as set by :meth:`attach`."""
         if self._host is None:
             raise RuntimeError("the snapshotter was not attached to a driver")
         return self._host
 
     def attach(self, host: Host) -> None:
-        """Connect the snapshotter to the driver."""
+        """Set the driver through which the snapshotter reaches the Raft core and its threads."""
         self._host = host
         self._checkpointed = host.node.applied_index
 
@@ -131,8 +131,9 @@ class Snapshotter:
         await asyncio.gather(*self._threads, return_exceptions=True)
 
     def consider(self) -> None:
-        """Start a checkpoint if enough entries were applied since the last checkpoint. Compact the
-        log if it is larger than a threshold. Call this method after entries were applied.
+        """Let the state machine make its state durable (a checkpoint) if enough entries were
+        applied since the last one. Compact the log if it is larger than a threshold. Call this
+        method after entries were applied.
         """
         applied, config = self.host.node.applied_index, self.host.node.config
         due = (
@@ -239,7 +240,9 @@ class Snapshotter:
 
     @asynccontextmanager
     async def _compaction(self) -> AsyncIterator[None]:
-        """Run one compaction at a time, and handle its errors."""
+        """Hold the lock for log compaction. If the enclosed code finds the disk full, postpone the
+        compaction. Other failures stop the node.
+        """
         try:
             async with self._compaction_lock:
                 yield

@@ -14,7 +14,9 @@ class Stall:
         self._reports = self._silent_ticks = 0
 
     def tick(self) -> None:
-        """Count one tick."""
+        """Add one tick to the duration of the current disk write, or restart the count if the disk
+        has made progress.
+        """
         if self._disk.idle or self._disk.reports != self._reports:
             self._reports, self._silent_ticks = self._disk.reports, 0
         else:

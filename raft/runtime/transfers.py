@@ -42,7 +42,7 @@ class Transfers:
         return len(self._under_way)
 
     def add(self, transfer: Transfer) -> None:
-        """Add a caller. The core has already begun the transfer."""
+        """Register a caller that waits for a transfer of leadership that has already begun."""
         self._under_way.append(transfer)
 
     def succeeded(self, leader: NodeId) -> None:
@@ -52,7 +52,9 @@ class Transfers:
             transfer.settle(leader)
 
     def expire(self, now: float, given_up: Callable[[NodeId], bool]) -> None:
-        """Answer the callers whose deadline has passed, or whose transfer the core has given up."""
+        """Fail the callers whose deadline has passed, or whose leadership transfer was
+        abandoned.
+        """
         ended = [
             transfer
             for transfer in self._under_way
@@ -64,7 +66,9 @@ class Transfers:
                 transfer.settle(OutcomeUnknown(f"{transfer.target} has not taken over in time"))
 
     def stop(self) -> None:
-        """Tell all callers that the outcome is unknown, because the target may still take over."""
+        """When the node stops, tell all waiting callers that the outcome of their leadership
+        transfer is unknown, because the chosen successor may still take over.
+        """
         ended, self._under_way = self._under_way, []
         for transfer in ended:
             transfer.settle(

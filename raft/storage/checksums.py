@@ -30,8 +30,9 @@ def boundary_checksum(index: int, term: int, configuration: bytes) -> int:
     """The checksum of the boundary. The boundary is the last compacted entry, and the log begins
     after it.
 
-    :param configuration: the stored bytes of the configuration. Do not encode the configuration
-        again for this call, because a later version may encode it differently.
+    :param configuration: the stored bytes of the cluster's configuration at that entry. Do not
+        encode the configuration again for this call, because a later version may encode it
+        differently.
     :raises struct.error: when the index or the term does not fit into 63 bits.
     """
     return crc32(configuration, crc32(_PAIR.pack(index, term)))

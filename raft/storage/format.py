@@ -2,8 +2,9 @@
 
 The first check, :func:`check_file`, reads the header of the file before SQLite opens the file. This
 order is necessary because the store changes the file as soon as SQLite has opened it, and a file of
-another program must stay unchanged. The second check, :func:`is_fresh`, asks SQLite for the same
-values, because the latest header may still be in the write-ahead log.
+another program must stay unchanged. The second check, :func:`is_fresh`, asks SQLite for the
+application id and the format version, because the latest header may still be in the write-ahead
+log.
 """
 
 from pathlib import Path

@@ -80,8 +80,9 @@ class LogReport:
     """The content of ``log.db``. If a part can't be read, its attribute is None or empty, and
     ``damages`` contains the reason.
 
-    :ivar first_index: the index of the first entry after the boundary, or 0 if there are no
-        entries. In this case, ``last_index`` and ``last_term`` are those of the boundary.
+    :ivar first_index: the index of the first entry after the boundary (the last compacted entry),
+        or 0 if there are no entries. In this case, ``last_index`` and ``last_term`` are those of
+        the boundary.
     :ivar entry_count: the number of entries after the boundary; ``entry_bytes`` is the size of
         their data.
     :ivar dead_rows: the number of compacted entries that have not been deleted yet.
@@ -155,7 +156,8 @@ def hold_for_reading(directory: Path) -> Iterator[None]:
 
 @contextmanager
 def still(path: Path) -> Iterator[Path]:
-    """Provide a SQLite file that is complete without its write-ahead log, for :func:`open_still`.
+    """Provide the path of a SQLite file that has all data of the database at ``path``, including
+    the changes that are still in its write-ahead log.
 
     If there is no write-ahead log, this is the original file. Otherwise, the file and its
     write-ahead log are copied to a temporary directory and merged there, so that the original files
@@ -177,8 +179,8 @@ def still(path: Path) -> Iterator[Path]:
 
 
 def open_still(path: Path) -> Any:
-    """Open a SQLite file from :func:`still` for reading. The connection takes no lock, and neither
-    changes nor creates any files.
+    """Open a SQLite file that has no write-ahead log (see :func:`still`) for reading. The
+    connection takes no lock, and neither changes nor creates any files.
     """
     connection = dbapi2.connect(
         f"file:{quote(str(path.absolute()))}?mode=ro&immutable=1", uri=True, isolation_level=None
@@ -304,9 +306,9 @@ def _read_log(rows: Iterable[StoredEntry], report: LogReport) -> None:
 
 
 def _check_tail(connection: Any, directory: Path, report: LogReport) -> None:
-    """Check that no entries are missing at the end of the log. The log must end with the last write
-    that was acknowledged. The tail (:mod:`raft.storage.schema`) and the witness
-    (:mod:`raft.storage.witness`) contain information about this write.
+    """Record damage in ``report`` if the newest writes are missing in the log. The expected last
+    index is stored in a special row. The sequence number of the last acknowledged write is stored
+    in a separate file (:mod:`raft.storage.witness`).
     """
     row = connection.execute(
         "SELECT term, kind, data, checksum FROM entries WHERE log_index = ?", (schema.TAIL_ROW,)

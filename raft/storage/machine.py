@@ -86,7 +86,7 @@ class MemoryMachine:
 
 
 class MemoryCapture:
-    """The bytes of the state at one index."""
+    """A copy of the state machine's state at one log index, from which a snapshot is written."""
 
     def __init__(self, index: int, term: int, state: bytes) -> None:
         self.index = index

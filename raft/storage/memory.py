@@ -29,7 +29,7 @@ class MemoryLog:
         self._records: dict[str, bytes] = {}
 
     def load(self) -> LoadedLog:
-        """Return the boundary at which the log begins, and all entries after it."""
+        """Return the log: the position of the last compacted entry, and all entries after it."""
         return LoadedLog(self._boundary, tuple(self._entries))
 
     def write(self, batch: WriteBatch) -> None:
@@ -170,7 +170,9 @@ class MemorySnapshots:
             self._newest = None
 
     def accept(self, source: MemorySnapshotSource) -> None:
-        """Add a complete snapshot, unless the store has a newer one. Only the sink calls this."""
+        """Add a complete snapshot, unless the store has a newer one.
+        :meth:`MemorySnapshotSink.commit` calls this.
+        """
         with self._lock:
             if self._newest is None or _age(source.boundary) >= _age(self._newest.boundary):
                 self._newest = source

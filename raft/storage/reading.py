@@ -61,8 +61,8 @@ def read_hard_state(connection: Connection) -> HardState:
 
 
 def read_tail(connection: Connection, acknowledged: int, last_index: int) -> int:
-    """Read the number of the last write, and check that no entries are missing at the end of the
-    log.
+    """Return the sequence number of the log store's last write, and check that no entries are
+    missing at the end of the log.
 
     :param acknowledged: the number of the last acknowledged write, from
         :mod:`raft.storage.witness`.
@@ -109,7 +109,7 @@ def read_records(connection: Connection) -> dict[str, bytes]:
 
 
 def read_entries(connection: Connection, boundary: Boundary) -> tuple[Entry, ...]:
-    """Read the entries after the boundary.
+    """Read the log entries after ``boundary``, the last compacted entry.
 
     :raises StorageCorrupt: when an entry is damaged or missing. The error names the first such
         entry.
@@ -135,7 +135,7 @@ def read_entries(connection: Connection, boundary: Boundary) -> tuple[Entry, ...
 
 @contextmanager
 def _damage(what: Callable[[], str]) -> Iterator[None]:
-    """If a value can't be decoded, report this as damage, like a wrong checksum."""
+    """Turn decoding errors in the enclosed code into StorageCorrupt. ``what()`` names the data."""
     try:
         yield
     except (KeyError, TypeError, ValueError, StructError, MalformedMessage) as error:

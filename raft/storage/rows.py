@@ -1,5 +1,5 @@
-"""Converts entries, hard state and boundary into rows of the tables in
-:mod:`raft.storage.schema`.
+"""Converts log entries, the hard state and the position of the last compacted entry into rows of
+the tables in :mod:`raft.storage.schema`.
 """
 
 from struct import Struct
@@ -19,7 +19,7 @@ _LAST_INDEX = Struct(">q")
 
 
 def batch_values(hard_state: HardState | None, entries: tuple[Entry, ...]) -> list[Any]:
-    """The values of all rows of a batch, in one flat list.
+    """The column values of the rows for a hard state and entries, as one flat list for an INSERT.
 
     :raises InvariantViolation: when a number does not fit into 63 bits.
     """
@@ -53,7 +53,7 @@ def hard_state_values(state: HardState) -> tuple[Any, ...]:
 
 
 def decode_hard_state(term: int, data: bytes) -> HardState:
-    """The inverse of :func:`hard_state_values`, for a row with a correct checksum.
+    """Decode the term, vote and commit index from a row whose checksum was verified.
 
     :raises struct.error: when the data are too short.
     :raises ValueError: when the vote is not valid text.
@@ -63,8 +63,8 @@ def decode_hard_state(term: int, data: bytes) -> HardState:
 
 
 def tail_values(number: int, last_index: int) -> tuple[Any, ...]:
-    """The values of the row that is called the tail (:mod:`raft.storage.schema`). This row contains
-    the number of the last write, and the index of the last log entry after this write.
+    """The column values of the special row that reveals lost writes (the tail). It contains the
+    sequence number of the last write, and the index of the last log entry after this write.
 
     :raises InvariantViolation: when a number does not fit into 63 bits.
     """
@@ -79,7 +79,7 @@ def tail_values(number: int, last_index: int) -> tuple[Any, ...]:
 
 
 def decode_tail(number: int, data: bytes) -> tuple[int, int]:
-    """The inverse of :func:`tail_values`, for a row with a correct checksum.
+    """Decode the row that describes the last write: its sequence number and the last log index.
 
     :raises struct.error: when the data have the wrong length.
     """
@@ -87,7 +87,7 @@ def decode_tail(number: int, data: bytes) -> tuple[int, int]:
 
 
 def boundary_values(boundary: Boundary) -> dict[str, Any]:
-    """The columns of the boundary's row, without its id.
+    """The column values, except the id, of the row that describes the last compacted entry.
 
     :raises InvariantViolation: when a number does not fit into 63 bits.
     """

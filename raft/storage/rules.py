@@ -12,8 +12,8 @@ from raft.errors import InvariantViolation
 
 
 def check_entries(entries: Sequence[Entry], boundary_index: int, last_index: int) -> None:
-    """Check that new entries are contiguous, begin after the boundary, and leave no gap after the
-    last entry in the log.
+    """Check that new entries are contiguous, begin after the last compacted entry, and leave no gap
+    after the last entry in the log.
 
     :raises InvariantViolation: when one of these conditions is not met. The error names the index.
     """
@@ -33,7 +33,7 @@ def check_entries(entries: Sequence[Entry], boundary_index: int, last_index: int
 
 
 def check_compaction(boundary: Boundary, last_index: int, term: int) -> None:
-    """Check that the log can be compacted up to a boundary.
+    """Check that the log contains ``boundary``, the last entry that a compaction would remove.
 
     :param last_index: the index of the last entry.
     :param term: the term of the entry that the log contains at ``boundary.index``. Ignored if the

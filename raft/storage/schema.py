@@ -15,8 +15,8 @@ instead of a term, and ``data`` contains the last index of the log. Every write 
 If the last rows of the log are lost, the tail reveals this (:mod:`raft.storage.witness`). Files
 from earlier versions have no tail.
 
-The rows of the hard state and of the boundary are written when the file is created. If one of these
-rows is missing, the file is damaged.
+The rows of the hard state and of the last compacted entry are written when the file is created. If
+one of these rows is missing, the file is damaged.
 """
 
 from functools import lru_cache

@@ -216,8 +216,8 @@ class FileSnapshots:
             raise from_os("removing the snapshots", error, self.directory) from error
 
     def accept(self, name: str, partial: Path, manifest: _Manifest) -> None:
-        """Write the manifest of a snapshot whose state file is already synced, and remove older
-        snapshots. Only :class:`FileSnapshotSink` calls this.
+        """Complete a snapshot whose data are synced in the temporary file ``partial``: rename this
+        file, write the metadata file (manifest), and remove older snapshots.
 
         :raises OSError: when a file can't be written. The snapshot then does not exist.
         """
@@ -307,8 +307,8 @@ class FileSnapshots:
 class SnapshotReport(NamedTuple):
     """The result of checking one stored snapshot.
 
-    :param boundary: None when the manifest can't be read. In this case, ``size`` is 0 and
-        ``checksum`` is empty.
+    :param boundary: the snapshot's last index, term and configuration; None when its metadata file
+        can't be read. In this case, ``size`` is 0 and ``checksum`` is empty.
     :param problem: a description of the damage; empty for an undamaged snapshot.
     """
 
@@ -347,7 +347,7 @@ def _inspect(path: Path) -> SnapshotReport:
 
 
 class _Damaged(Exception):
-    """A manifest can't be used. The message contains the reason."""
+    """A snapshot's metadata file (manifest) is invalid. The error text contains the reason."""
 
 
 def _names(directory: Path) -> list[str]:
@@ -361,7 +361,9 @@ def _sequence(name: str) -> int:
 
 
 def _verify(source: FileSnapshotSource) -> str | None:
-    """Compare a state file with its manifest. Returns a description of the damage, or None."""
+    """Check a snapshot's data against its stored size and checksum. Return a description of the
+    damage, or None.
+    """
     digest, offset = sha256(), 0
     while piece := source.read_at(offset, _READ_BYTES):
         digest.update(piece)

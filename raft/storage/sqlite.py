@@ -87,8 +87,8 @@ class SqliteLog:
     :param directory: the directory of ``log.db``. The caller must have locked the directory
         (:class:`raft.storage.directory.DirectoryLock`).
     :raises StorageFailed: when the disk fails, is full or can't be written to.
-    :raises StorageCorrupt: when the file, its write-ahead log, the boundary, the hard state or a
-        named record is damaged.
+    :raises StorageCorrupt: when the file, its write-ahead log, the row about the last compacted
+        entry, the hard state or a named record is damaged.
     :raises StorageVersion: when a newer version of this library wrote the file, or when the SQLite
         library is too old.
     :raises IdentityMismatch: when the file belongs to another program.
@@ -363,16 +363,16 @@ class SqliteLog:
         return bool(surplus > 0)
 
     def _acknowledge(self) -> None:
-        """Record that the current write is durable. From now on, a log without this write counts as
-        damaged.
+        """Count a write that has become durable, and store the count in a separate file. The next
+        start compares the log with this count to detect lost writes.
         """
         self._number += 1
         if self._witness is not None:
             self._witness.acknowledge(self._number)
 
     def _checkpoint_when_due(self, data_bytes: int = 0) -> None:
-        """Make a checkpoint if the write-ahead log is long enough. If the sync of the checkpoint
-        fails, the store can't be used any more.
+        """Make a SQLite checkpoint if the write-ahead log has grown long. If the sync of the
+        checkpoint fails, the store can't be used any more.
 
         :param data_bytes: the approximate size of the last write. The store adds up these sizes to
             estimate the length of the write-ahead log.

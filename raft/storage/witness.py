@@ -30,7 +30,8 @@ _RECORD = Struct(">QI")
 
 
 class Witness:
-    """The open witness file of a directory. If the file does not exist, it is created durably.
+    """A small file next to the log that holds the sequence number of the log's last durable write,
+    so that lost writes can be detected. A missing file is created durably.
 
     :param number: the number of the last acknowledged write, or 0 if it is unknown.
     :raises OSError: when the file can't be created, read or mapped.
@@ -49,7 +50,7 @@ class Witness:
         self.number: int = number if checksum == _checksum(number) else 0
 
     def acknowledge(self, number: int) -> None:
-        """Store the number of a durable write. Does not wait for the disk."""
+        """Store the sequence number of the log's last durable write, without syncing this file."""
         self.number = number
         self._memory[: _RECORD.size] = encode(number)
 
@@ -59,8 +60,8 @@ class Witness:
 
 
 def read_number(directory: Path) -> int:
-    """Read the number of the log store's last durable write from the witness file. The result is 0
-    if the number is unknown. Call this function only while no node uses the directory.
+    """Read the sequence number of the log's last durable write, which is kept in a separate file
+    (the witness); 0 if it is unknown. Call this function only while no node uses the directory.
 
     :raises OSError: when the file exists and can't be read.
     """
@@ -71,7 +72,7 @@ def read_number(directory: Path) -> int:
 
 
 def encode(number: int) -> bytes:
-    """Encode a number and its checksum. The file begins with these bytes."""
+    """Encode the sequence number of a log write, followed by its checksum."""
     return _RECORD.pack(number, _checksum(number))
 
 

@@ -39,7 +39,7 @@ Value = Hashable
 
 
 class Kind(StrEnum):
-    """What an operation does."""
+    """Whether an operation reads or writes."""
 
     READ = "read"
     WRITE = "write"
@@ -70,7 +70,7 @@ class Anomaly:
     """A key whose history is not linearizable.
 
     :ivar fitted: the largest number of operations that could be put into a valid order.
-    :ivar value: the value of the register after these operations.
+    :ivar value: the value of the key after these operations.
     :ivar stuck: the candidates for the next operation, in the order of their return. None of them
         fits.
     """
@@ -192,8 +192,8 @@ class _Event:
 
 
 class _Search:
-    """The search over the history of one key. Operations are numbered in the order of their
-    calls.
+    """Searches for a linearizable order of the operations on one key. Operations are numbered in
+    the order of their calls.
     """
 
     def __init__(self, operations: Sequence[Operation], initial: Value) -> None:
@@ -262,7 +262,9 @@ class _Search:
         return True
 
     def _go_back(self) -> _Event | None:
-        """Undo the last write and the reads after it. Return that write, if there is one."""
+        """Backtrack: remove the last write and the reads after it from the order that is being
+        tried. Return that write, if there is one.
+        """
         while self._trail:
             call, self._value = self._trail.pop()
             self._taken ^= 1 << call.number
@@ -275,7 +277,7 @@ class _Search:
         return None
 
     def _record(self) -> None:
-        """Remember the longest order so far, for the report of an anomaly."""
+        """Remember the longest valid order of operations so far, to explain a failed search."""
         if len(self._trail) <= self._best[0]:
             return
         stuck, event = [], self._head.after

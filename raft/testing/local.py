@@ -70,13 +70,14 @@ class LocalCluster(Generic[Machine]):
 
     @staticmethod
     def member(name: str) -> Member:
-        """Return the description of a server for a configuration."""
+        """Return the :class:`Member` whose id, name and address are all ``name``."""
         return Member(name, name, name)
 
     async def start(self, name: NodeId, first: Boundary | None = None) -> RaftServer:
         """Start a server from its disk. A new server waits until a leader adds it to the cluster.
 
-        :param first: the boundary, with the configuration, at which the log of a new server begins.
+        :param first: the index, term and cluster configuration with which a new server's log
+            begins.
         """
         if name not in self._disks:
             log = MemoryLog()

@@ -58,7 +58,8 @@ async def outcome(action: Coroutine[Any, Any, object]) -> RaftError | None:
 def hear_position(server: RaftServer, leader: NodeId, term: int) -> None:
     """Fake the messages that a server needs to finish its start in a test without peers.
 
-    The server gets a heartbeat from ``leader``, and answers that report no loss of its data.
+    The server gets a heartbeat from ``leader``, and the confirmation that its disk has lost no
+    data.
     """
     node = server.driver.node
     server.driver.receive((Heartbeat(leader, node.node_id, term, 0, 1),))
@@ -79,7 +80,7 @@ class Gate:
         self.waiting = 0
 
     def shut(self) -> None:
-        """Make arriving threads wait."""
+        """Close the gate, so that threads block in :meth:`pass_through` until it is opened."""
         self._open.clear()
 
     def open(self) -> None:
@@ -122,7 +123,7 @@ class SlowLog(MemoryLog):
         super().compact(boundary)
 
     def close(self) -> None:
-        """Count the call in ``closed``. The log keeps its data."""
+        """Increment the counter ``closed``, which tests check. The log keeps its data."""
         self.closed += 1
 
 
@@ -241,7 +242,7 @@ class Servers:
     """Several servers on one event loop. A server that starts again finds its disk unchanged.
 
     :param names: the members. Each name is also the id and the address of its server.
-    :param keeps: see :class:`ListMachine`.
+    :param keeps: whether the state machines keep their state across a restart.
     """
 
     def __init__(
@@ -282,7 +283,7 @@ class Servers:
         await asyncio.gather(*(self.stop(name) for name in tuple(self.running)))
 
     def open_gates(self) -> None:
-        """Open all gates, so that no thread is held any longer."""
+        """Release all threads that the test has blocked in the servers' logs and state machines."""
         for name in self.names:
             machine = self.machines[name]
             for gate in (
@@ -308,7 +309,9 @@ class Servers:
         )
 
     async def start(self, name: NodeId) -> RaftServer:
-        """Start a server from its disk. Without ``keeps``, it gets a new state machine."""
+        """Start a server from its disk. Its state machine is new, unless this cluster was created
+        with ``keeps=True``.
+        """
         if not self.keeps:
             self.machines[name] = ListMachine()
         server = RaftServer(node_id=name, config=self.config, ports=self.ports(name))

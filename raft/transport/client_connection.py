@@ -50,7 +50,7 @@ def request_head(address: str, path: str, sender: NodeId = "", accept: bytes = b
 
 
 def frame_request(head: bytes, body: bytes) -> bytes:
-    """Create a complete request.
+    """Return the bytes of a complete HTTP request: request line, headers and body.
 
     :param head: the result of :func:`request_head`.
     """
@@ -58,7 +58,7 @@ def frame_request(head: bytes, body: bytes) -> bytes:
 
 
 class ClientConnection(asyncio.Protocol):
-    """A connection to an address.
+    """The client's end of an HTTP connection to another node, with pipelined requests.
 
     :param answered: called with status and body of each response, in the order of the requests.
     :param lost: called once when the connection has ended, with the reason if there is one.
@@ -68,10 +68,10 @@ class ClientConnection(asyncio.Protocol):
     was sent. The oldest request comes first. Times are in seconds, from the clock of the event
     loop.
 
-    :ivar credential: what the server has proved; None without TLS.
+    :ivar credential: the server's verified identity; None without TLS.
     :ivar naming: reads the names in the server's certificate.
-    :ivar objection: returns the reason why the server has lost its rights; empty if it still has
-        them. The connection calls this function for each response, and ends if there is a reason.
+    :ivar objection: returns the reason why the server is no longer trusted; empty if it is. The
+        connection calls this function for each response, and ends if there is a reason.
     """
 
     def __init__(
@@ -196,11 +196,11 @@ class ClientConnection(asyncio.Protocol):
         return response.result()
 
     async def exchange_proofs(self, address: str, guard: Guard) -> None:
-        """Let this node and the server prove to each other that they know a secret
-        (:meth:`Guard.prove`). Store what the server has proved in :attr:`credential`.
+        """Let this node and the server prove to each other that they know a shared secret, in
+        addition to their TLS certificates. Store the result for the server in :attr:`credential`.
 
         This costs a round trip, so it is skipped if this node has no secret and already accepts the
-        server.
+        server as a member.
 
         :raises ConnectionError: when the connection ends before the response.
         """

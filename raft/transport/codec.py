@@ -85,8 +85,8 @@ _Number = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
 
 class _Version(Struct, array_like=True):
-    """The first element of a body, which is the protocol version. In all versions, a body must
-    begin with this element, so that every node can read it.
+    """Decodes only the protocol version of an HTTP body from a peer. The version is the first
+    element of a body in all versions, so that every node can read it.
     """
 
     version: int
@@ -143,7 +143,7 @@ def _payload_fields(
 
 @cache
 def _wire_class(kind: int, names: tuple[str, ...]) -> type[Struct]:
-    """Create the struct type for the encoded messages of one class.
+    """Create the msgspec struct type that describes one message class on the wire.
 
     :param kind: the number of the class in :data:`KINDS`. An encoded message begins with this
         number.
@@ -161,7 +161,7 @@ def _wire_class(kind: int, names: tuple[str, ...]) -> type[Struct]:
 
 
 def _wire_classes(version: int) -> dict[type, type[Message]]:
-    """The message class for each struct type of a protocol version."""
+    """Map each msgspec struct type that a protocol version decodes to its Raft message class."""
     known = [
         (kind, message_class)
         for kind, message_class in KINDS.items()
@@ -174,9 +174,9 @@ def _wire_classes(version: int) -> dict[type, type[Message]]:
 
 
 def _lengths(version: int) -> dict[int, int]:
-    """For each kind of message, the number of elements that an encoded message has in this protocol
-    version. The number is 0 if the version does not have this kind. Kinds with the same number of
-    elements in the newest version are left out.
+    """Map message kinds to the length of their MessagePack array in an older protocol version. Only
+    kinds that are shorter than in the newest version are listed. The length is 0 if ``version``
+    does not have the kind at all.
     """
     lengths = {}
     for kind, message_class in KINDS.items():
@@ -220,9 +220,8 @@ def encode_message(message: Message) -> bytes:
 
 
 def kind_of(encoded: bytes) -> type[Message]:
-    """The class of an encoded message. The kind is the second byte of the message, because
-    MessagePack needs only one byte for the length of a short array, and one byte for a small
-    number.
+    """Return the class of an encoded message without decoding it. The number that identifies the
+    class is always the second byte, after the one-byte header of the MessagePack array.
     """
     return KINDS[encoded[1]]
 
@@ -246,7 +245,7 @@ def encode_batch(
     encoded: Sequence[bytes],
     version: int = PROTOCOL_VERSION,
 ) -> bytes:
-    """Create a body with messages from one sender to one recipient.
+    """Create an HTTP body with Raft messages from one sender to one recipient.
 
     :param encoded: the messages, each encoded by :func:`encode_message`. If ``version`` is not the
         newest one, convert them with :func:`in_version` first.
@@ -255,7 +254,7 @@ def encode_batch(
 
 
 def encode(cluster: str, messages: Sequence[Message]) -> bytes:
-    """Encode messages into a body.
+    """Encode Raft messages as the body of an HTTP request.
 
     :raises MalformedMessage: when there are no messages, or when their senders or recipients
         differ.
@@ -275,7 +274,7 @@ def encode(cluster: str, messages: Sequence[Message]) -> bytes:
 def decode(
     body: bytes, cluster: str, recipient: NodeId, body_bytes_max: int
 ) -> tuple[Message, ...]:
-    """Decode the messages of a body, in order. Parameters and errors are those of
+    """Decode the Raft messages in an HTTP body, in order. Parameters and errors are those of
     :func:`decode_batch`.
     """
     return decode_batch(body, cluster, recipient, body_bytes_max)[1]
@@ -284,7 +283,7 @@ def decode(
 def decode_batch(
     body: bytes, cluster: str, recipient: NodeId, body_bytes_max: int
 ) -> tuple[int, tuple[Message, ...]]:
-    """Decode a body into its version and its messages, in order.
+    """Decode an HTTP body from a peer into its protocol version and its Raft messages, in order.
 
     :param cluster: the id of this node's cluster.
     :param recipient: the id of this node.
@@ -307,7 +306,7 @@ def decode_batch(
 
 
 def encode_piece(cluster: str, piece: SnapshotPiece, version: int = PROTOCOL_VERSION) -> bytes:
-    """Create a body with a piece of a snapshot."""
+    """Encode a piece of a snapshot as the body of an HTTP request."""
     message = piece.message
     envelope = (
         version,
@@ -402,9 +401,9 @@ def _message(decoder: Callable[[Raw], Any], raw: Raw, sender: NodeId, recipient:
 
 
 def _check_entries(message: AppendRequest) -> None:
-    """Check the term of the first entry and the index of the last entry. The other entries need no
-    check, because the constructor of the message checks that indexes are contiguous and terms never
-    decrease.
+    """Refuse an append whose first entry has a term below 1, or whose last index is too high. The
+    other entries need no check, because the constructor of the message checks that indexes are
+    contiguous and terms never decrease.
     """
     if message.entries and (message.entries[0].term < 1 or message.entries[-1].index >= NUMBER_MAX):
         raise MalformedMessage(

@@ -17,8 +17,8 @@ Check = Callable[[Credential], str]
 
 
 class PeerRefused(ConnectionError):
-    """The node at an address has a valid certificate, but is not the expected member. It has
-    received no request.
+    """The node at an address has a valid certificate, but is not the expected member. The
+    connection was closed before any Raft message was sent.
     """
 
 
@@ -26,8 +26,9 @@ class Dialer:
     """Opens connections to other nodes, with TLS if the cluster uses it.
 
     :param security: the TLS settings; None for a cluster without TLS.
-    :param check: checks the server if the caller expects no particular node. By default, every
-        node with a valid certificate is accepted.
+    :param check: gets a server's verified identity, and returns a reason to refuse it, or an empty
+        text. It is used when :meth:`dial` gets no ``peer``. By default, every node with a valid
+        certificate is accepted.
     """
 
     def __init__(self, security: Security | None = None, check: Check | None = None) -> None:

@@ -4,7 +4,7 @@ A client that does not authenticate itself in time is disconnected. If too many 
 middle of their handshake, the one that has taken longest is disconnected. So connections without a
 certificate can't use up the memory or the open files of the node.
 
-While a cluster changes to TLS, the gate also admits connections without TLS. The first byte shows
+While a cluster changes to TLS, connections without TLS are admitted, too. The first byte shows
 which kind a connection is.
 """
 
@@ -37,7 +37,9 @@ class Gate:
         self._newcomers: dict[asyncio.Task[None], None] = {}
 
     def open(self) -> asyncio.Protocol:
-        """Create the asyncio protocol that passes a newly accepted socket to this gate."""
+        """Create the asyncio protocol that submits a newly accepted socket for its TLS
+        handshake.
+        """
         return _Newcomer(self._adopt)
 
     async def stop(self) -> None:
@@ -81,7 +83,8 @@ class Gate:
 
 
 class _Newcomer(asyncio.Protocol):
-    """A temporary asyncio protocol that passes the raw socket of a new connection to the gate.
+    """A temporary asyncio protocol that passes the raw socket of a new connection to the
+    :class:`Gate`, which runs the TLS handshake.
 
     The gate needs the raw socket to see from the first byte whether the client uses TLS.
     """
@@ -90,7 +93,7 @@ class _Newcomer(asyncio.Protocol):
         self._adopt = adopt
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Pass a duplicate of the socket to the gate, and close asyncio's transport."""
+        """Submit a duplicate of the socket for the TLS handshake, and close asyncio's transport."""
         try:
             sock = socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
         except OSError:  # this process can't open more files

@@ -52,7 +52,7 @@ problem.
 
 
 def refusal(error: MessageRefused) -> ResponseTuple:
-    """The response to a refused message."""
+    """The HTTP status and body that tell a peer why its Raft message was refused."""
     return REFUSALS[type(error)], str(error).encode()
 
 
@@ -87,7 +87,7 @@ class HttpTransport:
 
     @property
     def message_bytes_max(self) -> int:
-        """The size of the longest message that fits into a body, in bytes."""
+        """The size of the longest Raft message that fits into one HTTP request, in bytes."""
         return self._limits.body_bytes_max - _ENVELOPE_BYTES
 
     async def start(self, handler: TransportHandler) -> None:

@@ -131,7 +131,8 @@ async def call(
         name and connecting.
     :param security: the TLS settings; None without TLS.
     :param sender: the id of this node; empty if it has none yet.
-    :param check: see :class:`raft.transport.dialer.Dialer`.
+    :param check: gets the server's verified identity, and returns a reason to refuse it, or an
+        empty text.
     :returns: status and body.
     :raises OSError: when there is no response. The peer may still have acted on the request.
     """

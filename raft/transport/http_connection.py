@@ -79,8 +79,8 @@ class Host(Protocol):
     tasks: set[asyncio.Task[None]]
 
     def make_room(self, newcomer: "ServerConnection") -> bool:
-        """Close another connection to make room for ``newcomer``. Returns whether this was
-        possible.
+        """At the limit of open connections, close one so that ``newcomer`` can be accepted. Return
+        whether a connection could be closed.
         """
         ...
 
@@ -91,13 +91,15 @@ class Host(Protocol):
     async def run_route(
         self, route: Route, path: str, body: bytes, origin: Origin
     ) -> ResponseTuple:
-        """Run an asynchronous route."""
+        """Run the async request handler ``route``, and return its HTTP status and body."""
         ...
 
     def run_sync_route(
         self, route: SyncRoute, path: str, body: bytes, origin: Origin
     ) -> ResponseTuple | Pending:
-        """Run a synchronous route."""
+        """Run the synchronous request handler ``route``, and return its (maybe delayed)
+        response.
+        """
         ...
 
 
@@ -165,8 +167,8 @@ class ServerConnection(asyncio.Protocol):
             self._write_answers()
 
     def connection_lost(self, _error: Exception | None) -> None:
-        """Called when the connection has ended. A running route continues, but its response is
-        discarded.
+        """Called when the connection has ended. A running request handler continues, but its
+        response is discarded.
         """
         self._ended = True
         self._transport = None
@@ -212,12 +214,12 @@ class ServerConnection(asyncio.Protocol):
     # --- called by the parser
 
     def on_message_begin(self) -> None:
-        """A request begins."""
+        """Called by the HTTP parser when a new request begins."""
         self._in_head = self._in_request = True
         self._head_bytes = 0
 
     def on_url(self, url: bytes) -> None:
-        """Store a part of the path."""
+        """Called by the HTTP parser with a part of the request's path, which is stored."""
         self._url += url
 
     def on_header(self, name: bytes, value: bytes) -> None:
@@ -239,20 +241,20 @@ class ServerConnection(asyncio.Protocol):
             self._takes_messages = True
 
     def _check_sender(self, node: NodeId) -> None:
-        """Refuse a request whose sender uses the id of another node, or is a non-member."""
+        """Respond with 403 unless the TLS client is the cluster member with the id ``node``."""
         security, peer = self._server.security, self._peer
         if security is not None and peer is not None and (why := security.objection(peer, node)):
             self._refuse(HTTPStatus.FORBIDDEN, why)
 
     def _refuse_non_member(self) -> bool:
-        """End the connection if the client is a non-member. Returns whether it is one."""
+        """Respond with 403 and close if the TLS client is not a cluster member. True if refused."""
         if self._peer is None or self._guard.accepted(self._peer):
             return False
         self._refuse(HTTPStatus.FORBIDDEN, self._guard.refuse(self._peer))
         return True
 
     def on_headers_complete(self) -> None:
-        """The headers are complete."""
+        """Called by the HTTP parser when all headers of a request have arrived."""
         self._in_head = False
         if self._expects_continue and not self._ended and not self._busy:
             self._answers.append(_CONTINUE)
@@ -290,9 +292,9 @@ class ServerConnection(asyncio.Protocol):
 
     @property
     def waits(self) -> tuple[int, float] | None:
-        """What the server is waiting for, and since when, as (phase, time). In phase 0, the server
-        waits for the next request. In phase 1, it waits for the rest of a request. The time is from
-        the clock of the event loop, in seconds. A non-member is always in phase -1.
+        """The (rank, waiting since) by which a server with too many connections picks one to close,
+        lowest first. The rank is -1 if the client is not a cluster member, 0 between requests, and
+        1 in the middle of a request. The time is in seconds of the event loop's clock.
 
         None while the client waits for a response, or when the connection is about to end.
         """
@@ -327,8 +329,8 @@ class ServerConnection(asyncio.Protocol):
             self._close()
 
     def give_settled(self) -> None:
-        """Send the delayed responses that are now available. Stop at the first response that is
-        still missing, because responses must stay in order.
+        """Send the responses that request handlers had postponed and have now provided. Stop at the
+        first response that is still missing, because responses must stay in order.
         """
         self._collect()
         self._write_answers()
@@ -374,7 +376,7 @@ class ServerConnection(asyncio.Protocol):
             self._respond(HTTPStatus.NOT_FOUND, f"{path} does not exist".encode(), keep_alive)
 
     def _exchange_proofs(self, peer: Credential, proof: bytes) -> bytes:
-        """Check the client's proof that it knows a secret, and return this node's own proof.
+        """Check the client's proof that it knows a shared secret, and return this node's proof.
 
         Proofs are costly to compute, so each connection allows only one exchange.
         """
@@ -395,18 +397,15 @@ class ServerConnection(asyncio.Protocol):
         self._collect()
 
     def _collect(self) -> None:
-        """Take the responses that are now available from the front of ``_pending``, and prepare
-        them for the next write.
-        """
+        """Move postponed responses that are now available to the output, in request order."""
         while self._pending and (response := self._pending[0].response) is not None:
             self._pending.popleft()
             self._answers.append(_response(*response, keep_alive=True))
             self._idle_since = self._loop.time()
 
     def _give_pending(self) -> None:
-        """Send all delayed responses now, without messages. Responses are sent in order, so the
-        others have to wait for the first one. The first response is released last, so that all
-        responses are sent in one write.
+        """Answer all requests whose responses were postponed with 204 No Content. The oldest one,
+        which blocks the others, is released last, so that all are sent in one write.
         """
         for pending in tuple(reversed(self._pending)):
             pending.settle(*NO_CONTENT)

@@ -1,4 +1,5 @@
-"""The connections to a peer: one for control messages and one for all others.
+"""The two connections to a peer: one for small, urgent (control) messages such as heartbeats and
+votes, and one for all others.
 
 Each connection begins with a request for the protocol versions of the peer. All messages on the
 connection then use the highest version that both nodes support, so the peer never refuses a message
@@ -62,15 +63,15 @@ class Route:
         self._head = request_head(address, MESSAGES_PATH, sender, MESSAGES_TYPE)
 
     def body(self, version: int, batch: list[bytes]) -> bytes:
-        """Create a body with encoded messages, for a request or a response. The body is empty if
-        the protocol version has none of these messages.
+        """Create an HTTP body from encoded Raft messages. Messages that do not exist in the
+        protocol ``version`` are left out; if none remains, the body is empty.
         """
         if version != PROTOCOL_VERSION:
             batch = [older for encoded in batch if (older := in_version(version, encoded))]
         return encode_batch(self.cluster, self.sender, self.peer, batch, version) if batch else b""
 
     def request(self, body: bytes) -> bytes:
-        """Create a request with this body."""
+        """Return the bytes of an HTTP POST request to the peer with this body."""
         return frame_request(self._head, body)
 
     def stand_in(self, batch: list[bytes]) -> bytes:
@@ -123,7 +124,8 @@ class Route:
 
 
 class Lane:
-    """One of the two connections to a peer, with its queue of messages.
+    """One HTTP connection to a peer, with its queue of messages. Each peer has a ``control`` lane
+    for heartbeats and votes, and a ``bulk`` lane for large messages.
 
     :param kind: ``control`` or ``bulk``. This word is used only in log lines.
     :param dropped: called when messages were probably lost. This function is never called during
@@ -192,8 +194,8 @@ class Lane:
         return self._connection
 
     def silent_seconds(self, now: float) -> float:
-        """How long the lane has been waiting for a response, in seconds. 0 if all requests were
-        answered.
+        """How long this connection has been waiting for a response, in seconds. 0 if all requests
+        were answered.
 
         Each response restarts this time, so that a slow connection with many requests does not
         count as silent.
@@ -382,8 +384,8 @@ class Lane:
         self._queue_bytes = 0
 
     def _report_drop(self) -> None:
-        """Report lost messages soon, but at most once in each turn of the event loop, and never
-        while the owner is calling a method of this lane.
+        """Schedule the callback that reports lost messages, unless it is already scheduled. Calling
+        it directly could re-enter the code that is sending a message.
         """
         if not self._drop_due:
             self._drop_due = True
@@ -396,10 +398,11 @@ class Lane:
 
 
 class Peer:
-    """Both connections to a peer, and the delayed responses to the peer's requests.
+    """Sends Raft messages to one peer: on a connection for urgent messages, on a connection for
+    large messages, or inside the HTTP responses to the peer's own requests.
 
-    :param dropped: as in :class:`Lane`, but called with the peer's id.
-    :param received: as in :class:`Lane`, but called with the peer's id and the body.
+    :param dropped: called with the peer's id when messages were probably lost.
+    :param received: called with the peer's id and each response body that contains messages.
     """
 
     def __init__(
@@ -445,9 +448,9 @@ class Peer:
         )
 
     def put(self, encoded: bytes, message_class: type[Message]) -> None:
-        """Send a message. If the message is a reply, and an HTTP response to the peer is being
-        delayed, the message is sent in this response. Otherwise, the message is sent in a request,
-        on the control connection or the bulk connection.
+        """Send a Raft message to the peer. A reply travels in the HTTP response to one of the
+        peer's own requests, if such a request is still open. All other messages travel in new
+        requests.
         """
         lane, replies = (
             (self.control, self._control_replies)
@@ -464,8 +467,8 @@ class Peer:
         ).hold(version, messages)
 
     def sweep(self, now: float) -> None:
-        """Check the deadlines of both connections. If the peer is silent on both, it has probably
-        failed. The bulk connection is then closed at once, although its own deadline is later.
+        """Check the timeouts of the two connections to the peer. If the peer is silent on both, it
+        has probably failed, so close the connection for large messages before its longer timeout.
         """
         self._control_replies.sweep(now)
         self._bulk_replies.sweep(now)
@@ -476,7 +479,9 @@ class Peer:
             self.bulk.sweep(now, self._idle_seconds)
 
     def close(self) -> None:
-        """Close both connections, and send all delayed responses."""
+        """Close the connections to the peer, and answer all its HTTP requests that are
+        still open.
+        """
         self._control_replies.close()
         self._bulk_replies.close()
         self.control.close()

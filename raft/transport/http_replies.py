@@ -78,7 +78,8 @@ that a client accepts.
 
 
 class Replies:
-    """The delayed responses on one of the two connections from a peer.
+    """Delays the HTTP responses on one connection from a peer, so that they can carry this node's
+    Raft replies. This saves separate requests for the replies.
 
     :param body: creates a body from encoded messages, in a given protocol version. The body is
         empty if the version has none of these messages.
@@ -117,8 +118,8 @@ class Replies:
         return pending
 
     def put(self, encoded: bytes) -> bool:
-        """Add a message to a delayed response. The response is sent at the end of this turn of the
-        event loop.
+        """Add a Raft reply to an HTTP response that was delayed for this purpose. The response is
+        sent at the end of this turn of the event loop.
 
         :returns: False if no response is delayed, or if the message does not fit into the response.
         """
@@ -136,21 +137,20 @@ class Replies:
         return True
 
     def sweep(self, now: float) -> None:
-        """Send the responses that have been delayed for too long. They contain no replies."""
+        """Send, without content, the HTTP responses that have waited too long for a Raft reply."""
         while self._held and now - self._held[0][0] > self._held_seconds:
             self._held.popleft()[-1].settle(*NO_CONTENT)
 
     def close(self) -> None:
-        """Send all delayed responses."""
+        """Send all HTTP responses that were delayed so that they could carry Raft replies."""
         self.sweep(inf)
 
     def _flush(self) -> None:
-        """Send all queued messages in the oldest delayed response. Each message is probably the
-        reply to a different request. So for each further message, also send the next delayed
-        response, but without content.
+        """Send all queued Raft replies in the oldest delayed HTTP response. ``n`` replies probably
+        answer ``n`` requests, so send the next ``n - 1`` delayed responses, too, without content.
 
-        If no response is delayed any more, for example because the connection has ended, pass the
-        messages to ``otherwise``.
+        If no response is delayed any more, for example because the connection has ended, send the
+        replies in a new request.
         """
         batch, self._queue, self._queue_bytes = self._queue, [], 0
         self._forget_given()

@@ -15,8 +15,8 @@ NO_CONTENT: ResponseTuple = (HTTPStatus.NO_CONTENT, b"")
 
 
 class Pending:
-    """A response that a synchronous route provides later, by calling :meth:`settle`. If the
-    connection has ended by then, the response is discarded.
+    """An HTTP response that a request handler provides after it has returned, by calling
+    :meth:`settle`. If the connection has ended by then, the response is discarded.
     """
 
     __slots__ = ("_settled", "response")
@@ -46,9 +46,9 @@ class Origin(NamedTuple):
     """What the server knows about the sender of a request.
 
     :ivar takes_messages: whether the client accepts Raft messages in the response.
-    :ivar names: the names under which the client counts as a member. Empty for a non-member, and
-        None for a connection without TLS.
-    :ivar credential: what the client has proved; None for a connection without TLS.
+    :ivar names: the node names in the client's certificate that are accepted as cluster members.
+        Empty for a non-member, and None for a connection without TLS.
+    :ivar credential: the client's verified identity; None for a connection without TLS.
     """
 
     takes_messages: bool = False

@@ -47,7 +47,8 @@ class HttpServer:
         then contains the number of this port.
     :param routes: asynchronous routes by path. :meth:`add_route` adds more.
     :param security: the TLS settings; None for a cluster without TLS.
-    :ivar open_paths: paths that non-members may use; see :class:`raft.transport.security.Guard`.
+    :ivar open_paths: paths that clients may use without being cluster members; see
+        :class:`raft.transport.security.Guard`.
     :raises ValueError: when ``bind`` is not an address.
     """
 
@@ -148,9 +149,10 @@ class HttpServer:
         await server.wait_closed()
 
     def make_room(self, newcomer: ServerConnection) -> bool:
-        """Make room for a new connection: close a non-member's connection, or else the connection
-        that has waited longest for its client. Connections that are in the middle of a request are
-        closed only if there are no others.
+        """At the limit of open connections, close one so that ``newcomer`` can be accepted: one
+        whose client is not a cluster member, or else the connection that has waited longest for its
+        client. Connections that are in the middle of a request are closed only if there are no
+        others.
 
         :returns: whether a connection could be closed.
         """

@@ -133,7 +133,7 @@ class SnapshotSender:
     async def _exchange(
         self, caller: Caller, version: int, piece: SnapshotPiece
     ) -> tuple[int, bool]:
-        """Send a piece.
+        """Send one piece of a snapshot, and wait for the receiver's response.
 
         :returns: the offset that the receiver needs next, and whether the snapshot is complete.
         """
@@ -194,9 +194,10 @@ class SnapshotReceiver:
         self._last_done: tuple[InstallSnapshot, int, str] | None = None
 
     async def receive(self, body: bytes, check_sender: Callable[[NodeId], None]) -> ResponseTuple:
-        """Store a piece.
+        """Store the piece of a snapshot that the request ``body`` contains.
 
-        :param check_sender: raises :class:`MessageRefused` if the client may not use this id.
+        :param check_sender: called with the node id that the piece names as its sender. It raises
+            :class:`MessageRefused` if the client is not this node.
         :raises MessageRefused: when the piece is invalid or not for this node.
         """
         piece = decode_piece(body, self._cluster_id, self._node_id, self._limits.body_bytes_max)
@@ -223,7 +224,7 @@ class SnapshotReceiver:
             self._executor.submit(incoming.sink.abort)
 
     async def stop(self) -> None:
-        """Discard any incomplete snapshot, and end the thread."""
+        """Discard any incomplete snapshot, and end the thread that writes snapshots to disk."""
         async with self._lock:
             await self._abandon()
         self._executor.shutdown()
@@ -270,7 +271,7 @@ class SnapshotReceiver:
             await self._in_thread(incoming.sink.abort)
 
     async def _in_thread(self, work: Callable[..., None], *arguments: object) -> None:
-        """Run a disk operation in the thread. Operations never overlap, even if the task that waits
-        for an operation is cancelled.
+        """Run a disk operation in the receiver's worker thread. Operations never overlap, even if
+        the task that waits for an operation is cancelled.
         """
         await asyncio.get_running_loop().run_in_executor(self._executor, work, *arguments)

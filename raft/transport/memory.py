@@ -25,8 +25,8 @@ _Key = tuple[InstallSnapshot, int, str]
 
 
 class _Lane:
-    """The queue of messages from one node to another. Control messages and bulk messages have
-    separate queues.
+    """The queue of messages from one node to another. Urgent messages, such as heartbeats, and
+    large messages have separate queues.
     """
 
     def __init__(self, deliver: Callable[[tuple[Message, ...]], None]) -> None:
@@ -44,7 +44,7 @@ class _Lane:
             self._wake()
 
     def release(self) -> None:
-        """Continue to deliver after a pause."""
+        """Resume delivering the messages of this queue, which a test had held back."""
         self.held = False
         self._wake()
 
@@ -68,8 +68,8 @@ class MemoryNetwork:
 
     :ivar drop: called for each message. If it returns True, the message is lost.
     :ivar delay_seconds: called for each message. Returns the delay of the message. Delays do not
-        change the order of messages with the same sender and recipient, except between control and
-        bulk messages.
+        change the order of messages with the same sender and recipient, except that urgent messages
+        (such as heartbeats) and large ones can overtake each other.
     """
 
     def __init__(self) -> None:
@@ -95,7 +95,7 @@ class MemoryNetwork:
         self._cut.clear()
 
     def hold_bulk(self, sender: NodeId, address: str) -> None:
-        """Hold back the bulk messages (all except control messages) from ``sender`` to the node at
+        """Hold back large (bulk) messages, such as appends, from ``sender`` to the node at
         ``address``, until :meth:`release_bulk` is called.
         """
         self._lane(sender, address, control=False).held = True
@@ -130,7 +130,7 @@ class MemoryNetwork:
         return transport if reached else None
 
     def carry(self, message: Message, address: str) -> None:
-        """Send a message."""
+        """Queue a message for the node at ``address``, with the simulated loss and delay."""
         if not self.drop(message):
             lane = self._lane(message.sender, address, control=type(message) in _CONTROL)
             lane.put(message, self.delay_seconds(message))
@@ -221,8 +221,9 @@ class MemoryTransport:
         return self._incoming[1]
 
     async def step(self, sink: SnapshotSink, work: Callable[..., None], *arguments: object) -> None:
-        """Called by a peer to run a method of the sink in this node's thread. These calls never
-        overlap. If a call fails, the snapshot is discarded.
+        """Called by a peer that sends a snapshot: run ``work``, a method of the snapshot's
+        ``sink``, in this node's worker thread. These calls never overlap. A failure discards the
+        snapshot.
         """
         if self._executor is None or self._incoming is None or self._incoming[1] is not sink:
             raise ConnectionError(f"the snapshot for {self.node_id} was discarded")

@@ -38,7 +38,7 @@ class Resolver:
         return question.result()
 
     async def stop(self) -> None:
-        """Cancel all requests."""
+        """Cancel all pending DNS lookups."""
         questions = tuple(self._questions.values())
         for question in questions:
             question.cancel()

@@ -9,8 +9,8 @@ ids of nodes, so the application decides which name may use which id (:data:`Own
 contains the id of its sender, and the server checks the id before it reads the body.
 
 A valid certificate does not make a node a member. The application decides this (:class:`Guard`),
-and the transport asks it again for each request and each response. So a connection that is already
-open loses its rights together with its node.
+and the transport asks it again for each request and each response. So a removed member is refused
+even on connections that are already open.
 
 The certificates can be replaced while the node runs: :meth:`Security.replace`. Open connections
 continue, and new connections use the new certificates.
@@ -41,7 +41,8 @@ class Credential(NamedTuple):
 
     :param names: the names in its certificate; see :func:`names_of`.
     :param certificate: the certificate, in DER.
-    :param proven: the result of :meth:`Guard.verify`; empty if the node has sent no proof.
+    :param proven: identifies the shared secret that the node has proved to know
+        (:meth:`Guard.verify`); empty if the node has sent no proof.
     """
 
     names: tuple[str, ...]
@@ -52,19 +53,19 @@ class Credential(NamedTuple):
 class Guard:
     """Decides which nodes are members. This base class accepts every valid certificate.
 
-    A node that is not a member can use only the open routes of the server, and
-    can send only a few kilobytes (``stranger_bytes_max``).
+    A node that is not a member can use only the HTTP server's ``open_paths``, and can send only a
+    few kilobytes (``stranger_bytes_max``).
     """
 
     def accepted(self, peer: Credential) -> tuple[str, ...]:
-        """The names under which a node counts as a member; empty for a non-member. This method must
-        be fast, because it is called for each request.
+        """The node names in the peer's certificate that are accepted as cluster members; empty for
+        a non-member. This method must be fast, because it is called for each request.
         """
         return peer.names
 
     def refuse(self, peer: Credential) -> str:
-        """Note that a non-member has tried what only members may do, and return the reason for the
-        refusal.
+        """Return the error text for a peer whose request is refused because it is not a cluster
+        member. Subclasses can also record the attempt.
         """
         return f"{', '.join(peer.names)} is not a member"
 
@@ -78,7 +79,7 @@ class Guard:
         return b""
 
     def verify(self, _proof: bytes, _binding: bytes) -> str:
-        """Check the result of another node's :meth:`prove`.
+        """Check another node's proof (from :meth:`prove`) that it knows a shared secret.
 
         :returns: a text that identifies the secret; empty if the proof is invalid.
         """
@@ -130,11 +131,13 @@ class Security:
     """The TLS settings of a node.
 
     :param contexts: from :func:`load_contexts`.
-    :param owns: see :data:`Owns`.
+    :param owns: ``owns(name, node)`` says whether a certificate with this name may use the id
+        ``node``.
     :param optional: whether the node also communicates without TLS. This is needed while a running
         cluster changes to TLS.
     :ivar guard: decides which nodes are members.
-    :ivar naming: reads the certificate of each new connection; by default :func:`names_of`.
+    :ivar naming: extracts the node names from the certificate of each new connection; by default
+        :func:`names_of`.
     """
 
     def __init__(self, contexts: Contexts, owns: Owns, *, optional: bool = False) -> None:
@@ -147,7 +150,7 @@ class Security:
 
     @property
     def client(self) -> ssl.SSLContext:
-        """The context for a new connection to another node."""
+        """The TLS context for a new connection to another node."""
         return self._contexts.client
 
     def replace(self, contexts: Contexts) -> None:
@@ -161,7 +164,7 @@ class Security:
     def objection(self, peer: Credential, node: NodeId | None) -> str:
         """The reason why a peer is not the member with the id ``node``; empty if it is this member.
 
-        :param node: None for any member.
+        :param node: None accepts any member of the cluster.
         """
         names = self.guard.accepted(peer)
         if not names:
@@ -172,9 +175,9 @@ class Security:
 
 
 def names_of(certificate: Mapping[str, Any] | None) -> tuple[str, ...]:
-    """The names that a certificate gives to its node. If the common name is also one of the DNS
-    names, it is the only name of the node, and clients use the other DNS names to find the node.
-    Otherwise, all DNS names are names of the node.
+    """Return the node names in a certificate. Normally, these are all its DNS names. But if the
+    common name is one of the DNS names, only the common name is returned; the others then count as
+    mere host names.
 
     :param certificate: from :meth:`ssl.SSLSocket.getpeercert`; None for a connection without TLS.
     """
@@ -207,8 +210,8 @@ def bindings_of(transport: asyncio.BaseTransport) -> tuple[bytes, bytes]:
 
 
 def _switched(present: Callable[[], ssl.SSLContext]) -> ssl.SSLContext:
-    """A context for a listening socket. At the beginning of each handshake, it replaces itself with
-    the present context, so that new connections use new certificates.
+    """Create a TLS context for a listening socket. Each handshake switches to the context that
+    ``present()`` returns, so that certificates can be replaced without reopening the socket.
     """
 
     def switch(

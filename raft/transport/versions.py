@@ -56,12 +56,12 @@ def knows_field(version: int, message_class: type[Message], name: str) -> bool:
 
 
 def answer_versions() -> bytes:
-    """The response to a request for the versions: numbers separated by spaces."""
+    """The response that lists this node's protocol versions, as numbers separated by spaces."""
     return b" ".join(b"%d" % version for version in VERSIONS)
 
 
 def common_version(status: int, response: bytes) -> int:
-    """The version to use with a peer.
+    """Return the highest protocol version that both this node and a peer support.
 
     :param status: the status of the peer's response at :data:`VERSIONS_PATH`.
     :param response: the body of this response.

@@ -44,8 +44,8 @@ def restore(machine: StateMachine, index: int, term: int, state: bytes) -> None:
 class StateMachineContract:
     """The tests that every StateMachine must pass.
 
-    :cvar commands: at least two commands, of every kind. Commands that depend on each other find
-    more bugs.
+    :cvar commands: at least two sample commands, which should cover every kind that the state
+        machine knows. Commands that depend on each other find more bugs.
     """
 
     commands: Sequence[bytes] = ()

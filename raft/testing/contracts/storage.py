@@ -114,9 +114,7 @@ class LogStoreContract:
         store.close()
 
     def test_entries_replace_everything_from_the_first_on(self) -> None:
-        """A shorter conflicting suffix leaves nothing of the longer one behind (paper, section
-        5.3).
-        """
+        """Overwriting an entry removes all later entries, even if fewer new ones are written."""
         store = self.make()
         store.write(WriteBatch(entries=entries_of(1, 10)))
         store.write(WriteBatch(HardState(2), entries_of(4, 5, term=2)))
@@ -163,8 +161,8 @@ class LogStoreContract:
         store.close()
 
     def test_compaction_keeps_what_is_behind_the_boundary(self) -> None:
-        """Compaction keeps the boundary, its configuration and all later entries. An older boundary
-        changes nothing.
+        """Compaction keeps the index, term and configuration of the last removed entry, and all
+        later entries. Compacting up to an earlier index afterwards changes nothing.
         """
         store = self.make()
         store.write(WriteBatch(HardState(1, "a", 50), entries_of(1, 50)))
@@ -183,7 +181,7 @@ class LogStoreContract:
         store.close()
 
     def test_the_whole_log_can_be_compacted(self) -> None:
-        """A log without entries continues after its boundary."""
+        """After all entries were compacted, the log accepts new entries at the next index."""
         store = self.make()
         store.write(WriteBatch(entries=entries_of(1, 600)))
         store.compact(Boundary(600, 1))
@@ -254,8 +252,8 @@ class LogStoreContract:
         store.close()
 
     def test_records_go_with_a_batch(self) -> None:
-        """Records are written together with entries and hard state, or alone; a refused batch
-        writes none.
+        """A batch can write named records, with or without entries and hard state. A refused batch
+        writes no records.
         """
         store = self.make()
         store.put("kept", b"old")
@@ -306,7 +304,7 @@ class SnapshotStoreContract:
         assert self.make().latest() is None
 
     def test_a_committed_snapshot_is_found(self) -> None:
-        """Content, size, checksum and boundary, configuration included, survive."""
+        """A stored snapshot keeps its content, size, checksum, index, term and configuration."""
         store = self.make()
         boundary = Boundary(7, 2, CONFIGURATION)
         store_snapshot(store, boundary, b"first ", b"", b"second")
@@ -332,7 +330,7 @@ class SnapshotStoreContract:
         assert _index_of_latest(store) == 8
 
     def test_an_empty_snapshot_is_a_snapshot(self) -> None:
-        """A state may have no bytes at all."""
+        """A snapshot of zero bytes can be stored and read."""
         store = self.make()
         store_snapshot(store, Boundary(1, 1))
         source = _latest(self.reopen(store))

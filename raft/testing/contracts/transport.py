@@ -39,7 +39,7 @@ class TransportWorld(Protocol):
         ...
 
     async def close(self) -> None:
-        """Stop everything."""
+        """Stop both nodes and their transports."""
         ...
 
     def transport(self, node: NodeId) -> Transport:
@@ -47,7 +47,7 @@ class TransportWorld(Protocol):
         ...
 
     def recorder(self, node: NodeId) -> Recorder:
-        """Return the handler of the node's current transport."""
+        """Return the object that records what the node's current transport has received."""
         ...
 
     async def take_away(self, node: NodeId) -> None:
@@ -55,12 +55,14 @@ class TransportWorld(Protocol):
         ...
 
     async def bring_back(self, node: NodeId) -> None:
-        """Start a node again at the same address, with a new transport and a new recorder."""
+        """Start a stopped node at its old address, with a new transport and a new
+        message handler.
+        """
         ...
 
     async def stall_bulk(self, sender: NodeId, to: NodeId) -> None:
-        """Make ``to`` stop reading the bulk messages of ``sender``; control messages still pass.
-        This is called before the first message.
+        """Make ``to`` stop reading large (bulk) messages from ``sender``; heartbeats and votes
+        still pass. Tests call this before they send the first message.
         """
         ...
 
@@ -115,8 +117,8 @@ class TransportContract:
         self.check(scenario)
 
     def test_order_within_a_lane_is_kept(self) -> None:
-        """Messages of one kind of traffic arrive in the order of sending, also when they are sent
-        in many turns of the loop.
+        """Urgent (control) messages arrive in the order of sending, and so do large (bulk) ones,
+        even if they are sent over many iterations of the event loop.
         """
 
         async def scenario(world: TransportWorld) -> None:
@@ -183,8 +185,8 @@ class TransportContract:
         self.check(scenario)
 
     def test_stuck_bulk_does_not_delay_control(self) -> None:
-        """A peer that reads no bulk messages still gets every heartbeat, and sending to it never
-        blocks.
+        """A peer that reads no large (bulk) messages still gets every heartbeat, and sending to it
+        never blocks.
         """
 
         async def scenario(world: TransportWorld) -> None:
@@ -262,8 +264,8 @@ class TransportContract:
         self.check(scenario)
 
     def test_snapshot_arrives_whole(self) -> None:
-        """The snapshot is committed before its message is delivered. The event loop does no disk
-        work.
+        """A snapshot is completely stored before the receiver gets the InstallSnapshot message. The
+        event loop does no disk work.
         """
 
         async def scenario(world: TransportWorld) -> None:

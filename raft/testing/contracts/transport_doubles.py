@@ -52,7 +52,7 @@ def control(sender: NodeId, to: NodeId, number: int) -> Heartbeat:
 
 
 def snapshot_message(sender: NodeId, to: NodeId, index: int = 7, term: int = 3) -> InstallSnapshot:
-    """Return the message of a snapshot, with a configuration of several members."""
+    """Return an InstallSnapshot message whose configuration has several members."""
     members = (Member(sender, "one", "one.example:8300"), Member(to, "two", "[::1]:8300"))
     return InstallSnapshot(sender, to, term, Boundary(index, 2, Configuration(voters=members)))
 
@@ -82,7 +82,7 @@ class MemorySource:
         return self.data[offset : offset + length]
 
     def close(self) -> None:
-        """Nothing to release."""
+        """Do nothing, because a snapshot in memory has no file to close."""
 
 
 class RecordingSink:
@@ -127,9 +127,9 @@ class Recorder:
     """A :class:`~raft.ports.transport.TransportHandler` that records its calls.
 
     :ivar messages: the received messages, in order.
-    :ivar lost: the peer of each report of an unreachable peer.
+    :ivar lost: the peers that were reported as unreachable, once for each report.
     :ivar sinks: the sinks of all snapshots that began to arrive.
-    :ivar fail_at: the offset at which new sinks fail.
+    :ivar fail_at: the number of bytes after which writing an arriving snapshot fails.
     """
 
     def __init__(self) -> None:
@@ -156,7 +156,9 @@ class Recorder:
         self.lost.append(peer)
 
     def numbers(self, message_class: type[Message]) -> list[int]:
-        """Return the numbers of the received messages of one class, in order."""
+        """Return the identifying number of each received message of one class, in order: the
+        context of a proposal, the first index of an append, or the round of a heartbeat.
+        """
         found = []
         for message in self.messages:
             if type(message) is message_class:

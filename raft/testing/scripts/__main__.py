@@ -1,4 +1,4 @@
-"""``python -m raft.testing.scripts``."""
+"""The entry point of ``python -m raft.testing.scripts``, which runs scripted Raft scenarios."""
 
 import sys
 

@@ -51,12 +51,12 @@ def configuration(voters: Iterable[NodeId], learners: Iterable[NodeId] = ()) -> 
 
 
 def entry(index: int, term: int, data: bytes | None = None) -> Entry:
-    """Return an entry with a command. By default, its data are derived from its position."""
+    """Return a log entry with a command. The default for ``data`` is ``b"<index>/<term>"``."""
     return Entry(index, term, EntryKind.COMMAND, b"%d/%d" % (index, term) if data is None else data)
 
 
 def entries(*terms: int, first: int = 1) -> tuple[Entry, ...]:
-    """A log of commands, given by the terms of its entries."""
+    """Return consecutive command entries from index ``first`` on, one for each given term."""
     return tuple(entry(first + offset, term) for offset, term in enumerate(terms))
 
 
@@ -66,7 +66,7 @@ class Server:
 
     :ivar node: None while the server is down.
     :ivar log: the disk. A crash loses the entries that are not written to it.
-    :ivar unwritten: the Ready values that wait for the disk.
+    :ivar unwritten: the node's pending disk writes, as Ready objects.
     :ivar applied: the entries in the state machine, including those from a snapshot.
     :ivar jitter: the ticks that are added to the next election timeouts.
     """
@@ -103,7 +103,7 @@ class Server:
 
     @property
     def terms(self) -> list[int]:
-        """The terms of the log in memory, from its first entry on."""
+        """The term of each entry in the node's log in memory, in order."""
         log = self.running.state.log
         return [log.term_at(index) or 0 for index in range(log.first_index, log.last_index + 1)]
 
@@ -171,7 +171,9 @@ class Cluster:
             self.check()
 
     def run(self, ticks: int, *nodes: NodeId) -> None:
-        """Advance the clocks of the named nodes (default: all), and settle after each tick."""
+        """Advance the clocks of the named nodes (default: all), and deliver all messages after each
+        tick.
+        """
         for _ in range(ticks):
             for server in self.servers.values():
                 if server.node is not None and (not nodes or server.id in nodes):
@@ -215,8 +217,8 @@ class Cluster:
         self.settle()
 
     def read(self, node: NodeId) -> int:
-        """Ask for a linearizable read at a node; ``servers[node].reads`` will hold the index under
-        the returned context.
+        """Ask for a linearizable read at a node, and return the id of the request. The read index
+        will appear under this id in ``servers[node].reads``.
         """
         self._context += 1
         self[node].read(self._context)
@@ -306,7 +308,7 @@ class Cluster:
     # Progress
 
     def settle(self) -> None:
-        """Process all Ready values, writes and messages, without advancing time."""
+        """Let the nodes write, apply and exchange messages until all are idle. No time passes."""
         for _ in range(STEPS_MAX):
             worked = [
                 self.pump(node) for node, server in self.servers.items() if server.node is not None
@@ -320,8 +322,8 @@ class Cluster:
         )
 
     def pump(self, node: NodeId) -> bool:
-        """Take one Ready and process it, as far as the disk and the state machine are not
-        suspended.
+        """Do one batch of a node's pending work: send messages, write to its disk and apply
+        entries. Writing and applying wait if the test has suspended them.
 
         :returns: whether there was anything to do.
         """
@@ -343,7 +345,7 @@ class Cluster:
         return True
 
     def persist(self, node: NodeId) -> None:
-        """Write the oldest waiting Ready to the disk, and send the messages that waited for it."""
+        """Finish a node's oldest pending disk write, and send the messages that waited for it."""
         server = self.servers[node]
         ready = server.unwritten.popleft()
         if ready.snapshot is not None:
@@ -418,19 +420,21 @@ class Cluster:
         return self.servers[node].commands
 
     def members(self, node: NodeId) -> str:
-        """Return a node's configuration as text, such as ``abd/abc//c``: incoming voters, outgoing
-        voters, learners and future learners.
+        """Return a node's configuration as four groups of one-letter ids, such as ``abd/abc//c``:
+        new voters, old voters of a joint change, learners, and voters that will become learners.
         """
         found = self[node].state.configuration
         groups = (found.voters, found.outgoing, found.learners, found.learners_next)
         return "/".join("".join(member.id for member in group) for group in groups)
 
     def log_terms(self, node: NodeId) -> list[int]:
-        """The terms of a node's log."""
+        """The term of each entry in a node's log, in order."""
         return self.servers[node].terms
 
     def sent_since(self, mark: int, *classes: type) -> list[Message]:
-        """Return the sent messages, except the first ``mark``. ``classes`` filters them by type."""
+        """Return all messages sent so far, skipping the first ``mark`` of them. ``classes`` filters
+        the messages by type.
+        """
         return [
             message for message in self.sent[mark:] if not classes or isinstance(message, classes)
         ]

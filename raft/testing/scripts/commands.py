@@ -72,7 +72,7 @@ class PrintingCluster(Cluster):
         )
 
     def persist(self, node: NodeId) -> None:
-        """Write the oldest waiting Ready, and print it if it installs a snapshot."""
+        """Finish a node's oldest pending disk write. Print a line if it installs a snapshot."""
         snapshot = self.servers[node].unwritten[0].snapshot
         if snapshot is not None:
             self.tell(f"{node}: takes over the state at {snapshot.index}/{snapshot.term}")
@@ -122,7 +122,8 @@ class PrintingCluster(Cluster):
 
 
 class Commands:
-    """The commands of a script. The cluster settles after each command, except after ``by-hand``.
+    """The commands that a test script can use. After each command, all resulting messages are
+    delivered, unless the script has turned this off with the command ``by-hand``.
 
     :param tell: is called with each line of output.
     """
@@ -141,8 +142,8 @@ class Commands:
         return self._cluster
 
     def __call__(self, line: str) -> None:
-        """Execute one command. A refusal by a node is ordinary output. The prefix ``quietly`` hides
-        the output.
+        """Execute one command. If a node refuses it, the error is printed instead of raised. The
+        prefix ``quietly`` hides the output.
 
         :raises ScriptError: if the command is unknown or can't be executed.
         """

@@ -49,7 +49,7 @@ def message_line(message: Message) -> str:
 
 
 def entry_text(entry: Entry) -> str:
-    """Format an entry: its index, its term, and its content unless that is the default."""
+    """Format an entry as ``index/term``, followed by its content unless that is the same text."""
     place = f"{entry.index}/{entry.term}"
     match entry.kind:
         case EntryKind.NOOP:
@@ -62,7 +62,7 @@ def entry_text(entry: Entry) -> str:
 
 
 def entries_text(entries: Sequence[Entry]) -> str:
-    """Format consecutive entries. A long run is only counted."""
+    """Format consecutive entries. If there are many, show only the first and the last position."""
     if len(entries) <= ENTRIES_SHOWN:
         return ", ".join(map(entry_text, entries))
     first, last = entries[0], entries[-1]
@@ -70,7 +70,7 @@ def entries_text(entries: Sequence[Entry]) -> str:
 
 
 def configuration_text(configuration: Configuration) -> str:
-    """Format the ids of a configuration's members, without empty groups."""
+    """Format the ids of a configuration's members by role. Roles without members are left out."""
     parts = [f"voters {_ids(configuration.voter_ids)}"]
     if configuration.is_joint:
         parts.append(f"outgoing {_ids(configuration.outgoing_ids)}")
@@ -87,7 +87,9 @@ def configuration_text(configuration: Configuration) -> str:
 
 
 def observation_text(observation: Observation) -> str:
-    """Format an observation. The result is empty if the messages already show it."""
+    """Format an event of a node, such as a change of role. The result is empty for leader changes
+    and snapshot events, which the printed messages already show.
+    """
     match observation:
         case RoleChanged(role, term, reason):
             return f"{role} of term {term} ({reason})"
@@ -121,8 +123,8 @@ def status_line(node: RaftNode) -> str:
 
 
 def log_line(node: RaftNode) -> str:
-    """Format the terms of a node's log. Entries before the bar are committed, and ``..5`` stands
-    for compacted entries.
+    """Format the terms of a node's log. Entries before ``|`` are committed, and ``..5`` stands for
+    compacted entries.
     """
     log = node.state.log
     words = [f"..{log.boundary.index}"] if log.boundary.index else []

@@ -45,7 +45,7 @@ def run(text: str, name: str = "script") -> str:
 
 
 def difference(text: str, name: str = "script") -> str:
-    """Run a script and compare.
+    """Run a script, and compare its actual output with the expected output that ``text`` contains.
 
     :returns: the differing lines, as ``diff -u`` shows them; empty when there are none.
     :raises ScriptFailed: see :func:`run`.

@@ -1,4 +1,4 @@
-"""``python -m raft.testing.sim``."""
+"""The entry point of ``python -m raft.testing.sim``, which runs the simulator."""
 
 import sys
 

@@ -15,7 +15,8 @@ class AimedFaults:
     """Injects one scripted fault of several steps at the end of a simulation run.
 
     :param nodes: all members. Each is a voter, runs, and has all entries.
-    :param write_and_agree: writes at some nodes, and waits until they have the same state.
+    :param write_and_agree: a function that proposes commands at the given nodes, and waits until
+        they have the same state.
     """
 
     def __init__(
@@ -34,9 +35,9 @@ class AimedFaults:
         cluster.rng.shuffle(self._nodes)
 
     def inject(self) -> None:
-        """Draw a fault, inject it, and check the result.
+        """Choose a scripted fault at random, inject it, and check how the cluster handles it.
 
-        :raises Violation: when the library does not keep its promise.
+        :raises Violation: when the cluster does not react as it should.
         """
         # A leader may have just given way, because of a slow sync that began during the faults.
         for _ in range(10):
@@ -60,7 +61,7 @@ class AimedFaults:
         self._write_and_agree(self._nodes, extra_ms=3 * self._stall_ms)
 
     def _slow_down_the_leaders_disk(self) -> None:
-        """Each sync of the leader takes three election timeouts. Another node must take over."""
+        """Make each sync of the leader last three election timeouts; check that it is replaced."""
         cluster, leader = self._cluster, self._leader()
         cluster.counts["leaders with a slow disk"] += 1
         leader.sync_ms = 3 * self._timeout_ms

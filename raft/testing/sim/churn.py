@@ -1,6 +1,7 @@
 """Changes the membership at random times, with both valid and invalid requests.
 
-A schedule with churn has a few spare servers. They start empty, and wait to be added.
+A simulation run with membership changes has a few spare servers. They start empty, and wait to be
+added.
 """
 
 from raft.core.membership import (

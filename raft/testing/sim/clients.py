@@ -1,5 +1,5 @@
-"""Simulated clients. They propose, read and request transfers at random nodes, and check the
-answers.
+"""Simulated clients. They send proposals, reads and requests for leadership transfers to random
+nodes, and check the answers.
 """
 
 from collections.abc import Callable
@@ -12,8 +12,8 @@ from raft.testing.sim.trace import Violation, fail
 
 
 class PendingRead(NamedTuple):
-    """A read without an answer yet. ``floor`` is the highest index that any client had seen at its
-    start.
+    """A read without an answer yet. ``floor`` is the highest log index that any client had seen
+    when the read began.
     """
 
     node: str
@@ -44,7 +44,7 @@ class Clients:
         """The time before which clients make no random proposals."""
 
     def begin(self) -> None:
-        """Start the workload. It ends together with the random faults."""
+        """Start sending random requests. They stop when the simulation stops injecting faults."""
         self._every(self._plan.propose_every_ms, self.propose_somewhere)
         self._every(self._plan.read_every_ms, self.read_somewhere)
         self._every(self._plan.transfer_every_ms, self.transfer_somewhere)
@@ -63,7 +63,7 @@ class Clients:
     def propose(self, node: Node, count: int) -> int:
         """Propose ``count`` commands at a node.
 
-        :returns: the batch's context.
+        :returns: the number that identifies this proposal.
         """
         cluster = self._cluster
         padding = b"." * int(cluster.rng.random() * self._plan.command_bytes_max)
@@ -85,7 +85,9 @@ class Clients:
     def answered(
         self, context: int, results: tuple[bytes, ...], *, error: str = "", unknown: bool = False
     ) -> None:
-        """Check the answer to a batch. Late and duplicate answers are only counted."""
+        """Check the answer to the proposal with the id ``context`` against the committed log. Late
+        and duplicate answers are counted, but not checked.
+        """
         commands = self.proposals.pop(context, None)
         if commands is None:
             self._cluster.counts["answers nobody waited for"] += 1
@@ -127,7 +129,7 @@ class Clients:
         """Begin a linearizable read at a node.
 
         :param lease: whether a leader may answer under its lease.
-        :returns: the context of the read.
+        :returns: the number that identifies this read.
         """
         cluster = self._cluster
         self._contexts += 1
@@ -159,7 +161,7 @@ class Clients:
             self._cluster.counts["reads refused"] += 1
 
     def read_served(self, context: int, applied: int) -> None:
-        """Check a read that was answered from the state at the index ``applied``."""
+        """Check that a read was not stale. The node served it at the applied index ``applied``."""
         read = self.reads.pop(context, None)
         if read is None:
             return

@@ -63,7 +63,7 @@ class Node(ABC):
 
     @abstractmethod
     def deliver(self, message: Message, state: State | None) -> None:
-        """Receive a message. ``state`` is the content of a snapshot."""
+        """Receive a message. If it announces a snapshot, ``state`` is the snapshot's content."""
 
     @abstractmethod
     def propose(self, commands: tuple[bytes, ...], context: int) -> None:
@@ -106,7 +106,7 @@ class Cluster:
     """The nodes of one simulation run, its virtual clock, and its queue of future events.
 
     :ivar now: the virtual time in milliseconds.
-    :ivar counts: how often each fault and each marker has occurred.
+    :ivar counts: how often each fault and each tracked rare situation has occurred.
     """
 
     def __init__(self, seed: int, trace: Trace | None) -> None:
@@ -129,7 +129,9 @@ class Cluster:
         heapq.heappush(self._queue, (self.now + delay_ms, self._sequence, action, arguments))
 
     def repeat(self, mean_ms: int, action: Callable[[], object]) -> None:
-        """Call ``action`` at random intervals, with a mean of ``mean_ms``, until the faults end."""
+        """Call ``action`` at random intervals, with a mean of ``mean_ms``, until the simulation
+        stops injecting faults.
+        """
         self.after(1 + int(self.rng.random() * 2 * mean_ms), self._again, mean_ms, action)
 
     def _again(self, mean_ms: int, action: Callable[[], object]) -> None:

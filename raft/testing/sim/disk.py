@@ -33,9 +33,9 @@ class Copy(NamedTuple):
 class Disk:
     """The durable data of one node, and its queued writes.
 
-    :param boundary: the boundary at which the log of a new node begins.
-    :param sync_ms: draws the duration of a sync; its argument says whether the sync installs a
-        snapshot.
+    :param boundary: the index, term and configuration with which a new node's log begins.
+    :param sync_ms: returns a random duration of a sync; its argument says whether the sync installs
+        a snapshot.
     :param after: schedules a call, which a crash of the node must cancel.
     :param persisted: is called with each group of transactions that has become durable.
     """
@@ -75,7 +75,7 @@ class Disk:
         return self.entries[offset - 1].term if offset <= len(self.entries) else None
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether a committed entry is durable on this disk, in the log or in the state."""
+        """Whether a committed entry is durable on this disk: in the log, or already compacted."""
         return index < self.boundary.index or self.term_at(index) == term
 
     @property
@@ -84,13 +84,15 @@ class Disk:
         return not self._queue
 
     def submit(self, ready: Ready, state: State | None) -> None:
-        """Queue a transaction. ``state`` belongs to ``ready.snapshot``."""
+        """Queue the writes of ``ready``. If it has a snapshot, ``state`` is the
+        snapshot's content.
+        """
         self._queue.append((ready, state))
         if not self._syncing:
             self._begin()
 
     def compact(self, boundary: Boundary) -> None:
-        """Forget the entries up to ``boundary.index``; durable at once."""
+        """Remove the entries up to ``boundary.index``. The removal is durable without a sync."""
         del self.entries[: boundary.index - self.boundary.index]
         self.boundary = boundary
 
@@ -109,8 +111,8 @@ class Disk:
     def crash(self, survive: Callable[[int], int]) -> tuple[int, bool]:
         """Discard the data that are not durable.
 
-        :param survive: gets the number of transactions in the running sync, and draws how many
-            survive.
+        :param survive: gets the number of transactions in the running sync, and returns how many of
+            them survive.
         :returns: the number of lost transactions, and whether one of them installed a snapshot.
         """
         kept = survive(self._syncing)

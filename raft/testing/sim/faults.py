@@ -147,7 +147,7 @@ def draw_plan(rng: random.Random) -> FaultPlan:
 
 
 def _draw_rate(rng: random.Random, slowest: float, *, attacked: bool, skewed: bool) -> float:
-    """Draw how fast a node's clock runs."""
+    """Choose a random speed for a node's clock, as a factor; 1.0 is the correct speed."""
     if attacked:
         return 1.0
     if skewed:
@@ -156,8 +156,8 @@ def _draw_rate(rng: random.Random, slowest: float, *, attacked: bool, skewed: bo
 
 
 def _with_fewer_faults(plan: FaultPlan) -> FaultPlan:
-    """Return the plan with fewer faults. Attacks on a lease need a stable leader before them, and a
-    quick election after them.
+    """Return the plan with fewer random faults, for runs that try to provoke stale lease reads.
+    Such runs need a stable leader to disconnect, and a quick election afterwards.
     """
     return replace(
         plan,
@@ -175,7 +175,7 @@ def _with_fewer_faults(plan: FaultPlan) -> FaultPlan:
 
 
 def _draw_config(rng: random.Random, *, coarse: bool) -> RaftConfig:
-    """Draw the settings of Raft.
+    """Choose random Raft settings for one simulation run.
 
     :param coarse: whether the election timeout may be only a few ticks, which makes the lease
         short.

@@ -194,7 +194,9 @@ class LeaseAttack:
         wait()
 
     def _hand_over_late(self, leader: Node) -> None:
-        """Pause the target of a transfer until the leader has abandoned the transfer."""
+        """Begin a transfer of leadership, and pause the chosen successor until the leader has given
+        up, so that the request to take over arrives late.
+        """
         late_ms = int(1.05 * self._timeout_ms) + self._cluster.plan.config.tick_ms * 2
         self._clients.quiet_until_ms = self._cluster.now + late_ms + 100
         target = self._transfer(leader)
@@ -204,8 +206,8 @@ class LeaseAttack:
         self._read_at_old_leader(leader, late_ms)
 
     def _transfer(self, leader: Node, target: str = "") -> Node | None:
-        """Request a transfer, by default to a random node. Return the target, or None after a
-        refusal.
+        """Request a transfer of leadership, by default to a random node. Return the target, or None
+        after a refusal.
         """
         target = target or self._cluster.rng.choice(
             [name for name in sorted(self._cluster.nodes) if name != leader.id]
@@ -223,8 +225,8 @@ class LeaseAttack:
         )
 
     def _likely_successor(self, *without: str) -> Node:
-        """Return the node that is most likely to be elected next: it has the fastest clock, and
-        then the best log.
+        """Return the node that is most likely to be elected next: the one with the fastest clock.
+        The most up-to-date log breaks a tie. The nodes in ``without`` are excluded.
         """
         others = [node for node in self._cluster.nodes.values() if node.id not in without]
 
@@ -276,8 +278,8 @@ class LeaseAttack:
             self._clients.propose(node, 1)
 
     def _later(self, delay_ms: int, node: Node | None, action: Callable[[], object]) -> None:
-        """Schedule an action. It is skipped if the faults have ended, or if the node is down or
-        paused.
+        """Schedule an action. It is skipped if the simulation has stopped injecting faults, or if
+        the node is down or paused.
         """
 
         def act() -> None:

@@ -1,12 +1,12 @@
-"""Counts the rare situations that a schedule reaches, without any change to the core.
+"""Counts the rare situations (markers) that a simulation run (a schedule) reaches.
 
 A run without violations says nothing about a situation that never occurred. So this module inspects
 each message and the state of its recipient, and the observations of the core. It counts the
 situations that :data:`MARKERS` lists. Antithesis calls such checks "sometimes assertions".
 
-A recorded run must reach every marker :data:`MINIMUM` times in :data:`MINIMUM_OF` schedules;
-shorter runs need proportionally fewer. A common marker must occur within :data:`COMMON_FROM`
-schedules.
+A full series of simulations must reach every marker :data:`MINIMUM` times in :data:`MINIMUM_OF`
+schedules; shorter series need proportionally fewer. A common marker must occur within
+:data:`COMMON_FROM` schedules.
 """
 
 from collections import Counter
@@ -52,9 +52,9 @@ COMMON_FROM = 100
 class Marker(NamedTuple):
     """A rare situation that the simulations must reach often enough to count as tested.
 
-    :ivar name: its name in the counts.
-    :ivar common: whether it is so frequent that a hundred schedules without it indicate a bug in
-        the simulator.
+    :ivar name: the key under which its occurrences are counted.
+    :ivar common: whether it is so frequent that a hundred simulation runs without it indicate a bug
+        in the simulator.
     """
 
     name: str
@@ -351,7 +351,7 @@ def _propose_request(counts: Counts, state: State, _message: ProposeRequest) -> 
 
 
 def _nothing_rare(_counts: Counts, _state: State, _message: object) -> None:
-    """Count nothing. The effects of these messages are counted elsewhere."""
+    """Do nothing. This handles the message types for which no rare situation is counted."""
 
 
 ARRIVING: dict[type, Look] = {
@@ -412,7 +412,7 @@ def _role_changed(counts: Counts, state: State, change: RoleChanged) -> None:
 
 
 def truncated(counts: Counts, removed: Sequence[Entry]) -> None:
-    """Count a log whose end was replaced by another leader's entries."""
+    """Count in the run's statistics that a leader has overwritten the end of a node's log."""
     counts["logs truncated"] += 1
     counts["configuration truncated"] += any(
         entry.kind is EntryKind.CONFIGURATION for entry in removed

@@ -20,7 +20,7 @@ class Nemesis:
         self._partition = 0
 
     def begin(self) -> None:
-        """Start the faults."""
+        """Schedule the random crashes, pauses and partitions of this simulation run."""
         plan, cluster = self._plan, self._cluster
         if plan.partition_every_ms:
             cluster.repeat(plan.partition_every_ms, self._cut)
@@ -63,8 +63,8 @@ class Nemesis:
         return [cluster.nodes[name] for name in sorted(healed)]
 
     def _victim(self) -> Node | None:
-        """Choose a running node. Half of the time this is the leader, because its faults matter
-        most.
+        """Choose a running node for the next fault. Half of the time this is the leader, because
+        its faults matter most.
         """
         leader = self._cluster.any_leader()
         if leader is not None and leader.reachable and self._cluster.rng.random() < 0.5:
@@ -88,8 +88,8 @@ class Nemesis:
                 )
 
     def elected(self, node: Node) -> None:
-        """Sometimes crash or cut off a new leader, so that its work stays half done (paper, figure
-        8).
+        """Sometimes crash or cut off a new leader, so that its entries reach only some nodes
+        (paper, figure 8).
         """
         cluster, plan, draw = self._cluster, self._plan, self._cluster.rng.random
         if self._network.healthy or draw() >= plan.break_new_leader:
@@ -104,7 +104,7 @@ class Nemesis:
             cluster.after(0 if draw() < 0.5 else soon, self._cut_off, node, lasting_ms)
 
     def _cut_off(self, node: Node, lasting_ms: int) -> None:
-        """Drop the node's messages for a while, and sometimes also the messages to it."""
+        """Drop the messages from ``node`` for ``lasting_ms``, and sometimes those to it, too."""
         cluster = self._cluster
         if self._network.healthy:
             return
@@ -112,7 +112,7 @@ class Nemesis:
         self.cut(links if cluster.rng.random() < 0.5 else _both_ways(links), lasting_ms)
 
     def cut(self, links: set[Link], lasting_ms: int) -> None:
-        """Replace the current partition with these cut links, for a limited time."""
+        """Cut exactly these network links for ``lasting_ms``, replacing any current partition."""
         cluster = self._cluster
         self._network.cut = links
         cluster.trace.record(cluster.now, "-", "cuts", sorted(links))
@@ -193,7 +193,7 @@ def _halves(names: list[str], rng: Random) -> set[Link]:
 
 
 def _one_way(names: list[str], rng: Random) -> set[Link]:
-    """Cut the links between two groups in one direction."""
+    """Split the nodes into two groups, and return the links to cut: all from one to the other."""
     count = rng.randint(1, len(names) - 1)
     links = {(one, two) for one in names[:count] for two in names[count:]}
     return links if rng.random() < 0.5 else {(two, one) for one, two in links}

@@ -95,7 +95,9 @@ class Network:
         return 1 + int(draw() * plan.latency_ms_max)
 
     def _arrive(self, message: Message, delay: int) -> None:
-        """Deliver a message. A healed network drops the messages that the faults had delayed."""
+        """Deliver a message. Once the network faults have ended, drop it instead if its ``delay``
+        was unusually long or its link is cut.
+        """
         if not self.healthy or (
             delay <= self._plan.config.heartbeat_ms + self._distance_ms(message)
             and (message.sender, message.to) not in self.cut

@@ -47,10 +47,10 @@ class Parts(NamedTuple):
 
 
 class SimulatedNode(Node):
-    """Drives the core of one node, and reports each step to the rules.
+    """Runs the real Raft core of one node in a simulation, and has each step checked for safety.
 
     :param node_id: its id, which is also its name.
-    :param genesis: the boundary at which the log of a new cluster begins.
+    :param genesis: the index, term and configuration with which a new cluster's log begins.
     :param tick_ms: the length of a tick on this node's clock.
     """
 
@@ -370,8 +370,8 @@ class SimulatedNode(Node):
         self._step_done()
 
     def _respond(self, entry: Entry, result: bytes) -> None:
-        """Answer a batch when its last entry is applied. A batch whose entries were replaced gets
-        no answer.
+        """Send a client its results if ``entry``, just applied, is the last of its proposal. A
+        proposal whose entries another leader has overwritten gets no answer.
         """
         batch = self._batches.get(entry.index)
         if batch is None:
@@ -439,8 +439,8 @@ class SimulatedNode(Node):
         return int(self._tick_ms + self._cluster.rng.random())
 
     def _clock_ns(self) -> int:
-        """Return the time on the lease's clock. It has the rate of the node's ticks, and also runs
-        during a pause.
+        """Return the time on the clock by which this node measures its leader lease. This clock
+        drifts like the node's ticks, but keeps running while the node is paused.
         """
         return int(self._cluster.now * MS * self._plan.config.tick_ms / self._tick_ms)
 

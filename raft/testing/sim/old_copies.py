@@ -4,10 +4,10 @@ snapshot.
 From time to time, the disk of a node is copied. After a crash of this node, the copy may replace
 the disk.
 
-The library promises to notice this if a member that it asks remembers a later position than the
-copy has. So a copy is used only if all other members have stored such a position. The node then
-stops for good, so only a minority may get a copy. :mod:`raft.testing.sim.aimed_faults` tests the
-cases in which only some members remember.
+The restarted node must notice this if another member remembers that the node had acknowledged a
+later log position than the copy has. So a copy is used only if all other members have stored such a
+position. The node then stops for good, so only a minority may get a copy.
+:mod:`raft.testing.sim.aimed_faults` tests the cases in which only some members remember.
 """
 
 from raft.testing.sim.cluster import Cluster, Node
@@ -74,16 +74,17 @@ class OldCopies:
         return True
 
     def noticed(self, node: str, marker: str) -> None:
-        """Check and count a node's conclusion that its disk was replaced with an older copy.
+        """Check that a node that reports an outdated disk really was given one by the simulator.
+        Count the event under the name ``marker``.
 
-        :raises Violation: when the conclusion is wrong.
+        :raises Violation: when the node's disk was never replaced.
         """
         if node not in self.lost:
             fail("older copy", node, "takes its own disk for an older copy")
         self._cluster.counts[marker] += 1
 
     def had(self, node: str, index: int, term: int) -> bool:
-        """Whether the node's disk was replaced with an older copy, and had this entry before."""
+        """Whether the node's disk held this entry before it was replaced with an older copy."""
         lost = self.lost.get(node)
         if lost is None:
             return False

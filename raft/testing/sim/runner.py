@@ -1,4 +1,5 @@
-"""Runs simulated schedules: ``python -m raft.testing.sim``; ``--help`` lists the options.
+"""Runs simulations: ``python -m raft.testing.sim``; ``--help`` lists the options. A schedule is one
+run with one seed. A marker is a rare situation that the runs should reach.
 
 The program prints how often each fault and each marker occurred. For a failed schedule, it prints
 the command that repeats it. The exit status is 0 if every schedule passed, and no required marker
@@ -45,7 +46,7 @@ class Summary:
     counts: Counter[str] = field(default_factory=Counter)
 
     def add(self, report: Report) -> None:
-        """Add the report of one schedule."""
+        """Add the statistics of one simulation run to the totals."""
         self.schedules += 1
         self.steps += report.steps
         self.simulated_ms += report.simulated_ms
@@ -99,7 +100,7 @@ def run_seeds(seeds: Iterable[int]) -> Summary:
 
 
 def run_many(start: int, count: int, *, jobs: int) -> Summary:
-    """Run ``count`` schedules from seed ``start`` on, in ``jobs`` processes."""
+    """Run ``count`` simulations, with the seeds from ``start`` on, in ``jobs`` processes."""
     total = Summary()
     end = start + count
     parts = (

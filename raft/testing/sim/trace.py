@@ -1,4 +1,4 @@
-"""Records the steps of a schedule: the last ones as text, and all of them in a digest."""
+"""Records the steps of a simulation run: the last ones as text, and all of them in a hash."""
 
 import hashlib
 from collections import deque
@@ -55,11 +55,11 @@ class Trace:
             self._echo(_line(step))
 
     def digest(self) -> str:
-        """The digest of all steps so far, in hexadecimal; empty when none was asked for."""
+        """The hash of all recorded steps, in hexadecimal; empty if hashing is turned off."""
         return "" if self._digest is None else self._digest.hexdigest()
 
     def tail(self) -> str:
-        """The last steps, one a line."""
+        """The most recent steps of the simulation as text, one line for each."""
         return "\n".join(_line(step) for step in self._tail)
 
 

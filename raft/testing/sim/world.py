@@ -3,7 +3,7 @@
 A schedule has two phases, like TigerBeetle's simulator. In the safety phase, any fault may occur,
 and no rule may be violated. In the liveness phase, the faults end and a majority is repaired. These
 nodes must elect a leader and reach the same state within a time limit. If all nodes were repaired,
-one aimed fault follows (:mod:`raft.testing.sim.aimed_faults`).
+one scripted fault follows (:mod:`raft.testing.sim.aimed_faults`).
 """
 
 from collections import Counter
@@ -46,9 +46,9 @@ class Report:
 
 
 class ScheduleFailed(Exception):
-    """A schedule has violated a rule. The message contains the command that repeats it.
+    """A simulation run has violated a rule of Raft. The error text has the command to repeat it.
 
-    :param seed: the seed of the schedule.
+    :param seed: the seed of the run.
     :param violation: a :class:`Violation`, or an error that the core raised.
     """
 
@@ -168,7 +168,7 @@ class World(Cluster):
     def write_and_agree(self, nodes: list[Node], extra_ms: int = 0) -> None:
         """Write and read at each of the nodes, and wait until they have the same log and state.
 
-        They have 20 election timeouts and ``extra_ms``. They also get one round trip for each entry
+        The time limit is 20 election timeouts plus ``extra_ms``, plus one round trip for each entry
         that a node lacks, because some settings allow only one small message in flight.
 
         :raises Violation: when they need longer.
@@ -209,8 +209,8 @@ class World(Cluster):
         return len(leaders) == 1 and leaders <= {node.id for node in healed if node.leads}
 
     def _changes_are_done(self) -> bool:
-        """Whether the automatic steps have finished: leaving a joint change, and promoting
-        learners.
+        """Whether the leader has committed all membership changes, including those that it makes by
+        itself: leaving a joint configuration, and promoting learners.
         """
         leader = self.any_leader()
         if leader is None or leader.core is None:

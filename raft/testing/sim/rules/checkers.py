@@ -1,7 +1,7 @@
 """Checks the rules of Raft after every step of every node. Each check looks only at what the step
 changed.
 
-The checkers keep a copy of each node's log, which they build from its Ready values. They also
+The checkers keep a copy of each node's log, which they build from the node's disk writes. They also
 record facts that survive crashes: the leader of each term, the votes, and the committed entries.
 
 The rules come from figure 3 of the paper or from the dissertation, unless they name another source.
@@ -23,7 +23,7 @@ from raft.testing.sim.rules.states import StateRules
 
 
 class Checkers:
-    """Passes each step of a node to the rules, which raise
+    """Checks each step of a simulated node against Raft's safety rules. A broken rule raises
     :class:`~raft.testing.sim.trace.Violation`.
 
     :ivar clients: checks the answers that clients get.
@@ -45,7 +45,7 @@ class Checkers:
         return len(self._commits.committed) - 1
 
     def started(self, node: Node) -> None:
-        """Check a node that has started from its disk."""
+        """Begin to track a started node, and check that its applied index lies within its log."""
         shadow = Shadow()
         shadow.boundary, shadow.entries = node.disk.boundary, list(node.disk.entries)
         shadow.hard_state = node.disk.hard_state
@@ -56,7 +56,7 @@ class Checkers:
             self._states.started(node, shadow)
 
     def ticked(self, node: Node) -> None:
-        """Check a node after a tick."""
+        """Check after a tick that the node, if it leads, still hears from a quorum."""
         if not self.suspended:
             self._elections.ticked(node)
 
@@ -73,7 +73,9 @@ class Checkers:
             self._elections.elected(node, state)
 
     def taken(self, node: Node, ready: Ready) -> None:
-        """Check a Ready before the driver processes it."""
+        """Check the writes and commits in ``ready`` against Raft's safety rules, before the node
+        carries them out.
+        """
         if self.suspended:
             return
         shadow = self._shadows[node.id]
@@ -113,25 +115,27 @@ class Checkers:
             self._logs.acknowledged(node, message)
 
     def applying(self, node: Node, entry: Entry) -> None:
-        """Check an entry before it is applied."""
+        """Check that the entry that a node is about to apply is the next committed one."""
         if not self.suspended:
             self._states.applying(node, entry)
 
     def applied(self, node: Node) -> None:
-        """Check the state after an entry was applied."""
+        """Check that a node's state machine has the state that the committed log prescribes."""
         if not self.suspended:
             self._states.applied(node)
 
     def restored(self, node: Node) -> None:
-        """Check the state after a snapshot was installed."""
+        """Check that an installed snapshot matches the committed log and undoes no
+        applied entry.
+        """
         if not self.suspended:
             self._states.restored(node)
 
     def compacted(self, node: Node, boundary: Boundary) -> None:
-        """Check a compaction of the log."""
+        """Check that a compaction removes only entries whose effects on the state are durable."""
         if not self.suspended:
             self._states.compacted(node, boundary)
 
     def finish(self, node: Node) -> None:
-        """Check the whole log at the end of a schedule."""
+        """Check at the end of a simulation run that a node's logs in memory and on disk agree."""
         self._logs.finished(node)

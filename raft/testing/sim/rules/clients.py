@@ -37,7 +37,9 @@ class ClientRules:
             )
 
     def acknowledged(self, command: bytes, index: int) -> None:
-        """Check an answer that says that a command took effect at ``index``."""
+        """Check that a command that was acknowledged to a client is really committed at
+        ``index``.
+        """
         if self._placed.get(command) != index:
             raise Violation(
                 "outcome", f"{command!r} was acknowledged at {index}, where it was not committed"
@@ -45,7 +47,7 @@ class ClientRules:
         self.floor = max(self.floor, index)
 
     def rejected(self, command: bytes) -> None:
-        """Check an answer that says that a command will never take effect."""
+        """Check that a command that a client saw rejected is not committed, and remember it."""
         if command in self._placed:
             raise Violation(
                 "outcome",

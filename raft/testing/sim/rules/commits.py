@@ -1,8 +1,8 @@
 """The rules of commitment: what is committed stays, and is on enough disks.
 
 * commit: what two nodes commit at one index is the same, and commit never lies beyond the log.
-* monotonic: in one life a node's commit index never goes back.
-* commit rule: a leader commits by counting only up to an entry of its own term (paper, section
+* monotonic: between restarts, a node's commit index never goes back.
+* commit rule: a leader advances its commit index only to an entry of its own term (paper, section
   5.4.2).
 * durable quorum: a committed entry is durable on a quorum of a configuration that was in force
   since it was appended.
@@ -26,7 +26,7 @@ from raft.testing.sim.trace import fail
 class CommitRules:
     """Records the committed entries, and checks each commit.
 
-    :param shadows: the checkers' copy of each node.
+    :param shadows: a separate copy of each node's log, term and vote, kept for these checks.
     :param genesis: the configuration before the first entry.
     """
 
@@ -103,9 +103,10 @@ class CommitRules:
             )
 
     def taken(self, node: Node, shadow: Shadow, led: int) -> None:
-        """Check the entries that a Ready commits.
+        """Check that the entries that a node has just committed obey Raft's commit rules, and equal
+        those that other nodes have committed.
 
-        :param led: the term in which the node led before this Ready.
+        :param led: the term in which the node led before this step; 0 if it did not lead.
         """
         state = node.core.state if node.core is not None else None
         if state is None or state.log.commit == shadow.commit:

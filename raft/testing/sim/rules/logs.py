@@ -22,7 +22,7 @@ from raft.testing.sim.trace import fail
 class LogRules:
     """Checks the log of each node, and the leader's knowledge of it.
 
-    :param shadows: the checkers' copy of each node.
+    :param shadows: a separate copy of each node's log, term and vote, kept for these checks.
     """
 
     def __init__(self, cluster: Cluster, old_copies: OldCopies, shadows: dict[str, Shadow]) -> None:
@@ -34,7 +34,9 @@ class LogRules:
         """For each follower and term: the last index that the follower has acknowledged."""
 
     def writing(self, node: Node, shadow: Shadow, entries: tuple[Entry, ...]) -> None:
-        """Check entries before they are written. They may replace existing ones."""
+        """Check that the entries that a node is about to write obey Raft's log rules, and add them
+        to ``shadow``, the copy of its log that the checks use.
+        """
         last = shadow.last_index
         self._extend(node, shadow, entries)
         if entries[0].index <= last:
@@ -176,7 +178,9 @@ class LogRules:
                 )
 
     def finished(self, node: Node) -> None:
-        """Check that the log in the core, the checkers' copy and the disk agree."""
+        """Check that a node's log is the same in memory, on disk and in the copy kept
+        for checks.
+        """
         shadow, core = self._shadows[node.id], node.core
         if core is None:
             return

@@ -6,7 +6,9 @@ from raft.core.model import Boundary, Configuration, Entry, HardState
 
 
 class Shadow:
-    """The log, the term, the vote, and the commit and applied indexes of one node."""
+    """A separate copy of one node's log, term, vote, and commit and applied indexes. The
+    simulator's safety checks compare the node with this copy.
+    """
 
     __slots__ = (
         "applied",
@@ -42,7 +44,7 @@ class Shadow:
         return self.boundary.index + len(self.entries)
 
     def term_at(self, index: int) -> int | None:
-        """Term of an entry; None when it is not held."""
+        """The term of the entry at ``index``; None if this copy of the log does not have it."""
         offset = index - self.boundary.index
         if offset <= 0:
             return self.boundary.term if offset == 0 else None

@@ -18,8 +18,8 @@ from raft.testing.sim.trace import fail
 class StateRules:
     """Checks the applied entries and the snapshots.
 
-    :param shadows: the checkers' copy of each node.
-    :param commits: has the committed entries.
+    :param shadows: a separate copy of each node's log, term and vote, kept for these checks.
+    :param commits: the record of all entries that the cluster has committed.
     """
 
     def __init__(self, shadows: dict[str, Shadow], commits: CommitRules) -> None:
@@ -48,7 +48,7 @@ class StateRules:
                 )
 
     def applying(self, node: Node, entry: Entry) -> None:
-        """Check an entry before it is applied."""
+        """Check that the entry that a node is about to apply is the next committed one."""
         shadow = self._shadows[node.id]
         if entry.index != shadow.applied + 1:
             fail("apply", node.id, f"applies {entry.index} after {shadow.applied}")
@@ -61,7 +61,7 @@ class StateRules:
         shadow.applied = entry.index
 
     def applied(self, node: Node) -> None:
-        """Check the state after an entry was applied."""
+        """Check that a node's state machine has the state that the committed log prescribes."""
         state = node.machine.state
         if state != self._commits.states[state.applied]:
             fail(
@@ -71,7 +71,9 @@ class StateRules:
             )
 
     def restored(self, node: Node) -> None:
-        """Check the state after a snapshot was installed."""
+        """Check that an installed snapshot matches the committed log and undoes no
+        applied entry.
+        """
         shadow, state = self._shadows[node.id], node.machine.state
         if state.applied < shadow.applied or state.applied != shadow.boundary.index:
             fail(
