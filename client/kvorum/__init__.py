@@ -134,9 +134,9 @@ if not TYPE_CHECKING:  # with __getattr__, a type checker would accept every nam
     def __getattr__(name: str) -> object:
         """Import a class when it is first used.
 
-        These classes need the HTTP library ``requests``. Importing this library takes longer than
-        all other imports together. The server and some commands do not need these classes. They
-        start faster because the library is not imported.
+        Most public classes of this package need the HTTP library ``requests``. Importing this
+        library takes longer than all other imports together. The server and some commands do not
+        need these classes. They start faster because the library is not imported.
         """
         if name not in _LOADED_WHEN_USED:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -82,7 +82,7 @@ def expires(headers: Mapping[str, str]) -> datetime | None:
 
 
 def entry(row: Any) -> Entry:
-    """Decode a key in a listing."""
+    """Convert one JSON object of a node's key listing into an :class:`Entry`."""
     try:
         value = b64decode(row["Value"] or "", validate=True)
         return Entry(
@@ -98,7 +98,7 @@ def entry(row: Any) -> Entry:
 
 
 def page(found: dict[str, Any]) -> Page:
-    """Decode a page of a scan."""
+    """Convert the JSON response of ``/v1/scan`` into a :class:`Page` of keys."""
     try:
         following = found["next"]
         encoded = (

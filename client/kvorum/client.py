@@ -52,9 +52,10 @@ class Client(Keys, History, Locks, Clients, Rollouts, Schemas):
         variables, if there is one.
     :param answer_seconds: how many seconds to wait for a node's response, or for its next bytes. An
         attempt to connect ends after 3 seconds.
-    :param retry_seconds: for how many seconds the client begins new rounds over all addresses. The
-        time counts from the start of the request, and anew from the first unknown outcome. The
-        first round is always made. If no node accepts a connection, the client gives up at once.
+    :param retry_seconds: for how many seconds the client retries a failed request. This time starts
+        over once, when an attempt first leaves it unknown whether a write took effect. Even with 0,
+        the client fails over to each address once. If no node accepts a connection, the client
+        gives up at once.
     :param author: who makes the writes of this client, for the history; at most 256 bytes.
     :param reason: why the writes of this client are made, for the history; at most 1,024 bytes.
     :param environ: the environment variables. If this is None, the client uses the variables of
@@ -73,8 +74,8 @@ class Client(Keys, History, Locks, Clients, Rollouts, Schemas):
         """Request an archive of the whole state as it is at one moment.
 
         :param consistency: see :meth:`get`.
-        :param format: ``consul`` leaves out history and deadlines, so that Consul can read the
-            archive. Servers without a history always use this format.
+        :param format: ``consul`` leaves out history and the keys' expiry times, so that Consul can
+            read the archive. Servers without a history always use this format.
         :returns: the archive, in pieces as it arrives.
         """
         query = {**read_mode(consistency), "format": format}
@@ -89,7 +90,7 @@ class Client(Keys, History, Locks, Clients, Rollouts, Schemas):
         the whole archive before anything changes.
 
         :param archive: a file that is open for reading in binary mode.
-        :param format: ``consul`` ignores the history and the deadlines in the archive.
+        :param format: ``consul`` ignores the history and the keys' expiry times in the archive.
         :returns: a description of the parts of the archive that the node ignored; empty if it
             ignored nothing.
         """
@@ -145,7 +146,8 @@ class Client(Keys, History, Locks, Clients, Rollouts, Schemas):
         return self._changed("DELETE", f"{_MEMBERS}/{quote(member, safe='')}")
 
     def keep_members(self, names: Iterable[str], *, prepare: bool = False) -> dict[str, Any]:
-        """Remove all other members. They join again at their next start. It is safe to repeat this.
+        """Remove all cluster members except those in ``names``. A removed node joins again when it
+        is restarted. It is safe to repeat this call.
 
         :param prepare: only make the other members unready, so that load balancers stop using them.
         :returns: the members.
@@ -199,7 +201,7 @@ class Client(Keys, History, Locks, Clients, Rollouts, Schemas):
         return int(self._node.json(self._node.request("POST", "/v1/cluster/check"), dict)["index"])
 
     def check(self, index: int) -> dict[str, Any]:
-        """The digests that the nodes have computed so far.
+        """Return the progress of a comparison of all nodes' states, with the digests so far.
 
         :param index: the result of :meth:`begin_check`.
         :returns: the digests in the list ``nodes``, and a ``verdict``: ``equal``, ``different``,

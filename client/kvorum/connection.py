@@ -43,7 +43,7 @@ NOTHING: Mapping[str, str] = {}
 
 
 class Request(NamedTuple):
-    """A request that any node can get.
+    """An HTTP request without a host, so that it can be sent to any node of the cluster.
 
     :ivar reads: True if the request changes nothing, although its method is not GET.
     :ivar stream: whether the caller reads the body of the response as it arrives.
@@ -83,8 +83,8 @@ class _Latest(threading.local):
 
 
 class _Process:
-    """The sockets and the lock of one process. After a fork, the child must use neither: the parent
-    reads from the same sockets, and a thread that no longer exists may hold the lock.
+    """The HTTP session and mutex of one process. A forked child needs its own: the parent still
+    reads from the inherited sockets, and the inherited mutex may stay locked for ever.
     """
 
     def __init__(self, adapter: HTTPAdapter, parent: "_Process | None") -> None:
@@ -106,7 +106,7 @@ class Connection:
     """The connections to the nodes of a cluster; see :class:`kvorum.Client` for the parameters.
 
     :ivar index: the highest log index in a response to a write; 0 before the first write. Responses
-        of Consul do not contain this index. It begins at 0 again in another cluster.
+        of Consul do not contain this index. It is reset to 0 if the cluster's id changes.
     :ivar cluster: the header with the id of the cluster, from the last response that had it.
     """
 
@@ -168,7 +168,7 @@ class Connection:
         return other
 
     def close_with(self, dependent: Closable) -> None:
-        """Close something, such as a watch, when :meth:`close` is called in this process."""
+        """Register ``dependent``, such as a watch, to be closed together with this connection."""
         process = self._process()
         with process.lock:
             process.dependents.add(dependent)
@@ -232,10 +232,10 @@ class Connection:
             raise self.refused(request, response)
 
     def send(self, request: Request, *, patient: bool = True) -> requests.Response:
-        """Send a request until a node gives a final response, and return this response.
+        """Send a request, with failover and retries after temporary errors. Return the response.
 
         :param patient: False to try each address only once.
-        :raises ClientError: when no node gives one, or the outcome of a write stays unknown.
+        :raises ClientError: when all attempts fail, or the outcome of a write stays unknown.
         """
         patience = self._retry_seconds if patient else 0
         give_up_at = time.monotonic() + patience
@@ -264,8 +264,8 @@ class Connection:
             pause, is_first = min(2 * pause, _PAUSE_SECONDS_MAX), False
 
     def _cluster_header(self, request: Request) -> Headers:
-        """Name the cluster of a request's index, or ask for the cluster's id. Of the writes, only
-        the first one asks, because a node serves a write faster without the header.
+        """Build the cluster id header. A request with an index sends the known id, so that another
+        cluster refuses it. Others send ``*`` to ask for the id; for speed, only one write asks.
         """
         has_index = request.has_index or request.parameters.get("cas")
         if self.cluster and (has_index or SINCE_HEADER in request.headers):
@@ -273,7 +273,7 @@ class Connection:
         return NOTHING if request.writes and self.index else {answers.CLUSTER_HEADER: "*"}
 
     def _note_cluster(self, request: Request, response: requests.Response) -> None:
-        """Learn the cluster's id, and forget the index of a cluster that was replaced."""
+        """Store the cluster id from a response. Reset :attr:`index` if the cluster was replaced."""
         if cluster := response.headers.get(answers.CLUSTER_HEADER):
             if self.cluster.get(answers.CLUSTER_HEADER, cluster) != cluster:
                 self.index = 0
@@ -296,9 +296,9 @@ class Connection:
     def _conclude(
         self, url: str, request: Request, doubt: ClientError | None, since: Headers
     ) -> requests.Response:
-        """Send a request to one node. Return the response if it is final, and raise a
-        :class:`ClientError` otherwise. ``doubt`` is the error of an earlier attempt that may have
-        taken effect.
+        """Send a request to one node, and return the response. Raise :class:`ClientError` for the
+        status 429 or 5xx, or for a refusal that leaves the outcome of a write unknown. ``doubt`` is
+        the error of an earlier attempt that may have taken effect.
         """
         if doubt is not None:
             self._check_kvorum(url)
@@ -367,7 +367,7 @@ class Connection:
     ) -> ClientError:
         """Create the error for a response that is missing or incomplete.
 
-        :param request: None for a read whose response has begun.
+        :param request: the failed request; None if reading a streamed response body failed.
         :param url: the node, if it is not the one that got this thread's latest request.
         """
         request, url = request or Request("GET", ""), url or self.url
@@ -458,8 +458,8 @@ def _may_pass(error: ClientError, is_first: bool, in_doubt: bool) -> bool:
     """Whether it is worth waiting and asking the same node again.
 
     :param is_first: whether this was the first attempt at this node.
-    :param in_doubt: whether the outcome of an attempt is unknown. Only a node can settle this, so
-        the client then also waits for a node that is down.
+    :param in_doubt: whether an earlier attempt to write may have taken effect. The client then
+        waits even for an unreachable node, to learn the outcome.
     """
     if isinstance(error, TlsFailed):
         return False
@@ -474,8 +474,8 @@ def _may_pass(error: ClientError, is_first: bool, in_doubt: bool) -> bool:
 
 
 def _summary(failures: Sequence[ClientError], doubt: ClientError | None) -> ClientError:
-    """Combine the errors of the last attempts. The class and the status are those of the attempt
-    that may have taken effect, or else of a node that has responded.
+    """Merge the messages of failed attempts into one error. It is based on ``doubt`` (the error of
+    a write that may have taken effect), or else on the failure with the highest HTTP status.
     """
     error = doubt or max(failures, key=lambda one: (one.status, not isinstance(one, Unreachable)))
     text = "; ".join(dict.fromkeys(map(str, [error, *failures])))

@@ -61,7 +61,9 @@ class ClientError(KvorumError):
 
     @property
     def kind(self) -> str:
-        """The end of the problem's ``type``, such as ``changed-since``; empty if there is none."""
+        """The error code from the ``type`` field of the JSON error body, such as ``changed-since``;
+        empty if there is none.
+        """
         return re.split("[:/#]", str(self.problem.get("type", "")))[-1]
 
     @property
@@ -83,7 +85,9 @@ class PermissionDenied(ClientError):
 
 
 class Conflict(ClientError):
-    """Nothing was written, for example because a key has changed since, or is locked (409)."""
+    """A write was refused with status 409, for example because a key is locked, or has changed
+    since the client read it. Nothing was written.
+    """
 
     @property
     def keys(self) -> list[str]:
@@ -92,7 +96,9 @@ class Conflict(ClientError):
 
 
 class HistoryGone(ClientError):
-    """The history lacks a change or an old value, or the cluster was replaced (status 410)."""
+    """The requested changes or old values are no longer in the history, or the requested index
+    belongs to a cluster that was since replaced by a new one (status 410).
+    """
 
     @property
     def oldest(self) -> int | None:
@@ -125,7 +131,7 @@ class TlsFailed(ClientError):
 
     @property
     def retryable(self) -> bool:
-        """Always False."""
+        """Always False, because a retry would hit the same TLS error."""
         return False
 
 

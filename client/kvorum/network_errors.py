@@ -20,7 +20,7 @@ def never_left(error: BaseException) -> bool:
 
 
 def cause(error: BaseException) -> str:
-    """The system's own error message."""
+    """A short reason for a network error: the operating system's message, if there is one."""
     told = (
         one.strerror
         for one in causes(error)

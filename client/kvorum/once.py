@@ -16,9 +16,10 @@ class Once(NamedTuple):
     """Makes a write repeatable: the write takes effect only once, even if the client sends it
     several times.
 
-    The client gives each write of keys such a key by itself. Use your own to repeat a write after
-    the client has given up with an unknown outcome. Use the same object for every attempt. Only
-    kvorum supports idempotency keys. Consul ignores these keys, and would write again. ::
+    The client automatically adds an idempotency key to each KV write. Pass your own ``Once`` to
+    repeat a write after the client has given up with an unknown outcome. Use the same object for
+    every attempt. Only kvorum supports idempotency keys. Consul ignores these keys, and would write
+    again. ::
 
         once = Once.new(client.index)
         client.put("app/counter", b"8", once=once)      # may be repeated after a ClientError
@@ -36,8 +37,8 @@ class Once(NamedTuple):
 
     @classmethod
     def new(cls, since: int = 0) -> "Once":
-        """Create a random key: a UUID of version 7 (RFC 9562, section 5.7). It begins with the
-        time, because a node stores rising keys with less work than scattered ones.
+        """Create a random idempotency key: a UUID of version 7 (RFC 9562, section 5.7). Such UUIDs
+        begin with a timestamp, and a node stores ascending keys faster than unordered ones.
         """
         milliseconds, random = time.time_ns() // 1_000_000, secrets.randbits
         number = milliseconds << 80 | 7 << 76 | random(12) << 64 | 0b10 << 62 | random(62)
@@ -45,7 +46,7 @@ class Once(NamedTuple):
 
     @property
     def headers(self) -> dict[str, str]:
-        """The HTTP headers of the write.
+        """The HTTP headers that attach this idempotency key to a write.
 
         :raises ClientError: when the idempotency key is invalid.
         """

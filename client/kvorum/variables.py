@@ -33,7 +33,7 @@ class Variables:
         return next((prefix + name for prefix in PREFIXES if self.environ.get(prefix + name)), "")
 
     def get(self, name: str) -> str:
-        """The value of the variable that :meth:`name` returns; empty if none is set."""
+        """The value of ``KVORUM_<name>``, or else of ``CONSUL_<name>``; empty if neither is set."""
         return self.environ.get(self.name(name), "")
 
     def flag(self, name: str, *, default: bool) -> bool:

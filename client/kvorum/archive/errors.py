@@ -10,7 +10,9 @@ class ArchiveInvalid(KvorumError):
 
 
 def unreadable(problem: str) -> ArchiveInvalid:
-    """Create the error for a problem inside the compressed stream."""
+    """Create the error for an archive with damaged or invalid content, as described by
+    ``problem``.
+    """
     return ArchiveInvalid(f"failed to read snapshot file: {problem}")
 
 

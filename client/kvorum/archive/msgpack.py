@@ -78,7 +78,9 @@ class _Contents:
         self.begin()
 
     def begin(self) -> None:
-        """Start the count for a new value."""
+        """Reset the counters of items and containers, before the next top-level value is
+        decoded.
+        """
         self.items = self.containers = 0
 
     def take_list(self, items: list[Value]) -> list[Value]:

@@ -17,8 +17,8 @@ _NAME = re.compile(
 class Backup(NamedTuple):
     """A scheduled backup. The backups of a cluster sort by index, because a clock can be wrong.
 
-    :param cluster: see :func:`cluster_tag`.
-    :param index: the data index of the state.
+    :param cluster: the first twelve hexadecimal digits of the cluster's id.
+    :param index: the index up to which the backup contains the cluster's writes.
     :param seconds: when the state was read, in seconds since 1970.
     :param keys: the number of keys.
     """

@@ -34,7 +34,7 @@ class Place(Protocol):
 
 
 def place_at(location: str) -> Place:
-    """The place at a path, or at ``s3://bucket/prefix``.
+    """Return the backup storage at ``location``: a directory path, or ``s3://bucket/prefix``.
 
     :raises PlaceFailed: when the library for S3 is missing, or refuses its configuration.
     """

@@ -88,7 +88,7 @@ class Bucket:
 
 
 def reason(error: Exception) -> str:
-    """The cause of an error of the library, in one line. The body of a response is left out,
+    """The cause of an error of the S3 library, in one line. The body of a response is left out,
     because S3 can repeat the request in it, including the session token.
     """
     text, _, details = str(error).partition("\n\nDebug source:")
@@ -107,7 +107,7 @@ def reason(error: Exception) -> str:
 
 
 class _Object(io.RawIOBase):
-    """Reads a file of a bucket in ranges."""
+    """A seekable stream over an S3 object. Each read downloads only the requested byte range."""
 
     def __init__(self, bucket: Bucket, name: str, size: int) -> None:
         self._bucket, self._name, self._size = bucket, name, size

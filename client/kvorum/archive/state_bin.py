@@ -92,7 +92,8 @@ class Header(NamedTuple):
     :param last_index: the index of the last log entry in the state.
     :param left_out: a description of the parts of the state that were not saved in the archive.
         Consul ignores this field.
-    :param level: in kvorum's format, the feature level of the state; otherwise 0.
+    :param level: the cluster's feature level (the version of its replicated data format) when the
+        archive was saved; 0 in an archive in Consul's format.
     :param saved_ms: in kvorum's format, when the state was read, in milliseconds since 1970.
     """
 
@@ -103,11 +104,11 @@ class Header(NamedTuple):
 
 
 class Piece(NamedTuple):
-    """Some rows of a table. Each table of an archive has at least one piece.
+    """A batch of rows of one database table, stored as one record of an archive.
 
-    :param level: the feature level that creates the table.
+    :param level: the feature level (version of the replicated data format) that added the table.
     :param count: the number of rows.
-    :param rows: a list of rows in current MessagePack, which tells text from bytes.
+    :param rows: the list of rows, encoded as MessagePack with separate types for text and bytes.
     """
 
     table: str
@@ -187,7 +188,7 @@ class Given:
         self._record = record
 
     def data(self, name: bytes) -> bytes:
-        """Return bytes. Null counts as empty."""
+        """Return the record's field ``name`` as bytes; empty if the field is missing or null."""
         found = self._record.fields.get(name)
         if found is None:
             return b""
@@ -196,14 +197,16 @@ class Given:
         return found
 
     def text(self, name: bytes) -> str:
-        """Return a text, which must be valid UTF-8."""
+        """Return the record's field ``name`` as text. The field must be valid UTF-8."""
         try:
             return self.data(name).decode()
         except UnicodeDecodeError:
             raise self._wrong(name, self.data(name), "not UTF-8") from None
 
     def number(self, name: bytes, most: int = INDEX_MAX, least: int = 0) -> int:
-        """Return a number from ``least`` to ``most``."""
+        """Return the record's integer field ``name``, which must be between ``least`` and ``most``.
+        Return 0 if the field is missing.
+        """
         found = self._record.fields.get(name)
         if found is None:
             return 0
@@ -212,11 +215,11 @@ class Given:
         return int(found)
 
     def flag(self, name: bytes) -> bool:
-        """Return a boolean value."""
+        """Return the record's field ``name`` as a boolean; False if the field is missing."""
         return bool(self._record.fields.get(name))
 
     def texts(self, name: bytes) -> list[str] | None:
-        """Return a list of texts. Return None if the field is missing or null."""
+        """Return the record's field ``name`` as a list of strings; None if missing or null."""
         found = self._record.fields.get(name)
         if found is None:
             return None
@@ -225,7 +228,9 @@ class Given:
         return [item.decode("utf-8", "replace") for item in found if isinstance(item, bytes)]
 
     def records(self, name: bytes) -> "list[Given] | None":
-        """Return a list of maps. Return None if the field is missing or null."""
+        """Read the field ``name`` as a list of maps, and return a :class:`Given` for each map.
+        Return None if the field is missing or null.
+        """
         found = self._record.fields.get(name)
         if found is None:
             return None

@@ -127,7 +127,7 @@ def write_options(command: _Command) -> _Command:
 
 def writer(address: str | None, token: str | None, **options: Any) -> "kvorum.Client":
     """Create a client whose writes name ``user@host`` as their author, and have the ``--reason`` of
-    the running command. Warnings of schemas appear on standard error.
+    the running command. Warnings about values that violate a schema appear on standard error.
     """
     import getpass  # noqa: PLC0415 - the health check does not need it
 

@@ -19,7 +19,7 @@ _ANSWER_SECONDS = 3.0
 
 
 def find_quick_start(variables: Variables) -> str | None:
-    """Return the address of the first node of the local cluster that runs.
+    """Return the address of the first kvorum node that answers on the local ports 8501 to 8503.
 
     :returns: None if the default address applies: a variable names an address or asks for TLS, a
         program listens at the default port, or no such node runs.

@@ -20,7 +20,7 @@ class Actor:
 
 @dataclass(frozen=True, slots=True)
 class Content:
-    """What a key holds.
+    """The value and the flags of a key at one point in its history.
 
     :ivar value: None if the history does not keep this value, for example after a purge.
     """
@@ -31,8 +31,8 @@ class Content:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """A key before and after. ``old`` is None if the key was created, and ``new`` is None if the
-    key was deleted.
+    """The content of a key before and after a change. ``old`` is None if the key was created, and
+    ``new`` is None if the key was deleted.
     """
 
     key: str
@@ -49,7 +49,7 @@ class Attribution:
     :ivar actor: None if access control was off, or the cluster itself made the change.
     :ivar author: the name that the client has sent. The cluster does not verify it.
     :ivar address: the network address of the client.
-    :ivar summary: what was done, if the keys don't tell, such as ``reverted change 812``.
+    :ivar summary: a description of a special operation, such as ``reverted change 812``.
     """
 
     index: int
@@ -73,7 +73,7 @@ class Revision(Attribution):
 
 @dataclass(frozen=True, slots=True)
 class Change(Attribution):
-    """One atomic change.
+    """An entry in the cluster's history: one atomic write, with all keys that it changed.
 
     :ivar kind: ``keys``, ``schema``, ``rollout``, ``acl``, ``members``, ``restore`` or ``purge``.
         The kinds ``schema`` and ``rollout`` have no keys, and ``summary`` says what happened.
@@ -105,11 +105,12 @@ class Violation:
 class Undone:
     """The result of a revert or a rollback.
 
-    :ivar index: the index of the new change. After a dry run, the moment that the dry run has seen.
+    :ivar index: the index of the change that restored the old values. After a dry run, the index at
+        which the keys were read.
     :ivar count: the number of keys that were changed, or would be changed.
     :ivar keys: the first 1,000 of these keys; fewer if their values are large.
-    :ivar warnings: after a dry run, those of ``keys`` whose old values don't match today's schema.
-        They are put back all the same.
+    :ivar warnings: after a dry run, the values to restore that violate the current schema. Such
+        violations don't prevent the revert or rollback.
     """
 
     index: int
@@ -120,7 +121,7 @@ class Undone:
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """What the history keeps.
+    """The limits on the age and size of the history, and which keys' old values it keeps.
 
     :ivar days: how long a revision is kept after it was replaced.
     :ivar values: for each prefix with a rule, whether its old values are kept. The longest matching
@@ -135,7 +136,9 @@ class Retention:
 
 @contextmanager
 def decoding(outcome: str = REJECTED) -> Iterator[None]:
-    """Raise a :class:`ClientError` with this outcome if a document has an unexpected form."""
+    """Turn errors from decoding a malformed response in the ``with`` block into a
+    :class:`ClientError`. ``outcome`` says whether the request may have taken effect.
+    """
     try:
         yield
     except (LookupError, TypeError, ValueError, AttributeError) as error:
@@ -150,7 +153,7 @@ def difference(row: Any) -> Difference:
 
 
 def revision(row: Any) -> Revision:
-    """Decode a revision."""
+    """Decode one version of a key from a node's JSON."""
     return Revision(**_attribution(row), content=_content(row, "Value", "Flags"))
 
 
@@ -161,7 +164,7 @@ def undone(row: Any) -> Undone:
 
 
 def violations(rows: Any) -> list[Violation]:
-    """Decode a list of broken rules."""
+    """Decode a list of schema violations from a node's JSON."""
     return [Violation(one["Key"], one["Rule"]) for one in rows]
 
 
@@ -179,7 +182,9 @@ class Parts:
         self._keys: list[Difference] = []
 
     def add(self, row: Any) -> Change | None:
-        """Decode a part. Return the whole change if this part is its last one."""
+        """Decode one JSON part of a change, which a node may split into several parts. Return the
+        whole change after its last part, and None before that.
+        """
         if row["Index"] != self._index:
             if self._keys:  # trimmed between two pages, or hidden by a change of the ACL
                 raise ClientError(f"the rest of the change {self._index} is missing; try again")

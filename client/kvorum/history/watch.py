@@ -34,7 +34,9 @@ class Heartbeat:
 
 @dataclass(frozen=True, slots=True)
 class Disconnected:
-    """The watch has lost its node, or has found none. It tries again after a random delay."""
+    """An event of a watch: its connection broke, or no node could be reached. The watch reconnects
+    after a random delay.
+    """
 
     error: ClientError
 
@@ -51,8 +53,8 @@ class Watch:
     Then read the keys again, and begin a new watch. It raises :class:`PermissionDenied` if the
     token has lost its rights.
 
-    :ivar position: all changes up to this index were delivered. None until the first event if the
-        watch begins at a time.
+    :ivar position: all changes up to this index were delivered. If ``since`` is a timestamp instead
+        of an index, this is None until the first event.
     :ivar cluster: the id of the cluster to which the position belongs; empty until it is known.
     :ivar filtered: whether the token may read only a part of the prefix. Each new connection
         updates this before its first event.
@@ -88,8 +90,8 @@ class Watch:
         self.close()
 
     def close(self) -> None:
-        """End the iteration. Any thread may call this. A thread that is just connecting notices it
-        when this attempt ends.
+        """Stop the watch, which ends any loop over it. Any thread may call this. A connection
+        attempt in progress is not interrupted, so the loop ends only after that attempt.
         """
         self._closed.set()
         if (held := self._socket) is not None and held[0] == os.getpid():
@@ -106,8 +108,8 @@ class Watch:
                 os.dup2(unconnected.fileno(), held[1].fileno(), inheritable=False)
 
     def events(self) -> Iterator[Change | Heartbeat | Disconnected]:
-        """Iterate over the changes, and also over the news about the connection. A heartbeat
-        arrives after each new connection, and then every five seconds.
+        """Iterate over the changes, and also over :class:`Heartbeat` and :class:`Disconnected`
+        events. A heartbeat arrives after each new connection, and then every five seconds.
         """
         pause = PAUSE_SECONDS_MIN
         while not self._closed.is_set():
@@ -199,7 +201,9 @@ class Watch:
 
 
 def _pieces(response: requests.Response) -> Iterator[bytes]:
-    """The body as it arrives. Without chunks, ``iter_content`` would wait for a full buffer."""
+    """Iterate over the bytes of a response body as soon as they arrive, without waiting for a
+    buffer to fill.
+    """
     if response.raw.chunked:
         return response.iter_content(CHUNK_BYTES)
     if hasattr(response.raw, "read1"):  # since urllib3 2.2

@@ -48,9 +48,9 @@ class DiskCache:
     settings model share it. The file name does not depend on the cluster's id, because a process
     can't learn that id during an outage.
 
-    :param directory: None for the default.
-    :param model: its name and its version. Each version has its own file, because keys that are
-        good for one version may be invalid for another one.
+    :param directory: where the file is stored; None for ``KVORUM_COPY_DIR`` or the user's cache.
+    :param model: the name and the version of the application's settings class. Each version has its
+        own file, because keys that are good for one version may be invalid for another one.
     """
 
     def __init__(
@@ -160,8 +160,9 @@ class DiskCache:
             self._has_warned = True
 
     def _remove_older(self, proven: Snapshot) -> None:
-        """Delete the cache files of other model versions, unless they are in use or newer than
-        ``proven``. They may contain secrets that were since purged from the cluster.
+        """Delete cache files that were written for other versions of the settings class, since they
+        may hold outdated secrets. Keep files that are in use, or newer than the snapshot
+        ``proven``.
         """
         if not self.has(proven):
             return

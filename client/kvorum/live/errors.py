@@ -1,4 +1,4 @@
-"""Describes why settings were rejected, without showing a value."""
+"""Describes why settings were rejected, without revealing their values, which may be secrets."""
 
 import sysconfig
 import traceback
@@ -16,8 +16,9 @@ _PACKAGE_FOLDERS = frozenset({"site-packages", "dist-packages"})
 class Invalid(KvorumError, ValueError):  # pydantic notes the place only of a ValueError
     """The keys don't make valid settings. Validators and callbacks may raise this error, too.
 
-    :ivar key: relative to the prefix. Empty if the rule concerns the settings as a whole. A
-        nested model names its own field, and the library adds the path of the model.
+    :ivar key: the invalid key, relative to the settings' prefix; empty if the error concerns the
+        settings as a whole. A validator of a nested class gives only the field name, and kvorum
+        prepends the path to that class.
     :ivar rule: continues a sentence that begins with the key, such as ``must be at most 32``. It
         appears in logs and reports, so it must not contain the value.
     """
@@ -34,7 +35,7 @@ def rejection(error: BaseException, values: Iterable[bytes], key: str = "") -> I
     """Convert an exception from the application's code into :class:`Invalid`. The result keeps no
     reference to the exception, which may contain secret values.
 
-    :param values: the values of the keys.
+    :param values: the settings' raw values, which must not appear in the error message.
     :param key: the key that the code has checked; empty if it has checked all settings.
     """
     if isinstance(error, Invalid):
@@ -47,11 +48,11 @@ def rejection(error: BaseException, values: Iterable[bytes], key: str = "") -> I
 
 
 def description(error: BaseException, values: Iterable[bytes]) -> str:
-    """Say what the application's code has raised, without showing one of these values.
+    """Describe an exception from the application without revealing ``values``, which may be secret.
 
-    A message can contain a value in any form. So the message is shown only if it stands literally
-    in the function that raised the error. Otherwise the result names the innermost line of the
-    application's own code, or else the line that raised the error.
+    A message can contain a value in any form. So the message is shown only if it is a string
+    literal in the function that raised the error. Otherwise the result names the innermost line of
+    the application's own code, or else the line that raised the error.
     """
     text = type(error).__name__
     if frames := list(traceback.walk_tb(error.__traceback__)):
@@ -78,5 +79,5 @@ def _is_own(file: str) -> bool:
 
 
 def trace(error: BaseException) -> str:
-    """The traceback of an error without its message and its causes, which may show a value."""
+    """The traceback of an error without its message and its causes, which may contain secrets."""
     return "".join([*traceback.format_tb(error.__traceback__), type(error).__name__])

@@ -25,7 +25,9 @@ def crash_of_code(code: object) -> str:
 
 
 def crash_of(error: BaseException | None) -> str:
-    """Describe the exception that ends a block or a program. A normal end gives an empty text."""
+    """Describe the crash that ``error`` stands for, as in "uncaught KeyError". Return an empty
+    string for a normal exit, such as no error, exit code 0 or Ctrl-C.
+    """
     cause = error
     while cause is not None:
         if isinstance(cause, KeyboardInterrupt):  # click, for example, turns it into exit code 1
@@ -63,8 +65,9 @@ def observe(end: Callable[[str], None]) -> None:
 
 
 def _observe_system_exit(note: Callable[[SystemExit], None]) -> None:
-    """Pass on the ``SystemExit`` that ends the program. Python has no hook for it. A wrapper of
-    ``sys.exit`` would miss ``raise SystemExit``, and could not tell whether the program catches it.
+    """Arrange for ``note`` to be called with the ``SystemExit`` that ends the program. Python has
+    no hook for it. A wrapper of ``sys.exit`` would miss ``raise SystemExit``, and could not tell
+    whether the program catches it.
 
     The interpreter reads the attribute ``code`` after the last frame has ended. So the attribute
     becomes a property with the same value, which notices a read without a caller.

@@ -17,14 +17,16 @@ _stops: list[type[BaseException]] = []
 
 
 class FixedSettings:
-    """The effect of :func:`fixed_settings`. It ends with :meth:`close` or a ``with`` block."""
+    """The handle that :func:`fixed_settings` returns. Its test values replace the cluster's keys
+    until :meth:`close` is called or the ``with`` block ends.
+    """
 
     def __init__(self, keys: Keys) -> None:
         self.keys = keys
         _active.append(self)
 
     def close(self) -> None:
-        """Let settings that are created from now on ignore these values."""
+        """Stop applying this object's test values to newly created settings."""
         if self in _active:
             _active.remove(self)
 
@@ -36,8 +38,8 @@ class FixedSettings:
 
 
 def fixed_settings(values: Mapping[str, object] | None = None, /, **more: object) -> FixedSettings:
-    """Give fixed values to all settings that are created from now on. They use no cluster, no copy
-    and no thread. Call this in ``conftest.py``, before the application is imported::
+    """Give fixed values to all settings that are created from now on. They use no cluster, no disk
+    cache and no thread. Call this in ``conftest.py``, before the application is imported::
 
         kvorum.fixed_settings(pool_size=2, db={"host": "localhost"})
 
@@ -68,7 +70,8 @@ def until_settings() -> Iterator[None]:
 
 def fixed_keys() -> Keys | None:
     """Return the keys that :func:`fixed_settings` has set for a test; None if it is not in use.
-    Within :func:`until_settings`, raise the exception that aborts that block.
+    Inside a ``with until_settings()`` block, raise an exception instead, to stop the application
+    before it connects.
     """
     if _stops:
         raise _stops[-1]

@@ -1,4 +1,4 @@
-"""Runs the application's health check, and describes the results for the reports."""
+"""Runs the application's health check, whose results the process reports to the cluster."""
 
 import inspect
 import logging
@@ -35,10 +35,12 @@ class Health:
     the check, and another one times it. So a hanging check counts as one failure per period,
     without piling up threads.
 
-    :param check: fails if it raises, or if it returns something false other than None. Without
-        a check, only callbacks that hang make the process unhealthy.
+    :param check: the application's health check. It fails if it raises, or returns a falsy value
+        other than None. Without a check, only a hanging change callback makes the process
+        unhealthy.
     :param values: returns the values of the keys, which error messages must not reveal.
-    :param changed: called when the process has turned healthy or unhealthy, or has passed early.
+    :param changed: called when the process turns healthy or unhealthy, and when a check that was
+        run ahead of schedule has passed.
     """
 
     def __init__(
@@ -59,11 +61,11 @@ class Health:
 
     @property
     def is_stuck(self) -> bool:
-        """Whether the callbacks of a change have run for too long."""
+        """Whether the application's callbacks for a settings change have exceeded their timeout."""
         return time.monotonic() >= self._stuck_at
 
     def start(self) -> None:
-        """Begin to check. The first check follows after one period."""
+        """Start the periodic health checks. The first one runs after one check interval."""
         self._started_at = time.monotonic()
         self._begin_at(self._started_at)
         if self._check is not None:
@@ -82,7 +84,7 @@ class Health:
         share. A short-lived worker may never reach the three failures that make it unhealthy, so
         three failing workers in a row have the same effect.
 
-        :param streak: one byte that all children of a parent share.
+        :param streak: one byte of shared memory that counts the consecutive failing workers.
         """
         if self._passed_at is not None:
             streak[0] = 0
@@ -91,7 +93,7 @@ class Health:
             self._failures, self._problem = max(self._failures, streak[0]), self._last_result
 
     def close(self) -> None:
-        """Begin no further check."""
+        """Stop the periodic health checks. A running check is not interrupted."""
         self._is_closed = True
         self._news.set()
 
@@ -109,10 +111,11 @@ class Health:
             self._stuck_at = math.inf
 
     def describe(self, *, is_watched: bool) -> dict[str, Any] | None:
-        """Build the field ``Check`` of the status report; None to leave it out.
+        """Return the health status for this process's report to the cluster. None means that there
+        is no health check and no problem, which the cluster treats as healthy.
 
-        A rollout treats a missing field as healthy. So during a rollout (``is_watched``), even a
-        process without a check sends the field until its callbacks and its start period are over.
+        :param is_watched: whether a rollout is monitoring this process. If so, a process that is
+            still starting or applying settings never returns None, so it can't pass too early.
         """
         with self._lock:
             problem = self._problem if self._failures >= FAILURES_MIN else ""
@@ -162,7 +165,7 @@ class Health:
 
     def _call(self) -> str | None:
         """Run the check once. Return why it has failed, an empty text if it has passed, or None if
-        it is too early to say.
+        it raised a ``NameError`` while the application may still be initializing.
         """
         began = time.monotonic()
         try:

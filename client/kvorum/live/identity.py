@@ -1,4 +1,4 @@
-"""The name and the group under which a process reports."""
+"""The instance name and the rollout group by which a process identifies itself to the cluster."""
 
 import os
 import socket
@@ -17,14 +17,15 @@ LABEL_BYTES_MAX = 64
 
 @dataclass(frozen=True)
 class Identity:
-    """Which instance a process belongs to, and how it takes part in rollouts.
+    """How a process identifies itself to the cluster, and whether it takes part in rollouts.
 
-    :ivar name: by default ``program@host:prefix``.
-    :ivar program: for the default name; by default that of this process.
-    :ivar kind: identifies how the program parses its keys. It is the first part of the group name.
+    :ivar name: the name of the application instance; by default ``program@host:prefix``.
+    :ivar program: the ``program`` part of the default name; by default taken from ``sys.argv``.
+    :ivar kind: identifies the settings class or the program. ``kind`` and ``label`` form the name
+        of a group of instances, and a rollout tries its change in each group.
     :ivar label: puts otherwise equal instances into separate rollout groups, for example by zone;
         by default ``KVORUM_GROUP``.
-    :ivar rollouts: False to use only stored keys.
+    :ivar rollouts: False if the process must never try a rollout's new values.
     :ivar restarts: whether the program restarts for each change.
     """
 
@@ -36,7 +37,8 @@ class Identity:
     restarts: bool = False
 
     def describe(self, prefixes: Sequence[str]) -> dict[str, Any]:
-        """The fields that all reports of the process share.
+        """Return the identifying fields, such as name and group, that this process sends to the
+        cluster in every status report.
 
         :raises ValueError: when the name or the label is too long, or has control characters.
         """

@@ -15,9 +15,9 @@ class Snapshot:
     """All keys below some prefixes at one moment.
 
     :ivar cluster: the id of the cluster. Only the indexes of one cluster can be compared.
-    :ivar index: the moment.
+    :ivar index: the cluster's index at which the keys were read.
     :ivar revision: the index of the last change of these keys.
-    :ivar keys: the values by their whole keys.
+    :ivar keys: maps each key, including its prefix, to its value.
     """
 
     cluster: str
@@ -26,7 +26,9 @@ class Snapshot:
     keys: Mapping[str, bytes] = field(repr=False)
 
     def is_behind(self, other: "Snapshot | None") -> bool:
-        """Whether another snapshot has a change of the same cluster that this one lacks."""
+        """Whether ``other`` comes from the same cluster and has a change that this snapshot
+        lacks.
+        """
         return other is not None and self.cluster == other.cluster and self.index < other.revision
 
 
@@ -34,8 +36,9 @@ class Prefixes:
     """The key prefixes from which settings are read. Keys of a later prefix override those of an
     earlier one. Each prefix is a folder, so ``shop`` means ``shop/``.
 
-    :param allow_empty: True if each prefix may lack keys, or else those prefixes that may.
-    :raises ValueError: when there are too few or too many, or ``allow_empty`` names another one.
+    :param allow_empty: the prefixes that are allowed to have no keys; True for all of them.
+    :raises ValueError: when there are not 1 to 16 prefixes, or ``allow_empty`` names a prefix that
+        is not in ``given``.
     """
 
     def __init__(
@@ -54,7 +57,7 @@ class Prefixes:
         return ", ".join(self.names)
 
     def merge(self, snapshot: Snapshot) -> Keys:
-        """Combine the keys of all prefixes, relative to their prefixes.
+        """Strip the prefixes from the snapshot's keys, and merge the keys. Later prefixes win.
 
         :raises Invalid: when a prefix has no keys, but must have some.
         """

@@ -24,7 +24,9 @@ class Member(Protocol):
         """Resume the object's work in a forked child. This must not block."""
 
     def leave(self, crash: str) -> None:
-        """Send the last report. A signal handler calls this, so it must take no lock."""
+        """Tell the cluster that the process is exiting; ``crash`` is empty for a normal exit. A
+        signal handler calls this method, so it must take no lock.
+        """
 
     def close(self, crash: str = "") -> None:
         """Shut the object down. ``crash`` describes the crash, and is empty for a normal exit."""
@@ -72,8 +74,8 @@ def in_background(name: str, function: Callable[..., None], *arguments: object) 
 
 
 def after_the_fork(launch: Callable[[], None]) -> None:
-    """Call a function that starts threads, once the fork has returned. ``Thread.start`` waits, so
-    under gevent it would let other greenlets run within the fork.
+    """From a fork hook, schedule ``launch`` to run in a new thread, without blocking. Under gevent,
+    blocking (as ``Thread.start`` does) would let other greenlets run before ``fork`` has returned.
     """
     monkey = sys.modules.get("gevent.monkey")
     may_patch = monkey is not None and not monkey.is_module_patched("threading")

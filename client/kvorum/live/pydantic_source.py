@@ -1,4 +1,4 @@
-"""A source for pydantic-settings, which needs the extra ``pydantic``."""
+"""Lets pydantic-settings read values from kvorum. Requires ``kvorum[pydantic]``."""
 
 import os
 from collections.abc import Collection, Mapping, Sequence
@@ -23,8 +23,9 @@ _copies: dict[tuple[int, Path], DiskCache] = {}
 
 
 class KvorumSource(PydanticBaseSettingsSource):
-    """Reads the keys once for each new settings object, as :func:`kvorum.settings` does at its
-    start. It neither follows changes nor reports. The parameters are those of that function.
+    """A pydantic-settings source that reads the keys below ``prefix`` once for each new settings
+    object. It takes the parameters of :func:`kvorum.settings`, but does not watch for changes or
+    send status reports to the cluster.
     """
 
     def __init__(
@@ -42,11 +43,13 @@ class KvorumSource(PydanticBaseSettingsSource):
         self._client, self._copy_dir, self._timings = client, copy_dir, timings or Timings()
 
     def get_field_value(self, field: object, field_name: str) -> tuple[Any, str, bool]:  # noqa: ARG002 - the base class demands this method
-        """Not used, because all fields are read together."""
+        """A stub that the base class requires. :meth:`__call__` reads all fields at once
+        instead.
+        """
         return None, field_name, False
 
     def __call__(self) -> dict[str, Any]:
-        """Return the values of the fields that have keys."""
+        """Load and validate the keys, and return their parsed values by field name."""
         if building.get():
             return {}
         model = Model(self.settings_cls)
@@ -69,7 +72,7 @@ class KvorumSource(PydanticBaseSettingsSource):
 
 
 def _overlaid(lower: Any, higher: Any) -> Any:
-    """Combine the values of two sources, as pydantic-settings does."""
+    """Merge two nested mappings recursively. Where they conflict, ``higher`` wins."""
     if not (isinstance(lower, Mapping) and isinstance(higher, Mapping)):
         return higher
     return {**lower, **{name: _overlaid(lower.get(name), one) for name, one in higher.items()}}

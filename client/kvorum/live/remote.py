@@ -25,10 +25,11 @@ _AVAILABLE = {"consistency": "available"}
 
 
 class Remote:
-    """The keys below some prefixes in a cluster. Each request can raise a :class:`ClientError`.
+    """Reads and watches the keys below some prefixes in a cluster. Each request can raise a
+    :class:`ClientError`.
 
     :param client: gives the addresses and the credentials; None for the environment variables.
-    :ivar node: shares no socket with the client. The caller closes it.
+    :ivar node: this object's own connection to the cluster. The caller must close it.
     """
 
     def __init__(self, client: Client | None, prefixes: Prefixes) -> None:
@@ -48,7 +49,7 @@ class Remote:
     def read_from(self, url: str, at: int | None = None) -> Snapshot:
         """Read the keys from one node, even if it has no leader.
 
-        :param at: the index of an earlier moment.
+        :param at: read the keys as they were at this index; None for the current keys.
         """
         parameters = {**self._selection, **({} if at is None else {"at": at})}
         return _snapshot(self._ask(url, "/v1/settings", parameters))

@@ -31,17 +31,19 @@ log = logging.getLogger("kvorum")
 
 
 def shortened(text: str, bytes_max: int = TEXT_BYTES_MAX) -> str:
-    """Make a text fit into a report."""
+    """Escape control characters in ``text``, and truncate it to ``bytes_max`` bytes of UTF-8."""
     return escaped(text).encode()[:bytes_max].decode(errors="ignore")
 
 
 class Reporter:
-    """The reports of one process. It has its own thread, so that a slow callback can't stop them.
+    """Periodically sends this process's status to the cluster. It uses its own thread, so that slow
+    application callbacks can't delay the reports.
 
-    :param describe: returns the fields of a report. It gets the crash, or an empty text.
-    :param receipts: gets the responses, unless the reports stay out of rollouts.
+    :param describe: returns the fields of a report. Its argument describes the crash of the
+        process, and is empty if there was none.
+    :param receipts: receives the cluster's responses, if the process takes part in rollouts.
     :param watched: called after each response that shows an active rollout.
-    :ivar id: identifies this start of the process.
+    :ivar id: a random id under which this process reports.
     """
 
     def __init__(
@@ -63,15 +65,15 @@ class Reporter:
         self._end: str | None = None
 
     def start(self, delay_seconds: float) -> None:
-        """Begin to report after a delay."""
+        """Start the thread that sends status reports. It first waits for ``delay_seconds``."""
         if not self._children.record(self.id):
             self._end = ""
         process.in_background("kvorum-reports", self._run, delay_seconds)
 
     def wake(self, *, urgent: bool = False) -> None:
-        """Report now.
+        """Make the background thread send the next status report to the cluster now.
 
-        :param urgent: also end the delay before the first report.
+        :param urgent: send the report even if the thread is still in its initial delay.
         """
         self._news.set()
         if urgent:

@@ -1,4 +1,6 @@
-"""What live settings must know about the servers that run an application in child processes."""
+"""Detects worker processes of gunicorn, uWSGI, Celery and multiprocessing, whose forks and exits
+need special handling in live settings.
+"""
 
 import gc
 import mmap
@@ -20,9 +22,9 @@ _SLOTS, _ID_BYTES = 4093, 16
 
 
 class Children:
-    """The report ids of Celery's worker processes, in memory that they share with their parent. At
-    shutdown, the parent sends their final reports, because the workers don't get its SIGTERM and
-    may be killed without warning.
+    """The ids under which Celery's workers report to the cluster, in memory shared with their
+    parent process. At shutdown, the parent reports the workers' exits for them, because they don't
+    get its SIGTERM and may be killed without warning.
     """
 
     def __init__(self) -> None:
@@ -30,9 +32,10 @@ class Children:
         self._is_dismissed = mmap.mmap(-1, 1)
 
     def record(self, id_: str) -> bool:
-        """In a Celery worker, store its report id for the parent. An empty id clears the entry.
+        """In a Celery worker, share the id of its status reports with the parent process, so that
+        the parent can report the worker's exit. An empty id removes the stored one.
 
-        :return: False if the parent has already said goodbye.
+        :return: False if the parent has already reported its shutdown to the cluster.
         """
         if "billiard.pool" not in sys.modules or os.getppid() != self._parent or not is_worker():
             return True
@@ -41,7 +44,9 @@ class Children:
         return not self._is_dismissed[0]
 
     def dismiss(self) -> list[str]:
-        """In the parent, return the ids of the children that have not sent their last report."""
+        """Record that the parent process is shutting down, and return the ids of the workers that
+        have not yet reported their exit to the cluster. In a worker, only return an empty list.
+        """
         if os.getpid() != self._parent:
             return []
         self._is_dismissed[0] = True
@@ -76,12 +81,12 @@ def is_uwsgi() -> bool:
 
 
 def is_uwsgi_master() -> bool:
-    """Whether this is uWSGI's master process, which runs no exit hook to send a final report."""
+    """Whether this process is the master process of a uWSGI server."""
     return is_uwsgi() and sys.modules["uwsgi"].masterpid() == os.getpid()
 
 
 def check_uwsgi() -> None:
-    """Refuse the options of uWSGI with which its workers would keep their first settings.
+    """Under uWSGI, check that workers can run the background thread that updates the settings.
 
     :raises RuntimeError: names the options to set.
     """
@@ -102,8 +107,8 @@ def place(frame: FrameType) -> tuple[str, str]:
 
 
 def _current_frames() -> list[FrameType]:
-    """The running frame of each thread. Python 3.11 holds a lock during this call, and hangs for
-    ever if a garbage collection within it frees a ``threading.local``.
+    """Return the current stack frame of each thread. Garbage collection is paused meanwhile,
+    because Python 3.11 deadlocks if it frees a ``threading.local`` in ``sys._current_frames``.
     """
     collects = gc.isenabled()
     gc.disable()

@@ -1,7 +1,7 @@
-"""Notices that the process is asked to end, without changing what the signal does.
+"""Observes termination signals such as SIGTERM, without changing their effect.
 
-Servers set their handlers before or after they load the application. So this module stands between
-the module ``signal`` and the interpreter: a program sets and sees only its own handlers.
+A server such as gunicorn may install its signal handlers at any time. So this module intercepts
+``signal.signal`` to wrap these handlers, and ``signal.getsignal`` to hide the wrappers.
 """
 
 import _signal  # type: ignore[import-not-found]  # it has no stubs
@@ -35,10 +35,12 @@ _get_native = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.c_int)(("PyOS_getsig", c
 class Signals:
     """Observes SIGTERM, and in a worker also SIGINT and SIGABRT.
 
-    :param leave: sends the last report, with :attr:`end`. Several threads may call it.
+    :param leave: reports the exit of the process to the cluster. It is called with :attr:`end`,
+        possibly from several threads.
     :ivar end: a description if the first signal means a crash; empty if it means a normal shutdown;
         None before a signal.
-    :ivar is_exiting: True during the last report of an exit, which no handler may cut short.
+    :ivar is_exiting: True while the exiting process sends its final report. The application's
+        signal handlers are skipped meanwhile, so that they can't interrupt the report.
     """
 
     def __init__(self, leave: Callable[[str], None]) -> None:
@@ -98,7 +100,7 @@ class Signals:
             self._terminate()
 
     def _terminate(self) -> None:
-        """Send the final report, and then end the process as an unhandled SIGTERM would."""
+        """Report the exit to the cluster, then end the process as an unhandled SIGTERM would."""
         self.end = self.end or ""
         ctypes.pythonapi.PyOS_setsig(SIGTERM, None)  # unlike signal.signal, in any thread
         try:
@@ -148,8 +150,9 @@ class Signals:
 
 
 def _moved_up(descriptor: int) -> int:
-    """Give a descriptor a high number. A daemon closes all descriptors, and its next files get the
-    low numbers. The interpreter would then write each signal into such a file.
+    """Move a file descriptor of the signal wakeup pipe to a high number, and return that number. A
+    program that daemonizes closes all descriptors and reuses the low numbers. With a low number,
+    Python would then write its signal notifications into an unrelated file.
     """
     with suppress(OSError):  # the limit of open files is lower
         high = fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, _DESCRIPTOR_MIN)

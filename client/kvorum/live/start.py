@@ -31,23 +31,26 @@ log = logging.getLogger("kvorum")
 
 @dataclass(frozen=True)
 class Timings:
-    """How long live settings wait, in seconds.
+    """The timeouts and intervals of live settings, in seconds.
 
-    :ivar start_seconds: for the cluster at the start, if there is a copy.
-    :ivar start_without_copy_seconds: for the cluster at the start, if there is none.
-    :ivar copy_seconds: until new settings replace the copy.
-    :ivar report_seconds: between two reports. After 30 s without one, a process counts as lost.
-    :ivar fork_seconds: until the child of a fork first reports. An earlier end leaves no trace,
-        unless it is a crash. During a rollout, the worker of a server reports at once.
-    :ivar goodbye_seconds: for the cluster to take the goodbye.
-    :ivar pause_seconds: at most, before the first attempt to connect again. This limit doubles with
-        each failure, up to five times its value.
-    :ivar check_seconds: between two health checks. A check fails once for each such period that it
-        takes.
-    :ivar start_period_seconds: for the first successful health check after the start, and after
-        each change. Failures don't count meanwhile.
-    :ivar trial_seconds: for the cluster to confirm a trial. Then the stored settings return.
-    :ivar callback_seconds: for the callbacks of one change. Then the process is unhealthy.
+    :ivar start_seconds: how long startup waits for the cluster if settings are cached on disk.
+    :ivar start_without_copy_seconds: how long startup waits for the cluster without such a cache.
+    :ivar copy_seconds: how long new settings must be in use before they are cached on disk.
+    :ivar report_seconds: the interval between status reports to the cluster. After 30 s without a
+        report, the cluster considers a process lost.
+    :ivar fork_seconds: the delay before a forked child's first report. A child that exits normally
+        before then is never listed. During a rollout, a server's worker process reports at once.
+    :ivar goodbye_seconds: the timeout for the final report when the process exits.
+    :ivar pause_seconds: the longest delay before the first attempt to reconnect. This limit doubles
+        with each failure, up to five times its value.
+    :ivar check_seconds: the interval between health checks. A hanging check counts as one failure
+        per interval.
+    :ivar start_period_seconds: how long failed health checks are ignored after startup and after
+        each change. The first successful check ends this period.
+    :ivar trial_seconds: how long the process keeps trying a rollout's values without hearing from
+        the cluster. It then returns to the stored settings.
+    :ivar callback_seconds: how long the callbacks for one change may run before the process counts
+        as unhealthy.
     """
 
     start_seconds: float = 4.0
@@ -86,7 +89,7 @@ class Rejected(NamedTuple):
 def judge(
     prefixes: Prefixes, parse: Callable[[Keys], T], snapshot: Snapshot, source: Source
 ) -> State[T] | Rejected:
-    """Validate the keys of a snapshot."""
+    """Parse a snapshot's keys into settings. Return :class:`Rejected` if they are invalid."""
     try:
         keys = prefixes.merge(snapshot)
         return State(parse(keys), keys, source, snapshot)
@@ -98,7 +101,7 @@ class Start(Generic[T]):
     """Loads the initial settings. Requests run in background threads, so that a slow node can't
     delay the application's start for long.
 
-    :ivar fatal: the invalid keys, after :meth:`run` has raised :class:`Invalid`.
+    :ivar fatal: the rejected snapshot and the reason, if :meth:`run` has raised :class:`Invalid`.
     """
 
     def __init__(
@@ -115,11 +118,13 @@ class Start(Generic[T]):
         self._deadline = time.monotonic() + self._seconds
 
     def run(self) -> tuple[State[T], Rejected | None]:
-        """Return the initial settings, and the rejection of newer keys if those are invalid. Create
-        the cache on disk if there is none.
+        """Return the initial settings and None. If the current keys are invalid, return earlier
+        valid settings and a :class:`Rejected` that says why. Create the disk cache if it is
+        missing.
 
         :raises Invalid: when the keys are invalid, and no earlier settings are known.
-        :raises ClientError: when no node answers or the token is refused, and there is no copy.
+        :raises ClientError: when no node answers or the token is refused, and there is no disk
+            cache.
         """
         prefixes = self._remote.prefixes
         try:

@@ -37,8 +37,7 @@ class Application(Generic[T]):
 class Trial(NamedTuple):
     """The settings that this process is trying for a rollout, before they are stored as keys.
 
-    :ivar fallback: the stored settings with which the process last ran. It can always return to
-        them.
+    :ivar fallback: the settings that were in use before the trial, to return to if it fails.
     """
 
     state: State[Any]
@@ -66,12 +65,12 @@ class SettingsStatus(NamedTuple):
 
     @property
     def in_force(self) -> State[Any]:
-        """The settings that the callbacks have applied."""
+        """The settings in use: a rollout's values while they are tried, or else the stored ones."""
         return self.trial.state if self.trial else self.stored
 
     @property
     def rollout(self) -> str:
-        """The id of the candidate's rollout, or an empty text."""
+        """The id of the rollout whose values the process is trying or has rejected; else empty."""
         return self.candidate.rollout if self.candidate else ""
 
     def lacks(self, snapshot: Snapshot) -> bool:
@@ -87,7 +86,7 @@ class Switch(Generic[T]):
     Only one thread may call :meth:`offer`.
 
     :ivar state: the settings in use. While callbacks run, these are already the new settings.
-    :ivar candidate: the last change of a rollout that was applied, even briefly.
+    :ivar candidate: the rollout values that this process most recently tried to apply, if any.
     """
 
     def __init__(
@@ -106,7 +105,9 @@ class Switch(Generic[T]):
 
     @property
     def ahead(self) -> SettingsStatus:
-        """The status that the process will have once the running callbacks have succeeded."""
+        """The status that the process will have if the settings change in progress succeeds. If no
+        change is in progress, this is the current status.
+        """
         if (state := self.state) is (before := self.verdict).in_force:
             return before
         if state.source == "trial":
@@ -114,8 +115,8 @@ class Switch(Generic[T]):
         return SettingsStatus(state, None, [])
 
     def is_plain_change(self, snapshot: Snapshot, candidate: Candidate | None) -> bool:
-        """Whether a snapshot gives valid settings that differ from the current ones, while the
-        rollout's candidate (if any) stays the same.
+        """Whether ``snapshot`` is an ordinary update: it gives valid settings that differ from the
+        current ones, and ``candidate`` (the values that a rollout wants tried) has not changed.
         """
         if not self.verdict.lacks(snapshot) or candidate is not self.verdict.candidate:
             return False
@@ -128,7 +129,7 @@ class Switch(Generic[T]):
         """Switch to the settings in a snapshot if they are valid. The values of a rollout's
         ``candidate`` override those of the snapshot.
 
-        :return: False if there was nothing new.
+        :return: False if this snapshot and this candidate were already processed.
         """
         before = self.verdict
         is_new = before.lacks(snapshot)
@@ -151,9 +152,9 @@ class Switch(Generic[T]):
         return True
 
     def catch_up(self, callback: Callable[[T, T], object]) -> None:
-        """Call a newly registered callback for the changes that it has missed. If it raises, the
-        settings are reported as rejected. Stored settings stay in use all the same, because the
-        rest of the program has accepted them.
+        """Call a newly registered callback once with earlier and current settings, because it has
+        missed a change. If it raises, report the current settings as rejected. Unless they come
+        from a rollout, they stay in use, because the other callbacks have accepted them.
         """
         state = self.state
         old = self._first if self._first != state.value else self._previous
@@ -179,10 +180,11 @@ class Switch(Generic[T]):
         return Trial(state, before.trial.fallback if before.trial else before.stored)
 
     def _use_stored(self, stored: State[T]) -> tuple[State[T], Rejected | None]:
-        """Switch to stored settings. Return the settings now in use, and the rejection, if any.
+        """Switch to ``stored``, the settings from the cluster's keys. Return the settings now in
+        use, and a :class:`Rejected` if an application callback refused the switch (otherwise None).
 
-        Callbacks can reject new settings, but not the return to those from before a trial.
-        Otherwise the process would keep the rollout's values for ever.
+        Callbacks can't refuse a return to the settings from before a rollout. Otherwise the process
+        would keep the rollout's values for ever.
         """
         trial, refusal = self.verdict.trial, None
         if trial is None or stored.value != trial.fallback.value:

@@ -18,11 +18,11 @@ _NEXT_SECONDS_MIN = 0.05
 
 @dataclass(eq=False)
 class Candidate:
-    """The change that a rollout tries before it writes the keys.
+    """New values that a rollout asks this process to try before they are written to the store.
 
     :ivar base: the candidate may be combined only with a snapshot that has at least this index.
-    :ivar keys: the new values by their whole keys; None deletes a key.
-    :ivar until: the monotonic time at which the trial ends, unless a receipt prolongs it.
+    :ivar keys: maps each key, including its prefix, to its new value; None deletes the key.
+    :ivar until: the monotonic time at which the trial ends, unless the cluster extends it.
     :ivar problem: why this process has rejected the candidate.
     """
 
@@ -34,11 +34,11 @@ class Candidate:
 
     @property
     def has_lapsed(self) -> bool:
-        """Whether the trial has expired, because the cluster has not renewed it in time."""
+        """Whether the time for trying these rollout values has run out without being extended."""
         return time.monotonic() >= self.until
 
     def over(self, stored: Snapshot) -> Snapshot:
-        """The keys as they would be after the rollout."""
+        """Return a copy of the snapshot ``stored`` with the rollout's changes applied."""
         keys = {**stored.keys, **self.keys}
         return replace(stored, keys={key: one for key, one in keys.items() if one is not None})
 
@@ -47,9 +47,10 @@ class Receipts:
     """The instructions in the cluster's responses to status reports: which rollout values to try,
     and when to report next. Only the reporting thread changes this object.
 
-    :param trial_seconds: how long one receipt keeps a candidate in force.
+    :param trial_seconds: how long rollout values stay valid after the last response that named
+        them.
     :param changed: called when :attr:`candidate` has changed.
-    :ivar candidate: what the process shall run; None for the stored keys.
+    :ivar candidate: the rollout values that the process should try; None if there are none.
     :ivar next_seconds: the longest time until the next report.
     """
 
@@ -66,8 +67,8 @@ class Receipts:
         return self.candidate is not None or self.next_seconds < math.inf
 
     def receive(self, receipt: Mapping[str, Any], cluster: str) -> None:
-        """Take the candidate and the report interval from the response to a status report. Ignore a
-        response whose index is lower than that of an earlier one.
+        """Process ``receipt``, the cluster's response to a status report: note which rollout values
+        to try and when to report next. Ignore a response with a lower index than an earlier one.
 
         :raises ClientError: when the receipt can't be read.
         """
@@ -83,14 +84,14 @@ class Receipts:
         self._choose(candidate)
 
     def miss(self) -> None:
-        """After a failed report, return to the normal report interval, unless a trial is
-        running.
+        """After a status report could not be delivered, return to the normal report interval,
+        unless this process is trying a rollout's values.
         """
         if self.candidate is None:
             self.next_seconds = math.inf
 
     def expire(self) -> None:
-        """Drop the rollout's candidate if the cluster has not renewed its trial in time."""
+        """Drop the rollout values being tried if the cluster has not confirmed them in time."""
         if self.candidate is not None and self.candidate.has_lapsed:
             self._choose(None)
 

@@ -26,9 +26,10 @@ log = logging.getLogger("kvorum")
 
 
 class Settings(Generic[T]):
-    """Settings that follow the cluster. Create them with :func:`kvorum.settings`.
+    """Application settings that update themselves when their keys change in the cluster. Create
+    them with :func:`kvorum.settings`.
 
-    Any thread may use them. They keep following in the child of a fork.
+    Any thread may use them. They keep updating in a forked child process.
     """
 
     def __init__(self, model: Model[T], follow: Callable[..., SettingsWatcher[T]]) -> None:
@@ -56,8 +57,8 @@ class Settings(Generic[T]):
     @property
     def source(self) -> Source:
         """Where the settings in force come from: ``cluster``, ``history`` (an earlier revision,
-        because the newest one was invalid at the start), ``copy`` (the disk), ``trial`` (a
-        rollout tries them on this instance), or ``fixed``.
+        because the newest one was invalid at the start), ``copy`` (the disk cache), ``trial`` (a
+        rollout tries them on this instance), or ``fixed`` (set by a test).
         """
         return self._state().source
 
@@ -72,8 +73,9 @@ class Settings(Generic[T]):
 
         Callbacks run one at a time in a background thread, in the order in which they were added.
         If one raises an exception, the change is rejected and the old settings return. The
-        callbacks before it are then called again, with the rejected settings and the old ones.
-        If the settings have already changed since the start, the new callback catches up.
+        callbacks before it are then called again, with the rejected settings and the old ones. If
+        the settings have already changed since the start, the new callback is called once for the
+        missed changes.
 
         :raises TypeError: for an ``async`` function, which that thread could not run.
         """
@@ -183,13 +185,13 @@ def settings(
         ``program@host:prefix``. Processes of one group with the same name count as one instance.
     :param group: a label, such as a zone; by default ``KVORUM_GROUP``. Instances with the same
         prefixes, model and label are a group, and a rollout tries a change in each group.
-    :param rollouts: False to use only stored keys, so that no rollout chooses or counts a job.
+    :param rollouts: False to keep this process out of rollouts, for example in a short-lived job.
     :param healthy: tells rollouts whether this process works. It is called without arguments every
         two seconds, in a background thread. It fails if it raises, hangs, or returns something
         false other than None. Three failures in a row make the process unhealthy.
     :param client: by default, a new client that reads ``KVORUM_HTTP_ADDR`` and the other variables.
-    :param allow_empty: True if each prefix may lack keys, or else those prefixes that may.
-    :param copy_dir: by default ``KVORUM_COPY_DIR`` or ``~/.cache/kvorum``.
+    :param allow_empty: the prefixes that are allowed to have no keys; True for all of them.
+    :param copy_dir: the cache directory; by default ``KVORUM_COPY_DIR`` or ``~/.cache/kvorum``.
     :param timings: replaces the time limits.
     :raises Invalid: when the keys are invalid, and no earlier settings are known.
     :raises ClientError: when no node answers or the token is refused, and there is no copy.

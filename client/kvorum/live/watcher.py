@@ -40,7 +40,7 @@ log = logging.getLogger("kvorum")
 class _Run:
     """The state of a watcher that belongs to one process. A forked child creates its own.
 
-    :ivar news: set when the watcher's thread shall stop waiting, and begin with a new read.
+    :ivar news: an event that makes the watcher's thread stop waiting and read all keys again.
     """
 
     receipts: Receipts
@@ -66,7 +66,8 @@ class _Run:
 
 
 class SettingsWatcher(Generic[T]):
-    """Follows keys in a background thread, keeps their copy on disk, and reports to the cluster.
+    """Keeps a settings value up to date with the cluster's keys, in a background thread. It also
+    caches the keys on disk, and sends status reports to the cluster.
 
     :param client: gives the addresses and the token; None for the environment variables.
     :param prefixes: one or several; later ones win.
@@ -76,16 +77,16 @@ class SettingsWatcher(Generic[T]):
         the new one. An exception rejects the change.
     :param undo: called after ``apply`` has raised, with the rejected value and the old one.
         :attr:`current` is the old one again.
-    :param restore: called in place of ``apply`` for the return from a candidate, which can't be
-        rejected. By default, ``apply`` is used.
+    :param restore: called to switch from a rollout's values back to the earlier settings. It can't
+        reject this switch. By default, ``apply`` is used.
     :param healthy: the health check; see :class:`Health`.
     :param settle: returns pauses in seconds, to turn a burst of changes into one call of ``apply``.
         The keys are read again after each pause, until a pause has passed without a change.
-    :param unknown: returns those of some valid keys that ``parse`` ignores.
-    :param hint: returns the text that follows such a key in the log.
-    :param allow_empty: True if each prefix may lack keys, or else those prefixes that may.
-    :param copy_dir: replaces ``KVORUM_COPY_DIR``.
-    :param model: the name and the version of what ``parse`` accepts; see :class:`DiskCache`.
+    :param unknown: given all keys, returns those that ``parse`` ignores. They are logged.
+    :param hint: returns a suggestion to log for an ignored key, such as "did you mean …?".
+    :param allow_empty: the prefixes that are allowed to have no keys; True for all of them.
+    :param copy_dir: the directory of the disk cache; overrides ``KVORUM_COPY_DIR``.
+    :param model: the name and the version of the settings class, which select the cache file.
     :raises ValueError: when the prefixes, the name or the group can't be used.
     """
 
@@ -127,22 +128,24 @@ class SettingsWatcher(Generic[T]):
 
     @property
     def state(self) -> State[T]:
-        """The settings in force, after :meth:`start`."""
+        """The settings in use, with their keys and origin. Available only after :meth:`start`."""
         return self._switch.state
 
     @property
     def current(self) -> T:
-        """The value in force."""
+        """The parsed settings that the process currently uses."""
         return self.state.value
 
     @property
     def source(self) -> Source:
-        """Where the value comes from: ``cluster``, ``history``, ``copy`` or ``trial``."""
+        """Where the current settings come from: ``cluster`` (the current keys), ``history`` (an
+        earlier revision), ``copy`` (the disk cache) or ``trial`` (a rollout).
+        """
         return self.state.source
 
     @property
     def index(self) -> int:
-        """The revision of the value: the index of the last change that it includes."""
+        """The index of the last change of keys that the current settings include."""
         return self.state.snapshot.revision
 
     @property
@@ -154,11 +157,13 @@ class SettingsWatcher(Generic[T]):
         return switch.candidate.rollout if switch.is_trying and switch.candidate else ""
 
     def start(self, *, follow: bool = True) -> T:
-        """Return the first value, and begin to follow. ``apply`` is not called for this value.
+        """Load and return the initial settings, and start watching for changes. The ``apply``
+        callback is not called for the initial settings.
 
-        :param follow: False to keep the first value, and only report it.
+        :param follow: False to ignore later changes. Status reports are still sent to the cluster.
         :raises Invalid: when the keys are invalid, and no earlier settings are known.
-        :raises ClientError: when no node answers or the token is refused, and there is no copy.
+        :raises ClientError: when no node answers or the token is refused, and there is no disk
+            cache.
         """
         start, self._follows = None, follow
         self._copy.claim()
@@ -188,15 +193,18 @@ class SettingsWatcher(Generic[T]):
         self._run.interrupt()
 
     def leave(self, crash: str) -> None:
-        """Send the last report, but follow the stored keys while the program finishes its work."""
+        """Tell the cluster that this process is exiting; ``crash`` is empty for a normal exit. The
+        settings keep updating while the program finishes its work.
+        """
         if (run := self._run).pid == os.getpid():
             run.reporter.leave(crash)
 
     def close(self, crash: str = "") -> None:
-        """Stop following. The value stays, and a call of ``apply`` that has begun continues.
+        """Stop watching the keys, and report the exit to the cluster. The current settings stay
+        readable, and a running change callback is not interrupted.
 
-        :param crash: how the program has failed, without any value of a key; empty for a normal
-            end.
+        :param crash: a description of the program's crash, free of secrets; empty for a normal
+            exit.
         """
         if (run := self._run).is_over:
             return
@@ -213,7 +221,7 @@ class SettingsWatcher(Generic[T]):
         self._remote.node.close()
 
     def after_fork(self) -> None:
-        """Continue in the child as a new process, without the parent's sockets and locks."""
+        """Restart the watcher in a forked child, with its own threads, sockets and locks."""
         parent, self._run = self._run, self._new_run(self._run.receipts.candidate)
         if parent.watch is not None:
             parent.watch.leave_to_parent()
@@ -253,8 +261,8 @@ class SettingsWatcher(Generic[T]):
         """The loop of the watcher's thread: read all keys, follow their changes, and reconnect.
 
         Reading all keys for each connection recovers from a restore, a replaced cluster, a changed
-        permission or a gap in the history. The loop also reconnects when a trial begins or ends, so
-        it never misses keys that the rollout has just written.
+        permission or a gap in the history. The loop also reconnects when the process starts or
+        stops trying a rollout's values, so it never misses keys that the rollout has just written.
         """
         run.thread_id = threading.get_ident()
         pause, failure = self._timings.pause_seconds, None
@@ -286,8 +294,8 @@ class SettingsWatcher(Generic[T]):
             pause = min(2 * pause, 5 * self._timings.pause_seconds)
 
     def _end_failed_trial(self, run: _Run) -> None:
-        """If a trial was rejected or has expired, return to the last known stored settings. This
-        sends no request, because the cluster may be unreachable.
+        """If the rollout values being tried were rejected or have expired, return to the last known
+        stored settings. This sends no request, because the cluster may be unreachable.
         """
         tried = self._switch.candidate
         if tried is not None and self._switch.is_trying and (tried.problem or tried.has_lapsed):
@@ -317,7 +325,9 @@ class SettingsWatcher(Generic[T]):
                 yield
 
     def _offer(self, run: _Run, snapshot: Snapshot, candidate: Candidate | None) -> None:
-        """Put keys into force if they are new and valid, and report the outcome."""
+        """Switch to the settings in ``snapshot``, overlaid with a rollout's ``candidate`` values,
+        if they are new and valid. Report to the cluster whether they were accepted.
+        """
         switch = self._switch
         if snapshot.is_behind(switch.verdict.newest):
             return
@@ -331,7 +341,7 @@ class SettingsWatcher(Generic[T]):
 
     def _settled(self, run: _Run, snapshot: Snapshot, pauses: Iterable[float]) -> Snapshot:
         """Wait for a burst of changes to end: read the keys after each pause until they stay the
-        same, and return the last snapshot. :meth:`_offer` later skips the older watch events.
+        same, and return the last snapshot.
         """
         for seconds in pauses:
             if run.news.wait(seconds) or (newer := self._read()).revision == snapshot.revision:
@@ -344,8 +354,8 @@ class SettingsWatcher(Generic[T]):
             callback(old, new)
 
     def _schedule_copy(self) -> None:
-        """Schedule a write of the stored settings to the cache on disk. Skip it during a trial,
-        because only settings with which the process has really run may be cached.
+        """Schedule a write of the accepted settings to the disk cache. Do nothing if they came from
+        that cache, or while the process is trying a rollout's values instead.
         """
         verdict = self._switch.verdict
         if (state := verdict.stored).source != "copy" and not (verdict.trial or self._run.is_over):

@@ -34,7 +34,7 @@ class Terms(NamedTuple):
     lock_delay: float
 
     def check(self) -> None:
-        """Raise a ValueError if the cluster would refuse the terms."""
+        """Raise a ValueError if the lock's key, TTL or lock delay is invalid."""
         if not self.key or key_path(self.key) is None:
             raise ValueError(f"the key of a lock must fit into a URL path, unlike {self.key!r}")
         if not TTL_SECONDS_MIN <= self.ttl <= TTL_SECONDS_MAX:
@@ -65,9 +65,10 @@ class Claim:
     """Sends the requests for one lock key and its session. Each request tries each node once. Its
     timeout is short enough to renew the session at another node before it expires.
 
-    :ivar session: the id; empty until the first :meth:`refresh`.
+    :ivar session: the session's id; empty until :meth:`refresh` has created the session.
     :ivar renewed_at: when the last successful renewal was *sent*, by :func:`now`. The cluster
-        begins to count later, so it can't end the session before this process expects that.
+        starts the TTL only when the renewal arrives, so it can't end the session before this
+        process expects that.
     """
 
     def __init__(self, node: Connection, terms: Terms) -> None:
@@ -79,7 +80,7 @@ class Claim:
 
     @property
     def age(self) -> float:
-        """The seconds since :attr:`renewed_at`."""
+        """The seconds since the last successful request to create or renew the session was sent."""
         return now() - self.renewed_at
 
     def refresh(self) -> None:
@@ -106,7 +107,9 @@ class Claim:
         return True
 
     def look(self, index: int = 0, seconds: float = 0) -> LockState:
-        """Read the key. With an index, first wait up to ``seconds`` for a later change."""
+        """Read the lock's key. If ``index`` is not 0, first wait up to ``seconds`` for a change
+        after that index (a blocking query).
+        """
         blocking = {"index": str(index), "wait": f"{max(seconds, 0.001):.3f}s"} if index else {}
         # A node adds up to a sixteenth to the wait.
         patience = self._answer_seconds + (seconds * 17 / 16 if index else 0)

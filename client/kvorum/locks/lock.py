@@ -87,7 +87,7 @@ class Lock:
         tenure.start(lambda: self._on_lost and self._on_lost(self._error(tenure.reason)))
 
     def release(self) -> None:
-        """Release the lock, so that the next candidate gets it at once. If no node can be reached,
+        """Release the lock, so that a waiting client gets it at once. If no node can be reached,
         log a warning; the lock then expires. Do nothing if this process has not acquired the lock.
 
         :raises LockLost: when the lock was lost before this call.
@@ -109,8 +109,8 @@ class Lock:
         self.check()
 
     def close(self) -> None:
-        """Give up: a waiting :meth:`acquire` fails within seconds, and a held lock counts as lost.
-        Any thread may call this, and closing the client does.
+        """Abandon the lock: a waiting :meth:`acquire` fails within seconds, and a held lock counts
+        as lost. Any thread may call this method. Closing the client calls it, too.
         """
         self._closed.set()
         if self._tenure is not None and not self._tenure.is_inherited:

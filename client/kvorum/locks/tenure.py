@@ -15,15 +15,15 @@ _GLANCE_SECONDS = 0.5
 
 
 def pause_seconds() -> float:
-    """The pause before another attempt. It is random, so that candidates don't act together."""
+    """A random delay before retrying a lock request, so that clients don't all retry at once."""
     return random.uniform(0.1, 0.4)  # noqa: S311 - no secret
 
 
 class Loss(threading.Event):
     """An event that is set when a lock is lost. ``if lock.lost:`` works, too.
 
-    Each question also reads the clock. So a process that was paused gets the right answer at once,
-    before any background thread has run.
+    Each test of the event also checks whether the session's TTL has run out. So a process that was
+    paused gets the right answer at once, before any background thread has run.
     """
 
     def __init__(self, is_overdue: Callable[[], bool]) -> None:
@@ -45,7 +45,7 @@ class Tenure:
     """Keeps an acquired lock alive, and detects its loss. One thread renews the session, one
     watches the key, and one checks for expiry. So a hanging request blocks no other task.
 
-    :param seen: the key, held by the claim's session.
+    :param seen: the state of the lock's key, as read just after the lock was acquired.
     :ivar reason: why the lock is lost; empty while it is not.
     """
 
@@ -64,12 +64,12 @@ class Tenure:
         return self._pid != os.getpid()
 
     def start(self, on_lost: Callable[[], object]) -> None:
-        """Start the threads."""
+        """Start the threads that renew the session and call ``on_lost`` if the lock is lost."""
         for work in (self._renew, self._watch_key, lambda: self._watch_clock(on_lost)):
             threading.Thread(target=work, name="kvorum-lock", daemon=True).start()
 
     def lose(self, reason: str) -> None:
-        """Mark the lock as lost, unless :meth:`end` was already called."""
+        """Mark the lock as lost for ``reason``, unless it is already lost or being released."""
         if not self._ended.is_set():
             self.reason = self.reason or reason
             self.lost.set()
@@ -91,7 +91,7 @@ class Tenure:
 
     def _lasts(self, after_seconds: float) -> bool:
         """Wait up to ``after_seconds``, and return whether this process still holds the lock. In a
-        forked child this is False, which stops the threads that gevent carries over a fork.
+        forked child the result is always False, because the lock belongs to the parent.
         """
         return not (self._ended.wait(max(0, after_seconds)) or self.lost.is_set())
 

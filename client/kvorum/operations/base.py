@@ -19,7 +19,7 @@ _Result = TypeVar("_Result")
 
 
 class Base:
-    """Holds the connection; see :class:`kvorum.Client` for the parameters."""
+    """The base class of :class:`kvorum.Client`, which owns the connection to the cluster."""
 
     def __init__(
         self,
@@ -63,12 +63,14 @@ class Base:
 
     @property
     def skipped(self) -> str:
-        """The parts of the latest archive or policy that the node ignored; empty for none."""
+        """After restoring a snapshot or writing an ACL policy, a description of the parts that the
+        node ignored; empty if it ignored nothing.
+        """
         return self._node.headers.get(answers.SKIPPED_HEADER, "")
 
     @property
     def expires(self) -> datetime | None:
-        """The deadline of the key in the latest :meth:`put` or :meth:`get`; None if it has none."""
+        """When the key of the latest :meth:`put` or :meth:`get` expires; None if it has no TTL."""
         return answers.expires(self._node.headers)
 
     def close(self) -> None:

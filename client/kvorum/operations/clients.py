@@ -1,4 +1,4 @@
-"""Asks who runs what: the applications that use some keys, with their revisions."""
+"""Lists the running applications that use a prefix, and which revision of its keys each one has."""
 
 from dataclasses import dataclass
 from typing import Any
@@ -15,19 +15,20 @@ class Instance:
     come from these processes, so treat them as untrusted input.
 
     :ivar state: the worst state among the processes: ``lost``, ``rejected``, ``behind`` or
-        ``current``. A client that only waits for changes has the state ``fetched``. Its name is its
-        address and the accessor of its token.
-    :ivar index: the revision that the worst process uses; 0 if there is none, or if it is hidden.
-    :ivar reason: the key and the rule of a rejection, or why the health check fails.
+        ``current``. A client that watches keys without sending status reports has the state
+        ``fetched``, and is named after its address and its token's accessor id.
+    :ivar index: the revision of the keys that the process with the worst state uses; 0 if there is
+        none, or if the caller's token may not see it.
+    :ivar reason: why the application has rejected its settings, or why its health check fails.
     :ivar source: from where the worst process has its settings: ``cluster``, ``history`` or
-        ``copy``.
-    :ivar unknown: keys that a process has no use for.
+        ``copy`` (its disk cache).
+    :ivar unknown: the keys that match no field of the application's settings.
     :ivar note: a sentence that says what the processes do, if their states differ; otherwise empty.
     :ivar healthy: False if a process is lost, or if its health check fails.
-    :ivar group: the name of its group; empty if it is hidden.
+    :ivar group: the instance's rollout group; empty if the caller's token may not see it.
     :ivar crash: how a lost process has ended, if it could still report this.
     :ivar opted_out: whether rollouts neither choose nor count the instance.
-    :ivar rollout: the id of the rollout whose candidate a process runs; empty for none.
+    :ivar rollout: the id of the rollout whose values a process is trying; empty for none.
     """
 
     name: str
@@ -47,12 +48,12 @@ class Instance:
 
 @dataclass(frozen=True, slots=True)
 class Instances:
-    """The result of :meth:`Client.clients`.
+    """The running applications that use the keys of a prefix, as :meth:`Client.clients` lists them.
 
-    :ivar index: the last change of the keys.
+    :ivar index: the index of the last change of these keys.
     :ivar summary: a sentence such as "38 of 40 use revision 812; 2 are behind".
-    :ivar unreachable: the names of the nodes whose clients are missing.
-    :ivar clients: the worst state comes first.
+    :ivar unreachable: the nodes that did not answer. Their applications are missing from the list.
+    :ivar clients: the application instances, with those in the worst state first.
     """
 
     index: int

@@ -20,7 +20,7 @@ _REVISIONS = "/v1/history/"
 
 
 class History(Base):
-    """The methods of :class:`kvorum.Client` for the history. Iterators request page after page."""
+    """The methods of :class:`kvorum.Client` that read the history of changes and undo changes."""
 
     def history(self, key: str, consistency: str = "default") -> Iterator[Revision]:
         """The revisions of a key, newest first, also if the key was deleted.
@@ -71,9 +71,11 @@ class History(Base):
     ) -> Iterator[Difference]:
         """The keys that differ between two moments or two prefixes, in order.
 
-        :param since: the :data:`Moment` of ``old``. With ``other``, the default is now.
-        :param until: the moment of ``new``; now by default.
-        :param other: the prefix of ``new``. The keys are then relative to the two prefixes.
+        :param since: the index or time at which the old values are read. If ``other`` is given, the
+            default is now.
+        :param until: the index or time at which the new values are read; now by default.
+        :param other: read the new values from this prefix instead of ``prefix``. The keys are then
+            returned without their prefixes.
         :param consistency: see :meth:`get`.
         :raises HistoryGone: when the history no longer has the values at one of the moments.
         """
@@ -91,7 +93,8 @@ class History(Base):
 
         :param since: begin with the first change after this :data:`Moment`. With None, begin now.
             Only then does this call itself send a request, which can fail.
-        :param cluster: the :attr:`Watch.cluster` that belongs to a stored position.
+        :param cluster: when resuming an earlier watch, its cluster id (:attr:`Watch.cluster`). The
+            new watch then fails if the cluster was replaced in the meantime.
         """
         start = None if since is None else moment_text(since)
         return Watch(self._node, _keys_with(prefix), start, cluster)
@@ -137,7 +140,7 @@ class History(Base):
         :param name: a prefix if it ends in ``/``, and otherwise a key.
         :param dry_run: change nothing, and return what would change.
         :param seen: the index of a dry run. Nothing is written if a key has changed after it.
-        :param force: write without this condition.
+        :param force: write even if keys have changed since a dry run.
         :raises ValueError: when none of the three is given, or the moment is invalid.
         :raises Conflict: when a key has changed after ``seen``, or is locked.
         :raises HistoryGone: when the old values are no longer kept.
@@ -176,7 +179,7 @@ class History(Base):
         return self._ask(request, lambda found: int(found["Count"]))
 
     def retention(self, consistency: str = "default") -> Retention:
-        """The limits of the history, and the rules for old values.
+        """Return the history's age and size limits, and for which prefixes it keeps old values.
 
         :param consistency: see :meth:`get`.
         """
@@ -191,7 +194,8 @@ class History(Base):
         author: str = "",
         reason: str = "",
     ) -> None:
-        """Change what the history keeps. What is not given stays. This needs a management token.
+        """Change what the history keeps. Omitted settings stay unchanged. This needs a management
+        token.
 
         :param days: how long to keep a revision after it was replaced.
         :param bytes_max: the largest size of the history.
@@ -218,7 +222,8 @@ class History(Base):
         decode: Callable[[Any], _Result],
         now_by_default: tuple[str, ...] = (),
     ) -> Iterator[_Result]:
-        """Iterate over the items of all pages.
+        """Request each page of a paginated route, and yield the decoded items of its list
+        ``field``.
 
         :param now_by_default: the query parameters that default to the present. Later pages set
             them to the index of the first page, so that all pages show the same state.

@@ -74,11 +74,11 @@ class Keys(Base):
             condition.
         :param ttl: the time after which the cluster deletes the key, from 1 second to 365 days: a
             number of seconds, a ``timedelta``, or text such as ``"90m"``. Write the key again with
-            ``ttl`` to renew it. With None, the key loses its deadline and stays.
+            ``ttl`` to renew it. With None, the key never expires, even if it had a TTL.
         :param once: your own idempotency key, so that you can repeat the write after an error.
         :param author: who makes this change, instead of the client's ``author``.
-        :param reason: why the change is made, instead of the client's ``reason``. The history
-            shows both. All methods that write keys have these three parameters.
+        :param reason: why the change is made, instead of the client's ``reason``. The history shows
+            both. All methods that write keys have ``once``, ``author`` and ``reason``.
         :returns: True if the key was written. False if the condition was not met. In this case,
             nothing has changed.
         :raises HistoryGone: with ``cas``, when the cluster was replaced since the last read.
@@ -264,7 +264,10 @@ class Keys(Base):
 
 
 def _path_to_read(key: str, at: Moment | None) -> str | None:
-    """The path of a key; None if the key needs a transaction, which can read only the present."""
+    """Return the URL path for reading ``key``; None if the key can't be put into a URL and must be
+    read in a transaction. Raise :class:`ClientError` if such a key is to be read at a past moment
+    ``at``, which transactions don't support.
+    """
     if (path := key_path(key)) is None and at is not None:
         raise ClientError(
             f"the key {key!r} does not fit into a URL; read its past with a shorter prefix, or in"

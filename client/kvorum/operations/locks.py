@@ -37,8 +37,8 @@ class Locks(Base):
             attempt, and None for no limit. Requests that have begun can take longer.
         :param ttl: the lock counts as lost after this many seconds without a renewal; at least 10.
             The cluster ends the session only after twice this time.
-        :param lock_delay: how many seconds the lock stays free after its session has ended without
-            a release, so that the holder can stop; at most 60.
+        :param lock_delay: how many seconds no client can acquire the lock after its session has
+            ended without a release, so that the holder can stop; at most 60.
         :param on_lost: called once with the error, in a background thread, if the lock is lost
             before its release has begun.
         :param name: the name of the session, which the web UI shows as the holder. By default, it

@@ -22,19 +22,22 @@ _ROLLOUTS = "/v1/rollouts"
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What :meth:`Client.apply` would do.
+    """The result of a dry run: what :meth:`Client.apply` would change.
 
-    :ivar index: the moment that the plan has seen; pass it as ``seen``.
-    :ivar count: the number of keys that differ, now or after something pending.
+    :ivar index: the index at which the keys were read. Pass it to ``apply`` as ``seen``.
+    :ivar count: the number of keys that differ from the wanted values, or would differ after a
+        pending expiry or rollout.
     :ivar keys: these keys; only the first ones if their values are large.
-    :ivar warnings: what a schema in the mode ``warn`` objects to.
-    :ivar instances: how many instances could try the change; 0 without steps.
+    :ivar warnings: the violations of schemas that only warn instead of refusing a write.
+    :ivar instances: how many application instances could try the change before it is written; 0 if
+        no rollout steps were given.
     :ivar unchecked: how many of them have no health check.
-    :ivar groups: how many groups they form.
-    :ivar untried: how many clients get no trial, because they don't report or have opted out.
+    :ivar groups: how many groups of similar instances there are. Each group tries the change.
+    :ivar untried: how many clients can't try the change, because they send no status reports or
+        have opted out of rollouts.
     :ivar deadlines: the keys that keep their values, but would no longer expire.
     :ivar withdraws: the ids of the rollouts that would be withdrawn, because they try other values.
-        In ``keys``, these values are the old ones.
+        ``keys`` shows the values of those rollouts as the old values.
     :ivar active: the ids of the other active rollouts below the prefix.
     """
 
@@ -53,7 +56,8 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class Rollout:
-    """A change and its progress. Some texts come from instances, so escape them for a terminal.
+    """A change of keys that is first tried on some application instances, and its progress. Text
+    fields can contain untrusted input from the instances, so escape them before printing.
 
     :ivar state: ``trying`` (only the chosen instances have the change), ``confirming`` (the keys
         are written, but can still be reverted), ``done``, ``withdrawn`` or ``unconfirmed`` (the
@@ -63,13 +67,14 @@ class Rollout:
     :ivar failed: the names of the instances that have failed.
     :ivar total: how many instances use the keys.
     :ivar count: the number of keys that change.
-    :ivar index: the change that has written the keys; 0 if there is none.
+    :ivar index: the index at which the keys were written; 0 if they were not written.
     :ivar reason: why the rollout has ended; empty while it is active.
-    :ivar waiting: what the rollout waits for; empty after its end, and from a node of release 1.1.
+    :ivar waiting: what the rollout waits for; empty if it has ended, or the node runs release 1.1.
     :ivar summary: the state or the outcome in a sentence or two.
     :ivar actor: the accessor of the token that started the rollout.
     :ivar purpose: the reason that its author gave.
-    :ivar keys: as in :class:`Plan`; None if they were not requested, or are no longer kept.
+    :ivar keys: the old and new values of the changed keys; None if they were not requested, or are
+        no longer kept.
     """
 
     id: str
@@ -114,8 +119,8 @@ class Rollouts(Base):
         bake: str | float | None = None,
         confirm: str | float | None = None,
     ) -> Plan:
-        """Return what :meth:`apply` would change, and change nothing. This fails as :meth:`apply`
-        would, but needs only the right to read the prefix.
+        """Return what :meth:`apply` would change, and change nothing. This call raises the same
+        errors as :meth:`apply`, but needs only the right to read the prefix.
         """
         body = _body(prefix, keys, prune, steps, Bake=bake, Confirm=confirm) | {"DryRun": True}
         request = with_json("POST", _ROLLOUTS, body)._replace(parameters=EXACT, reads=True)
@@ -137,19 +142,21 @@ class Rollouts(Base):
     ) -> Rollout:
         """Write up to 10,000 keys as one change, if the result matches the schema of the prefix.
 
-        Without steps, the result is ``done``. With steps, this only starts the rollout. The cluster
-        drives it, and :meth:`rollout` shows how far it is.
+        Without ``steps``, the keys are written at once. With ``steps``, this call only starts a
+        rollout, in which the cluster first tries the change on some application instances.
+        :meth:`rollout` shows the progress.
 
         :param prefix: the folder of all keys. ``app`` means ``app/``.
-        :param keys: see :data:`NewValues`. Keys that already have their value are not written.
+        :param keys: maps each full key to its new value, or to None to delete it; see
+            :data:`NewValues`. Unchanged keys are not written.
         :param prune: also delete the keys below the prefix that ``keys`` lacks.
         :param steps: how many instances have the change in each step, such as ``[1, "25%"]``.
         :param bake: how long each step lasts, in seconds or as ``"2m"``, which is the default.
         :param confirm: how long the instances are watched after the write; by default, ``bake``.
         :param seen: the index of a :meth:`plan`. Nothing happens if a key below the prefix has
             changed after it.
-        :raises Conflict: after such a change, during another rollout of these keys, or when no
-            instance could try the change.
+        :raises Conflict: when a key has changed after ``seen``, during another rollout of these
+            keys, or when no instance could try the change.
         :raises SchemaViolated: when a schema refuses the result.
         """
         body = _body(prefix, keys, prune, steps, Bake=bake, Confirm=confirm)
@@ -161,14 +168,16 @@ class Rollouts(Base):
     def rollout(self, id: str, *, keys: bool = False) -> Rollout:
         """The present state of a rollout.
 
-        :param keys: also return its difference.
+        :param keys: include the old and new values of the keys that the rollout changes.
         :raises ClientError: with the status 404 when there is no such rollout.
         """
         parameters = {**EXACT, "keys": ""} if keys else EXACT
         return self._ask_rollouts(Request("GET", _path(id), parameters), _rollout)
 
     def rollouts(self, prefix: str = "", *, limit: int | None = None) -> list[Rollout]:
-        """The newest rollouts with steps that concern a prefix, newest first."""
+        """List the recent rollouts that affect ``prefix``, newest first. Changes that were applied
+        at once, without rollout steps, are not listed.
+        """
         most = {} if limit is None else {"limit": limit}
         request = Request("GET", _ROLLOUTS, {"prefix": key_bytes(prefix), **EXACT, **most})
         return self._ask_rollouts(request, lambda found: list(map(_rollout, found["Rollouts"])))
@@ -176,7 +185,8 @@ class Rollouts(Base):
     def withdraw(
         self, id: str, *, once: Once | None = None, author: str = "", reason: str = ""
     ) -> Rollout:
-        """End a rollout. Its instances return to the stored values, and written keys are reverted.
+        """Cancel a rollout. The applications that try its values return to the stored ones. If the
+        rollout has already written its keys, they are reverted.
 
         :raises Conflict: when the rollout has already ended.
         """
@@ -186,8 +196,8 @@ class Rollouts(Base):
     def promote(
         self, id: str, *, once: Once | None = None, author: str = "", reason: str = ""
     ) -> Rollout:
-        """Skip the remaining steps, and write the keys now. If they are already written, end the
-        rollout as done.
+        """Skip the remaining steps of a rollout, and write its keys now. If they are already
+        written, end the rollout as done.
 
         :raises Conflict: when the rollout has already ended.
         """

@@ -21,10 +21,10 @@ class Binding:
     """A prefix that has a schema.
 
     :ivar mode: ``enforce`` refuses a bad value. ``warn`` writes it, and returns a warning.
-    :ivar index: the change that has bound the schema.
-    :ivar schema: only from :meth:`Client.schema`; otherwise None.
-    :ivar violations: only from :meth:`Client.set_schema`: the first 100 existing values that don't
-        match.
+    :ivar index: the index of the write that bound the schema to the prefix.
+    :ivar schema: the JSON Schema. Only :meth:`Client.schema` fills it in; otherwise it is None.
+    :ivar violations: the first 100 stored values that violate the schema. Only
+        :meth:`Client.set_schema` fills this list.
     """
 
     prefix: str
@@ -67,7 +67,7 @@ class Schemas(Base):
         return self._of_schemas(Request("GET", _path(prefix)), _binding, None)
 
     def schemas(self, prefix: str = "") -> list[Binding]:
-        """List the bound prefixes that begin with a text, as far as the token may read them."""
+        """List the prefixes that have a schema, begin with ``prefix``, and the token may read."""
         request = Request("GET", "/v1/schemas", {"prefix": key_bytes(prefix)})
         return self._of_schemas(request, lambda found: list(map(_binding, found["Schemas"])))
 

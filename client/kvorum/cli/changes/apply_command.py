@@ -1,4 +1,6 @@
-"""``kvorum apply``: show how a file differs from a prefix, ask, and make the change."""
+"""``kvorum apply``: makes the keys below a prefix match a file, after the user has confirmed the
+difference.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -147,7 +149,9 @@ def _check_usage(
 
 
 def _wanted(source: Source, path: Path, folder: str) -> NewValues:
-    """Read all values. A file that can't be read raises its ``OSError``."""
+    """Load the keys and values to apply from ``source``. Raise :class:`ImportInvalid` if the input
+    is empty, too large for one request, or has a key that is not UTF-8.
+    """
     if not source.records:
         raise ImportInvalid(
             f"{path} has no keys, so nothing was changed; to delete all keys, run:"
@@ -188,7 +192,8 @@ def _check_left_out(client: Client, source: Source, folder: str) -> None:
 def _plan(
     client: Client, folder: str, wanted: NewValues, tidies: bool, how: dict[str, Any]
 ) -> tuple[NewValues, Plan]:
-    """Ask the cluster what the apply would change. Return the keys to send, and this plan.
+    """Ask the cluster for a dry run of writing ``wanted`` below ``folder``. Return the keys to send
+    in the real request, and the result of the dry run.
 
     :param tidies: also delete stored keys that conflict with a list or a map in the file, such as
         the extra items of a list that has become shorter.
@@ -234,8 +239,8 @@ def _show(plan: Plan, folder: str, detail: str, output: str, *, asks: bool) -> N
 
 
 def _show_active(client: Client, plan: Plan, keys: NewValues, *, prune: bool) -> Iterator[Rollout]:
-    """Print a note about each active rollout in the plan. Yield the rollouts that may still revert
-    keys which this apply concerns.
+    """Print a note about each running rollout that ``plan`` lists. Yield those that have already
+    written keys which this command also sets or prunes, and may still revert them.
     """
     for one in (client.rollout(id_, keys=True) for id_ in plan.active):
         changed = {difference.key for difference in one.keys or ()}

@@ -1,5 +1,5 @@
-"""Follows a rollout to its end, and reports the outcome. Names and summaries contain text from
-instances, so each of them is escaped.
+"""Polls a rollout until it ends, and prints its progress and outcome. Text that comes from the
+applications is untrusted, so it is escaped for the terminal.
 """
 
 import threading
@@ -101,7 +101,9 @@ def report(rollout: Rollout, output: str) -> None:
 
 
 def finish(rollout: Rollout, output: str) -> None:
-    """Print the state of a rollout, and fail if it was withdrawn or is unconfirmed."""
+    """Print the state of a rollout. Exit with an error code if the rollout was withdrawn, or ended
+    without proof that the applications are healthy (``unconfirmed``).
+    """
     report(rollout, output)
     leave({"withdrawn": WITHDRAWN, "unconfirmed": UNCONFIRMED}.get(rollout.state, 0))
 

@@ -218,7 +218,7 @@ def _lost_links(old: list[dict[str, str]], new: list[dict[str, str]]) -> list[di
 
 
 def _common(kind: str) -> list[click.Command]:
-    """The commands that are the same for all kinds of records."""
+    """Create the ``list``, ``read`` and ``delete`` commands for ``kind``: policy, role or token."""
     examples = [_EXAMPLE[kind], f"{_EXAMPLE[kind]} -o json"]
 
     @click.command(
@@ -288,7 +288,7 @@ def _put(
 
 
 def _fields(given: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert options to the fields of a record. Options that were not given are left out."""
+    """Convert the given command-line options to the JSON fields of an ACL token, policy or role."""
     fields: dict[str, Any] = {}
     for option, field in (("description", "Description"), ("ttl", "ExpirationTTL")):
         if given.get(option) is not None:

@@ -99,9 +99,9 @@ def _get(connection: HTTPConnection, path: str) -> tuple[int, str]:
 def _get_with_tls(
     target: Address, path: str, seconds: float, settings: Mapping[str, str]
 ) -> tuple[int, str]:
-    """Ask a node that accepts only HTTPS. There is no need to verify the certificate of the node,
-    because this command sends no secrets. The node may want a certificate of a certain authority,
-    so try each certificate on this machine.
+    """Send a GET request over HTTPS, and return the status and the start of the body. The node's
+    certificate is not verified, because the request has no secrets. The node may require a client
+    certificate, so each local certificate is tried in turn.
     """
     import ssl  # noqa: PLC0415 - slow to import, and few nodes accept only HTTPS
 

@@ -225,8 +225,9 @@ def transfer(*, name: str, output: str, address: str | None, token: str | None) 
 def _keep(
     names: tuple[str, ...], address: str | None, token: str | None, *, prepare: bool
 ) -> dict[str, Any]:
-    """Repeat a request until it has a result. Each attempt opens a new connection, which a load
-    balancer may give to another node.
+    """Ask the cluster to remove all members except ``names``; with ``prepare``, only to mark them
+    as not ready. Retry after temporary failures, each time on a new connection, so that a load
+    balancer can choose another node.
     """
     deadline = time.monotonic() + _KEEP_SECONDS
     while True:
@@ -242,7 +243,8 @@ def _keep(
 
 
 def _ask(client: Client, action: str, name: str) -> None:
-    """Show the effect of a change, as the web UI does, and ask for confirmation.
+    """Show how removing or replacing the member ``name`` would affect the quorum, and ask the user
+    for confirmation.
 
     :raises ClientError: when the node predicts that the change is not possible.
     """

@@ -308,7 +308,9 @@ def _without(found: Contents) -> str:
 
 
 def _copy_verified(pieces: Iterator[bytes], stream: IO[bytes]) -> Contents:
-    """Verify an archive while it is written, because a pipe can't be read again."""
+    """Write the archive in ``pieces`` to ``stream``, and return a summary of its content. The
+    archive is verified during the copy, because ``stream`` may be a pipe that can't be read back.
+    """
     waiting = bytearray()
 
     def read(count: int) -> bytes:

@@ -113,8 +113,8 @@ def _verdict(client: Client) -> tuple[dict[str, str], list[Mapping[str, Any]]]:
 
 
 def _keeps_no_values(client: Client) -> bool:
-    """Whether the history's rule for the empty prefix says not to keep replaced values; False if
-    the rule can't be read.
+    """Whether the cluster's history discards the old values of changed keys by default; False if
+    this setting can't be read.
     """
     try:
         return client.retention("stale").values.get("") is False
@@ -168,8 +168,8 @@ def _node_text(node: Mapping[str, Any]) -> str:
 
 
 def _level(node: Mapping[str, Any]) -> str:
-    """The feature level of the cluster. If this node supports a higher level, the text also names
-    that level. On the leader, the text also lists the members that prevent the higher level.
+    """Format the cluster's feature level, the version of the replicated data format in use. If this
+    node supports a higher level, also name that level and any members known to block it.
     """
     level, known = node.get("feature_level"), node.get("feature_level_known")
     if level is None or level == known:

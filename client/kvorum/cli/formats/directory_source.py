@@ -13,7 +13,7 @@ _VERSION_CONTROL = frozenset({".git", ".hg", ".svn", ".bzr", ".jj"})
 
 
 class Found(NamedTuple):
-    """An entry of the directory.
+    """A file, link or subdirectory that was found in the directory to import.
 
     :ivar path: the real path, without links.
     :ivar left_out: the reason why the entry is not imported; empty if it is imported.
@@ -25,7 +25,7 @@ class Found(NamedTuple):
 
 
 def find_files(root: Path, everything: bool) -> Iterator[Found]:
-    """Find all files below ``root``, and all entries that are left out.
+    """Yield each file to import below ``root``, and each skipped entry with the reason.
 
     :param everything: include the internal files of version control and of Kubernetes.
     :raises OSError: when a directory can't be read.

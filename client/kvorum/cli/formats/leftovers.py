@@ -25,7 +25,9 @@ def find_leftovers(client: Client, folder: str, keys: Collection[str]) -> dict[s
 
 
 def leftover_warnings(client: Client, folder: str, keys: Collection[str]) -> list[str]:
-    """Return a line for each result of :func:`find_leftovers`; none if the listing fails."""
+    """Return warnings about stored keys that conflict with the imported ``keys``, such as surplus
+    items of a shortened list. Return an empty list if the stored keys can't be read.
+    """
     try:
         found = list(find_leftovers(client, folder, keys).items())
     except ClientError:

@@ -36,7 +36,7 @@ def source_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _without_at(_context: click.Context, _argument: click.Parameter, path: Path) -> Path:
-    """Accept ``@FILE``, as ``consul kv import`` does."""
+    """Remove a leading ``@`` from the path argument, since ``consul kv import`` takes ``@FILE``."""
     return Path(str(path)[1:]) if str(path).startswith("@") and not path.exists() else path
 
 

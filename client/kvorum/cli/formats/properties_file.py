@@ -13,7 +13,7 @@ _LETTERS = {"t": "\t", "n": "\n", "f": "\f", "r": "\r"}
 
 def read_properties(text: str, place: str) -> Iterator[tuple[str, bytes, int]]:
     """Convert each property into a key, a value and flags. The flags are always 0. Dots in a name
-    stay, because a file may contain both ``log`` and ``log.level``.
+    are not turned into slashes, because a file may contain both ``log`` and ``log.level``.
 
     :param place: the name of the file, for error messages.
     :raises ImportInvalid: when an escape is invalid; the text names the line.

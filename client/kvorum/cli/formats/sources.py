@@ -3,9 +3,9 @@
 
 The names of nested maps are joined by "/" to form a key. The items of a list have the names 0, 1,
 and so on. A value is exactly the text in the file: 1.10 remains 1.10. Null becomes an empty value.
-An empty list or map becomes one key with ``[]`` or ``{}``; without a key, a default would apply.
-Invalid input raises an :class:`ImportInvalid`, whose text names the file and the position. A file
-is read completely before the first key is written.
+An empty list or map becomes one key with ``[]`` or ``{}`` as its value. Invalid input raises an
+:class:`ImportInvalid`, whose text names the file and the position. A file is read completely before
+the first key is written.
 """
 
 import json
@@ -57,11 +57,11 @@ class Record(NamedTuple):
 class Source(NamedTuple):
     """The keys to import.
 
-    :ivar notes: sentences about everything that is left out or becomes an empty value.
+    :ivar notes: messages for the user about input that is skipped or imported as an empty value.
     :ivar is_export: whether the input is the output of ``consul kv export``.
     :ivar is_nested: whether the keys come from the maps and lists of YAML, JSON or TOML.
-    :ivar left_out: the key of each entry of a directory that was not read. The key of an empty
-        directory ends in a slash.
+    :ivar left_out: when a directory is imported, the keys that its skipped files and subdirectories
+        would have had. The key of an empty subdirectory ends in a slash.
     """
 
     records: list[Record]
@@ -72,7 +72,9 @@ class Source(NamedTuple):
 
 
 class _Notes:
-    """Keeps the first :data:`NOTES_MAX` notes, and counts the others."""
+    """Collects messages for the user about an import. Keeps the first :data:`NOTES_MAX` messages,
+    and only counts the rest.
+    """
 
     def __init__(self) -> None:
         self._kept: list[str] = []
@@ -85,7 +87,7 @@ class _Notes:
             self._kept.append(f"note: {text}")
 
     def all(self) -> tuple[str, ...]:
-        """The lines to show."""
+        """Return the stored notes, plus a line that counts the omitted notes if there are any."""
         more = self._count - NOTES_MAX
         return (*self._kept, *([f"{more} further notes are not shown"] if more > 0 else []))
 

@@ -27,7 +27,9 @@ class _Dumper(yaml.SafeDumper):
     """Writes YAML in which every text keeps its unprintable characters."""
 
     def represent_str(self, data: str) -> yaml.ScalarNode:
-        """Use double quotes if necessary. In other styles, U+0085 is read back as a space."""
+        """Represent a string in YAML, in double quotes if it has unprintable characters. Other
+        quoting styles can't preserve characters such as U+0085.
+        """
         style = None if data.isprintable() else '"'
         return self.represent_scalar("tag:yaml.org,2002:str", data, style)
 
@@ -36,8 +38,8 @@ _Dumper.add_representer(str, _Dumper.represent_str)
 
 
 def loss(entry: Entry, form: str, prefix: str) -> str:
-    """Describe what an export in this format loses of an entry; empty if an import with the same
-    prefix would restore the entry exactly.
+    """Return a warning if exporting ``entry`` in the format ``form`` and importing it again would
+    not restore it exactly. Otherwise return an empty string.
     """
     if not is_utf8(entry.key) and key_path(entry.key) is None:
         return "only kvorum snapshot restore can write some keys that are not UTF-8"

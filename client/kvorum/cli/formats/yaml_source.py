@@ -59,8 +59,8 @@ def flatten_yaml(
 
 
 def check_maps(root: yaml.Node) -> None:
-    """Apply the rules of an import to every map of a document, for the editor of the web UI. No
-    alias is expanded.
+    """Check that every map in a YAML document has unique text keys and valid ``<<`` merges. The web
+    UI's editor uses this check. Aliases are not expanded.
 
     :raises yaml.MarkedYAMLError: when a key is repeated or is not text, or a merge is invalid.
     """
@@ -76,8 +76,8 @@ def check_maps(root: yaml.Node) -> None:
 
 
 class _Document:
-    """Converts one YAML document. Several aliases can refer to the same map, so the items of each
-    map are computed only once and then reused.
+    """Flattens one YAML document into keys and values. Several aliases can refer to the same map,
+    so the items of each map are computed only once and then reused.
     """
 
     def __init__(self, note: Callable[[str], None]) -> None:

@@ -43,7 +43,7 @@ INDEX = click.IntRange(1, 2**63 - 1)
 
 
 def word(text: str) -> str:
-    """Format a key as an argument of a suggested command."""
+    """Quote and escape ``text`` for use in a shell command that is suggested to the user."""
     return printable(shlex.quote(text))
 
 
@@ -59,13 +59,13 @@ def explained() -> Iterator[None]:
 
 
 def as_json(record: object) -> str:
-    """Encode a result of the client in one line, with the fields of the HTTP API."""
+    """Encode an object that the client returned as one line of JSON, with the API's field names."""
     return json.dumps(record, default=_plain)
 
 
 def print_array(records: Iterable[object]) -> None:
     """Print a JSON array as its items arrive. After an error, the array is not closed, so that no
-    program takes a part of an audit for the whole.
+    program mistakes the partial output for a complete list.
     """
     before = "["
     for record in records:

@@ -39,7 +39,7 @@ def counted(count: int, noun: str) -> str:
 
 
 def when(moment: datetime | None) -> str:
-    """The local time, and how long ago it was."""
+    """Format ``moment`` as local time followed by its age, such as "(3 hours ago)"."""
     if moment is None:
         return "before the history began"
     seconds = time.time() - moment.timestamp()
@@ -63,7 +63,7 @@ def who(made: Attribution) -> str:
 
 
 def change_text(change: Change, detail: str, more: str = "-p shows all") -> str:
-    """A change with its differences, and an empty line after it."""
+    """Format a change for the terminal: a heading, then the old and new values of its keys."""
     about = printable(f"{change.kind} {change.prefix}" if change.prefix else change.kind)
     kind = "" if change.kind == "keys" else f"  [{about}]"
     lines = [*heading(change, kind), *differences(change.keys, len(change.keys), detail, more)]
@@ -81,8 +81,8 @@ def heading(made: Attribution, suffix: str = "") -> Iterator[str]:
 
 
 def effect(keys: Sequence[Difference], count: int) -> str:
-    """Summarize a plan, as in "5 keys will change (2 deleted)". ``count`` is the total, and
-    ``keys`` may be only the first of the changed keys.
+    """Summarize a planned change, as in "5 keys will change (2 deleted)". ``count`` is the total
+    number of affected keys; the list ``keys`` may be truncated.
     """
     deleted = sum(one.new is None for one in keys)
     bound = "" if len(keys) == count else "at least "
@@ -97,8 +97,8 @@ def differences(
     """Format the old and new values of ``keys`` as indented lines. ``count`` is the total number of
     changed keys, which can be larger.
 
-    :param more: says how to see what was left out.
-    :param folder: see :func:`difference`.
+    :param more: a hint that is printed where the output is truncated, such as "-p shows all".
+    :param folder: a prefix to remove from the printed keys. It also selects a compact layout.
     """
     shown, indent = keys[:KEYS_BRIEF_MAX] if detail == BRIEF else keys, "  " if folder else "    "
     for one in shown:
@@ -114,10 +114,10 @@ def difference(
 ) -> Iterator[str]:
     """Format the old and the new value of one key as lines. Short values take only one line.
 
-    :param folder: the prefix of a plan. The line then looks like the file from which the plan was
-        made, as in ``~ pool_size  20 -> 2``.
-    :param within: the prefixes that were cut off the key. They count in the decision whether the
-        key looks like a secret, whose value is hidden.
+    :param folder: a prefix to remove from the printed key. If it is given, the line has the compact
+        form ``~ pool_size 20 -> 2``.
+    :param within: prefixes that the caller has already removed from the key. If they or the key
+        contain a word such as "password", the values are hidden.
     """
     verb = "created" if one.old is None else "deleted" if one.new is None else "changed"
     name = printable(one.key.removeprefix(folder) or one.key)
@@ -191,8 +191,8 @@ def _compared(old: str, new: str, detail: str, more: str) -> Iterator[str]:
 
 
 def _unified(old: list[str], new: list[str], context: int) -> Iterator[str]:
-    """The lines of a unified difference. Of long texts, everything from the first to the last
-    difference counts as replaced.
+    """Return the lines of a unified diff. For speed, very long texts get a single hunk that
+    replaces everything from the first to the last differing line.
     """
     if old and new and 1 < max(len(old), len(new)) <= _COMPARED_LINES_MAX:
         return islice(unified_diff(old, new, n=context, lineterm=""), 2, None)

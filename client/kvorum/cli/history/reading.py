@@ -28,7 +28,9 @@ _COUNT = click.IntRange(0, 10**9)
 
 
 def _detail_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options that say how much is shown. The command's function receives ``detail``."""
+    """Add ``--patch``, ``--name-only`` and ``--show-secrets`` to a command. The command's function
+    receives the chosen level of detail as the parameter ``detail``.
+    """
     full = click.option(
         "-p", "--patch", "detail", flag_value=FULL, help="Show all keys and whole differences."
     )
@@ -264,7 +266,7 @@ def _print_change(change: Change, detail: str) -> str:
 
 
 def _print_all(texts: Iterable[str]) -> bool:
-    """Print each text. Return whether there was one."""
+    """Print each text. Return False if ``texts`` was empty."""
     is_any = False
     for text in texts:
         click.echo(text)

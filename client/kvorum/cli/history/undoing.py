@@ -1,4 +1,6 @@
-"""``kvorum revert`` and ``kvorum rollback``: show what would change, ask, and put it back."""
+"""``kvorum revert`` and ``kvorum rollback``: restore earlier values of keys, after a preview and
+the user's confirmation.
+"""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -110,7 +112,9 @@ def rollback(
 
 
 def _agreed(plan: Undone, action: str, *, dry_run: bool, yes: bool, output: str) -> bool:
-    """Show the result of a dry run, and ask. Return whether to make the change."""
+    """Print the preview ``plan`` of a revert or rollback, and ask for confirmation unless ``yes``
+    is set. Return False if nothing is to be written: in a dry run, or if no key differs.
+    """
     lines = display.differences(
         plan.keys, plan.count, FULL if dry_run else BRIEF, "--dry-run shows more"
     )

@@ -81,7 +81,7 @@ def digest(value: bytes, flags: int) -> Digest:
 
 
 class BulkWriter:
-    """Writes records, in no particular order.
+    """Writes the keys of an import to the cluster from several threads, in no particular order.
 
     :param client: all threads share it.
     :param parallel: the number of simultaneous writes.
@@ -224,7 +224,8 @@ class BulkWriter:
     def _transact(
         self, pairs: Sequence[tuple[Record, bytes]], *, whole: bool = False
     ) -> list[_Outcome] | None:
-        """Write keys with one request. Return None if the node refuses the transaction for good.
+        """Write keys in one transaction, and return the outcome for each key. Return None if the
+        node refuses the transaction with an error that a retry would not fix.
 
         :param whole: True if ``pairs`` is the entire import. If a schema then refuses one value, no
             key is written.

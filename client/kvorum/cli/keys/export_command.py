@@ -108,8 +108,8 @@ def export_command(
 
 
 def _check_empty(prefix: str, target: Path, is_partial: bool) -> None:
-    """Refuse an export without keys if it is probably a mistake. Older servers do not report that
-    they hide keys, so an existing file is protected in any case.
+    """Handle an export that found no keys: raise :class:`ExportInvalid` if the token's permissions
+    may have hidden keys (``is_partial``), or if the export would overwrite a file with content.
     """
     if is_partial:
         raise ExportInvalid(

@@ -116,7 +116,9 @@ def _stored(client: Client, prefix: str) -> dict[str, Digest]:
 
 
 def _index(client: Client) -> int:
-    """The current data index of the node; 0 if the server is not kvorum."""
+    """The index up to which the node has applied writes; 0 if the node's status can't be read, as
+    with a Consul server.
+    """
     try:
         node = client.status()["node"]
         # Earlier versions have no data index, and use the log index instead.

@@ -19,7 +19,7 @@ class Program(Protocol):
     environ: Mapping[bytes, bytes]
 
     def run_beside(self, command: str, seconds: float) -> int | None:
-        """Run a shell command. Return its exit code, or None if the time was over."""
+        """Run a shell command. Return its exit code, or None if it times out after ``seconds``."""
 
 
 def health_check(check: str, program: Program, timings: Timings) -> Callable[[], None]:

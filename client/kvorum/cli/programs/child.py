@@ -39,7 +39,9 @@ _Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 
 class NotStarted(KvorumError):
-    """The program can't be started. The exit codes are those of a shell."""
+    """The program can't be started. As in a shell, the exit code is 127 if the program was not
+    found, and 126 otherwise.
+    """
 
     def __init__(self, program: str, error: OSError) -> None:
         super().__init__(f"the program {printable(program)} can't be started: {error.strerror}")
@@ -136,7 +138,8 @@ class Child:
     @property
     def was_told_to_end(self) -> bool:
         """Whether a signal from a user or a supervisor has asked the program to end. An interrupt
-        such as Ctrl-C is forgotten if the program still runs after the stop timeout.
+        such as Ctrl-C no longer counts once the program has survived it for the time of
+        ``--stop-timeout``.
         """
         moment = time.monotonic() if self.code is None else self._ended_at
         return self._is_ending or moment < self._interrupted_until
@@ -161,10 +164,10 @@ class Child:
         self._tell_guard(str(self._pid))
 
     def run_beside(self, command: str, seconds: float) -> int | None:
-        """Run a shell command with the program's variables, and without input and output. Call this
-        from another thread, because the main thread reaps the command.
+        """Run a shell command with the child program's environment, and discard its output. Don't
+        call this from the main thread, which must stay free to reap the command.
 
-        :return: the exit code; None if the command was killed because the time was over.
+        :return: the exit code; None if the command was killed after ``seconds``.
         :raises OSError: when the program does not run, or the system refuses.
         """
         codes: SimpleQueue[int] = SimpleQueue()
@@ -188,12 +191,12 @@ class Child:
             _send(-pid, signal.SIGKILL)  # also what it has left in the background
 
     def wake(self) -> None:
-        """Make :meth:`wait` check its condition. Any thread may call this."""
+        """Wake the thread in :meth:`wait`, so that it calls its ``until`` again. Thread-safe."""
         with suppress(BlockingIOError):
             os.write(self._waker, b"\0")
 
     def wait(self, until: Callable[[], bool]) -> None:
-        """Pass signals on until the program has ended, or the condition is true."""
+        """Forward signals to the child program until it exits or ``until()`` returns True."""
         while self.code is None:
             # No signal announces that an interrupt has ceased to count.
             seconds = _GLANCE_SECONDS if time.monotonic() < self._interrupted_until else None
@@ -202,13 +205,15 @@ class Child:
             self._step(seconds)
 
     def idle(self, until: Callable[[], bool]) -> None:
-        """Between two starts, wait until the condition is true or this process is told to end."""
+        """While the child program is stopped, wait until ``until()`` returns True or a signal asks
+        this process to exit.
+        """
         while not (until() or self.was_told_to_end):
             self._step(_GLANCE_SECONDS)
 
     def stop(self) -> int:
         """End the program, and then the rest of its process group: with SIGTERM, and with SIGKILL
-        when the time is over. Return the exit code of the program.
+        when the stop timeout has passed. Return the exit code of the program.
         """
         if self._pid:
             deadline = time.monotonic() + self._stop_seconds
@@ -296,7 +301,9 @@ class Child:
         self._signals.append(signal.SIGCONT)
 
     def _move_terminal(self, owner: int, receiver: int) -> bool:
-        """Make ``receiver`` the terminal's foreground process group, if ``owner`` is it now."""
+        """If the process group ``owner`` is in the terminal's foreground, put the group
+        ``receiver`` there instead. Return whether this was done.
+        """
         with suppress(OSError):
             if self._terminal is not None and os.tcgetpgrp(self._terminal) == owner:
                 mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})

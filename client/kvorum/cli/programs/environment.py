@@ -33,7 +33,7 @@ class Environment:
     :param name_prefix: is put in front of each variable name that is made from a key.
     :param arguments: the command line, which shares the system's size limit with the variables.
     :param inherited: the variables that the program gets unless a key replaces them.
-    :raises ValueError: when ``name_prefix`` allows no name.
+    :raises ValueError: when ``name_prefix`` would make variable names invalid or reserved.
     """
 
     def __init__(
@@ -49,9 +49,9 @@ class Environment:
         self._bytes_max -= sum(len(os.fsencode(one)) + _ENTRY_BYTES for one in arguments)
 
     def build(self, keys: Mapping[str, bytes]) -> dict[bytes, bytes]:
-        """Return the whole environment of the program.
+        """Return the program's environment: the inherited variables, plus one variable per key.
 
-        :raises Invalid: when a key can't be passed.
+        :raises Invalid: when a key's name or value is not allowed in an environment variable.
         """
         environ, origins = dict(self._inherited), dict[str, str]()
         for key, value in sorted(keys.items()):

@@ -35,16 +35,18 @@ Variables = dict[bytes, bytes]
 
 
 class Restarts:
-    """Carries changes from the watcher's thread to the main thread, which owns the program."""
+    """Restarts the child program when its keys change. The thread that watches the keys requests
+    each restart, and the main thread performs it.
+    """
 
     def __init__(self, child: Child) -> None:
         self._child = child
         self._wanted: SimpleQueue[tuple[Variables, threading.Event]] = SimpleQueue()
 
     def apply(self, _old: Variables, new: Variables) -> None:
-        """Ask the main thread to restart the program with new variables, and wait for the restart.
-        So the cluster is not told too early that the change is in use. If the program ends instead,
-        this never returns.
+        """Ask the main thread to restart the program with the environment ``new``. Block until the
+        restart, so that the change is not reported to the cluster before it is in use. If the
+        program exits for good instead, this call never returns.
         """
         done = threading.Event()
         self._wanted.put((new, done))
@@ -52,7 +54,9 @@ class Restarts:
         done.wait()
 
     def run(self, first: Variables, watcher: SettingsWatcher[Variables]) -> int:
-        """Run the program until it ends without a restart. Return its exit code."""
+        """Start the program with the environment ``first``, and restart it after each change of its
+        keys. Return its exit code when it exits for good.
+        """
         child = self._child
         child.start(first)
         while True:
@@ -70,8 +74,9 @@ class Restarts:
             done.set()
 
     def _outlives_trial(self, watcher: SettingsWatcher[Variables]) -> bool:
-        """Decide whether to restart the program after it has exited. If it has crashed while trying
-        a rollout's values, reject these values, and wait for others to restart it with.
+        """Return whether to restart the program after it has exited. It is restarted only if it
+        crashed while trying a rollout's values. In that case, reject these values, and wait until
+        the watcher supplies the environment for the restart.
         """
         child = self._child
         if child.was_told_to_end or child.code in NORMAL_CODES or not (rollout := watcher.rollout):
@@ -200,8 +205,9 @@ def exec(  # noqa: A001 - the name of the command
 
 
 def program_name(arguments: tuple[str, ...]) -> str:
-    """The name of the script or module that a command runs, or else of its program. Other arguments
-    don't count, because they can differ between instances, or contain secrets.
+    """Derive an application name from a command line: the script or module that it runs (such as
+    ``app.py`` in ``python app.py``), or else the executable. Other arguments are ignored, because
+    they can differ between instances or contain secrets.
     """
     program = PurePath(arguments[0]).name
     for before, one in pairwise(("", *arguments)):

@@ -1,4 +1,4 @@
-"""Describes a dataclass as a JSON Schema, and creates its objects from documents."""
+"""Derives a JSON Schema from a settings dataclass, and builds instances from parsed values."""
 
 import dataclasses
 import re
@@ -79,7 +79,7 @@ class _Shape(NamedTuple):
 
 
 class DataclassModel:
-    """A dataclass as a model.
+    """Wraps an application's settings dataclass: derives its JSON Schema, and builds instances.
 
     :raises TypeError: when the type of a field is not supported.
     """
@@ -92,7 +92,7 @@ class DataclassModel:
         self._build = root.build
 
     def build(self, content: Any, keys: Keys) -> Any:
-        """Create the object from a document that has the types of the schema."""
+        """Create an instance of the dataclass from ``content``, the data parsed from ``keys``."""
         return self._build(content, "", keys)
 
     def _shape(self, hint: Any, place: str) -> _Shape:

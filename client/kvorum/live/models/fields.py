@@ -1,8 +1,7 @@
-"""The rules from keys to fields (docs/live-settings.md), for every kind of model.
+"""Converts flat keys and their byte values into nested, typed data (docs/live-settings.md).
 
-A JSON Schema says which type each field has. The rules turn keys into a document of these types.
-The model or a validator then checks everything else, such as limits and missing fields. This module
-needs only the standard library.
+A JSON Schema gives the type of each field. Other constraints, such as limits and required fields,
+are left to the caller. This module needs only the standard library.
 """
 
 import json
@@ -73,8 +72,9 @@ class Document(NamedTuple):
 
 
 def merge(layers: Iterable[Keys]) -> dict[str, bytes]:
-    """Combine the keys of several prefixes. A later key replaces the same key and all keys below
-    it. A later list replaces the whole earlier list. Later keys fill an earlier ``{}``.
+    """Merge sets of keys, where later layers override earlier ones. A key replaces the same key and
+    all keys below it. A list (``x/0``, ``x/1``, …) replaces the whole earlier list. A key with the
+    value ``{}`` is dropped if a later layer has keys below it.
     """
     merged: dict[str, bytes] = {}
     for layer in layers:
@@ -91,7 +91,7 @@ def merge(layers: Iterable[Keys]) -> dict[str, bytes]:
 
 
 def read(schema: Schema, keys: Keys) -> Document:
-    """Convert keys to a document with the types of a schema. A binary field gets ``bytes``.
+    """Parse keys into nested dicts and lists, with the field types that ``schema`` declares.
 
     :raises Invalid: when a value does not have the type of its field.
     """
@@ -142,7 +142,9 @@ def with_folders(keys: Iterable[str]) -> Iterator[str]:
 
 
 class Folder(NamedTuple):
-    """The value of a key, if the key exists, and the keys below it."""
+    """A node in the tree of keys. ``own`` is the value stored at the node's path, or None. ``keys``
+    has the values below this path, by relative key.
+    """
 
     own: bytes | None
     keys: dict[str, bytes]
@@ -195,10 +197,10 @@ class Reader:
     """Converts keys into values of the types that a JSON Schema declares. A *node* is the input of
     one step: a :class:`Folder` of keys, or a part of a JSON value.
 
-    The server reads with schemas that it does not trust, and often has only some of the keys. For
-    this, it replaces the methods from :meth:`spend` to :meth:`ignore`.
+    The server subclasses this reader to limit the work for untrusted schemas, and to validate
+    writes that contain only some of the keys.
 
-    :ivar options: returns the options of a part of the schema.
+    :ivar options: expands a subschema into alternative schemas that each have exactly one type.
     """
 
     def __init__(self, root: Schema) -> None:
@@ -229,7 +231,7 @@ class Reader:
         """A hook that runs for each entry of a map that matches no field of the schema."""
 
     def read_keys(self, keys: Keys) -> Result:
-        """Convert keys into a document, starting at the root of the schema."""
+        """Parse keys into nested dicts and lists, with the types that the root schema declares."""
         return self.read(self.root, Folder(None, dict(keys)), "")
 
     def read(self, schema: Schema | bool, node: Any, key: str) -> Result:
@@ -365,16 +367,16 @@ class Reader:
 
 
 def _is_no_list(option: Schema) -> bool:
-    """Whether an alternative has the type ``array``, but describes fields instead of items. This
-    happens if the schema of an object omits ``type``, and so formally allows every type.
+    """Whether the schema ``option`` has the type ``array``, but was evidently written for an
+    object. This happens if an object's schema omits ``type``, and so formally allows arrays, too.
     """
     has_items = "items" in option or "prefixItems" in option
     return option["type"] == "array" and not has_items and not _OF_MAPS.isdisjoint(option)
 
 
 def _meanings(text: str) -> Iterator[Any]:
-    """Return the values that a text can be parsed as, such as a number or a boolean, best first.
-    The spellings of YAML, TOML and ``.env`` count, too, because an import stores them unchanged.
+    """Yield each possible interpretation of ``text`` in order of preference: string, JSON, boolean,
+    number. Spellings from configuration files, such as ``yes`` and ``0x1F``, are accepted.
     """
     yield text
     yield (text := text.strip())
@@ -390,7 +392,9 @@ def _meanings(text: str) -> Iterator[Any]:
 
 
 def _adapted(schema: Schema, value: Any) -> Any:
-    """Convert another spelling of a value to the one that the schema expects."""
+    """Normalize a value for the schema's type: ``2.0`` becomes the integer 2, and a duration such
+    as ``1m30s`` is converted to ISO 8601. Other values are returned unchanged.
+    """
     if schema["type"] == "integer" and isinstance(value, float) and value.is_integer():
         return int(value)
     if schema.get("format") == "duration" and type(value) in {str, int, float}:

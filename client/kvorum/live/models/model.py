@@ -1,4 +1,4 @@
-"""Makes an object of the application's model from keys."""
+"""Builds an instance of the application's settings class (the *model*) from keys."""
 
 import dataclasses
 import json
@@ -24,7 +24,7 @@ class _Kind(Protocol):
 
 
 class Model(Generic[T]):
-    """A dataclass or a model of pydantic.
+    """Parses keys into instances of an application's settings class: a dataclass or pydantic model.
 
     :ivar schema: the JSON Schema by which keys are read.
     :ivar identity: the name of the model, and a text that changes with its fields.
@@ -46,16 +46,16 @@ class Model(Generic[T]):
         self.identity = model.__qualname__, json.dumps(_outline(self.schema), default=str)
 
     def parse(self, keys: Keys) -> T:
-        """Validate keys, and return the object.
+        """Parse and validate keys, and return an instance of the settings class.
 
         :raises Invalid: when the keys are invalid.
         """
         return self.build(fields.read(self.schema, keys).content, keys)
 
     def build(self, content: Any, keys: Keys) -> T:
-        """Validate the document that was read from some keys, and return the object.
+        """Create an instance of the settings class from ``content``, the data parsed from ``keys``.
 
-        :raises Invalid: when the document is invalid.
+        :raises Invalid: when the settings class rejects the data.
         """
         before = building.set(True)
         try:
@@ -77,7 +77,7 @@ class Model(Generic[T]):
 
 
 def _outline(schema: Any) -> Any:
-    """A schema without its defaults, which can differ from start to start."""
+    """Copy a JSON Schema without its default values, which can differ between runs of a program."""
     if isinstance(schema, dict):
         return {name: _outline(part) for name, part in schema.items() if name != "default"}
     return schema

@@ -43,8 +43,8 @@ def resolve(root: Schema, reference: str) -> Any:
 class Options:
     """Expands a subschema into *options*: alternative schemas that each have exactly one type.
 
-    :param spend: gets the number of alternatives before they are made. It may raise an error,
-        because combinations multiply their alternatives.
+    :param spend: called with the number of alternatives that are about to be built. It can raise an
+        error to stop a schema whose nested ``anyOf`` and ``allOf`` would expand too far.
     """
 
     def __init__(self, root: Schema, spend: Callable[[int], None]) -> None:
@@ -52,8 +52,8 @@ class Options:
         self._known: dict[int, tuple[object, list[Schema]]] = {}
 
     def __call__(self, schema: Schema | bool) -> list[Schema]:
-        """Expand a subschema into alternatives with one type each, and cache them. The schema
-        ``false`` rejects nothing here; the later validation does that.
+        """Expand a subschema into alternatives with one type each, and cache them. The boolean
+        schemas ``true`` and ``false`` both expand to all types.
         """
         if id(schema) not in self._known:
             found = [one for merged in self._alternatives(schema) for one in _typed(merged)]

@@ -1,6 +1,6 @@
-"""Describes a model of pydantic as a JSON Schema, and creates its objects from documents.
+"""Derives a JSON Schema from a pydantic model, and builds instances from parsed values.
 
-The error texts of pydantic can contain the value. So this module words each rule itself.
+This module writes its own validation messages, because pydantic's can reveal secret values.
 """
 
 from collections.abc import Iterator, Mapping
@@ -83,7 +83,7 @@ class _Generator(GenerateJsonSchema):
 
 
 class PydanticModel:
-    """A model or a dataclass of pydantic."""
+    """Wraps a pydantic model or dataclass: derives its JSON Schema, and builds instances."""
 
     def __init__(self, model: type) -> None:
         self._adapter: TypeAdapter[Any] = TypeAdapter(model)
@@ -91,7 +91,7 @@ class PydanticModel:
         self._declared = set(_field_names(self.schema))
 
     def build(self, content: Any, keys: Keys) -> Any:
-        """Create the object from a document that has the types of the schema."""
+        """Create an instance of the model from ``content``, the data parsed from ``keys``."""
         try:
             # The types are already checked. A strict model would refuse text for a path or a date.
             return self._adapter.validate_python(content, strict=False)
@@ -134,7 +134,8 @@ def _owner(key: str, name: str, given: object) -> str:
     """Find the key of the nested model that has the field ``name``, after a validator has raised
     :class:`Invalid` for this field.
 
-    :param key: what the validator has checked: this model, one of its fields, or an item of one.
+    :param key: the key at which pydantic reports the error. It can belong to the nested model, to
+        one of its fields, or to an item within such a field.
     :param given: the content of that key.
     """
     if isinstance(given, dict) and name in given:
