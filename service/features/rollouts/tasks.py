@@ -50,7 +50,7 @@ REASON_CHARACTERS_MAX, FAILED_NAMED_MAX = 10_000, 250
 
 def register(context: FeatureContext) -> None:
     """Register the leader's task that drives the rollouts, and the metrics of rollouts."""
-    isolation.LARGE.directory = context.settings.data_dir
+    isolation.share_slots(context.settings.data_dir)
     context.add_leader_task(
         partial(_look_and_pause, Driver(context)),
         purpose="drive the rollouts",

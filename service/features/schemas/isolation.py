@@ -1,8 +1,8 @@
 """Runs a costly schema check in a child process, whose memory and time the kernel limits.
 
 Starting a process takes far longer than an ordinary check. So a web worker first tries to check a
-small input in its own process, with a short time limit. The agent instead makes its first attempt
-in a separate child with tight limits. Either way, an ordinary check never waits for a costly one.
+small input in its own process, with a short time limit. The next attempt, and the agent's first,
+uses a child with tight limits. So valid input of an ordinary size never waits for a costly check.
 """
 
 import _thread
@@ -27,7 +27,7 @@ MIB = 1024 * 1024
 QUICK_SECONDS, QUICK_BYTES_MAX = 0.1, MIB
 MEMORY_BYTES_MAX = (32 if (limit_bytes() or math.inf) < 320 * MIB else 80) * MIB
 """A busy node in a container of 256 MB has no room for more."""
-SMALL_SECONDS, SMALL_MEMORY_BYTES_MAX = 0.5, 24 * MIB
+SMALL_SECONDS, SMALL_BYTES_MAX, SMALL_MEMORY_BYTES_MAX = 0.5, 8 * MIB, 24 * MIB
 
 Result = TypeVar("Result")
 
@@ -59,10 +59,15 @@ class Slot:
 LARGE, SMALL = Slot(MEMORY_BYTES_MAX, niceness=10), Slot(SMALL_MEMORY_BYTES_MAX, niceness=0)
 
 
+def share_slots(data_dir: Path) -> None:
+    """Make this process share both slots with the other processes of its node."""
+    LARGE.directory, SMALL.directory = data_dir, data_dir / "snapshots"
+
+
 def run(work: Callable[[Budget], Result], size: int, budget: Budget) -> Result:
     """Run a schema check with limited time and memory, in a child process if it is costly.
 
-    :param work: the check. It must be picklable, and safe to call twice.
+    :param work: the check, which returns its problems. It must be picklable, and safe to repeat.
     :param size: an estimate of the bytes that its input needs when it is decoded.
     :raises TooCostly: when the check exceeds its time or memory limit.
     """
@@ -74,6 +79,12 @@ def run(work: Callable[[Budget], Result], size: int, budget: Budget) -> Result:
         result = work(quick)
         if not quick.has_run_out:
             return result
+    if size <= SMALL_BYTES_MAX and budget.seconds_left() > SMALL_SECONDS:
+        with suppress(TooCostly):
+            brief = Budget(SMALL_SECONDS)
+            if not (problems := run_in_child(work, brief, SMALL)):  # the limits can cause problems
+                budget.deduct(SMALL_SECONDS - brief.seconds_left())
+                return problems
     return run_in_child(work, budget)
 
 

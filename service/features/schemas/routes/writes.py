@@ -113,7 +113,7 @@ def checker() -> Checker:
 def _set_up(shared: Services) -> None:
     shared.access.writes.check = shared.instance(Checker).check
     shared.access.writes.review = _review
-    isolation.LARGE.directory = shared.settings.data_dir
+    isolation.share_slots(shared.settings.data_dir)
 
 
 def _review(connection: Connection, values: Values) -> list[Violation]:

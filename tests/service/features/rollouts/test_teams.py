@@ -219,3 +219,13 @@ def test_a_reader_of_other_keys_cannot_revert_a_change(guarded: Fleet, acl: Keep
     guarded.until(id_, "confirming")
     outsider.fields = {"Index": 1, "Rejected": {"Index": 2**62, "Rule": "no"}}
     assert (guarded.until(id_)["State"], guarded.value()) == ("done", b"2")
+
+
+def test_a_large_valid_schema_does_not_wait_for_the_process_of_costly_checks(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Another team can keep this process busy for ten seconds at a time."""
+    monkeypatch.setattr(isolation, "SMALL_SECONDS", 30)
+    monkeypatch.setattr("service.features.schemas.parsing.BINDING_SECONDS", 60)
+    monkeypatch.setattr(isolation.LARGE, "taken", lambda: pytest.fail("the check would wait"))
+    assert checking.mistake(b'{"description": "%b"}' % (b"x" * 9000)) == ""
