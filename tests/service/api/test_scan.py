@@ -10,7 +10,6 @@ import pytest
 
 from service.domain.codec import encode
 from service.domain.commands import KvPut
-from service.store.reader import Reader
 from service.store.rows import scans
 from tests.support.acl_keeper import Keeper
 
@@ -99,24 +98,14 @@ def test_page_is_consistent_despite_concurrent_writes(
     was.
     """
     fill(worker, [b"a", b"b"])
-    plain = Reader.tables
+    plain, machine = scans.read, worker.agent.machine
 
-    def overtaken(self: Reader, read: Any) -> Any:
-        def late(connection: Any) -> Any:
-            worker.agent.machine.apply(
-                [
-                    (
-                        worker.agent.machine.applied_index + 1,
-                        1,
-                        (1).to_bytes(8, "big") + encode(KvPut(b"b", b"new")),
-                    )
-                ]
-            )
-            return read(connection)
+    def overtaken(*arguments: Any) -> Any:
+        entry = (1).to_bytes(8, "big") + encode(KvPut(b"b", b"new"))
+        machine.apply([(machine.applied_index + 1, 1, entry)])
+        return plain(*arguments)
 
-        return plain(self, late)
-
-    monkeypatch.setattr(Reader, "tables", overtaken)
+    monkeypatch.setattr(scans, "read", overtaken)
     assert [b64decode(entry["Value"]) for entry in scan(worker)[0]] == [b"va", b"vb"]
     monkeypatch.undo()
     assert [b64decode(entry["Value"]) for entry in scan(worker)[0]] == [b"va", b"new"]
