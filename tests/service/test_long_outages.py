@@ -106,7 +106,7 @@ def test_watch_continues_after_a_long_outage(monkeypatch: pytest.MonkeyPatch) ->
         events.close()
 
 
-def test_live_settings_follow_and_report_again(
+def test_live_settings_resume_watching_and_reporting_after_a_long_outage(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The connections of both loops are refused meanwhile."""

@@ -251,7 +251,9 @@ def test_node_is_not_ready_until_the_builtin_acl_records_exist(
     assert found is not None
 
 
-def test_no_follower_waits_for_a_leader_with_other_settings(make_node: Callable[..., Node]) -> None:
+def test_follower_with_acl_on_gets_ready_while_the_leader_has_it_off(
+    make_node: Callable[..., Node],
+) -> None:
     """In a rolling restart that switches the ACL on the leader comes last: those before it must
     become ready without what it does not write.
     """

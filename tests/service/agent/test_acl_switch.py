@@ -98,7 +98,7 @@ def test_acl_is_on_if_any_member_has_it_on(node: Node) -> None:
     assert node.told[-1] == node.switch.now == Switch(enabled=True, denies=False)
 
 
-def test_acl_is_off_only_if_all_members_say_so(node: Node) -> None:
+def test_acl_stays_on_until_every_member_reports_it_as_off(node: Node) -> None:
     """A silent member could have it on."""
     node.others["n3"] = None
     node.run()
@@ -136,7 +136,7 @@ def test_acl_mode_of_the_cluster_overrides_the_nodes_setting(
     assert node.proposed == []
 
 
-def test_a_node_with_an_old_state_asks_the_others(node: Node) -> None:
+def test_node_with_an_outdated_state_takes_the_acl_mode_from_its_peers(node: Node) -> None:
     """It was stopped while access control was turned on. Once the others agree that it is off, the
     node believes its own state.
     """

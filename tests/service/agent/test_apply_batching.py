@@ -94,7 +94,7 @@ def test_writes_of_watched_keys_are_applied_without_delay(
     assert streaming.delay([PUT], USUAL) == NEVER
 
 
-def test_a_transaction_of_puts_counts_as_puts(streaming: ApplyBatching) -> None:
+def test_transaction_of_puts_is_batched_unless_a_key_is_watched(streaming: ApplyBatching) -> None:
     """It is gathered unless one of its keys is watched."""
     puts = entry(Permitted(1, commands.Txn([commands.TxnOperation("set", b"s"), SET])))
     assert streaming.delay([puts], USUAL) == NEVER
@@ -149,7 +149,7 @@ def test_unapplied_entries_count_towards_max_stale(streaming: ApplyBatching) -> 
     run(scenario)
 
 
-def test_a_large_batch_names_its_keys() -> None:
+def test_large_batch_reports_its_changed_keys_up_to_a_byte_limit() -> None:
     """Otherwise each batch would evaluate all blocking queries. But the keys must fit a frame."""
     changes = ChangeLog()
     changes.add([b"%d" % number for number in range(2 * ENTRIES_MAX)], [])

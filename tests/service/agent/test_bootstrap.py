@@ -150,7 +150,7 @@ def test_node_missing_from_the_formed_cluster_is_no_member() -> None:
         assert run(network.start("n1").find()) == NotAMember("c1", ("n2:8300",))
 
 
-def test_a_node_that_has_found_the_cluster_may_be_added() -> None:
+def test_node_that_finds_its_cluster_already_formed_can_be_added_to_it() -> None:
     """Its initial members may all have other addresses by now, also if an operator adds it."""
     moved = Cluster("c1", [FormedMember("n2", "n2-a", "10.0.0.2:8300")])
     network = Network()
@@ -242,7 +242,7 @@ def test_invalid_peer_response_is_logged_and_retried(
     assert text in warnings[0]
 
 
-def test_a_server_that_refuses_counts_as_missing() -> None:
+def test_bootstrap_keeps_waiting_for_a_peer_that_returns_an_error_status() -> None:
     """A peer that answers with an error status is not there yet."""
 
     async def scenario() -> str:
@@ -266,7 +266,9 @@ def test_a_server_that_refuses_counts_as_missing() -> None:
         ("reason", "TLSV1_ALERT_UNKNOWN_CA", "the TLS handshake fails: unknown ca"),
     ],
 )
-def test_a_tls_error_is_named(attribute: str, value: str, text: str) -> None:
+def test_node_waiting_for_a_peer_reports_the_tls_error(
+    attribute: str, value: str, text: str
+) -> None:
     """A node that waits for another member says why it can't connect to this member."""
 
     async def call(*_: object) -> tuple[int, bytes]:

@@ -163,7 +163,7 @@ def test_all_members_agree_on_one_cluster_despite_faults() -> None:
         )
 
 
-def test_no_incarnation_belongs_to_two_clusters() -> None:
+def test_no_data_directory_joins_two_clusters_despite_disk_wipes() -> None:
     """Disks may be wiped at any time: no incarnation ever keeps two records, everybody is counted
     on by its own, and no two have a majority.
     """

@@ -66,7 +66,9 @@ def test_peers_need_certificates() -> None:
     load({}, flags={"name": "n1"})
 
 
-def test_a_node_that_others_have_joined_needs_a_certificate(directory: Path) -> None:
+def test_node_without_configured_peers_needs_a_certificate_once_others_join(
+    directory: Path,
+) -> None:
     """Its settings name no peers, but the configuration of the cluster does."""
     alone = Certificates(load({}, flags={"name": "n1"}))
     alone.check_members(0)

@@ -67,7 +67,7 @@ class Pods:
         return {node.context.cluster_id for node in nodes}
 
 
-def test_a_cluster_grows_from_one_node_which_then_loses_its_disk() -> None:
+def test_first_node_forms_no_second_cluster_after_losing_its_disk() -> None:
     """With ``expect=1``, the first node forms no second cluster, whatever the name server says."""
 
     async def scenario(cluster: AgentCluster) -> None:
@@ -113,7 +113,7 @@ def test_all_nodes_return_with_new_addresses() -> None:
     run(scenario)
 
 
-def test_a_removed_node_returns_although_all_addresses_have_changed() -> None:
+def test_removed_node_rejoins_by_dns_name_after_all_addresses_change() -> None:
     """Only the name leads it to its cluster. With ``expect=1``, it could form one by itself."""
 
     async def scenario(cluster: AgentCluster) -> None:
@@ -135,7 +135,7 @@ def test_a_removed_node_returns_although_all_addresses_have_changed() -> None:
     run(scenario)
 
 
-def test_the_only_voter_records_its_address_while_its_learner_is_silent() -> None:
+def test_sole_voter_updates_its_address_without_confirmation_from_a_learner() -> None:
     """A joining learner can't confirm the address, and needs it to finish joining."""
 
     async def scenario(cluster: AgentCluster) -> None:

@@ -145,7 +145,7 @@ def test_unreachable_advertised_address_is_not_used(world: World, name: str) -> 
     assert warning.startswith(f"{name} advertises c:1, but responds only at {name}:1")
 
 
-def test_a_copy_of_a_running_member_is_not_used(world: World) -> None:
+def test_discovery_ignores_a_clone_of_a_running_member(world: World) -> None:
     """The copy stays excluded after the original has stopped, until the copy starts again."""
     world.start("b", "copy:1")
     assert world.settle() == ["a:1", "b:1", "c:1"]

@@ -312,7 +312,7 @@ def test_plain_write_does_not_delay_reads_of_other_keys(tmp_path: Path) -> None:
     leader.close()
 
 
-def test_permitted_write_is_predicted_until_the_acl_changes(tmp_path: Path) -> None:
+def test_result_of_an_authorized_write_is_predicted_until_the_acl_changes(tmp_path: Path) -> None:
     """What was permitted by the ACL as it is succeeds; behind a change of it only the machine can
     tell, until it has looked at the ACL again.
     """

@@ -151,7 +151,7 @@ class Divide(msgspec.Struct):
     by: int
 
 
-def test_a_feature_answers_workers() -> None:
+def test_feature_handler_answers_worker_requests_and_survives_a_failure() -> None:
     """A request without an id gets no response. A failure ends only its own request."""
     handled: list[int] = []
 

@@ -47,7 +47,7 @@ def test_exactly_one_cluster_forms(size: int, expect: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("size", "expect"), [(3, 3), (4, 2)])
-def test_no_disk_founds_two_clusters(size: int, expect: int) -> None:
+def test_no_two_clusters_share_a_founding_member_despite_disk_loss(size: int, expect: int) -> None:
     """Even with lost disks and twice the expected nodes, two clusters have no founder in common,
     unless one of them has vanished from all disks.
     """
@@ -144,7 +144,7 @@ def test_a_node_joins_only_its_own_cluster() -> None:
     assert outcome(listed) == NotAMember("ours", ("b",))
 
 
-def test_a_learner_neither_forms_nor_blocks_a_cluster() -> None:
+def test_learner_neither_forms_a_cluster_nor_keeps_voters_from_forming_one() -> None:
     """A node that wants no vote neither forms a cluster nor holds the others back."""
     assert "to join it" in outcome(ALONE, votes=False)
     formed = outcome(ALONE | {"b": empty("b", votes=False)})

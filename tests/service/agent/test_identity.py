@@ -35,7 +35,7 @@ def log(tmp_path: Path) -> Iterator[SqliteLog]:
     made.close()
 
 
-def test_a_fresh_directory_gets_an_incarnation(log: SqliteLog, tmp_path: Path) -> None:
+def test_new_data_directory_gets_a_random_and_persistent_id(log: SqliteLog, tmp_path: Path) -> None:
     """A fresh directory gets a random incarnation, which is kept; another directory gets
     another.
     """
@@ -90,7 +90,7 @@ def test_joining_stores_the_cluster_and_its_first_members(log: SqliteLog) -> Non
     ] == [("i1", "n1", "h1:8300"), ("i2", "n2", "h2:8300")]
 
 
-def test_joining_forgets_what_an_earlier_attempt_left(log: SqliteLog) -> None:
+def test_joining_a_cluster_starts_with_an_empty_log_and_no_vote(log: SqliteLog) -> None:
     """Joining starts from an empty log without a vote."""
     log.write(WriteBatch(hard_state=HardState(term=3, vote="i9")))
     join(log, Cluster("c1", MEMBERS))

@@ -42,7 +42,7 @@ def test_a_used_or_expired_invitation_is_refused() -> None:
     run(scenario)
 
 
-def test_the_key_of_a_replaced_machine_is_refused() -> None:
+def test_tls_key_of_a_replaced_member_is_refused() -> None:
     """The new invitation has another key. A node also sends nothing to the old machine."""
 
     async def scenario(cluster: AgentCluster) -> None:
@@ -106,7 +106,7 @@ def test_a_node_that_was_added_by_hand_can_not_return_after_its_removal() -> Non
     run(scenario)
 
 
-def test_a_replacement_with_the_same_key_warns() -> None:
+def test_replacing_a_member_without_changing_its_tls_key_gives_a_warning() -> None:
     """The old machine can still use this key."""
 
     async def scenario(cluster: AgentCluster) -> None:

@@ -111,7 +111,7 @@ def leader(tmp_path: Path) -> Iterator[Leader]:
     made.machine.store.close()
 
 
-def test_the_level_rises_once_all_members_know_it(leader: Leader) -> None:
+def test_feature_level_rises_once_all_members_support_it(leader: Leader) -> None:
     """One member that is down, that tells no level or is only a learner holds the level, by name;
     when all have told a higher one, the state gets the lowest of them.
     """

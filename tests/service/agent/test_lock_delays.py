@@ -129,7 +129,7 @@ def test_every_locking_command_clears_an_elapsed_delay(leader: Leader) -> None:
         assert leader.ends_before(command, command) == [EndLockDelay(b"a", since)]
 
 
-def test_other_commands_end_no_delay(leader: Leader) -> None:
+def test_lock_delay_is_not_cleared_by_commands_that_do_not_lock_its_key(leader: Leader) -> None:
     """A write, the release of a lock, a lock of another key, and bytes that are no command need
     nothing in front of them.
     """
@@ -168,7 +168,9 @@ def test_restarted_node_waits_the_whole_delay_again(leader: Leader) -> None:
     assert len(leader.ends_before(lock(b"k"))) == 1
 
 
-def test_a_snapshot_replaces_the_delays(leader: Leader, tmp_path: Path) -> None:
+def test_installing_a_snapshot_replaces_the_running_lock_delays(
+    leader: Leader, tmp_path: Path
+) -> None:
     """Delays that a snapshot brings count from its installation; those that it does not hold are
     forgotten.
     """

@@ -41,7 +41,7 @@ def _impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     be_impatient(monkeypatch)
 
 
-def test_adding_a_member_picks_whom_it_replaces() -> None:
+def test_new_member_replaces_the_existing_members_with_its_name() -> None:
     """Whom a new member replaces: nobody, a voter in its turn, a learner at once, or both of its
     name. Who comes back is as before.
     """
@@ -411,7 +411,7 @@ def test_member_without_a_leader_does_not_assume_its_removal() -> None:
     asyncio.run(asyncio.wait_for(scenario(), 30))
 
 
-def test_node_replaced_by_itself_reports_an_outdated_disk() -> None:
+def test_node_started_from_an_old_copy_of_its_disk_reports_it_as_outdated() -> None:
     """A node whose place was taken by itself was not removed: its disk is an older copy.
 
     Another machine at another address may have taken the name on purpose.

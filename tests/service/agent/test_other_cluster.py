@@ -31,7 +31,7 @@ def test_a_node_that_formed_a_second_cluster_says_what_to_do() -> None:
     run(scenario)
 
 
-def test_only_a_lone_node_stops_if_another_cluster_lists_it() -> None:
+def test_single_node_stops_but_others_only_warn_if_a_second_cluster_lists_them() -> None:
     """Other nodes warn. The problem ends when the other cluster has stopped."""
     now = [0.0]
     alone = OtherCluster("a", "ours", lambda: True, lambda: now[0])
@@ -46,7 +46,7 @@ def test_only_a_lone_node_stops_if_another_cluster_lists_it() -> None:
     assert (alone.waits_for, member.warnings) == ("", [])
 
 
-def test_a_node_returns_after_all_members_have_moved() -> None:
+def test_node_rejoins_after_all_members_changed_their_addresses() -> None:
     """No address in its list of initial members is in the configuration."""
 
     async def scenario(cluster: AgentCluster) -> None:

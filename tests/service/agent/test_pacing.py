@@ -40,7 +40,9 @@ def test_long_commands_wait_for_earlier_ones(patience: float) -> None:
     run(scenario)
 
 
-def test_a_long_log_slows_long_commands_down(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_commands_are_throttled_while_log_compaction_lags(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """While the compaction is behind, commands pass slowly. Afterwards the others follow."""
     monkeypatch.setattr(pacing, "BYTES_A_SECOND", 1)
 

@@ -79,7 +79,9 @@ def test_cluster_shrinks_to_one_node_and_grows_back_to_three() -> None:
     run(scenario)
 
 
-def test_a_node_returns_although_its_first_attempt_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_rejoins_without_an_invitation_after_a_failed_first_attempt(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The leader admits its key, but can't add it. The node must not need an invitation then."""
     submit = changes.MemberChanges._submit
 
@@ -102,7 +104,7 @@ def test_a_node_returns_although_its_first_attempt_fails(monkeypatch: pytest.Mon
     run(scenario)
 
 
-def test_released_node_cannot_return_after_its_removal() -> None:
+def test_node_dropped_by_a_resize_cannot_rejoin_after_an_explicit_removal() -> None:
     """The node can't return with its data, and its key is refused without them."""
 
     async def scenario(cluster: AgentCluster) -> None:
@@ -162,7 +164,7 @@ def test_resize_can_be_prepared_withdrawn_or_refused(monkeypatch: pytest.MonkeyP
     run(scenario)
 
 
-def test_a_node_returns_only_to_its_own_cluster() -> None:
+def test_node_dropped_by_a_resize_does_not_rejoin_a_different_cluster() -> None:
     """Its settings would form a cluster, and another cluster runs at the address of its own."""
 
     async def scenario(cluster: AgentCluster) -> None:

@@ -184,7 +184,7 @@ def test_snapshot_replaces_the_session_timers(node: Node, tmp_path: Path) -> Non
     giver.machine.close()
 
 
-def test_postponed_timer_is_due_again_later() -> None:
+def test_session_timer_fires_again_if_its_expiry_was_not_applied() -> None:
     """A timer whose end did not show is due again later; one that began anew meanwhile only at its
     own time.
     """
@@ -204,7 +204,7 @@ def test_postponed_timer_is_due_again_later() -> None:
     assert deadlines.due(9.0) == []
 
 
-def test_timer_set_twice_for_one_entry_keeps_its_deadline() -> None:
+def test_recording_a_session_timer_twice_keeps_its_deadline() -> None:
     """A timer that is told again with the same entry keeps its time, and comes up once."""
     deadlines = Deadlines()
     timer = Timer(TimerKind.SESSION, ONE.encode(), 1, SECOND // TTL_FACTOR)

@@ -90,7 +90,7 @@ def test_check_command_survives_encoding_and_is_recognized() -> None:
     assert not any(is_check(stamp(encode(other), 7)) for other in others)
 
 
-def test_checks_in_a_batch_do_not_change_other_results(node: Node) -> None:
+def test_state_check_commands_do_not_change_other_results_of_their_batch(node: Node) -> None:
     """Checks at the ends of a batch and side by side change no results; what changed is still
     announced.
     """
@@ -100,7 +100,7 @@ def test_checks_in_a_batch_do_not_change_other_results(node: Node) -> None:
     assert node.digest(4).keys == 1
 
 
-def test_digest_lookup_reports_behind_or_missed_indexes(node: Node) -> None:
+def test_digest_lookup_tells_unreached_indexes_from_unchecked_ones(node: Node) -> None:
     """An index not reached is behind, one passed without a check is missed; only the latest digests
     are kept.
     """

@@ -63,7 +63,7 @@ def test_deletions_are_kept_for_fifteen_intervals() -> None:
     assert server.proposed[:2] == [ReapTombstones(10), ReapTombstones(20)]
 
 
-def test_followers_propose_nothing() -> None:
+def test_follower_never_proposes_a_tombstone_cleanup() -> None:
     """A follower takes notes, so that it knows what is old when it comes to lead, and proposes
     nothing.
     """

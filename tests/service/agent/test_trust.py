@@ -127,7 +127,7 @@ def test_removed_name_can_be_admitted_with_a_new_key(monkeypatch: pytest.MonkeyP
     run(scenario)
 
 
-def test_a_replaced_member_loses_its_key_and_a_learner_refuses_strangers() -> None:
+def test_replaced_members_tls_key_is_revoked_and_learners_refuse_unknown_peers() -> None:
     """A learner has no reason to accept a node that no member knows. If autopilot removes the
     learner, its key stays valid.
     """
@@ -149,7 +149,7 @@ def test_a_replaced_member_loses_its_key_and_a_learner_refuses_strangers() -> No
     run(scenario)
 
 
-def test_a_shared_key_is_not_revoked() -> None:
+def test_tls_key_shared_by_all_members_is_never_revoked() -> None:
     """It is the permission to join. Another certificate of the same authority is worthless."""
 
     async def scenario(cluster: AgentCluster) -> None:

@@ -87,7 +87,7 @@ def test_barrier_returns_the_read_index_and_generation() -> None:
     run(scenario)
 
 
-def test_only_a_barrier_that_began_after_the_last_acknowledgement_is_settled() -> None:
+def test_cached_reads_rely_only_on_barriers_begun_after_the_last_write() -> None:
     """An earlier barrier may lack the write, so a cached read must not rely on it."""
 
     async def scenario(node: Node) -> None:
@@ -110,7 +110,7 @@ def test_only_a_barrier_that_began_after_the_last_acknowledgement_is_settled() -
     run(scenario)
 
 
-def test_requests_wait_for_the_cluster() -> None:
+def test_requests_wait_until_the_cluster_has_formed() -> None:
     """What is asked before the cluster is formed is carried out as soon as it is."""
 
     async def scenario(node: Node) -> None:
@@ -346,7 +346,7 @@ def test_settings_are_sent_first_and_after_each_change() -> None:
 
 
 @pytest.mark.parametrize("problems", [(), ("workers: no", "log_level: no")])
-def test_reload_response_follows_the_new_settings(problems: tuple[str, ...]) -> None:
+def test_worker_gets_the_new_settings_before_the_reload_response(problems: tuple[str, ...]) -> None:
     """The answer to a reload follows the settings on the same socket; nobody else hears of the
     answer.
     """

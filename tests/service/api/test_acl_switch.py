@@ -22,7 +22,7 @@ PATH = "/v1/cluster/acl"
 SOME_ID = "12345678-1234-1234-1234-123456789012"
 
 
-def test_the_switch_is_replicated(worker: Any) -> None:
+def test_turning_the_acl_on_is_replicated_once_all_members_support_it(worker: Any) -> None:
     """It needs a cluster whose members all support it."""
     assert json.loads(worker.call("GET", PATH).body) == {
         "enabled": False,
@@ -77,7 +77,7 @@ def all_requests(app: Any) -> Iterator[tuple[str, str, bytes]]:
 
 
 @pytest.mark.parametrize("was_on", [False, True])
-def test_no_waiting_route_leaks_data_once_the_acl_is_on(
+def test_request_that_waits_while_the_acl_is_turned_on_leaks_no_data(
     worker: Any, monkeypatch: pytest.MonkeyPatch, was_on: bool
 ) -> None:
     """The state denies, but the worker hears of it only while it waits. Each route must respond as
@@ -130,7 +130,7 @@ def test_only_management_tokens_turn_the_acl_off(acl: Keeper) -> None:
     assert reply.status == 403
 
 
-def test_a_worker_follows_the_switch(worker: Any) -> None:
+def test_turning_the_acl_on_also_protects_cached_responses(worker: Any) -> None:
     """Also for responses that it has cached."""
     worker.put("a")
     head = b"GET /v1/kv/a HTTP/1.1\r\nHost: x"

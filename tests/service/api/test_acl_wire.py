@@ -147,7 +147,7 @@ def test_lost_permission_ends_a_wait(acl: Keeper) -> None:
     assert waiting.get(timeout=30) == (403, "ACL not found")
 
 
-def test_a_revoked_token_does_not_share_a_result(acl: Keeper) -> None:
+def test_blocking_query_with_a_revoked_token_does_not_get_the_new_value(acl: Keeper) -> None:
     """The worker learns of a new value before it learns of an earlier revocation. Only the valid
     token gets the value.
     """

@@ -418,7 +418,7 @@ def test_unreadable_state_fails_the_waiting_queries(worker: Any) -> None:
     assert worker.call("GET", "/v1/kv/a").status == 200
 
 
-def test_client_with_most_queries_loses_one_at_the_limit(make_worker: Any) -> None:
+def test_query_limit_ends_the_oldest_query_of_the_client_that_has_most(make_worker: Any) -> None:
     """At the limit, a client with many queries can't keep others out. Its oldest query gets its
     response early, and its next one is refused.
     """

@@ -103,7 +103,7 @@ def test_proposals_above_the_in_flight_limit_are_refused(
     assert worker.client.propose(put("c", b"x" * 900))
 
 
-def test_one_consistent_read_makes_a_shared_barrier_use_a_quorum(worker: Any) -> None:
+def test_shared_read_barrier_uses_the_lease_only_if_all_its_reads_allow_it(worker: Any) -> None:
     """A shared barrier may be answered under the lease only when that will do for every read that
     waits for it.
     """
@@ -118,7 +118,7 @@ def test_one_consistent_read_makes_a_shared_barrier_use_a_quorum(worker: Any) ->
     ]
 
 
-def test_read_never_joins_a_barrier_already_sent(worker: Any) -> None:
+def test_new_read_waits_for_the_next_read_barrier_not_one_in_flight(worker: Any) -> None:
     """Reads that come while barriers are under way share the next one, which is sent when one of
     those was answered, the first or another.
     """
@@ -172,7 +172,7 @@ def test_agent_failures_become_errors_with_an_outcome(
     assert worker.client.barrier() == (3, 1)
 
 
-def test_broken_socket_makes_sent_proposals_unknown(worker: Any) -> None:
+def test_sent_proposal_has_an_unknown_outcome_if_the_socket_breaks(worker: Any) -> None:
     """A proposal that was sent on a socket that breaks is unknown, and never sent again, though it
     was carried out here.
     """
@@ -316,7 +316,7 @@ def test_closing_fails_waiting_requests(apart: Any) -> None:
     assert isinstance(read.value, OutcomeUnknown)
 
 
-def test_waiting_for_the_agent_has_a_limit_of_its_own(
+def test_requests_time_out_early_while_the_agent_is_unreachable(
     apart: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without an agent nobody waits longer than for a leader; what is sent in time has its whole

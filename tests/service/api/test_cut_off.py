@@ -113,7 +113,9 @@ def test_leader_headers_are_those_at_the_end_of_the_wait(
 
 
 @pytest.mark.parametrize("mode", ["stale", "consistency=available"])
-def test_the_maximum_age_applies_to_the_response(worker: Any, mode: str) -> None:
+def test_blocking_query_fails_if_its_result_exceeds_max_stale_while_waiting(
+    worker: Any, mode: str
+) -> None:
     """A result that has become too old during the wait is not returned."""
     worker.put("a")
     job = begin(worker, f"/v1/kv/a?{mode}&max_stale=2s&{FUTURE}")
@@ -123,7 +125,9 @@ def test_the_maximum_age_applies_to_the_response(worker: Any, mode: str) -> None
 
 
 @pytest.mark.parametrize("ending", ["time is over", "client has gone", "worker stops"])
-def test_a_shared_result_is_not_older_than_the_request(worker: Any, ending: str) -> None:
+def test_result_shared_by_blocking_queries_includes_all_earlier_writes(
+    worker: Any, ending: str
+) -> None:
     """A slow evaluation for other clients can't hide a write that preceded the request."""
     reads, uri = worker.blocking._reads, "/v1/kv/?keys&index=1000000&wait="
     other = begin(worker, uri + "60s")

@@ -30,7 +30,9 @@ def ruin(directory: Path) -> None:
 @pytest.mark.parametrize(
     "uri", ["a/0100", "a/0100?stale", "?keys", "a/?recurse", "a/?recurse&stale"]
 )
-def test_damage_is_an_error_and_the_agent_is_told(worker: Any, tmp_path: Path, uri: str) -> None:
+def test_read_of_a_damaged_state_gets_500_and_notifies_the_agent_once(
+    worker: Any, tmp_path: Path, uri: str
+) -> None:
     """500 with the file and the reason, however it was asked; the agent is told once, however many
     ask.
     """
@@ -48,7 +50,7 @@ def test_damage_is_an_error_and_the_agent_is_told(worker: Any, tmp_path: Path, u
     assert len(worker.agent.received(protocol.Suspect)) == 1
 
 
-def test_nothing_is_read_before_the_agent_has_compared_the_state(
+def test_stale_read_fails_until_the_worker_has_first_reached_its_agent(
     worker: Any, tmp_path: Path
 ) -> None:
     """A worker that has never met its agent answers ?stale with an error; one that has goes on

@@ -11,7 +11,7 @@ from tests.support.worker.serving import Own, exchange
 PUT = b"PUT /v1/kv/a?%b HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nv"
 
 
-def test_a_handler_gets_the_requests_with_its_parameter(worker: Any) -> None:
+def test_kv_request_with_a_registered_parameter_goes_to_its_extension_handler(worker: Any) -> None:
     """This holds with and without the shortcuts. Other methods and declined requests are normal."""
     kv = services(worker.app).kv
 

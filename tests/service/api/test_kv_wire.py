@@ -398,7 +398,7 @@ def test_listing_keeps_invalid_utf8_only_on_request(worker: Any, uri: str) -> No
     assert rb'"a\udcff"' in worker.call("GET", uri + "&exact-keys").body
 
 
-def test_a_fixed_limit_names_no_setting(worker: Any) -> None:
+def test_body_size_error_says_when_the_limit_is_not_configurable(worker: Any) -> None:
     """If no setting changes the limit of a body, the error says so."""
     reply = worker.call("PUT", "/v1/operator/autopilot/configuration", b"", announced=10**9)
     assert (reply.status, reply.body.endswith(b" bytes. This limit is fixed.")) == (413, True)

@@ -8,7 +8,7 @@ from service.api.reads.latch import Latch
 LONG = 600.0
 
 
-def test_a_value_may_arrive_before_or_during_the_wait() -> None:
+def test_latch_delivers_a_value_set_before_or_during_the_wait() -> None:
     """Both end the wait."""
     early, late = Latch[int](), Latch[int]()
     early.set(1)
@@ -18,7 +18,7 @@ def test_a_value_may_arrive_before_or_during_the_wait() -> None:
     assert (early.value, late.value) == (1, 2)
 
 
-def test_an_error_overrides_all_values() -> None:
+def test_failed_latch_raises_its_error_even_if_a_value_was_set() -> None:
     """A refused request gets no data, even if its client disconnects in the same moment."""
     latch = Latch[int]()
     gevent.spawn(lambda: (latch.set(1), latch.fail(PermissionError()), latch.set(None)))
@@ -26,7 +26,7 @@ def test_an_error_overrides_all_values() -> None:
         latch.wait(LONG)
 
 
-def test_a_late_value_does_not_end_the_next_wait() -> None:
+def test_setting_a_timed_out_latch_does_not_end_a_wait_on_another_latch() -> None:
     """After its time is up, the greenlet waits for something else."""
     first, second = Latch[int](), Latch[int]()
     first.wait(0.001)

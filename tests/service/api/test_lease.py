@@ -186,7 +186,9 @@ def test_read_of_a_missing_key_waits_for_all_writes(worker: Any, behind: Behind)
     assert (reply.status, reply.headers["X-Consul-Index"]) == (404, str(index))
 
 
-def test_a_stale_listing_sees_what_was_acknowledged(worker: Any, behind: Behind) -> None:
+def test_stale_listing_includes_writes_that_this_node_acknowledged(
+    worker: Any, behind: Behind
+) -> None:
     """It is about many keys, so any entry is waited for."""
     behind.commit(KvPut(b"b", b"1"))
     assert waited(worker, behind, "/v1/kv/?keys&stale").body == b'["a","b"]'

@@ -64,7 +64,7 @@ def test_the_index_of_a_listing_ignores_hidden_keys(acl: Any, kind: str) -> None
     assert acl.call("GET", f"/v1/kv/app/?{kind}", token=secret).headers["X-Consul-Index"] == written
 
 
-def test_a_folder_appears_once_although_hidden_keys_divide_it(acl: Any) -> None:
+def test_folder_with_readable_and_forbidden_keys_is_listed_once(acl: Any) -> None:
     """The names of several ranges are folded together, and hidden folders are missing."""
     secret = acl.token(APP)["SecretID"]
     store(acl, "app/a", "app/hidden/a", "app/z/a", "other/a")
@@ -186,7 +186,7 @@ def test_forbidden_reads_are_dropped_before_the_proposal(acl: Any, upgraded: boo
 
 
 @pytest.mark.parametrize("more", [[], [kv("delete", "app/none")]], ids=["reads", "writes"])
-def test_rows_count_towards_the_limit_unless_they_are_hidden(
+def test_only_readable_keys_count_towards_the_transaction_result_limit(
     acl: Any, monkeypatch: pytest.MonkeyPatch, more: list[Any]
 ) -> None:
     """Many tiny keys exceed the limit, but only for a token that may read them."""
@@ -279,7 +279,7 @@ def test_idempotency_keys_belong_to_their_token(acl: Any) -> None:
     assert attempt(acl, secret, b"2") == (422, False)
 
 
-def test_a_write_is_not_repeated_across_the_upgrade(acl: Any) -> None:
+def test_write_retried_after_a_cluster_upgrade_is_applied_once(acl: Any) -> None:
     """The stored result is found, although the row has no owner and the command has changed."""
     secret = acl.token(APP)["SecretID"]
     operations = [kv("get-tree", "s"), kv("get-tree", "a"), kv("set", "app/b")]
@@ -317,7 +317,9 @@ def test_the_security_policy_names_every_route_that_needs_no_token(acl: Any) -> 
     assert answering == named
 
 
-def test_the_whole_acl_is_read_only_with_a_right(acl: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unauthorized_request_never_loads_all_tokens_or_sessions(
+    acl: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Other requests are refused first, or read only their own token. Sessions are alike."""
     token = acl.token(APP)
     monkeypatch.setattr(acl_rows, "everything", None)
@@ -332,7 +334,7 @@ def test_the_whole_acl_is_read_only_with_a_right(acl: Any, monkeypatch: pytest.M
     assert (reply.body, reply.headers[FILTERED]) == (b"[]", "true")
 
 
-def test_the_filters_of_an_event_are_compiled_only_with_a_right(acl: Any) -> None:
+def test_event_permission_is_checked_before_its_filters_are_compiled(acl: Any) -> None:
     """The permission is checked before the invalid filter is found."""
     assert acl.put("/v1/event/fire/e?node=(", token="")[0] == 403
 

@@ -21,7 +21,7 @@ WRITES = [
 
 
 @pytest.mark.parametrize(("method", "uri", "body"), WRITES, ids=lambda value: str(value)[:40])
-def test_a_request_above_the_level_is_a_501(
+def test_request_that_needs_a_higher_feature_level_gets_501(
     worker: Any, method: str, uri: str, body: bytes | None
 ) -> None:
     """The answer names both levels and says that nothing happened; the agent never saw the command.

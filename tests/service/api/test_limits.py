@@ -105,7 +105,7 @@ def test_body_with_too_many_values_is_refused(worker: Any) -> None:
     )
 
 
-def test_value_limit_grows_with_the_operation_limit(make_worker: Any) -> None:
+def test_raising_the_operation_limit_allows_more_json_values_in_a_body(make_worker: Any) -> None:
     """Where more operations are allowed, more values are, too: as many as Consul's own client
     writes for them.
     """
@@ -191,7 +191,7 @@ def _txn(worker: Any, *operations: dict[str, Any]) -> Any:
     return worker.call("PUT", "/v1/txn", json.dumps([{"KV": one} for one in operations]).encode())
 
 
-def test_parsed_parameters_are_small() -> None:
+def test_parsing_the_longest_allowed_query_needs_little_memory() -> None:
     """The longest query needs little memory, in the cache and while its request waits."""
     query = "&".join(f"p{number}=v{number}" for number in range(PARAMETERS_MAX))
     tracemalloc.start()
@@ -205,7 +205,9 @@ def test_parsed_parameters_are_small() -> None:
 
 
 @pytest.mark.parametrize(("age", "status"), [("-+5", 400), ("+-5", 400), ("+5", 404), ("-5", 404)])
-def test_age_with_two_signs_is_refused(worker: Any, age: str, status: int) -> None:
+def test_cache_control_max_age_with_two_sign_characters_is_refused(
+    worker: Any, age: str, status: int
+) -> None:
     """A second sign is the client's mistake."""
     assert worker.call("GET", "/v1/kv/x", Cache_Control=f"max-age={age}").status == status
 
@@ -233,7 +235,7 @@ def test_errors_quote_the_start_of_long_text(worker: Any) -> None:
 @pytest.mark.parametrize(
     ("end", "status"), [(b"x", 200), ("é".encode(), 200), (b"<", 409), (b"\xff", 409)]
 )
-def test_escapes_count_towards_the_transaction_limit(
+def test_json_escapes_in_keys_count_towards_the_transaction_result_limit(
     worker: Any, monkeypatch: pytest.MonkeyPatch, end: bytes, status: int
 ) -> None:
     """The limit of a transaction counts a key as it is sent."""

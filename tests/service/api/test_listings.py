@@ -100,7 +100,9 @@ def test_one_client_does_not_get_all_threads() -> None:
 
 
 @pytest.mark.parametrize("query", ["", "recurse&"])
-def test_waiting_requests_keep_no_long_results(worker: Any, query: str) -> None:
+def test_blocking_queries_hold_no_large_results_in_memory_while_waiting(
+    worker: Any, query: str
+) -> None:
     """Thirty blocking queries need less memory than ten results, and still get their result."""
     index = worker.put("k", b"v" * VALUE_BYTES)
     expected = worker.call("GET", f"/v1/kv/k?{query}")
@@ -182,7 +184,7 @@ def started(threads: listings.Threads, client: str, read: Any, name: str | None 
 
 
 @pytest.mark.parametrize(("busy", "asking"), [("aa", "aaa"), ("abc", "def")])
-def test_equal_reads_are_merged_only_before_they_start(busy: str, asking: str) -> None:
+def test_identical_reads_share_a_result_only_if_neither_has_started(busy: str, asking: str) -> None:
     """A call that has begun is not shared, because it may miss a write."""
     threads, gate = listings.Threads(), get_original("threading", "Event")()
     running = [started(threads, client, gate.wait, "x") for client in busy]

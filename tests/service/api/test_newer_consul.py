@@ -116,7 +116,7 @@ def test_inspect_lists_what_is_skipped(tmp_path: Path, capsys: pytest.CaptureFix
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_inspect_finds_what_a_restore_refuses(
+def test_snapshot_inspect_and_restore_refuse_an_archive_for_the_same_reason(
     worker: Any, tmp_path: Path, capsys: pytest.CaptureFixture[str], body: bytes, reason: str
 ) -> None:
     """Both give the same reason."""

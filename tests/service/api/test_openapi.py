@@ -49,7 +49,7 @@ def test_responses_fit_their_schemas(acl: Any) -> None:
     assert list(mismatches(json.loads(acl.get("/v1/ui/search")[1]), ref("Error"))) == []
 
 
-def test_a_route_is_described_by_its_view(acl: Any) -> None:
+def test_openapi_entry_is_generated_from_the_view_function(acl: Any) -> None:
     """The path variable, the docstring, the permission and the body's struct reach the document."""
     described = json.loads(acl.get("/v1/openapi.json")[1])
     remove = described["paths"]["/v1/cluster/members/{member}"]["delete"]

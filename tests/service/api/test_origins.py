@@ -50,7 +50,9 @@ def test_native_routes_require_a_json_content_type(worker: Any, given: str) -> N
 
 
 @pytest.mark.parametrize("uri", ["/v1/%63luster/members", f"http://localhost{MEMBERS}"])
-def test_other_spellings_of_a_path_need_json(worker: Any, uri: str) -> None:
+def test_encoding_the_path_differently_does_not_bypass_the_content_type_check(
+    worker: Any, uri: str
+) -> None:
     """The check uses the same decoded path as the router."""
     assert worker.call("POST", uri, b"{}", Content_Type="text/plain").status == 415
 

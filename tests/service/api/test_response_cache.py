@@ -312,7 +312,7 @@ def test_response_for_an_expiring_token_is_not_cached(acl: Keeper) -> None:
     assert cached(acl.worker, "/v1/kv/a?raw", client) is None
 
 
-def test_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_response_cache_stays_within_its_memory_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """When there is too much, all of it goes; what is too long does not come in."""
     monkeypatch.setattr(response_cache, "BYTES_MAX", 10_000)
     monkeypatch.setattr(response_cache, "RESPONSE_BYTES_MAX", 2_000)

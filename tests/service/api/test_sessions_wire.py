@@ -307,7 +307,7 @@ def test_invalid_session_writes_answer_as_in_consul(
     assert "X-Consul-Index" not in reply.headers
 
 
-def test_writes_do_not_look_at_options_of_reads(worker: Any) -> None:
+def test_session_writes_except_renewal_ignore_invalid_read_options(worker: Any) -> None:
     """Neither nonsense nor conflicts in them matter, but in a renewal, which reads the session."""
     assert put(worker, "create?stale&consistent&index=x&wait=y&dc=dc1", "{}").status == 200
     for uri, status in (("create", 200), (f"destroy/{UNKNOWN}", 200), (f"renew/{UNKNOWN}", 400)):

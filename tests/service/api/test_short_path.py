@@ -121,7 +121,7 @@ def both_paths(worker: Any, request: bytes) -> list[tuple[bytes, list[Any]]]:
     return found
 
 
-def test_the_normal_path_has_no_step_that_the_short_path_forgets(acl: Keeper) -> None:
+def test_short_write_path_accounts_for_every_step_of_the_normal_path(acl: Keeper) -> None:
     """If this test fails, a write has a new step. Add the step to ``PlainWrites._command``, or let
     that method decline the writes that need the step. Then add the step to this list.
     """
@@ -152,7 +152,7 @@ def test_the_normal_path_has_no_step_that_the_short_path_forgets(acl: Keeper) ->
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_both_paths_agree_on_damaged_writes(acl: Keeper, seed: int) -> None:
+def test_short_and_normal_path_answer_malformed_writes_alike(acl: Keeper, seed: int) -> None:
     """They send equal commands and give equal responses."""
     random = Random(seed)
     secret = acl.token('key_prefix "a/" { policy = "write" }')["SecretID"]
@@ -306,7 +306,7 @@ def test_a_stopping_worker_answers_and_closes(worker: Any, client: Client) -> No
     assert b"Outcome: unknown" in response
 
 
-def test_a_client_at_a_limit_is_refused(client: Client) -> None:
+def test_short_path_returns_429_to_a_throttled_client(client: Client) -> None:
     """The short path is no way around status 429."""
     client.ask(put(), short=True)
     client.server.connections[0].give_way(refuse=True)
@@ -346,7 +346,9 @@ def test_a_slow_client_gets_the_whole_response(worker: Any, client: Client) -> N
     assert client.ask(get(), short=True) == whole
 
 
-def test_each_cached_read_has_one_barrier(worker: Any, client: Client) -> None:
+def test_read_needs_one_barrier_even_if_its_cached_response_is_outdated(
+    worker: Any, client: Client
+) -> None:
     """The greenlet needs no second barrier if the cached response is outdated."""
     worker.put("a", b"v")
     assert client.warm(get()).endswith(b"v")
@@ -375,7 +377,9 @@ def test_enabling_the_acl_invalidates_a_cached_read(worker: Any, client: Client)
     assert b" 403 " in client.ask(get())
 
 
-def test_a_stale_read_has_the_present_age_and_value(worker: Any, client: Client) -> None:
+def test_cached_stale_read_has_the_current_value_and_last_contact_header(
+    worker: Any, client: Client
+) -> None:
     """The cache adds no staleness."""
     worker.put("a", b"v")
     request = get("a?stale&raw")

@@ -337,7 +337,7 @@ def test_irrelevant_query_options_are_ignored(worker: Any) -> None:
     )
 
 
-def test_reads_are_fresh_unless_told_otherwise(worker: Any) -> None:
+def test_read_only_transaction_uses_a_read_barrier_unless_it_is_stale(worker: Any) -> None:
     """A transaction that only reads asks for a barrier, under the lease by default; a stale one
     asks nobody and tells its age in both units.
     """
@@ -375,7 +375,7 @@ def test_only_put_is_allowed(worker: Any) -> None:
     assert worker.call("OPTIONS", "/v1/txn").headers["Allow"] == "OPTIONS,PUT"
 
 
-def test_blocking_queries_wake_for_every_key(worker: Any) -> None:
+def test_transaction_wakes_blocking_queries_on_each_key_it_changes(worker: Any) -> None:
     """A transaction wakes whoever waits for one of its keys, for a prefix of one, or for a key that
     it deletes.
     """

@@ -73,7 +73,7 @@ def test_authority_is_stored_with_a_private_key_file(authority: Authority, tmp_p
     assert Authority.load(tmp_path).trusted == authority.trusted
 
 
-def test_an_interrupted_creation_is_repeated(tmp_path: Path) -> None:
+def test_authority_can_be_created_again_after_an_interrupted_creation(tmp_path: Path) -> None:
     """The authority exists as soon as its key exists."""
     Authority.create(tmp_path)
     (tmp_path / KEY).unlink()
@@ -99,7 +99,7 @@ def test_certificates_are_renewed_in_time(authority: Authority, tmp_path: Path) 
     assert (place / folder.CERTIFICATE).read_bytes() != first
 
 
-def test_a_new_certificate_keeps_the_hosts(authority: Authority, tmp_path: Path) -> None:
+def test_renewed_certificate_keeps_its_host_names(authority: Authority, tmp_path: Path) -> None:
     """Clients use these hosts, so a renewal must not remove them. A new host needs a new
     certificate.
     """

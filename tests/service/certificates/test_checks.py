@@ -99,7 +99,9 @@ WRONG_TIME: list[tuple[Spoil, str]] = [
 
 
 @pytest.mark.parametrize(("spoil", "reason"), NEVER_WORKS + WRONG_TIME)
-def test_a_certificate_is_kept_only_if_it_works(place: Path, spoil: Spoil, reason: str) -> None:
+def test_unusable_certificate_is_reported_and_replaced(
+    place: Path, spoil: Spoil, reason: str
+) -> None:
     """The tools name the problem, and replace the certificate."""
     spoil(place)
     assert reason in folder.problem_in(place, "n1")

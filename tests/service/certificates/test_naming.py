@@ -54,7 +54,9 @@ def counts_as(node: Certificates, *names: str, common: str = "") -> tuple[str, .
     return node.security.naming(peer)
 
 
-def test_a_shared_certificate_needs_the_same_names(tmp_path: Path) -> None:
+def test_shared_certificate_mode_accepts_only_peers_with_identical_host_names(
+    tmp_path: Path,
+) -> None:
     """A name in common is not enough. After a renewal, the node compares with its new names."""
     mount(tmp_path, f"*.{PEERS}", "localhost", key_type=trustme.KeyType.RSA)
     node = start(tmp_path, shared=True)
@@ -67,7 +69,7 @@ def test_a_shared_certificate_needs_the_same_names(tmp_path: Path) -> None:
     assert not counts_as(node, "kvorum", "billing", common="billing")
 
 
-def test_separate_certificates_need_the_same_domain(tmp_path: Path) -> None:
+def test_per_node_certificate_is_accepted_only_from_the_same_domain(tmp_path: Path) -> None:
     """Shorter forms of the name and the names for clients do no harm."""
     mount(tmp_path, "kvorum-0.kvorum-peers", f"kvorum-0.{PEERS}", "kvorum.default.svc")
     node = start(tmp_path)
@@ -77,7 +79,7 @@ def test_separate_certificates_need_the_same_domain(tmp_path: Path) -> None:
     assert not counts_as(node, f"kvorum-1.{PEERS}", f"kvorum-2.{PEERS}")
 
 
-def test_a_certificate_for_several_nodes_counts_for_none(tmp_path: Path) -> None:
+def test_certificate_that_names_several_nodes_authenticates_none_of_them(tmp_path: Path) -> None:
     """It can't pose as the shared certificate either."""
     mount(tmp_path, "kvorum-0", "localhost", "kv.example.org")
     node = start(tmp_path)

@@ -150,7 +150,7 @@ def test_command_fails_outside_of_a_pod(
         ("+++-+", 3, "shrunk"),
     ],
 )
-def test_prepare_checks_the_pods_before_a_change(  # noqa: PLR0917  # parameters and fixtures
+def test_prepare_command_checks_pod_readiness_before_changing_the_cluster(  # noqa: PLR0917  # parameters and fixtures
     kvorum: Callable[..., Any],
     objects: Objects,
     monkeypatch: pytest.MonkeyPatch,

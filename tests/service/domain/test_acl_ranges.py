@@ -20,7 +20,9 @@ rules = st.builds(Rule, st.just("key"), names, st.booleans(), st.sampled_from(so
 @pytest.mark.slow
 @settings(max_examples=300, deadline=None, derandomize=True, print_blob=True)
 @given(rules=st.lists(rules, max_size=6), default=st.booleans(), prefix=names)
-def test_ranges_are_the_readable_keys(rules: list[Rule], default: bool, prefix: str) -> None:
+def test_key_is_in_a_computed_range_exactly_if_the_rules_allow_reading_it(
+    rules: list[Rule], default: bool, prefix: str
+) -> None:
     """Each key is in a range if and only if it may be read; ranges are in order, and no two
     touch.
     """

@@ -309,7 +309,7 @@ def test_broken_json_is_refused(text: str) -> None:
     assert problem(text).startswith(PARSING)
 
 
-def test_depth_is_limited() -> None:
+def test_too_deeply_nested_rules_are_refused() -> None:
     """Rules that are nested without end are refused, in both notations."""
     assert "nested in more than 32 levels" in problem("a = " + "[" * 5_000)
     assert "nested in more than 32 levels" in problem("a { " * 5_000)
@@ -402,7 +402,7 @@ class _Counted(str):
     rfind = index = rindex = count
 
 
-def test_tokens_have_their_line_and_column() -> None:
+def test_rule_syntax_error_gives_its_line_and_column() -> None:
     """Line and column of every word are known without searching the text again."""
     text = _Counted('key "a" {\n  policy = "read"\n}\n' * 3 + "\n  x")
     with pytest.raises(HclRefused, match=r"At 11:5: key 'x' expected start of object"):

@@ -20,7 +20,7 @@ def fresh_rules() -> Iterator[None]:
     levels._rules.cache_clear()
 
 
-def test_an_entry_of_a_later_level_names_what_it_needs() -> None:
+def test_decoding_a_too_new_entry_fails_with_the_required_feature_level() -> None:
     """Bytes that begin with a later level are told from bytes that are no command."""
     later = levels.FEATURE_LEVEL + 1
     told = f"feature level {later}; .* level {later - 1}"
@@ -51,7 +51,7 @@ def test_command_level_includes_its_fields_and_inner_command(
     assert levels.needed(commands.SessionRenew("s")) == levels.FIRST
 
 
-def test_a_wrapper_has_the_level_of_its_command() -> None:
+def test_wrapping_a_command_does_not_change_its_feature_level() -> None:
     """The encoder looks only at the innermost command, so a wrapper must not get a later field."""
     assert not [one for one in levels.FIELDS if one.startswith(("Permitted.", "Once."))]
     for command, level in ((KvPut(b"k", b"v"), 1), (commands.BoundedTxn([]), 3)):
@@ -73,7 +73,7 @@ def test_an_entry_can_not_claim_a_lower_level_than_it_needs(
         decode(stamp(b"\x01" + written[1:], 7))
 
 
-def test_a_leader_appends_only_what_it_understands() -> None:
+def test_leader_drops_unknown_fields_and_refuses_undecodable_commands() -> None:
     """A field that this version does not know is left out: a later version might take it for
     something.
 

@@ -46,7 +46,7 @@ class Nothing:
         return False
 
 
-def test_an_operation_on_a_prefix_looks_at_few_keys() -> None:
+def test_prefix_operation_does_not_scan_all_earlier_writes_of_its_transaction() -> None:
     """Its cost does not grow with the number of operations before it, so that of a transaction does
     not grow with the square of its length.
     """

@@ -50,7 +50,7 @@ def test_reader_gets_no_lease_during_an_update(page: LeasePage, words: int) -> N
     assert view.index() is None
 
 
-def test_a_change_while_it_is_read_is_noticed(page: LeasePage) -> None:
+def test_reader_gets_no_lease_if_the_page_changes_during_the_read(page: LeasePage) -> None:
     """A change that begins and ends between the first and the last look at the page makes the
     reader see nothing.
     """
@@ -104,7 +104,7 @@ def test_a_fence_on_arm_releases_and_then_acquires(monkeypatch: pytest.MonkeyPat
     assert [name for name, *_ in libc.mock_calls] == ["sem_post", "sem_trywait"]
 
 
-def test_read_needs_only_the_last_entry_of_its_key(page: LeasePage) -> None:
+def test_read_of_a_key_waits_only_for_the_last_write_of_that_key(page: LeasePage) -> None:
     """Of each key the last entry about it is required, of all together the commit index; of one
     that nobody wrote nothing.
     """
@@ -118,7 +118,7 @@ def test_read_needs_only_the_last_entry_of_its_key(page: LeasePage) -> None:
     assert view.index(A) is None
 
 
-def test_entry_without_a_key_is_required_for_all_reads(page: LeasePage) -> None:
+def test_all_reads_wait_for_a_log_entry_that_names_no_key(page: LeasePage) -> None:
     """An entry without a key is required of every reader, and stays so; what was written to a key
     after it counts for that one alone.
     """
@@ -132,7 +132,7 @@ def test_entry_without_a_key_is_required_for_all_reads(page: LeasePage) -> None:
 
 
 @pytest.mark.parametrize("key", [b"a", None], ids=["a key", "any"])
-def test_entries_of_another_leader_are_required_for_all_reads(
+def test_all_reads_wait_for_entries_committed_under_another_leader(
     page: LeasePage, key: bytes | None
 ) -> None:
     """Entries that were committed while another led were never noted: the last of them is required
@@ -145,7 +145,7 @@ def test_entries_of_another_leader_are_required_for_all_reads(
     assert (view.index(A), view.index(B), view.index(C)) == (13, *[11 if key else 12] * 2)
 
 
-def test_unrecorded_committed_entry_is_required_for_all_reads(page: LeasePage) -> None:
+def test_all_reads_wait_for_committed_entries_whose_keys_are_unknown(page: LeasePage) -> None:
     """A commit index beyond the last noted entry is required of every reader, until it is known
     what those entries are about.
     """
@@ -169,7 +169,7 @@ def test_required_index_is_never_too_low_during_an_update(page: LeasePage) -> No
     assert (view.index(), view.index(A), view.index(B)) == (2, 3, 2)
 
 
-def test_keys_in_one_slot_need_the_newest_entry_of_any(page: LeasePage) -> None:
+def test_reads_of_keys_with_colliding_hashes_wait_for_their_newest_write(page: LeasePage) -> None:
     """They are asked for the newest entry about any of them; every key has a place, and none is
     that of something else.
     """

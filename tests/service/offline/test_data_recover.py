@@ -216,7 +216,7 @@ def test_two_of_five_nodes_are_no_quorum(
         assert "the quorum is not lost" in capsys.readouterr().err
 
 
-def test_unknown_member_reveals_an_outdated_log(
+def test_recovery_is_refused_if_a_running_member_is_missing_from_the_log(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A node of this cluster that the log does not know proves that the log is out of date:
@@ -320,7 +320,7 @@ def test_comparison_does_not_rely_on_the_last_term_alone(tmp_path: Path) -> None
     assert best([later, unknowing]) is later
 
 
-def test_first_of_equal_directories_is_accepted(tmp_path: Path) -> None:
+def test_comparison_of_equal_data_directories_picks_the_first(tmp_path: Path) -> None:
     """Among equals the one that was named first is as good as any."""
     first, second = (inspect(data_directory(tmp_path / name, name)) for name in ("n1", "n2"))
     assert best([first, second]) is first

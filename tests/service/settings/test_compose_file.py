@@ -12,7 +12,7 @@ COMPOSE_FILE = Path(__file__).parents[3] / "docker-compose.yml"
 REFUSED = "KVORUM_SETTING_THAT_COMPOSE_SETS_ITSELF"
 
 
-def test_no_setting_is_ignored() -> None:
+def test_compose_file_passes_the_settings_variables_to_every_node() -> None:
     """A variable that has no effect would leave a door open, such as KVORUM_ACL_ENABLED."""
     services = yaml.safe_load(COMPOSE_FILE.read_text())["services"]
     for node in (services[name] for name in services if name.startswith("node")):

@@ -46,14 +46,14 @@ def test_child_process_finds_the_same_setting_sources(
     assert load({**ENVIRON, **told}) == load(ENVIRON), "what a child gets is no setting"
 
 
-def test_without_a_supervisor_the_variables_are_the_source() -> None:
+def test_agent_without_a_supervisor_reloads_from_its_own_environment() -> None:
     """An agent that was started by hand reads its own environment again."""
     assert Sources.from_environ({**ENVIRON, "KVORUM_HTTP_ADDR": "h", "HOME": "/"}) == Sources(
         {}, ENVIRON
     )
 
 
-def test_what_needs_a_restart_is_named() -> None:
+def test_reload_names_each_changed_setting_that_needs_a_restart() -> None:
     """Every such setting with both values, beside others that could change; of a secret no
     value.
     """

@@ -95,7 +95,7 @@ def test_a_bad_value_is_named(variable: str, value: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["KVORUM_WORKERS_FILE", "KVORUM_NAME_FILE"])
-def test_only_secrets_come_from_files_of_their_own(text: str) -> None:
+def test_file_variable_is_refused_for_a_setting_that_is_not_secret(text: str) -> None:
     """A ``…_FILE`` variable of a plain setting is refused with the variable to use."""
     assert f"use {text.removesuffix('_FILE')}" in problems_of({text: "/x"})[0]
 
@@ -233,7 +233,7 @@ def test_addresses_are_derived_from_the_members() -> None:
     )
 
 
-def test_a_wildcard_without_members_is_advertised_by_the_hosts_name() -> None:
+def test_single_node_bound_to_a_wildcard_address_advertises_its_host_name() -> None:
     """A single node in a container is reached by the container's name."""
     settings = load({"KVORUM_API_BIND": "[::]:8500", "KVORUM_PEER_BIND": "0.0.0.0:8300"})
     assert not settings.api_advertise.startswith(("0.", "["))
@@ -286,7 +286,7 @@ def test_the_reference_page_is_up_to_date() -> None:
     assert page.read_text(encoding="utf-8") == reference()
 
 
-def test_the_table_lists_every_field() -> None:
+def test_every_setting_is_declared_once_with_a_help_text() -> None:
     """Each field of the dataclass is one row, with help."""
     assert sorted(row.name for row in SETTINGS) == sorted(entry.name for entry in fields(Settings))
     assert all(row.help for row in SETTINGS)
@@ -315,7 +315,7 @@ def test_reloadable_raft_settings_match_the_library() -> None:
 
 
 @pytest.mark.parametrize("scale", ["0.1", "0.5", "1", "1.7", "3.33", "50"])
-def test_scaled_times_are_a_valid_configuration(scale: str) -> None:
+def test_time_scale_setting_yields_valid_raft_timeouts(scale: str) -> None:
     """time_scale keeps the two times whole multiples of the tick, so the library accepts the
     result.
     """

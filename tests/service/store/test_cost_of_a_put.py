@@ -63,7 +63,9 @@ def test_a_plain_put_needs_few_calls(tmp_path: Path) -> None:
     assert round(more / PUTS) <= CALLS_MAX
 
 
-def test_a_later_field_is_checked_without_further_calls(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_finding_the_feature_level_of_a_put_takes_one_function_call(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The class is inspected only once. After that, one call finds the level of a put."""
     monkeypatch.setitem(levels.FIELDS, "KvPut.flags", 3)
     monkeypatch.setattr(levels, "_rules", cache(levels._rules.__wrapped__))

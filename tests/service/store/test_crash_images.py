@@ -77,7 +77,7 @@ def test_crash_during_snapshot_install_leaves_a_whole_state(library: Path) -> No
     ("mutant", "role", "kind"),
     [("M25", FOLLOWER, Apply), ("unsynced", RECEIVER, Arrive), ("believes", LEADER, Compact)],
 )
-def test_planted_faults_are_found(
+def test_crash_tests_detect_deliberately_injected_bugs(
     library: Path, mutant: str, role: str, kind: type[Operation]
 ) -> None:
     """Effects and index that part, files published unsynced, a checkpoint believed that a reader

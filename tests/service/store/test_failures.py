@@ -165,7 +165,7 @@ def test_restore_with_an_invalid_record_keeps_the_state(
     assert [row.key for row in node.reader.list(b"").rows] == [b"a"]
 
 
-def test_a_command_of_a_later_version_is_never_passed_over(node: Node) -> None:
+def test_applying_stops_at_a_command_from_a_newer_version(node: Node) -> None:
     """The entries before it are applied and answered. It and those behind it never are."""
     batch = [
         (1, 1, entry(KvPut(b"a", b"1"))),

@@ -132,7 +132,7 @@ def test_state_without_its_current_file_is_refused(node: Node) -> None:
     again.close()
 
 
-def test_leftovers_are_removed_by_the_writer_alone(node: Node) -> None:
+def test_leftover_files_are_removed_by_the_writer_and_never_by_a_reader(node: Node) -> None:
     """Other generations and temporary files go at the writer's start; a reader touches nothing;
     files of others stay.
     """

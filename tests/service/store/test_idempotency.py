@@ -86,7 +86,7 @@ def test_keys_are_forgotten_after_enough_log_entries(node: Node) -> None:
     assert ask(node.machine, once("a", KvDelete(b"none"), entries=3))[0].verdict is Verdict.FIRST
 
 
-def test_a_token_that_fills_the_table_cannot_make_another_write_twice(
+def test_one_token_cannot_evict_the_idempotency_keys_of_another(
     make_node: Callable[[str], Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only its own keys and expired keys are forgotten, however a node divides the log."""
@@ -175,7 +175,7 @@ def test_from_level_4_on_only_a_put_with_a_condition_tells_its_version(node: Nod
 
 
 @pytest.mark.parametrize("size", [MANY, 2_000])
-def test_new_keys_need_no_statements_of_their_own(node: Node, size: int) -> None:
+def test_sql_statement_count_does_not_grow_with_new_idempotency_keys(node: Node, size: int) -> None:
     """This also holds while each new key makes the table remove an old one."""
     apply(node.machine, RaiseLevel(4))
     counts = []
@@ -187,7 +187,7 @@ def test_new_keys_need_no_statements_of_their_own(node: Node, size: int) -> None
     assert counts[1] == counts[2] <= 5
 
 
-def test_a_damaged_key_is_found_within_its_batch(node: Node) -> None:
+def test_idempotency_key_collision_by_a_line_feed_is_detected_within_a_batch(node: Node) -> None:
     """No worker sends a key with a line feed. Its id could be that of a key with an owner."""
     apply(node.machine, RaiseLevel(3))
     owned = once("a", KvPut(b"k", b"v", origin=Origin("me")))

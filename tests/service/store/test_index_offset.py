@@ -72,14 +72,14 @@ def test_a_snapshot_contains_the_offset(make_node: Callable[[str], Any]) -> None
     assert target.machine.digest() == source.machine.digest()
 
 
-def test_a_failed_restore_skips_no_indexes(node: Any) -> None:
+def test_failed_restore_leaves_the_index_offset_unchanged(node: Any) -> None:
     """The offset and the triggers are rolled back with the command."""
     _apply(node, restore("one", 900, ("unknown", b"")))
     node.apply(KvPut(b"a", b"1"))
     assert node.reader.get(b"a")[1:3] == (4, 4)
 
 
-def test_no_command_exhausts_the_indexes(node: Any) -> None:
+def test_writes_work_after_a_restore_with_the_highest_possible_index(node: Any) -> None:
     """Writes still work after commands that announce the highest possible index."""
     node.apply(*restore("one", 2**64 - 1), *restore("two", 2**63 - 1))
     assert node.apply(KvPut(b"a", b"1")) == [True]

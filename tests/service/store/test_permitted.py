@@ -102,7 +102,9 @@ def test_cas_works_inside_a_permitted_command(machine: KvMachine) -> None:
     assert results.decode(done) == WriteResult(ok=True, index=3, modify_index=3)
 
 
-def test_outdated_permission_does_not_use_the_idempotency_key(machine: KvMachine) -> None:
+def test_write_refused_after_an_acl_change_leaves_its_idempotency_key_unused(
+    machine: KvMachine,
+) -> None:
     """A client's key stands for nothing before its command was carried out."""
     once = Once("key", b"digest", KvPut(b"a", b"1"), b"", None, MANY, MANY)
     late, first, second = apply(machine, Permitted(9, once), Permitted(0, once), once)
@@ -123,7 +125,9 @@ def test_outdated_permission_does_not_use_the_idempotency_key(machine: KvMachine
         results.AclResult(ok=False, index=0, stamp_ms=0),
     ],
 )
-def test_outdated_permission_result_is_unambiguous(result: results.Result) -> None:
+def test_acl_changed_result_is_distinguishable_from_all_other_results(
+    result: results.Result,
+) -> None:
     """The worker tells it from the bytes alone, whatever was asked."""
     assert results.acl_moved(results.encode(results.AclMoved()))
     assert not results.acl_moved(results.encode(result))

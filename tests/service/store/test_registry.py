@@ -79,7 +79,7 @@ def test_digest_keeps_the_table_order_of_version_1() -> None:
     )
 
 
-def test_nothing_is_declared_twice() -> None:
+def test_declaring_a_table_or_command_twice_is_refused() -> None:
     """A feature can't replace a table or a command by mistake."""
     with pytest.raises(ValueError, match="more than once: marks, KvPut"):
         Registry(StatePart([MARKS]), StatePart([MARKS], {KvPut: mark}))
@@ -96,7 +96,9 @@ def test_nothing_is_declared_twice() -> None:
         LOCK,
     ],
 )
-def test_a_trigger_sees_a_write_that_changes_nothing(machine: KvMachine, write: Command) -> None:
+def test_trigger_runs_even_for_a_write_that_changes_nothing(
+    machine: KvMachine, write: Command
+) -> None:
     """The key is reported as changed only if the trigger has changed a row."""
     apply(machine, write)
     machine.take_changes()

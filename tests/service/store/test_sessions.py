@@ -387,7 +387,7 @@ def _entry(command: Command | None) -> bytes | None:
     return entry(command)
 
 
-def test_held_keys_are_found_by_an_index(node: Node) -> None:
+def test_finding_the_keys_locked_by_a_session_uses_an_sql_index(node: Node) -> None:
     """Ending a session does not visit every key."""
     plan = node.machine._connection.execute(
         "EXPLAIN QUERY PLAN SELECT key FROM kv WHERE session = ? COLLATE NOCASE AND session IS NOT"

@@ -154,7 +154,9 @@ def test_restore_survives_a_source_that_breaks_off(make_node: MakeNode) -> None:
     assert (other.machine.digest(), names_in(other.directory)) == before
 
 
-def test_a_reader_follows_a_restore(node: Node, make_node: MakeNode) -> None:
+def test_open_reader_switches_to_the_new_state_file_after_a_restore(
+    node: Node, make_node: MakeNode
+) -> None:
     """A reader that has the old file open answers from the new one by itself, in point reads and
     listings, and says the new generation.
     """
@@ -296,7 +298,7 @@ def test_crash_during_the_first_start_leaves_a_fresh_state(
     assert len(images) >= 10
 
 
-def test_failed_switch_of_the_current_file_stops_the_machine(
+def test_state_machine_stops_if_switching_to_the_restored_file_fails(
     node: Node, make_node: MakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """When CURRENT may name either generation the machine takes no more entries; opened anew it is

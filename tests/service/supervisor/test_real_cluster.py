@@ -151,7 +151,7 @@ def test_imported_keys_survive_the_death_of_the_leader(
     assert not any(alive(pid) for node in range(3) for pid in cluster.pids(node))
 
 
-def test_a_killed_worker_returns_but_nothing_outlives_the_command(
+def test_killed_worker_is_replaced_and_killing_the_dev_command_ends_all_processes(
     tmp_path: Path, port: int, wait_for: Wait, alive: Alive
 ) -> None:
     """A killed worker is replaced, with advice in the log. After kill -9 of the command no

@@ -18,7 +18,9 @@ STOPPED_IN_ORDER = ["web SIGTERM", "web ended", "agent SIGTERM", "agent ended"]
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_stops_the_node_in_order(start_node: Start, number: signal.Signals) -> None:
+def test_stop_signal_ends_the_web_server_before_the_agent(
+    start_node: Start, number: signal.Signals
+) -> None:
     """Waiting requests are answered, the web server ends, then the agent; the exit code is 0."""
     node = start_node()
     node.wait_started()

@@ -231,7 +231,7 @@ def test_date_header_is_computed_once_a_second(monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.parametrize("make", [Application, Remembering])
-def test_requests_are_named_in_the_log(
+def test_debug_log_has_one_line_per_request_without_tokens(
     caplog: pytest.LogCaptureFixture, make: Callable[[], Application]
 ) -> None:
     """With the level ``debug`` there is a line a request, without what may hold a token, and

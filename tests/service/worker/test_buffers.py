@@ -218,7 +218,7 @@ def test_unread_responses_have_a_limit(
     assert receive_all(modest).endswith(LONG)
 
 
-def test_a_shared_file_counts_once(server: Server) -> None:
+def test_response_file_shared_by_clients_counts_once_towards_the_disk_limit(server: Server) -> None:
     """Any number of blocking queries can get the same long listing."""
     clients = [server.send("a", GET % b"/shared") for _ in range(20)]
     assert server.buffers.disk.total == len(LONG)

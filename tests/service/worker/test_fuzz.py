@@ -102,7 +102,7 @@ def test_fuzzer_finds_planted_server_bugs(fault: Any, monkeypatch: pytest.Monkey
     assert "again: python -m tests.tools fuzz-http --requests 1 --seed " in done.wrong
 
 
-def test_a_leak_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fuzzer_detects_memory_and_file_leaks(monkeypatch: pytest.MonkeyPatch) -> None:
     """A server that remembers something of each connection grows; so does one that keeps more than
     there was, or a file.
     """

@@ -140,7 +140,7 @@ def test_peeking_does_not_consume_tls_data(files: Files, tmp_path: Path) -> None
     assert seen == [b"abc"] * 3
 
 
-def test_a_slow_client_makes_progress(files: Files, tmp_path: Path) -> None:
+def test_tls_socket_reports_partial_sends_to_a_slow_client(files: Files, tmp_path: Path) -> None:
     """The socket reports each part that was sent, and not only the end of a long response."""
     certificate = Certificate(files, gevent.ssl.SSLContext)
     sent: list[int] = []

@@ -274,7 +274,7 @@ def test_repeated_request_head_is_not_parsed_again() -> None:
     ],
     ids=["a body", "chunks", "an expectation", "HTTP/1.0", "the last one"],
 )
-def test_only_a_head_that_arrives_alone_is_cached(data: bytes, bodies: list[bytes]) -> None:
+def test_request_head_followed_by_more_data_is_not_cached(data: bytes, bodies: list[bytes]) -> None:
     """What follows it would be taken for the next request, or the connection would go on where it
     must end.
     """

@@ -197,7 +197,7 @@ def test_oldest_blocking_query_is_ended_at_the_limit(serving: Serving) -> None:
     assert b"\r\nConnection: close\r\n" in greedy[0].recv(9000)
 
 
-def test_a_new_connection_has_time_for_its_request(
+def test_new_connection_is_not_evicted_before_it_can_send_a_request(
     serving: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Clients that have only just connected keep their places until they have had time to send

@@ -163,7 +163,7 @@ def test_invalid_or_legacy_policy_is_refused() -> None:
         acl_records.policy_of(record(ACL_POLICY, (b"Syntax", msgpack.integer(1))))
 
 
-def test_the_header_tells_what_was_left_out() -> None:
+def test_archive_header_records_which_acl_data_was_omitted() -> None:
     """In a field that a Consul passes over; without it there is nothing to tell."""
     for header in (state_bin.Header(7), state_bin.Header(7, "3 ACL tokens")):
         assert (

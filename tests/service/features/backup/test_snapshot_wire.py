@@ -231,7 +231,7 @@ def test_restore_resends_a_command_whose_response_was_lost(
 @pytest.mark.parametrize(
     ("kind", "outcome"), [(RestorePart, "rejected"), (RestoreCommit, "unknown")]
 )
-def test_unanswered_restore_is_unknown_only_at_its_last_command(
+def test_restore_timeout_has_an_unknown_outcome_only_at_the_commit_step(
     worker: Any, monkeypatch: pytest.MonkeyPatch, kind: type[Command], outcome: str
 ) -> None:
     """Before the last command nothing can have happened; of the last one nobody knows, and that is
@@ -334,7 +334,9 @@ def test_autopilot_numbers_of_64_bits_survive_a_restore(worker: Any) -> None:
     ],
     ids=["header", "key", "tombstone", "table"],
 )
-def test_a_client_of_the_old_cluster_sees_the_next_write(worker: Any, body: bytes) -> None:
+def test_query_with_an_index_from_before_the_restore_sees_the_next_write(
+    worker: Any, body: bytes
+) -> None:
     """New indexes are above every index of the archive, wherever the archive contains it."""
     worker.agent.tell(level=2)
     assert worker.call("PUT", SNAPSHOT, body).status == 200
@@ -344,7 +346,7 @@ def test_a_client_of_the_old_cluster_sees_the_next_write(worker: Any, body: byte
     assert waiting.get(timeout=60) == worker.index(SNAPSHOT) == 282
 
 
-def test_a_query_with_an_unreached_index_waits(worker: Any) -> None:
+def test_query_with_a_future_index_waits_until_a_write_exceeds_it(worker: Any) -> None:
     """The query ends only at the first write with a higher index, as in Consul."""
     waiting = gevent.spawn(worker.index, "/v1/kv/a?index=8&wait=5m")
     worker.until(lambda: worker.blocking.waiting)
@@ -352,7 +354,7 @@ def test_a_query_with_an_unreached_index_waits(worker: Any) -> None:
     assert waiting.get(timeout=60) == 9
 
 
-def test_a_repeated_session_is_merged(worker: Any) -> None:
+def test_archive_with_a_duplicate_session_is_restored(worker: Any) -> None:
     """An archive that contains a session twice is restored, as in Consul."""
     id_ = "11111111-1111-1111-1111-111111111111"
     packed = consul_records.pack_session(
@@ -362,7 +364,7 @@ def test_a_repeated_session_is_merged(worker: Any) -> None:
     assert [one.id for one in worker.reader.sessions().sessions] == [id_]
 
 
-def test_sessions_of_other_nodes_end(worker: Any) -> None:
+def test_restore_ends_the_sessions_of_nodes_that_are_not_members(worker: Any) -> None:
     """A restore ends the sessions of nodes that are not members, as a destroy request would."""
     packed = []
     owners = [("N1", "release"), ("gone", "release"), ("gone", "delete")]

@@ -129,7 +129,7 @@ def other(make_worker: Callable[..., Any]) -> Cluster:
     return Cluster(make_worker())
 
 
-def test_the_worker_finds_the_tables_of_the_registry() -> None:
+def test_backup_covers_every_table_registered_as_archived() -> None:
     """Otherwise, archives would lack a table whose declaration is not in a ``rows.py``."""
     found = {table.name for table in archived_tables.at_level(FEATURE_LEVEL)}
     assert found == {table.name for table in REGISTRY.tables if table.archived}
@@ -195,7 +195,7 @@ def test_restore_replaces_the_history(cluster: Cluster) -> None:
     assert [cluster.at("a", one) for one in (first, lost, restored)] == [b"1", 410, b"2"]
 
 
-def test_a_large_value_is_alone_in_its_command(cluster: Cluster) -> None:
+def test_restore_sends_each_large_value_in_a_separate_log_entry(cluster: Cluster) -> None:
     """With other rows beside it, the command could be too large for a log entry."""
     for size in (100_000, 500_000, 1):
         cluster.put("a", "x" * size)
@@ -203,7 +203,7 @@ def test_a_large_value_is_alone_in_its_command(cluster: Cluster) -> None:
     assert max(len(entry) for _, _, entry in cluster.log) < 501_000
 
 
-def test_time_between_save_and_restore_does_not_read_the_archive(cluster: Cluster) -> None:
+def test_read_at_a_time_between_backup_and_restore_gets_no_archived_value(cluster: Cluster) -> None:
     """The keys at such a time were not those of the archive."""
     cluster.apply(commands.KvPut(b"a", b"1"), 1_000)
     cluster.restore(repacked(cluster.save(), lambda _: None, saved_ms=5_000))
@@ -422,7 +422,7 @@ def test_crafted_tables_are_refused(cluster: Cluster, archive: bytes) -> None:
     assert reply.headers["X-Kvorum-Skipped"].endswith(" rows of tables")
 
 
-def test_derived_columns_are_computed_again(cluster: Cluster, archive: bytes) -> None:
+def test_restore_recomputes_derived_columns(cluster: Cluster, archive: bytes) -> None:
     """Sizes, cursors and actors are corrected. The table of a missing feature is skipped."""
 
     def edit(tables: Tables) -> None:
@@ -435,7 +435,7 @@ def test_derived_columns_are_computed_again(cluster: Cluster, archive: bytes) ->
     assert cluster.sql("SELECT * FROM actors") == []
 
 
-def test_tables_need_their_level(
+def test_restoring_feature_tables_is_refused_at_too_low_a_feature_level(
     worker: Any, archive: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A cluster in the middle of an upgrade does not drop the history without notice."""

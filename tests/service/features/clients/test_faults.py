@@ -26,7 +26,7 @@ def test_silent_process_is_listed_as_lost_for_an_hour(agents: Agents) -> None:
     assert agents.states() == {}
 
 
-def test_the_newest_report_wins(agents: Agents) -> None:
+def test_late_older_report_does_not_replace_a_newer_one(agents: Agents) -> None:
     """This also holds if an older report arrives later, at the same node or at another."""
     index = agents.put("app/a")
     agents.report("a", 3, node=1, Index=index)
@@ -48,7 +48,9 @@ def test_process_that_changes_nodes_leaves_no_old_report(agents: Agents) -> None
 
 
 @pytest.mark.parametrize("condition", ["up", "paused", "cut off"])
-def test_sign_off_survives_the_node_that_received_it(agents: Agents, condition: str) -> None:
+def test_process_stays_signed_off_after_the_node_it_notified_restarts(
+    agents: Agents, condition: str
+) -> None:
     """The node with the earlier reports may miss the goodbye, and may get a late report."""
     agents.report("a")
     agents.nodes[0].condition = condition

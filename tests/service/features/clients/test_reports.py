@@ -47,7 +47,7 @@ def test_an_instance_has_the_worst_state_of_its_processes(agents: Agents) -> Non
     assert agents.nodes[1].clients.numbers()["client_processes_rejected"] == 1
 
 
-def test_one_name_in_several_groups_is_several_instances(agents: Agents) -> None:
+def test_same_instance_name_in_different_groups_is_listed_separately(agents: Agents) -> None:
     """Each shows its own crash, health and opt-out. A dead process does not count as unhealthy."""
     same: dict[str, Any] = {"Name": "a", "Index": agents.put("app/a")}
     failing = {"Failing": True, "Problem": "no pool"}
@@ -65,7 +65,7 @@ def test_one_name_in_several_groups_is_several_instances(agents: Agents) -> None
     assert agents.nodes[0].clients.numbers()["client_processes_unhealthy"] == 1
 
 
-def test_a_process_is_compared_with_its_own_prefixes(agents: Agents) -> None:
+def test_process_is_outdated_only_by_changes_under_its_own_prefixes(agents: Agents) -> None:
     """An index from another cluster is never current."""
     index = agents.put("app/a")
     agents.put("base/a")
@@ -217,7 +217,9 @@ def test_a_long_list_comes_in_pages(agents: Agents) -> None:
     assert agents.listed("prefix=flood/")["Clients"][0]["Processes"] == 6_000
 
 
-def test_waiting_clients_are_listed_as_fetched(guarded: Agents, acl: Keeper) -> None:
+def test_clients_of_blocking_queries_appear_in_the_client_list(
+    guarded: Agents, acl: Keeper
+) -> None:
     """They stay listed between two queries, and only for keys that their tokens may read."""
     worker, index = guarded.worker, guarded.put("app/a")
     tokens = [acl.token(APP, f"p{number}") for number in range(3)]
@@ -249,7 +251,7 @@ def test_waiting_clients_are_listed_as_fetched(guarded: Agents, acl: Keeper) -> 
     assert guarded.states() == {}
 
 
-def test_a_restart_under_the_same_name_is_explained(agents: Agents) -> None:
+def test_instance_restarted_after_a_kill_is_listed_as_lost_with_a_note(agents: Agents) -> None:
     """The killed process keeps the instance lost, and the note says what the others do."""
     old = agents.put("app/a", b"1")
     agents.report("killed", Name="a", Index=old)

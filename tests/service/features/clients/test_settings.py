@@ -53,7 +53,7 @@ def test_keys_from_before_the_history_have_a_revision(worker: Worker) -> None:
     assert read(Agents(worker), "prefix=app/") == (index, [("app/a", b"v")])
 
 
-def test_a_restore_is_a_revision_of_every_prefix(agents: Agents) -> None:
+def test_restore_marks_processes_as_outdated_until_they_read_again(agents: Agents) -> None:
     """So a process that has not read its keys again is behind."""
     agents.put("app/a", b"saved")
     archive = agents.worker.call("GET", "/v1/snapshot?format=kvorum").body
@@ -65,7 +65,9 @@ def test_a_restore_is_a_revision_of_every_prefix(agents: Agents) -> None:
     assert agents.states() == {"a": "current"}
 
 
-def test_a_hidden_key_refuses_the_whole_read(guarded: Agents, acl: Keeper) -> None:
+def test_settings_read_is_refused_if_any_key_under_its_prefix_is_forbidden(
+    guarded: Agents, acl: Keeper
+) -> None:
     """So a lost permission never looks like a deletion."""
     rules = 'key_prefix "" { policy = "read" } key "b/secret" { policy = "deny" }'
     guarded.token = acl.token(rules)["SecretID"]
@@ -82,7 +84,7 @@ def test_a_hidden_key_refuses_the_whole_read(guarded: Agents, acl: Keeper) -> No
         ("prefix=large", 413, "more than 100 bytes"),
     ],
 )
-def test_refusals_name_the_limit(
+def test_refused_settings_read_says_what_is_wrong(
     agents: Agents, monkeypatch: pytest.MonkeyPatch, query: str, status: int, detail: str
 ) -> None:
     """Each refusal is a problem that says what is wrong."""
@@ -93,7 +95,7 @@ def test_refusals_name_the_limit(
     assert detail in problem["detail"]
 
 
-def test_one_change_of_several_prefixes_is_one_event(agents: Agents) -> None:
+def test_transaction_across_watched_prefixes_produces_one_event(agents: Agents) -> None:
     """Prefixes that overlap repeat no key, and the response names the cluster."""
     operations = [{"KV": {"Verb": "set", "Key": key}} for key in ("a/x", "b/x", "c/x")]
     since = agents.put("a/first")

@@ -13,7 +13,7 @@ def test_matching_does_not_backtrack() -> None:
     assert compile_filter("(|||)" * 45 + "!").search("n" * 63) is None
 
 
-def test_memory_is_bounded() -> None:
+def test_filter_that_needs_too_much_memory_is_refused() -> None:
     """An expression that takes too much memory is refused before it is matched."""
     assert compile_filter("(ab?){1000}") is not None
     with pytest.raises(FilterRefused, match="pattern too large"):

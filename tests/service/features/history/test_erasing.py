@@ -144,7 +144,9 @@ def test_erasing_restarts_after_a_new_purge_or_snapshot(directory: Path) -> None
     assert erasing._unfinished(context) == 7
 
 
-def test_a_full_disk_postpones_the_work(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_erasing_is_postponed_while_the_disk_is_too_full(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The node begins no copy that would fill the disk, warns once, and tries again."""
     attempts: list[int] = []
     warnings: list[object] = []

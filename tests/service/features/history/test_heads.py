@@ -18,7 +18,9 @@ def listed(acl: Any, query: str, token: str | None) -> list[bytes]:
     return [one["Key"].encode(errors="surrogateescape") for page in found for one in page["Keys"]]
 
 
-def test_pages_are_complete_and_filtered(acl: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_paged_history_listing_shows_each_readable_key_once(
+    acl: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Each name appears once, although a page examines only a few keys."""
     monkeypatch.setattr(heads, "EXAMINED_MAX", 9)
     acl.worker.raise_level()

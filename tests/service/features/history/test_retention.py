@@ -85,7 +85,7 @@ def test_trimming_a_busy_key_spares_a_quiet_keys_history(node: Node, size: int) 
     assert 99_000 < query(node, "SELECT bytes FROM history")[0][0] <= 100_000
 
 
-def test_the_author_of_a_current_value_outlives_the_limit(node: Node) -> None:
+def test_author_of_a_current_value_is_kept_beyond_the_retention_period(node: Node) -> None:
     """The days count from the replacement. Of a deleted key, nothing remains."""
     origin = Origin("accessor")
     apply(node, KvPut(b"k", b"1"), KvPut(b"gone", b"1", origin=origin), days_ago=300)
@@ -96,7 +96,7 @@ def test_the_author_of_a_current_value_outlives_the_limit(node: Node) -> None:
     assert query(node, "SELECT key FROM heads UNION ALL SELECT id FROM actors") == [(b"k",)]
 
 
-def test_a_wrong_clock_removes_nothing(node: Node) -> None:
+def test_leader_with_a_wrong_clock_trims_no_history(node: Node) -> None:
     """Neither the leader that proposes the command nor the one that appends it decides alone."""
     apply(node, KvPut(b"k", b"1"), KvPut(b"k", b"2"), days_ago=100)
     lead(node, clock_agrees=False)
@@ -156,7 +156,7 @@ FLOODS: dict[str, Callable[[bytes, int], list[Command]]] = {
 @pytest.mark.slow
 @pytest.mark.parametrize("victim", [Origin("modest"), Origin()], ids=["token", "no token"])
 @pytest.mark.parametrize("flood", FLOODS)
-def test_a_writer_that_fills_the_history_loses_only_its_own(
+def test_writer_that_overfills_the_history_evicts_only_its_own_revisions(
     node: Node, flood: str, victim: Origin
 ) -> None:
     """The other writer keeps each revision, its candidate, and the means to go back."""
@@ -183,7 +183,7 @@ def test_a_writer_that_fills_the_history_loses_only_its_own(
     assert size == counted <= 100_000
 
 
-def test_keys_forgotten_in_two_folders_leave_a_neighbour_complete(node: Node) -> None:
+def test_trimming_two_folders_leaves_the_history_of_a_third_complete(node: Node) -> None:
     """The many short keys must not cut the long key to a prefix that covers the neighbour."""
     apply(node, SetRetention(bytes_max=10_000))
     for key in [b"teams/a/k", *(b"a/%d" % n for n in range(700))]:
@@ -193,7 +193,7 @@ def test_keys_forgotten_in_two_folders_leave_a_neighbour_complete(node: Node) ->
     node.reader.tables(lambda state: past.check_complete(state, [Range.below(b"teams/b/")], 0))
 
 
-def test_expired_values_of_a_forgotten_writer_push_out_no_other_values(node: Node) -> None:
+def test_flood_of_expired_lock_values_evicts_no_history_of_other_writers(node: Node) -> None:
     """The token first pushes out the record that it has written the value."""
     apply(node, SetRetention(bytes_max=10_000), KvPut(b"k", b"old"), KvPut(b"k", b"new"))
     *locking, expiry = FLOODS["ended sessions"](b"a/lock", 0)
@@ -203,7 +203,7 @@ def test_expired_values_of_a_forgotten_writer_push_out_no_other_values(node: Nod
     assert query(node, "SELECT old FROM revisions WHERE old IS NOT NULL") == [(b"old",)]
 
 
-def test_the_record_of_a_change_outlasts_its_values(node: Node) -> None:
+def test_size_limit_drops_old_values_but_keeps_their_change_records(node: Node) -> None:
     """The newest values stay."""
     apply(
         node, SetRetention(bytes_max=100_000), *(put(b"k", bytes([n]) * 20_000) for n in range(50))

@@ -96,7 +96,7 @@ def test_a_rollback_to_the_first_revision_keeps_the_key(node: Worker) -> None:
         ("9999-12-31T23:59:59Z", (200, b"3")),
     ],
 )
-def test_a_time_stands_for_the_last_change_before_it(
+def test_read_at_a_timestamp_returns_the_last_value_written_before_it(
     node: Worker, moment: str, expected: Any
 ) -> None:
     """Scenario 4. Only the index orders changes."""
@@ -234,7 +234,9 @@ def test_a_repeated_revert_is_applied_once(node: Worker) -> None:
     assert post(node, "/v1/revert", body)[0] == 409
 
 
-def test_too_many_keys_are_refused(node: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rollback_of_too_many_keys_is_refused_and_changes_nothing(
+    node: Worker, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A rollback is atomic, so it never stops halfway."""
     monkeypatch.setattr(undo, "KEYS_MAX", 2)
     for key in "abc":
@@ -243,7 +245,9 @@ def test_too_many_keys_are_refused(node: Worker, monkeypatch: pytest.MonkeyPatch
     assert len(get(node, "/v1/kv/?keys")) == 3
 
 
-def test_a_large_change_comes_in_parts(node: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_change_with_many_keys_is_split_across_pages(
+    node: Worker, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Each page has one part, and all but the last part say that more follows."""
     monkeypatch.setattr(changes, "PART_KEYS_MAX", 2)
     for key in ("a", "b", "c:%FF", "d", "e"):
@@ -297,7 +301,7 @@ def test_upgraded_cluster_keeps_no_old_values_at_first(worker: Worker) -> None:
     assert (found[-1]["Index"], found[-1]["Time"], found[-1]["Purged"]) == (before, None, True)
 
 
-def test_a_later_level_does_not_begin_the_history_again(node: Worker) -> None:
+def test_raising_the_feature_level_again_does_not_reset_the_history(node: Worker) -> None:
     """A repeated command keeps the record."""
     node.put("k")
     node.agent.apply(codec.stamp(codec.encode(RaiseLevel(node.agent.machine.level)), 1))
@@ -352,7 +356,7 @@ def test_revert_by_the_time_of_a_trimmed_change_is_refused(node: Worker) -> None
     assert post(node, "/v1/revert", {"Index": "1970-01-01T00:00:02Z"})[0] == 410
 
 
-def test_only_the_worker_searches_for_the_oldest_index(
+def test_search_for_the_oldest_readable_index_never_runs_in_the_state_machine(
     node: Worker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The search can read the whole history, so it must not delay the entries of other clients."""
@@ -369,7 +373,7 @@ def test_only_the_worker_searches_for_the_oldest_index(
     assert (status, problem["oldest"]) == (410, second)
 
 
-def test_a_later_purge_does_not_hide_an_earlier_difference(node: Worker) -> None:
+def test_diff_still_works_after_an_unchanged_key_is_purged(node: Worker) -> None:
     """The purged key was the same at both moments."""
     before, after = node.put("password", b"1"), node.put("k")
     node.put("password", b"2")

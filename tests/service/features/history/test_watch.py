@@ -175,7 +175,9 @@ def test_stream_starts_at_since_or_the_last_event_id(server: Server) -> None:
         assert refused.problem()[0] == 400
 
 
-def test_a_lagging_node_catches_up_first(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lagging_node_catches_up_before_it_starts_a_stream(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The client's position is in this node's future until the barrier has passed."""
     position, barrier = server.put("a") + 1, server.worker.client.barrier
 
@@ -453,7 +455,9 @@ def test_stream_works_on_a_plain_wsgi_server(server: Server) -> None:
     del pieces
 
 
-def test_streams_that_open_together_keep_their_tokens(guarded: Server, acl: Keeper) -> None:
+def test_streams_that_share_their_first_read_each_keep_their_own_token(
+    guarded: Server, acl: Keeper
+) -> None:
     """They share the first read, because the tokens have the same rules."""
     tokens = [acl.token(APP, f"p{number}") for number in range(6)]
     gevent.joinall(

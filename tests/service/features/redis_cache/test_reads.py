@@ -100,7 +100,7 @@ def test_cache_control_limits_the_age_of_a_hit(cached: Any) -> None:
 
 
 @pytest.mark.parametrize("source", ["HIT", "MISS", "BYPASS"])
-def test_without_a_leader_redis_does_not_decide_whether_a_read_fails(
+def test_read_without_a_leader_fails_alike_on_redis_hit_miss_or_outage(
     cached: Any, redis_server: Any, memory: LeasePage, source: str
 ) -> None:
     """The read fails if the node may lack its own write, or has had no recent contact."""
@@ -128,7 +128,9 @@ def test_a_cached_key_still_needs_the_permission(make_worker: Any, redis_server:
     assert {acl.get("/v1/kv/a?cached", secret)[0] for secret in ("", token["SecretID"])} == {403}
 
 
-def test_a_value_that_changes_during_the_fill_is_removed(cached: Any, redis_server: Any) -> None:
+def test_value_that_changes_while_being_cached_is_removed_from_redis(
+    cached: Any, redis_server: Any
+) -> None:
     """Otherwise it could arrive in Redis after its purge."""
     store = Entries.store
     with mock.patch.object(Entries, "store", lambda *given: (cached.put("a"), store(*given))):

@@ -38,7 +38,7 @@ def store_long_names(fleet: Fleet, folder: str) -> None:
         fleet.apply(KvPut(f"{folder}{number}{WIDE}".encode(), b""))
 
 
-def test_the_leader_reads_long_names_only_within_its_budget(
+def test_leader_uses_bounded_memory_for_long_key_names(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each of the nested prefixes has all names."""
@@ -66,7 +66,7 @@ def test_changes_with_too_many_bytes_of_names_are_refused(
         assert (status, problem["detail"][:12]) == (413, "the names of")
 
 
-def test_a_schema_check_counts_names_by_their_memory(
+def test_schema_check_limits_key_names_by_their_size_in_memory(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Their bytes alone are below the limit."""
@@ -75,7 +75,7 @@ def test_a_schema_check_counts_names_by_their_memory(
     assert checking.TOO_LARGE in str(fleet.call("PUT", "/v1/schema/app/", {}))
 
 
-def test_reports_count_by_their_memory() -> None:
+def test_size_of_a_client_report_accounts_for_wide_characters() -> None:
     """One emoji makes each character of a prefix need four bytes."""
     process = Process("", "process1", "", 0, 0, Report("web", (WIDE,), 1))
     assert table._size(process) > 4 * len(WIDE)
@@ -87,7 +87,7 @@ def test_a_body_with_too_many_items_is_refused(fleet: Fleet) -> None:
     assert fleet.request({'app/"' + "," * 100_001: b""})[0] == 200
 
 
-def test_only_a_chosen_instance_makes_a_worker_load_a_candidate(
+def test_worker_loads_trial_values_only_for_instances_in_the_trial(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The second instance reports while the first one is chosen."""
@@ -98,7 +98,7 @@ def test_only_a_chosen_instance_makes_a_worker_load_a_candidate(
     load.assert_not_called()
 
 
-def test_a_plan_that_contradicts_too_many_candidates_is_refused(
+def test_plan_is_refused_if_conflicting_rollouts_exceed_the_byte_limit(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A single candidate always fits."""

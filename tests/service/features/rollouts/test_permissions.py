@@ -13,7 +13,7 @@ from tests.support.simulated_fleet import Fleet
 
 @pytest.mark.parametrize("state", ["trying", "confirming"])
 @pytest.mark.parametrize("loss", ["token", "policy", "expiry"])
-def test_a_lost_permission_ends_a_trial_at_once(
+def test_rollout_trial_ends_when_its_author_loses_write_permission(
     guarded: Fleet, acl: Keeper, monkeypatch: pytest.MonkeyPatch, loss: str, state: str
 ) -> None:
     """Keys that are already written stay, as after any other write."""
@@ -36,7 +36,7 @@ def test_a_lost_permission_ends_a_trial_at_once(
         assert guarded.until(id_)["State"] == "done"
 
 
-def test_turning_access_control_on_in_the_order_of_the_guide_loses_no_instance(
+def test_enabling_the_acl_as_documented_during_a_rollout_refuses_no_report(
     fleet: Fleet, worker: Worker
 ) -> None:
     """A rollout is on trial during each switch. Every report must succeed."""

@@ -38,7 +38,7 @@ def test_without_steps_the_keys_are_written_as_one_change(fleet: Fleet) -> None:
     assert (again["State"], again["Index"], again["Summary"]) == ("done", 0, "No key differed.")
 
 
-def test_a_write_since_the_plan_refuses_the_change(fleet: Fleet) -> None:
+def test_rollout_is_refused_if_its_prefix_changed_since_the_dry_run(fleet: Fleet) -> None:
     """Also if it comes between the worker's check and the entry."""
     seen = fleet.request(DryRun=True)[1]["Index"]
     fleet.put("app/other")
@@ -161,7 +161,7 @@ def test_a_purge_removes_the_values_of_a_withdrawn_candidate(fleet: Fleet) -> No
     assert fleet.shown(id_, "?keys")["Keys"] is None
 
 
-def test_what_a_rollout_has_tried_outlasts_other_rollouts_and_a_restore(
+def test_values_of_an_ended_rollout_survive_later_rollouts_and_a_restore(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A rollout that was active in the archive ends. Only those without steps have a limit."""
@@ -228,7 +228,7 @@ def test_the_list_of_clients_shows_health_and_rollout(fleet: Fleet) -> None:
     assert fleet.report_of(other)["Next"] == 1
 
 
-def test_an_alert_withdraws_the_other_rollouts_if_one_is_too_late(fleet: Fleet) -> None:
+def test_alert_withdraws_the_remaining_rollouts_if_one_cannot_be_reverted(fleet: Fleet) -> None:
     """The first one can't be reverted, because someone has written its key."""
     fleet.start("web-1")
     fleet.until(fleet.begin(keys={"app/a/x": b"1"}, Prefix="app/a/"), "confirming")

@@ -69,13 +69,15 @@ def test_simulation_fails_if_a_safety_rule_is_removed(
 
 @pytest.mark.parametrize("harm", BREAKS)
 @pytest.mark.parametrize("restart", [0, 25])
-def test_a_change_that_breaks_a_small_group_reaches_one_instance(harm: str, restart: int) -> None:
+def test_change_that_breaks_a_small_group_is_withdrawn_after_one_instance(
+    harm: str, restart: int
+) -> None:
     """The time of a restart is no bake time."""
     world = World(Scenario((8, 3), bake=10, restart=restart, harm=harm, delay=8))
     assert (world.roll_out().state, world.spread) == ("withdrawn", 1)
 
 
-def test_unhealthy_instances_with_new_names_revert_the_change() -> None:
+def test_rollout_is_reverted_if_instances_deployed_after_it_are_unhealthy() -> None:
     """A deployment after the write brings instances that are never healthy."""
     world = World(Scenario(steps="1", confirm=300))
     world.after(100, world.deploy, 0)
@@ -95,7 +97,7 @@ def test_rollout_is_withdrawn_if_it_harms_other_instances(election: int) -> None
 
 
 @pytest.mark.parametrize("is_old", [False, True])
-def test_one_dead_instance_of_25_is_named(is_old: bool) -> None:
+def test_rollout_ends_unconfirmed_if_one_of_25_healthy_instances_dies(is_old: bool) -> None:
     """The rollout is unconfirmed, unless the instance was unhealthy before."""
     world = World(Scenario((25,), steps="1", confirm=300))
     victim = world.instances[-1]
@@ -108,7 +110,7 @@ def test_one_dead_instance_of_25_is_named(is_old: bool) -> None:
     assert victim.name in outcome.reason
 
 
-def test_a_restarted_neighbour_does_not_replace_a_dead_instance() -> None:
+def test_restart_of_another_instance_does_not_mask_a_dead_instance() -> None:
     """Only an instance with a new name can take the place."""
     world = World(Scenario((25,), steps="1", confirm=300))
     world.after(100, world.instances[0].end, "exit")
@@ -116,7 +118,7 @@ def test_a_restarted_neighbour_does_not_replace_a_dead_instance() -> None:
     assert world.roll_out().state == "unconfirmed"
 
 
-def test_a_new_leader_waits_for_the_next_worker_of_the_first_instance() -> None:
+def test_trial_instance_stays_chosen_across_a_worker_restart_and_an_election() -> None:
     """The instance has not left, so it keeps the candidate."""
     world, held = World(Scenario(workers=1)), []
     world.after(5, lambda: world.restart(chosen(world), "goodbye", 9))
@@ -126,7 +128,7 @@ def test_a_new_leader_waits_for_the_next_worker_of_the_first_instance() -> None:
     assert (world.roll_out().state, held[0]) == ("done", held[1])
 
 
-def test_a_long_deployment_of_workers_does_not_hold_back_the_outcome() -> None:
+def test_rollout_finishes_during_a_slow_rolling_restart_of_the_fleet() -> None:
     """At each moment, some instance has just lost its last worker."""
     world = World(Scenario((50,), steps="1", workers=1))
     world.after(40, world.deploy, 250)
@@ -147,7 +149,7 @@ def test_an_instance_whose_last_check_has_failed_is_not_chosen() -> None:
     assert (world.roll_out().state, counts) == ("done", [1])
 
 
-def test_short_jobs_are_skipped_and_named() -> None:
+def test_rollout_skips_and_reports_short_lived_instances() -> None:
     """The rollout continues with the other instances."""
     world = World(Scenario())
     for seconds in range(0, 400, 5):
@@ -198,7 +200,9 @@ def test_the_replacement_of_a_crashed_instance_must_be_healthy_with_the_change()
 
 @pytest.mark.parametrize("harm", BREAKS)
 @pytest.mark.parametrize("retry", [5, 300])
-def test_a_second_attempt_fails_like_the_first(harm: str, retry: int) -> None:
+def test_bad_change_is_withdrawn_again_when_it_is_rolled_out_a_second_time(
+    harm: str, retry: int
+) -> None:
     """The failures of the first attempt are no old failures."""
     world = World(Scenario((10,), "1", 10, harm=harm, victims=0.3, retry=retry))
     assert world.roll_out().state == "withdrawn"

@@ -120,7 +120,7 @@ def test_step_without_health_reports_is_withdrawn_when_overdue(
     assert (rollout["Reason"], rollout["Seconds"]) == (f"it has waited in vain for {lacking}", 101)
 
 
-def test_a_first_instance_that_leaves_is_replaced(fleet: Fleet) -> None:
+def test_rollout_picks_another_trial_instance_if_the_first_one_stops(fleet: Fleet) -> None:
     """The replacement bakes in full, also under a new leader."""
     fleet.start("web-1", "web-2")
     id_ = fleet.begin()
@@ -143,7 +143,7 @@ def test_each_group_tries_a_change_on_one_instance(fleet: Fleet) -> None:
     assert fleet.testers() == {"mailer", "web-1"}
 
 
-def test_the_outcome_names_what_was_not_tried(fleet: Fleet) -> None:
+def test_rollout_result_lists_what_no_instance_has_tested(fleet: Fleet) -> None:
     """The confirm time is longer than the bake time here."""
     fleet.start("web-1", fields={"Unknown": ["new"]})
     fleet.start("sick", fields={"Unknown": ["new"], "Group": "Sick", **FAILING})
@@ -163,7 +163,7 @@ def test_the_outcome_names_what_was_not_tried(fleet: Fleet) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("upgraded_after", [3, 15, 28, 99])
 @pytest.mark.parametrize("is_good", [False, True])
-def test_a_rollout_of_level_4_ends_properly(
+def test_rollout_begun_at_feature_level_4_finishes_across_an_upgrade(
     worker: Worker, upgraded_after: int, is_good: bool
 ) -> None:
     """The level rises in the first step, in the second, after the write, or after the end."""
@@ -185,7 +185,9 @@ def test_a_rollout_of_level_4_ends_properly(
 
 
 @pytest.mark.parametrize("other", [{}, {"app/other": b"1"}])
-def test_applying_the_old_file_withdraws_the_candidate(fleet: Fleet, other: Any) -> None:
+def test_applying_the_stored_values_again_withdraws_the_active_rollout(
+    fleet: Fleet, other: Any
+) -> None:
     """The plan shows the way back from the candidate as a difference."""
     fleet.start("web-1")
     id_, keys = fleet.begin(), {"app/size": b"20", **other}
@@ -211,7 +213,7 @@ def test_applying_the_value_of_an_expiring_key_removes_its_deadline(
     assert fleet.call("GET", "/v1/kv/app/size")[1][0]["Flags"] == 7
 
 
-def test_workers_may_be_replaced_one_by_one(fleet: Fleet) -> None:
+def test_rollout_finishes_while_an_instance_restarts_its_workers_one_by_one(fleet: Fleet) -> None:
     """A web server recycles its workers."""
     fleet.start("web-1", "web-1")
     id_ = fleet.begin("1", "1")
@@ -222,7 +224,7 @@ def test_workers_may_be_replaced_one_by_one(fleet: Fleet) -> None:
     assert fleet.until(id_)["State"] == "done"
 
 
-def test_the_bake_time_starts_again_after_a_return_to_the_stored_values(fleet: Fleet) -> None:
+def test_bake_time_restarts_if_a_process_drops_the_trial_values(fleet: Fleet) -> None:
     """A process does this by itself when it has lost the cluster."""
     process = fleet.start("web-1")
     id_ = fleet.begin()
@@ -336,7 +338,9 @@ def test_schema_is_checked_again_before_the_final_write(fleet: Fleet) -> None:
     assert rollout["Reason"] == "the schema now refuses the result: app/size must be at least 4"
 
 
-def test_the_outcome_names_the_token_that_has_reported(guarded: Fleet, acl: Keeper) -> None:
+def test_withdrawn_rollout_names_the_token_that_reported_the_failure(
+    guarded: Fleet, acl: Keeper
+) -> None:
     """Every client that may read the prefix can stop a rollout."""
     token = acl.token('key_prefix "app/" { policy = "read" }')
     guarded.start("web-1", token=token["SecretID"], on_candidate=FAILING)
@@ -361,7 +365,7 @@ def test_a_restore_ends_all_rollouts(fleet: Fleet) -> None:
     ("failing", "how"),
     [(1, "unhealthy"), (2, "unhealthy"), (2, "rejects"), (2, "crashes"), (2, "stops")],
 )
-def test_a_written_change_is_reverted_if_a_tenth_fails(
+def test_written_change_is_reverted_if_a_tenth_of_the_instances_fail(
     fleet: Fleet, failing: int, how: str
 ) -> None:
     """A tenth of eleven is two. A clean stop is no failure, even if only a later leader looks."""
@@ -389,7 +393,7 @@ def test_a_written_change_is_reverted_if_a_tenth_fails(
     assert newest["Summary"] == f"rollout {id_} was withdrawn, and reverted change {written}"
 
 
-def test_a_leader_that_has_restarted_learns_of_earlier_goodbyes(fleet: Fleet) -> None:
+def test_restarted_leader_does_not_mistake_a_clean_instance_stop_for_a_crash(fleet: Fleet) -> None:
     """Or else a deployment would look like a crash, and a good change would be reverted."""
     process = fleet.start("web-1", "web-2", node=1)
     id_ = fleet.begin()
@@ -401,7 +405,7 @@ def test_a_leader_that_has_restarted_learns_of_earlier_goodbyes(fleet: Fleet) ->
     assert (fleet.until(id_)["State"], fleet.value()) == ("done", b"2")
 
 
-def test_a_revert_that_is_impossible_is_not_called_withdrawn(fleet: Fleet) -> None:
+def test_rollout_is_not_reported_as_withdrawn_if_its_revert_fails(fleet: Fleet) -> None:
     """Someone has purged the old value."""
     process = fleet.start("web-1")
     fleet.until(id_ := fleet.begin(), "confirming")
@@ -439,7 +443,7 @@ def test_a_key_with_very_many_folders_costs_little_memory(fleet: Fleet, deep: st
         tracemalloc.stop()
 
 
-def test_the_bad_candidate_of_another_rollout_reverts_nothing(fleet: Fleet) -> None:
+def test_failure_caused_by_a_later_rollout_does_not_revert_an_earlier_one(fleet: Fleet) -> None:
     """An instance is free for the next trial as soon as the keys are written."""
     process = fleet.start("web-1", prefixes=("app/", "other/"))
     fleet.until(good := fleet.begin(), "confirming")
@@ -449,7 +453,7 @@ def test_the_bad_candidate_of_another_rollout_reverts_nothing(fleet: Fleet) -> N
     assert (fleet.until(bad)["State"], fleet.until(good)["State"]) == ("withdrawn", "done")
 
 
-def test_a_rollout_can_begin_while_the_only_worker_is_replaced(fleet: Fleet) -> None:
+def test_rollout_can_begin_while_the_only_application_worker_restarts(fleet: Fleet) -> None:
     """The instance has not left, so its next worker tries the change."""
     fleet.stop(fleet.start("web-1", fields={"Worker": True}))
     id_ = fleet.begin()

@@ -82,7 +82,7 @@ def test_one_token_cannot_use_up_a_rollout_limit(
 
 
 @pytest.mark.parametrize("route", ["revert", "rollback"])
-def test_a_large_undo_needs_a_token_for_all_keys(
+def test_undoing_many_keys_requires_a_token_with_access_to_all_keys(
     guarded: Fleet, tokens: Tokens, monkeypatch: pytest.MonkeyPatch, route: str
 ) -> None:
     """All other writes would wait for it."""
@@ -180,7 +180,7 @@ def test_the_leader_neither_runs_a_check_nor_waits_for_it(
     assert guarded.value("blog/a") == b"1"
 
 
-def test_an_ordinary_last_check_does_not_wait_for_a_costly_check(
+def test_cheap_final_schema_check_does_not_wait_for_a_costly_one(
     guarded: Fleet, tokens: Tokens, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Meanwhile, the lock on the data directory keeps other processes from a costly check."""
@@ -199,7 +199,7 @@ def test_an_ordinary_last_check_does_not_wait_for_a_costly_check(
     assert guarded.value("app/a") == b"1"
 
 
-def test_too_many_processes_end_the_rollout_that_has_most(
+def test_exceeding_the_process_limit_ends_the_rollout_with_most_processes(
     guarded: Fleet, tokens: Tokens, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The leader does not write them into the log."""

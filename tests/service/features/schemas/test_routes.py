@@ -152,7 +152,7 @@ def test_invalid_request_binds_no_schema(worker: Any, monkeypatch: pytest.Monkey
     bind(worker, "a", at_most(1))
 
 
-def test_keys_rule_is_described_in_one_sentence(node: Any) -> None:
+def test_schema_constraints_of_a_key_are_described_in_one_sentence(node: Any) -> None:
     """The rule is one sentence for all limits of the key."""
     bind(node, "shop/prod/", SCHEMAS["shop/prod/"])
 
@@ -296,7 +296,7 @@ def test_broken_restored_schema_refuses_values_and_is_removable(
 
 
 @pytest.mark.parametrize(("old", "new"), [("ports/0", "ports"), ("ports", "ports/0")])
-def test_a_list_is_not_both_a_key_and_a_folder(node: Any, old: str, new: str) -> None:
+def test_array_cannot_be_stored_as_both_a_key_and_a_folder(node: Any, old: str, new: str) -> None:
     """A transaction can replace one form by the other, and an old conflict blocks no write."""
     bind(node, "a/", {"properties": {"ports": {"type": "array"}}})
     old, new = f"a/{old}", f"a/{new}"

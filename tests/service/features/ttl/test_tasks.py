@@ -12,7 +12,7 @@ from service.features.ttl import tasks
 from tests.support.state_node import STAMP_MS, Node
 
 
-def test_the_leader_waits_for_the_deadline_and_for_a_right_clock(
+def test_leader_expires_a_key_only_after_its_deadline_and_with_a_trusted_clock(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A step proposes nothing before the deadline, and nothing if the leader's clock differs."""

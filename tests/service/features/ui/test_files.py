@@ -57,7 +57,7 @@ def test_files_outside_the_ui_folder_are_not_served(worker: Any, folder: Path) -
         assert worker.call("GET", f"/ui/static/{name}").status == 404, name
 
 
-def test_a_proxy_may_change_the_host(worker: Any) -> None:
+def test_same_origin_request_is_accepted_if_a_proxy_rewrites_the_host(worker: Any) -> None:
     """The browser itself says whether a page belongs to the site that it sends a request to."""
     for site, status in (("same-origin", 200), ("same-site", 403), ("cross-site", 403)):
         headers = {"Origin": "https://proxy.example", "Sec_Fetch_Site": site}

@@ -136,7 +136,7 @@ def test_one_slow_request_changes_no_percentile() -> None:
     assert requests.durations == expected
 
 
-def test_only_requests_of_clients_are_traffic(worker: Any) -> None:
+def test_traffic_charts_omit_health_checks_blocking_queries_and_the_ui(worker: Any) -> None:
     """Health checks, blocking queries and the UI itself don't appear in the charts."""
     worker.put("a")
     for path in ("/v1/kv/a", "/v1/kv/%61", "/v1/kv/a?index=1", "/readyz", "/v1/ui/tree", "/ui/"):

@@ -44,7 +44,7 @@ def test_all_votes_but_only_some_heartbeats_are_recorded(
     assert server.driver.tap is None
 
 
-def test_the_log_accepts_any_cursor() -> None:
+def test_raft_event_log_accepts_out_of_range_cursors() -> None:
     """A slow reader gets the newest events, and a new reader gets none."""
     log = EventLog()
     for term in range(raft_events.EVENTS_KEPT + 5):
@@ -80,14 +80,14 @@ def test_survey_merges_messages_and_traffic_without_duplicates(
     assert list(response.histograms.values()) == [Traffic(reads={7: 2})] * (STEPS_KEPT + 1)
 
 
-def test_a_response_of_version_1_is_understood() -> None:
+def test_survey_response_from_a_version_1_node_is_decoded() -> None:
     """Version 1.0 sends sums instead of histograms, and no journal."""
     sent = {"id": "A", "vitals": Vitals(0, 0, "1", "http://a", 0), "cursor": 1, "events": []}
     body = msgspec.json.encode(sent | {"traffic": {7: [1, 0.1, 0, 0.0]}})
     assert msgspec.json.decode(body, type=survey.Response).histograms == {}
 
 
-def test_journals_tell_of_an_outage_once() -> None:
+def test_outage_seen_by_two_nodes_is_listed_once() -> None:
     """A short election is no outage. A change that two nodes have noticed appears once."""
     a, b = Journal("a", 0), Journal("b", 1)
     well = ClusterView("b", 1, frozenset("abc"))
