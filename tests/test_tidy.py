@@ -284,7 +284,7 @@ def test_every_linter_suppression_has_a_reason() -> None:
 
 
 @pytest.mark.parametrize(("project", "folder"), DISTRIBUTIONS.items())
-def test_package_lists_are_complete(project: str, folder: str) -> None:
+def test_each_pyproject_lists_exactly_the_packages_in_its_folder(project: str, folder: str) -> None:
     """Each distribution lists exactly the packages of its folder, so that a file is in one of them
     and in no other; it is marked as typed.
     """

@@ -84,7 +84,9 @@ def test_later_stages_still_run_after_a_failed_one(  # noqa: PLR0917  # paramete
 
 
 @pytest.mark.parametrize(("unreleased", "expected"), [("", "older"), ("* A change.\n", "newer")])
-def test_no_release_is_upgraded_to_itself(unreleased: str, expected: str) -> None:
+def test_the_upgrade_test_starts_from_a_release_older_than_the_current_code(
+    unreleased: str, expected: str
+) -> None:
     """The upgrade begins at the newest release only if something has changed since."""
     releases = "## 2\n\nCommit `newer`.\n\n* Two.\n\n## 1\n\nCommit `older`.\n\n* One.\n"
     assert previous_release(f"## Unreleased\n\n{unreleased}\n{releases}") == expected

@@ -62,7 +62,7 @@ def test_a_benchmark_write_has_the_same_headers_as_the_python_client() -> None:
     assert ({key.version for key in keys}, len(set(keys))) == ({7}, 100)
 
 
-def test_every_key_is_filled_and_scanned_once() -> None:
+def test_fill_and_scan_requests_cover_every_key_exactly_once() -> None:
     """A scan returns to a key only after all others, so a smaller cache can't keep it."""
     dialect = dialects.Consul()
     filled = re.findall(rb'"Key":"(.*?)"', b"".join(dialect.fill(NAMES)))
@@ -89,7 +89,7 @@ def test_systems_are_measured_in_turn_and_a_failure_spoils_only_one_result() -> 
     assert (result.ratios("a"), result.void) == ([2, 3], {"b": "3 requests failed"})
 
 
-def test_the_report_has_one_line_for_each_row(tmp_path: Path) -> None:
+def test_the_report_has_one_line_for_each_benchmark(tmp_path: Path) -> None:
     """Above 1, kvorum is faster, both for a rate and for a time."""
     samples = {"kvorum": [sample(2000)], "Consul": [sample(1000)], "etcd": []}
     results = {
@@ -104,7 +104,7 @@ def test_the_report_has_one_line_for_each_row(tmp_path: Path) -> None:
     assert json.loads((tmp_path / report.RAW).read_text())["samples"]["real64"]["etcd"] == "broken"
 
 
-def test_only_a_full_comparison_first_fills_history_and_idempotency_table(tmp_path: Path) -> None:
+def test_only_a_full_comparison_prefills_the_cluster_by_default(tmp_path: Path) -> None:
     """``--quick`` and a checkout start fast."""
     (tmp_path / ".venv/bin").mkdir(parents=True)
     (tmp_path / ".venv/bin/kvorum").touch()

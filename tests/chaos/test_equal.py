@@ -10,7 +10,7 @@ from tests.tools.chaos.workloads.equal import Equal
 
 
 @pytest.mark.parametrize(("digest", "violations"), [("a", 0), ("b", 1)])
-def test_a_node_without_a_digest_neither_causes_nor_hides_a_violation(
+def test_the_state_comparison_ignores_a_node_that_returns_no_digest(
     digest: str, violations: int
 ) -> None:
     """A node that is cut off neither causes a violation nor hides one."""

@@ -27,7 +27,9 @@ def test_a_key_that_expires_early_is_a_violation(
 @pytest.mark.parametrize(
     ("second", "etag", "violations"), [(2, '"7"', 0), (2, '"8"', 1), (4, '"8"', 0)]
 )
-def test_a_renewal_in_time_keeps_the_key(second: float, etag: str, violations: int) -> None:
+def test_recreating_a_key_despite_a_timely_ttl_renewal_is_a_violation(
+    second: float, etag: str, violations: int
+) -> None:
     """Only a late renewal may create the key again."""
     run, step = Run({}, 0), Step("client", "PUT", second, second + 0.1)
     assert Expiry(run).judge_write(LEASE._replace(deadline=second + 3, etag=etag, step=step), LEASE)
@@ -35,7 +37,7 @@ def test_a_renewal_in_time_keeps_the_key(second: float, etag: str, violations: i
 
 
 @pytest.mark.parametrize(("fault", "violations"), [("kill", 1), ("clock", 0)])
-def test_a_wrong_deadline_is_a_violation_unless_a_clock_was_wrong(
+def test_a_wrong_ttl_deadline_is_a_violation_except_during_a_clock_fault(
     fault: str, violations: int
 ) -> None:
     """A wrong deadline is never relied on, and is a violation while the clocks are right."""

@@ -75,7 +75,9 @@ def test_linearizable_results_pass(name: str) -> None:
 
 
 @pytest.mark.parametrize(("sentence", "operations"), WRONG)
-def test_wrong_results_are_explained(sentence: str, operations: list[Operation]) -> None:
+def test_the_checker_explains_each_kind_of_non_linearizable_result(
+    sentence: str, operations: list[Operation]
+) -> None:
     """Each kind of wrong result has its own sentence, and a short proof."""
     with pytest.raises(NotLinearizable, match=sentence) as caught:
         check([write(1, 1, a="x"), *operations])

@@ -23,7 +23,7 @@ REVERTED = DONE | {"State": "withdrawn"}
     ("number", "twin", "problem"),
     [(7, 7, ""), (7, 5, "half of a change"), (-7, -7, "invalid"), (4, 4, "not newer")],
 )
-def test_partial_invalid_or_older_settings_are_violations(
+def test_a_callback_with_partial_invalid_or_outdated_settings_is_a_violation(
     number: int, twin: int, problem: str
 ) -> None:
     """A callback is compared with the last one of the same instance."""
@@ -70,7 +70,7 @@ def test_writes_that_contradict_the_outcome_of_a_rollout_are_violations(
         (TRIED, Kind.ABORTED, {"a", "b"}, "not chosen"),
     ],
 )
-def test_a_wrong_outcome_of_a_good_or_bad_rollout_is_a_violation(
+def test_the_checker_reports_a_rollout_that_ends_with_the_wrong_outcome(
     rollout: Rollout, kind: Kind, seen_by: set[str], problem: str
 ) -> None:
     """A bad change stops at the chosen instance, and a written one was tried."""

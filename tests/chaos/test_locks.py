@@ -49,7 +49,7 @@ def test_an_acquisition_that_conflicts_with_the_previous_holder_is_a_violation(
 @pytest.mark.parametrize(
     ("token", "second", "violations"), [(8, 2, 0), (8, 1, 1), (7, 2, 1), (6, 2, 1)]
 )
-def test_lock_holders_must_not_overlap_and_need_rising_tokens(
+def test_overlapping_lock_holders_or_non_rising_fencing_tokens_are_violations(
     token: int, second: float, violations: int
 ) -> None:
     """A holder needs a larger token than the one before it, and must not overlap it."""

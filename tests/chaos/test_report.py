@@ -63,7 +63,7 @@ def test_a_violation_is_shown_at_the_top_of_the_report() -> None:
     assert 'href="#violation-1"' in after
 
 
-def test_texts_are_escaped() -> None:
+def test_the_report_escapes_html_in_all_recorded_texts() -> None:
     """No text of a record becomes markup."""
     text = '"><script>'
     record = Record(1, [text], text, text, text, text, text, text, 5)

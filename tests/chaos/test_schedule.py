@@ -20,7 +20,7 @@ def plan(seed: int, nodes: int = 3) -> list[list[Planned]]:
     return list(islice(episodes(seed, list(KINDS.values()), nodes), 500))
 
 
-def test_a_seed_repeats_its_schedule() -> None:
+def test_the_same_seed_gives_the_same_fault_schedule() -> None:
     """Another seed gives another one."""
     assert plan(1) == plan(1) != plan(2)
 
@@ -55,6 +55,6 @@ def test_each_planted_bug_still_applies_to_the_source(bug: Bug) -> None:
     assert set(bug.faults.split(",")) <= KINDS.keys()
 
 
-def test_each_promise_has_a_planted_bug() -> None:
+def test_each_checked_guarantee_has_a_planted_bug_that_violates_it() -> None:
     """So each check has shown that it can fail."""
     assert {bug.promise for bug in BUGS} == set(Promise)

@@ -75,7 +75,9 @@ def test_a_listing_is_decoded_as_it_arrives(node: Any) -> None:
         (500, "", "unknown"),
     ],
 )
-def test_a_refused_write_tells_its_outcome(node: Any, status: int, told: str, outcome: str) -> None:
+def test_the_error_of_a_failed_write_says_if_its_outcome_is_rejected_or_unknown(
+    node: Any, status: int, told: str, outcome: str
+) -> None:
     """The header decides; without it 4xx did not happen and a server's failure is unknown."""
     node.fail(status, "No cluster leader", told)
     with Client() as client, pytest.raises(ClientError, match="No cluster leader") as caught:
@@ -83,7 +85,7 @@ def test_a_refused_write_tells_its_outcome(node: Any, status: int, told: str, ou
     assert (caught.value.outcome, caught.value.status) == (outcome, status)
 
 
-def test_a_lost_connection_makes_a_write_unknown(node: Any) -> None:
+def test_a_write_has_an_unknown_outcome_if_the_connection_is_lost(node: Any) -> None:
     """The write may have happened; it is not sent again. A read had no effect."""
     node.fail(0)
     with Client() as client:
@@ -96,7 +98,7 @@ def test_a_lost_connection_makes_a_write_unknown(node: Any) -> None:
         assert caught.value.outcome == "rejected"
 
 
-def test_a_silent_node_makes_a_write_unknown() -> None:
+def test_a_write_has_an_unknown_outcome_if_the_node_never_responds() -> None:
     """A node that accepts and never answers: the write times out with an unknown outcome."""
     with (
         socket.create_server(("127.0.0.1", 0)) as silent,
@@ -187,7 +189,7 @@ def test_the_local_node_is_the_default() -> None:
 @pytest.mark.parametrize(
     "address", ["ftp://h", "h:99999", "h:x", "http://h:1/path", "unix:///run/x", "h h"]
 )
-def test_bad_addresses_are_named(address: str) -> None:
+def test_the_error_for_an_invalid_address_quotes_the_address(address: str) -> None:
     """The message holds the address that was given."""
     with pytest.raises(AddressInvalid, match=r"the address .* ") as caught:
         base_url(address)
@@ -221,7 +223,7 @@ def test_writes_send_their_idempotency_key(node: Any) -> None:
     assert sent == [("one", None), ("two", "42"), ("three", None), (sent[3][0] or "a key", None)]
 
 
-def test_the_index_of_the_last_write_is_kept(node: Any) -> None:
+def test_the_client_remembers_the_highest_index_of_all_responses(node: Any) -> None:
     """The client knows the newest index that an answer has told; one without an index, as a
     Consul's, changes nothing.
     """
@@ -235,7 +237,7 @@ def test_the_index_of_the_last_write_is_kept(node: Any) -> None:
 
 
 @pytest.mark.parametrize("key", ["plain", "a//b"])
-def test_a_redirect_means_rejected(node: Any, key: str) -> None:
+def test_a_redirected_write_is_reported_as_rejected_and_not_retryable(node: Any, key: str) -> None:
     """A redirected write had no effect, and another attempt would not help."""
     node.fail(301)
     with Client() as client:
@@ -253,7 +255,7 @@ def test_a_read_in_a_transaction_has_no_unknown_outcome(node: Any) -> None:
     assert (caught.value.outcome, node.requests) == ("rejected", [("PUT", "/v1/txn?stale")])
 
 
-def test_a_forbidden_key_is_not_a_missing_key(node: Any) -> None:
+def test_a_forbidden_key_is_not_reported_as_missing(node: Any) -> None:
     """The client raises an error if access control removes the key from a transaction's result."""
     node.fail(200, '{"Results":[],"Errors":null}')
     with Client() as client, pytest.raises(ClientError, match="Permission denied"):

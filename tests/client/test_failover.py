@@ -62,7 +62,9 @@ def test_idempotency_keys_rise_with_the_time(monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.parametrize(("livez", "repeats"), [((200, "ok"), True), ((404, ""), False)])
-def test_write_is_never_retried_at_consul(node: Any, other: Any, livez: Any, repeats: bool) -> None:
+def test_a_write_to_a_consul_server_is_never_retried(
+    node: Any, other: Any, livez: Any, repeats: bool
+) -> None:
     """Consul would ignore the idempotency key."""
     node.fail(0)
     other.ready = livez
@@ -75,7 +77,9 @@ def test_write_is_never_retried_at_consul(node: Any, other: Any, livez: Any, rep
 
 
 @pytest.mark.parametrize("status", [403, 500])
-def test_a_later_refusal_leaves_the_outcome_unknown(node: Any, other: Any, status: int) -> None:
+def test_an_unknown_write_outcome_stays_unknown_if_the_retry_is_rejected(
+    node: Any, other: Any, status: int
+) -> None:
     """The first attempt may still have taken effect."""
     node.fail(500, "lost", "unknown")
     other.fail(status, "refused", "rejected")
@@ -85,7 +89,9 @@ def test_a_later_refusal_leaves_the_outcome_unknown(node: Any, other: Any, statu
     assert all(text in str(caught.value) for text in ("lost", "refused", "unknown"))
 
 
-def test_a_write_without_a_key_is_repeated_only_if_rejected(node: Any, other: Any) -> None:
+def test_a_write_without_an_idempotency_key_is_retried_only_if_rejected(
+    node: Any, other: Any
+) -> None:
     """An archive is never sent twice, because a part of it was already read."""
     with Client([node.address, other.address]) as client:
         node.fail(503, "lost", "unknown")
@@ -111,7 +117,7 @@ def test_only_temporary_errors_are_retried(node: Any, text: str, attempts: int) 
     assert len(node.requests) == attempts
 
 
-def test_without_any_node_the_error_names_all(dead: str) -> None:
+def test_the_error_lists_every_address_if_no_node_is_reachable(dead: str) -> None:
     """The client does not wait for a node to start."""
     with (
         Client([dead, "127.0.0.1:1"], retry_seconds=1e6) as client,
@@ -160,7 +166,9 @@ def test_forked_child_opens_its_own_connection(node: Any) -> None:
     assert node.ports[0] == node.ports[2] != node.ports[1]
 
 
-def test_a_frozen_node_is_left_early(other: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_client_fails_over_from_a_frozen_node_before_the_request_timeout(
+    other: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It accepts the connection, but the client does not wait for its usual time limit."""
     monkeypatch.setattr(connection, "FAILOVER_SECONDS", 0.05)
     other.store("k", b"v")

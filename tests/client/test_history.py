@@ -45,7 +45,9 @@ def part(index: int, key: str, **more: bool) -> bytes:
     return b"event: change\ndata: %b\n\n" % json.dumps(row).encode()
 
 
-def test_a_watch_resumes_within_a_change(node: Any, other: Any) -> None:
+def test_a_watch_cut_off_in_mid_change_delivers_that_change_once_and_whole(
+    node: Any, other: Any
+) -> None:
     """The next node sends the broken change again, and the caller sees it once and whole."""
     broken = part(6, "a") + beat(8) + part(9, "b", More=True) + part(9, "c")[:-1]
     node.streams = [(beat(5) + broken, False)]
@@ -83,7 +85,9 @@ def test_watch_raises_if_resuming_is_refused(
             next(events)
 
 
-def test_close_wakes_the_reader(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closing_a_watch_unblocks_the_thread_that_reads_it(
+    node: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Another thread ends a watch that would otherwise wait for ever."""
     monkeypatch.setattr(watch, "SILENCE_SECONDS", 1e6)
     node.streams = [(beat(5), True)]
@@ -99,7 +103,9 @@ def test_close_wakes_the_reader(node: Any, monkeypatch: pytest.MonkeyPatch) -> N
 @pytest.mark.parametrize(
     "line", ["kv get k --at 5", "kv get none --at 5", "kv list --at 5", "log", "watch", "revert 5"]
 )
-def test_past_read_fails_on_a_server_without_history(node: Any, kvorum: Any, line: str) -> None:
+def test_reading_an_old_revision_fails_on_a_server_without_history(
+    node: Any, kvorum: Any, line: str
+) -> None:
     """The current value never passes for an old one."""
     node.store("k", b"now")
     ran = kvorum(*line.split())
@@ -158,7 +164,9 @@ def test_invalid_time_error_shows_examples(moment: Any) -> None:
 
 
 @pytest.mark.parametrize("detail", [display.NAMES, display.BRIEF, display.FULL])
-def test_no_text_controls_the_terminal(detail: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_control_characters_in_a_change_never_reach_the_terminal(
+    detail: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """No field can send an escape sequence, or begin a line."""
     monkeypatch.setenv("NO_COLOR", "1")
     evil = "\x1b[2J\r\x9b\u202e\nforged"

@@ -18,7 +18,7 @@ README = Path(__file__).parents[2] / "client" / "README.md"
 WITHOUT = "import sys; sys.modules[{!r}] = None; from kvorum.__main__ import main; main()"
 
 
-def test_the_example_does_what_it_says(node: Any) -> None:
+def test_the_readme_example_prints_what_its_comments_say(node: Any) -> None:
     """The example of the client's README prints what its comments say."""
     text = README.read_text(encoding="utf-8")
     example = text.partition("```python\n")[2].partition("```")[0]
@@ -43,7 +43,9 @@ def test_public_names_exist_and_are_documented() -> None:
     [("click", ["version"]), ("yaml", ["kv", "get", "k"]), ("msgspec", ["snapshot", "--help"])],
 )
 @pytest.mark.slow
-def test_a_missing_package_is_named(missing: str, arguments: list[str]) -> None:
+def test_the_cli_says_what_to_install_if_a_dependency_is_missing(
+    missing: str, arguments: list[str]
+) -> None:
     """Without a package of the extra ``cli``, the command says what to install, without a
     traceback.
     """
@@ -59,7 +61,7 @@ def test_a_missing_package_is_named(missing: str, arguments: list[str]) -> None:
     assert "pip install 'kvorum[cli]'" in line
 
 
-def test_every_package_of_the_extra_is_known() -> None:
+def test_the_missing_dependency_check_covers_every_package_of_the_cli_extra() -> None:
     """The command recognizes each package that the extra ``cli`` installs."""
     project = tomllib.loads(README.with_name("pyproject.toml").read_text(encoding="utf-8"))
     extra = project["project"]["optional-dependencies"]["cli"]

@@ -24,7 +24,9 @@ def test_watch_ends_if_the_cluster_was_replaced() -> None:
                     next(one.events())
 
 
-def test_requests_with_an_index_name_its_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_requests_that_refer_to_an_index_send_the_cluster_id(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Reads and dry runs accept any cluster, so that a client can begin again."""
     with TrialNode() as node, Client(node.url) as client:
         client.call("GET", "/v1/settings")

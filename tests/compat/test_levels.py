@@ -126,7 +126,7 @@ def test_released_feature_levels_never_change(path: Path) -> None:
     assert listing(int(path.stem.removeprefix("level-"))) == path.read_text(encoding="utf-8"), HELP
 
 
-def test_everything_that_a_level_names_exists() -> None:
+def test_feature_levels_list_only_existing_commands_fields_and_tables() -> None:
     """What the levels name is there, at a later level than the first that this version knows."""
     commands = _named([Command, *get_args(Result)])
     fields = {

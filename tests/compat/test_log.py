@@ -14,7 +14,9 @@ RECORDED = [listing.with_suffix(".log") for listing in RELEASED]
 
 
 @pytest.mark.parametrize("path", RECORDED, ids=lambda path: path.stem)
-def test_recorded_log_gives_the_digests_of_its_release(path: Path, tmp_path: Path) -> None:
+def test_replaying_the_log_of_a_release_gives_its_recorded_state_digests(
+    path: Path, tmp_path: Path
+) -> None:
     """After each batch of a recorded log the state has the digest that the recording version had.
 
     Otherwise nodes of both versions would hold different states during a rolling upgrade. What is

@@ -69,7 +69,9 @@ def machine(tmp_path: Path) -> Machine:
 
 
 @pytest.mark.parametrize("typed", [b"", b"\n", b"n\n"])
-def test_nothing_changes_without_consent(machine: Machine, typed: bytes) -> None:
+def test_the_script_installs_and_builds_nothing_without_consent(
+    machine: Machine, typed: bytes
+) -> None:
     """The script says what it needs, and installs and builds nothing."""
     done = machine.run("python", typed=typed)
     assert done.returncode == 1
@@ -81,7 +83,7 @@ def test_nothing_changes_without_consent(machine: Machine, typed: bytes) -> None
 
 
 @pytest.mark.parametrize(("options", "typed"), [(["--yes"], b""), ([], b"y\n")])
-def test_locally_built_image_gets_its_own_name(
+def test_a_local_base_image_is_built_once_and_named_in_the_env_file(
     machine: Machine, options: list[str], typed: bytes
 ) -> None:
     """Only the wanted image is built, and only once. Compose finds its name in .env."""
@@ -96,7 +98,7 @@ def test_locally_built_image_gets_its_own_name(
     ]
 
 
-def test_a_user_who_cannot_build_is_not_asked(machine: Machine) -> None:
+def test_the_script_fails_before_prompting_if_the_user_is_not_root(machine: Machine) -> None:
     """The script checks what it needs before its question."""
     (machine.top / "ordinary-user").touch()
     done = machine.run("python", typed=b"y\n")
@@ -113,7 +115,9 @@ def test_official_images_are_used_if_a_registry_answers(machine: Machine) -> Non
     assert not machine.env_file.exists()
 
 
-def test_a_chosen_image_is_not_replaced(machine: Machine) -> None:
+def test_the_script_builds_no_substitute_for_a_missing_user_configured_image(
+    machine: Machine,
+) -> None:
     """The script never builds an image in place of one that the user has named."""
     machine.env_file.write_text("BASE_IMAGE=company/python\n")
     done = machine.run("--yes")
@@ -122,7 +126,7 @@ def test_a_chosen_image_is_not_replaced(machine: Machine) -> None:
     assert machine.images() == []
 
 
-def test_unknown_names_are_refused(machine: Machine) -> None:
+def test_an_unknown_image_argument_is_a_usage_error(machine: Machine) -> None:
     """An unknown name is a usage error."""
     done = machine.run("ruby")
     assert done.returncode == 2

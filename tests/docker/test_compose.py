@@ -91,7 +91,7 @@ def test_containers_are_confined(cluster: Cluster) -> None:
         run(["docker", "exec", node.container, "touch", "/data/written", "/tmp/written"])
 
 
-def test_the_image_lists_its_contents(cluster: Cluster) -> None:
+def test_the_image_contains_a_list_of_its_installed_packages(cluster: Cluster) -> None:
     """The list names kvorum's own packages, their dependencies and Debian's packages."""
     container = next(iter(cluster.nodes.values())).container
     listing = run(["docker", "exec", container, "cat", "/opt/kvorum/contents.cdx.json"])
@@ -128,7 +128,7 @@ def test_a_node_that_has_never_joined_is_unhealthy() -> None:
 
 
 @with_one_compose
-def test_the_port_for_nodes_refuses_strangers(cluster: Cluster) -> None:
+def test_the_peer_port_refuses_clients_that_are_not_cluster_members(cluster: Cluster) -> None:
     """Each route of each node refuses six kinds of strangers before it reads a body.
 
     Compose does not publish this port. So the check runs in a further container, which has the

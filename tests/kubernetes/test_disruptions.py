@@ -103,7 +103,9 @@ def test_no_write_fails_while_machines_are_drained(release: Release, writer: Wri
 
 @full_form
 @needs_tool
-def test_nothing_else_stops_while_a_pod_is_down(release: Release, writer: Writer) -> None:
+def test_evictions_and_upgrades_are_refused_while_a_pod_is_down(
+    release: Release, writer: Writer
+) -> None:
     """The budget refuses a second eviction, and the Job refuses an upgrade."""
     places = machines(release)
     with writer.without_failures():

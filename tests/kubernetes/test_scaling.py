@@ -35,7 +35,7 @@ def test_wiped_first_pod_forms_no_second_cluster(release: Release, writer: Write
 
 @full_form
 @pytest.mark.usefixtures("writer")
-def test_a_failed_job_shrinks_nothing(release: Release) -> None:
+def test_scaling_down_removes_no_pod_if_the_prepare_job_fails(release: Release) -> None:
     """The Job has a token that the cluster does not know."""
     before = release.containers()
     release.kubectl(f"create secret generic wrong --from-literal token={uuid.uuid4()}")
@@ -47,7 +47,7 @@ def test_a_failed_job_shrinks_nothing(release: Release) -> None:
 
 
 @full_form
-def test_a_rollback_shrinks_safely(release: Release, writer: Writer) -> None:
+def test_helm_rollback_to_a_single_replica_fails_no_write(release: Release, writer: Writer) -> None:
     """The first revision had a single node."""
     with writer.without_failures():
         release.run("helm", "rollback", "kvorum", "1", "--wait")

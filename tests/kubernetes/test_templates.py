@@ -90,7 +90,7 @@ def test_null_removes_a_setting() -> None:
     assert render("settings.workers=null") == render()
 
 
-def test_all_variables_are_settings() -> None:
+def test_server_variables_in_the_pod_template_are_documented_settings() -> None:
     """An unknown variable would stop each node."""
     page = (TOP / "docs/settings.md").read_text()
     variables = pod_of(render(*EVERYTHING))["containers"][0]["env"]
@@ -133,7 +133,7 @@ def test_https_only_leaves_no_use_of_plain_http() -> None:
         assert [one["key"] for one in pod["volumes"][0]["secret"]["items"]] == ["ca.crt"]
 
 
-def test_the_network_policy_admits_jobs_to_the_api_but_not_among_the_peers() -> None:
+def test_the_network_policy_lets_jobs_reach_the_api_port_but_not_the_peer_port() -> None:
     """An empty list of sources would admit everybody."""
     objects = render("networkPolicy.enabled=true,networkPolicy.clients=null")
     peers, api = objects["NetworkPolicy/kvorum"]["spec"]["ingress"]
@@ -157,7 +157,7 @@ def test_cert_manager_certificate_has_valid_fields() -> None:
     assert "authority" not in json.dumps(objects)
 
 
-def test_monitoring_ships_its_files_and_scrapes_each_pod_once() -> None:
+def test_the_chart_includes_monitoring_files_and_scrapes_each_pod_once() -> None:
     """The files arrive unchanged, and Prometheus scrapes each pod once, also if it is unready."""
     objects = render(*EVERYTHING)
     rules, monitor = objects["PrometheusRule/kvorum"], objects["ServiceMonitor/kvorum"]

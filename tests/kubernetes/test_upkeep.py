@@ -85,7 +85,9 @@ def test_cron_job_renews_the_certificate_without_restarts(
     assert release.containers() == before
 
 
-def test_replacing_the_authority_keeps_the_data(release: Release, writer: Writer) -> None:
+def test_replacing_the_certificate_authority_keeps_the_data(
+    release: Release, writer: Writer
+) -> None:
     """The commands of the README work, and the data stay."""
     before = release.secret("kvorum-tls")["ca.crt"]
     release.follow("Replace the authority")

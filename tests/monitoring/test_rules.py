@@ -213,7 +213,7 @@ def test_each_rule_fires_in_some_case() -> None:
     assert fired == {rule["alert"] for rule in rules()}
 
 
-def test_each_alert_links_to_its_symptom() -> None:
+def test_each_alert_links_to_an_existing_runbook_section() -> None:
     """The operations guide has the section, and the list of alerts has the same link."""
     listed = (DOCS / "monitoring.md").read_text()
     for rule in rules():
@@ -224,7 +224,7 @@ def test_each_alert_links_to_its_symptom() -> None:
         assert f"[`{rule['alert']}`]({url.removeprefix('docs/')})" in listed
 
 
-def test_all_metrics_exist() -> None:
+def test_alerts_and_dashboards_query_only_existing_metrics() -> None:
     """An alert on a metric that does not exist would never fire."""
     queries = [*(rule["expr"] for rule in rules()), *dashboard_queries("a")]
     named = re.findall(r"kvorum_(\w+)", " ".join(queries))

@@ -9,7 +9,7 @@ from service.errors import StateUnreadable
 from service.store.reader import Totals
 
 
-def test_slow_size_count_is_cached_longer() -> None:
+def test_size_metrics_are_cached_in_proportion_to_their_computation_time() -> None:
     """Requests during a count, and for a hundred times its duration, start no other count."""
     now, counts = [0.0], []
 
@@ -26,7 +26,7 @@ def test_slow_size_count_is_cached_longer() -> None:
     assert sizes.numbers()["keys"] == 2
 
 
-def test_an_unreadable_state_has_no_sizes() -> None:
+def test_size_metrics_are_omitted_if_the_state_is_unreadable() -> None:
     """The other metrics are needed most at such a time."""
 
     def totals() -> Totals:

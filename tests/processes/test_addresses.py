@@ -66,7 +66,7 @@ def test_discover_setting_forms_and_joins_a_cluster(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_missing_nodes_are_named(shared: Cluster) -> None:
+def test_log_readyz_metrics_and_cli_name_the_missing_nodes(shared: Cluster) -> None:
     """The log, ``/readyz``, the metrics and the command line say which nodes are missing."""
     leader, (first, second) = shared.leader(), shared.followers()
     names = {family.name for family in text_string_to_metric_families(metrics(leader))}

@@ -138,7 +138,9 @@ def test_write_after_the_plan_makes_apply_fail(
     assert values(client, "race/") == {"b": b"2"}
 
 
-def test_a_schema_refuses_or_warns(client: Client, kvorum: Run, apply: Run) -> None:
+def test_apply_prints_schema_violations_as_errors_or_warnings(
+    client: Client, kvorum: Run, apply: Run
+) -> None:
     """Each violation has its own line. The log names the folder of the schema."""
     number = {"type": "integer", "maximum": 32}
     schema = {"type": "object", "properties": {"a": number, "b": number}}
@@ -163,7 +165,7 @@ def test_a_repeated_apply_takes_effect_once(client: Client) -> None:
     assert values(client, "once/") == {"a": b"2"}
 
 
-def test_unchanged_apply_reports_a_pending_rollout_or_deadline(
+def test_apply_of_equal_values_still_reports_a_pending_rollout_or_ttl(
     client: Client, apply: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A deadline and a candidate are differences. A repeated job gets the outcome of the first."""

@@ -114,7 +114,7 @@ def test_scheduled_backup_restores_into_a_new_cluster(
         assert "404 Not Found" in kvorum(aws, "snapshot", "inspect", f"{place}/none", code=1)
 
 
-def test_every_node_knows_of_failures_and_of_the_last_backup(tmp_path: Path) -> None:
+def test_every_node_reports_backup_failures_and_the_last_successful_backup(tmp_path: Path) -> None:
     """A failure is shown and retried. The record survives the loss of the leader."""
     place = tmp_path / "unmounted" / "backups"
     with running(tmp_path, settings={"KVORUM_BACKUP_TO": str(place)}) as cluster:

@@ -36,7 +36,7 @@ def check(node: Node) -> tuple[int, dict[str, Any]]:
     return done.returncode, json.loads(done.stdout)
 
 
-def test_a_new_cluster_rises_to_its_feature_level(shared: Cluster) -> None:
+def test_a_new_cluster_reaches_the_highest_feature_level_automatically(shared: Cluster) -> None:
     """Without being asked, nodes of one version bring their state to the highest level they know;
     it is the same state at all of them.
     """

@@ -45,7 +45,7 @@ def holder(client: Client, key: str = KEY) -> str:
     return client.call("GET", f"/v1/kv/{key}")[0].get("Session", "")
 
 
-def test_threads_take_turns_with_rising_tokens(client: Client) -> None:
+def test_threads_hold_a_lock_one_at_a_time_with_rising_fencing_tokens(client: Client) -> None:
     """A release causes no lock delay, and leaves no session."""
     before, tokens, inside = client.call("GET", "/v1/session/list"), [], threading.Lock()
 
@@ -168,7 +168,7 @@ def test_lock_survives_lost_responses_and_failover(
     assert not holder(client)
 
 
-def test_a_child_leaves_the_lock_to_its_parent(client: Client) -> None:
+def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(client: Client) -> None:
     """The child of a fork sees the lock as lost, and leaves the block without a release."""
     program = f"""if True:
         import os, kvorum

@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 
 
 @pytest.mark.smoke
-def test_any_node_takes_any_request(shared: Cluster) -> None:
+def test_a_write_at_one_node_is_readable_at_once_at_every_other_node(shared: Cluster) -> None:
     """What is put at one node is read at once at every other, by default and consistent reads."""
     for number, node in enumerate(shared.nodes):
         assert node.put(f"from/{node.name}", b"value %d" % number).text == "true"
@@ -90,7 +90,9 @@ def test_acknowledged_writes_survive_the_kill_of_everything(shared: Cluster) -> 
 
 
 @pytest.mark.smoke
-def test_stop_answers_waiting_queries_and_hands_over(shared: Cluster) -> None:
+def test_a_stopping_leader_answers_blocking_queries_and_transfers_leadership(
+    shared: Cluster,
+) -> None:
     """SIGTERM at the leader: a blocking query is answered, the exit code is 0, and the others have
     a leader of a later term.
     """

@@ -152,7 +152,9 @@ def check_everything(cluster: Cluster) -> None:
     assert wait_until(verdict, "a verdict") == "equal"
 
 
-def test_a_node_keeps_the_writes_that_the_others_have_lost(tmp_path: Path) -> None:
+def test_a_node_with_writes_that_the_cluster_lost_keeps_them_and_stops_serving(
+    tmp_path: Path,
+) -> None:
     """Two nodes continue without writes, because one has an older copy and the other had stopped.
     The third node then serves nothing and says why, also after a restart. Its data can be read.
     """
@@ -190,7 +192,7 @@ def test_a_node_keeps_the_writes_that_the_others_have_lost(tmp_path: Path) -> No
         cluster.kill_all()
 
 
-def test_a_lone_node_builds_its_state_anew_and_refuses_a_damaged_log(tmp_path: Path) -> None:
+def test_a_single_node_rebuilds_a_damaged_state_but_exits_on_a_damaged_log(tmp_path: Path) -> None:
     """A whole log is enough to repair the state. For the log, a cluster of one has nobody to ask:
     exit code 3, and the damaged log stays where it is.
     """
@@ -288,7 +290,9 @@ def test_a_damaged_log_is_repaired_from_the_peers(
         node.store("its vote counts", b"again")
 
 
-def test_an_older_copy_of_the_whole_directory_is_repaired(cluster: Cluster) -> None:
+def test_a_node_started_from_an_old_data_directory_is_repaired_by_its_peers(
+    cluster: Cluster,
+) -> None:
     """The files of such a copy agree with each other, so only the peers can reveal the loss."""
     node, copy = cluster.followers()[0], cluster.directory / "copy"
     old = node.status()["node"]["id"]

@@ -112,7 +112,7 @@ def _after_the_end(url: str, sessions: list[str], other: str) -> dict[str, Any]:
     return {"refused at first": refused, "keys": keys, "locked": locked}
 
 
-def test_recorded_run_has_only_intended_differences() -> None:
+def test_recorded_runs_differ_from_consul_only_in_intended_ways() -> None:
     """What the page tells was run without a difference that is not meant, and each that came up is
     one that has a name.
     """
@@ -124,7 +124,7 @@ def test_recorded_run_has_only_intended_differences() -> None:
         assert set(run["meant"]) <= {difference.name for difference in DIFFERENCES}
 
 
-def test_broken_bodies_contain_no_server_specific_values() -> None:
+def test_generated_malformed_requests_contain_no_index_or_session_id() -> None:
     """The message about one may show any byte of it, so an index or a session that each server gave
     itself would be a difference.
     """
@@ -192,7 +192,7 @@ def test_indexes_must_have_the_same_order_on_both_servers() -> None:
     assert order.add(6, 60, keep=False) == order.add(6, 61) == ""
 
 
-def test_below_a_deleted_prefix_the_index_is_not_compared() -> None:
+def test_an_index_mismatch_below_a_deleted_prefix_is_an_intended_difference() -> None:
     """That is the difference that is meant; elsewhere the same contradiction is another matter."""
     found = []
     for path in ("<P>a", "<P>ab", "<P>b"):

@@ -82,7 +82,7 @@ def test_fuzzed_peer_messages_have_impossible_terms_or_indexes() -> None:
     assert taken > 200
 
 
-def test_placeholders_get_the_clusters_ids_term_and_index() -> None:
+def test_placeholders_in_fuzz_input_are_filled_with_real_ids_term_and_index() -> None:
     """Ids, term and index of a cluster take the place of what stands for them, byte for byte."""
     ids = tuple(f"{number}" * 36 for number in range(3))
     facts = Facts("c" * 36, ids, leader=2, term=7, last_index=99)
@@ -135,7 +135,7 @@ def test_memory_and_file_growth_is_reported() -> None:
 
 @pytest.mark.processes
 @pytest.mark.timeout(180)
-def test_a_stopped_agent_is_noticed() -> None:
+def test_the_fuzzer_reports_a_node_whose_agent_process_has_died() -> None:
     """Inputs that nodes survive pass; a node whose agent has ended does not, and is named."""
     with Field(acl=False) as field:
         field.take(batch(plan(4), 0, 200))

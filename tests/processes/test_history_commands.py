@@ -92,7 +92,9 @@ def test_log_finds_a_change_and_revert_undoes_it(client: Client, kvorum: Run) ->
     assert kvorum("history", "shop").code == 1
 
 
-def test_a_conflict_says_what_to_do(client: Client, kvorum: Run) -> None:
+def test_a_revert_conflict_names_the_later_change_and_suggests_a_command(
+    client: Client, kvorum: Run
+) -> None:
     """The refusal names the later change, and its suggested command works."""
     client.put_all([("c/a", "1", 0), ("c/b", "1", 0)])
     client.put_all([("c/a", "2", 0), ("c/b", "2", 0)])
@@ -107,7 +109,7 @@ def test_a_conflict_says_what_to_do(client: Client, kvorum: Run) -> None:
     assert values(client, "c/") == {"a": b"3", "b": b"1"}
 
 
-def test_a_rollback_writes_only_what_was_shown(
+def test_a_rollback_fails_if_keys_change_after_its_preview(
     client: Client, kvorum: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A write while the command asks makes it fail. The second try deletes the newer keys."""

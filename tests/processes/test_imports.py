@@ -52,7 +52,9 @@ def modules_after(program: str, environ: dict[str, str] | None = None) -> set[st
     ],
     ids=["supervisor", "gunicorn", "agent"],
 )
-def test_a_process_starts_without_the_code_of_the_others(modules: str, unused: set[str]) -> None:
+def test_each_process_type_imports_no_optional_or_unneeded_packages(
+    modules: str, unused: set[str]
+) -> None:
     """The main modules import neither optional packages nor those of another process."""
     assert not modules_after(f"import {modules}") & (unused | OF_NOBODY)
 

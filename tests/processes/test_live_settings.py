@@ -175,7 +175,9 @@ def test_lagging_node_never_brings_back_older_settings(shop: Shop) -> None:
     shop.listed(State="current", Index=shop.write(pool_size=3))
 
 
-def test_process_ahead_of_its_cluster_is_listed_as_faulty(shop: Shop, tmp_path: Path) -> None:
+def test_a_client_with_a_newer_revision_than_its_cluster_is_listed_as_faulty(
+    shop: Shop, tmp_path: Path
+) -> None:
     """A process with a later revision is listed as faulty, until it starts without its copy."""
     shop.start().close()
     (copy,) = tmp_path.rglob("*.json")
@@ -188,7 +190,9 @@ def test_process_ahead_of_its_cluster_is_listed_as_faulty(shop: Shop, tmp_path: 
     shop.listed(State="current", Index=index)
 
 
-def test_lost_permission_keeps_the_settings(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_client_keeps_its_settings_when_its_token_loses_read_access(
+    shop: Shop, caplog: pytest.LogCaptureFixture
+) -> None:
     """A hidden key or a deleted token changes nothing, also at a start (consul-template#1713)."""
     name = uuid4().hex
     policy = shop.admin.call("PUT", "/v1/acl/policy", {"Name": name, "Rules": ""})["ID"]
@@ -350,7 +354,9 @@ until(9)
 
 
 @pytest.mark.parametrize("kind", PROGRAMS)
-def test_forked_children_follow_and_report_separately(shop: Shop, kind: str) -> None:
+def test_forked_children_each_receive_changes_and_report_their_own_status(
+    shop: Shop, kind: str
+) -> None:
     """Each child of a fork is a process of its own, and takes no event away from its parent."""
     program = shop.run(PROGRAMS[kind])
     shop.listed(Processes=4)
@@ -405,7 +411,7 @@ def test_settings_work_in_a_multiprocessing_child(shop: Shop) -> None:
     wait_until(lambda: shop.clients() == [], "the child has said goodbye")
 
 
-def test_short_lived_child_is_never_listed(shop: Shop) -> None:
+def test_a_short_lived_forked_child_never_appears_in_the_client_list(shop: Shop) -> None:
     """A child that follows a change and then ends with os._exit is never listed."""
     program = shop.run(
         "delay = 600\n# start\nif not os.fork():\n  until(2); os._exit(0)\nos.wait(); input()"

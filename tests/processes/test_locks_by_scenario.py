@@ -91,7 +91,9 @@ def guarded(node: Node, fence: int, value: bytes) -> requests.Response:
 
 
 @pytest.mark.slow
-def test_lock_of_a_dead_session_waits_for_its_delay(shared: Cluster) -> None:
+def test_the_lock_of_an_ended_session_cannot_be_acquired_during_the_lock_delay(
+    shared: Cluster,
+) -> None:
     """Once a session has died, nobody takes its lock before the delay is over, at any node, before
     and after a failover; a release has no delay.
     """

@@ -95,7 +95,7 @@ def leader_removes_itself(leader: Node, other: Node) -> None:
     wait_until(lambda: "removed" in leader.unready(), "the old leader says that it was removed")
 
 
-def test_wiped_node_replaces_itself(cluster: Cluster) -> None:
+def test_a_wiped_node_rejoins_as_a_voter_under_a_new_id(cluster: Cluster) -> None:
     """A node whose directory is lost comes back as a voter without anybody's help; its old id is
     gone, and it counts again.
     """

@@ -72,7 +72,9 @@ def stored(client: Client) -> dict[str, tuple[bytes, int]]:
 
 
 @pytest.mark.slow
-def test_odd_keys_and_values_survive(client: Client, tmp_path: Path, capsysbinary: Capture) -> None:
+def test_unusual_keys_and_values_survive_export_and_import(
+    client: Client, tmp_path: Path, capsysbinary: Capture
+) -> None:
     """Every key survives export, import, the client and the command line. To save time, kv put
     writes half of the keys, and kv get reads the other half.
     """

@@ -61,7 +61,7 @@ def metric(node: Node, name: str) -> float:
     return float(next(found, "0"))
 
 
-def test_a_command_fails_on_every_node_and_no_node_stops(cluster: Cluster) -> None:
+def test_a_command_that_fails_on_every_node_stops_no_node(cluster: Cluster) -> None:
     """Bytes that are no command are refused. A command that fails later is counted everywhere."""
     leader, follower = cluster.leader(), cluster.followers()[0]
     for node in (leader, follower):

@@ -44,7 +44,7 @@ def kvorum(*arguments: str, address: str) -> None:
     )
 
 
-def test_files_are_private(tmp_path: Path) -> None:
+def test_node_files_and_exports_are_accessible_only_to_their_owner(tmp_path: Path) -> None:
     """All that a node writes, and all that the command line exports; what an earlier version left
     readable is narrowed at the start.
     """

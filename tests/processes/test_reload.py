@@ -167,7 +167,9 @@ def test_settings_reload_during_writes(made: tuple[Cluster, Files]) -> None:
 
 
 @pytest.mark.parametrize("made", [1], indirect=True)
-def test_a_replaced_worker_has_what_was_reloaded(made: tuple[Cluster, Files]) -> None:
+def test_a_worker_restarted_after_a_reload_uses_the_reloaded_settings(
+    made: tuple[Cluster, Files],
+) -> None:
     """A web worker that is killed after a reload, and one that gunicorn replaces by itself, begin
     with the settings in force.
     """

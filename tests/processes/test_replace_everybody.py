@@ -85,7 +85,7 @@ class Changing:
         assert node.terminate() == 0
 
 
-def test_everybody_is_replaced_under_load(cluster: Cluster) -> None:
+def test_replacing_every_node_under_load_loses_no_acknowledged_write(cluster: Cluster) -> None:
     """One node joins, a follower and the leader are replaced, and the last of the first three is
     removed: no acknowledged write is lost, no answer is wrong.
     """

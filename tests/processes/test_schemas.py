@@ -37,7 +37,7 @@ def kvorum(capsys: pytest.CaptureFixture[str]) -> Iterator[Run]:
     signal.signal(signal.SIGTERM, previous)
 
 
-def test_commands_accept_and_refuse_the_shared_schema_cases(
+def test_cli_commands_accept_valid_values_and_refuse_schema_violations(
     client: Client, kvorum: Run, tmp_path: Path
 ) -> None:
     """An import that fits into one change writes nothing if one value is refused."""
@@ -99,7 +99,9 @@ def judged(client: Client, start: int, letters: list[str]) -> Iterator[str]:
     assert next(upcoming, None) is None
 
 
-def test_no_write_gets_through_unchecked(shared: Cluster, client: Client) -> None:
+def test_writes_that_race_with_schema_changes_are_always_validated(
+    shared: Cluster, client: Client
+) -> None:
     """Writers at all nodes race against changes of the schema. In the history, each value matches
     the schema of its moment, and exactly the acknowledged values appear.
     """

@@ -134,7 +134,7 @@ def test_restore_is_atomic_if_a_node_is_killed(
         wait_until(lambda node=node: state(node) == ("new", KEYS), f"{node.name} has the new state")
 
 
-def test_indexes_continue_above_an_archive(shared: Cluster) -> None:
+def test_indexes_after_a_restore_are_higher_than_those_of_the_archive(shared: Cluster) -> None:
     """After the restore of another cluster's archive, every node serves higher indexes. An import
     starts from such an index, a killed node keeps the offset, and the states can be compared.
     """

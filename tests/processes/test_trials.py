@@ -61,7 +61,7 @@ def roll_out(shop: Shop, pool_size: int, bake: str, instances: int = 1) -> dict[
     return dict(shop.admin.call("GET", path))
 
 
-def test_bad_changes_are_withdrawn(shop: Shop) -> None:
+def test_a_rollout_is_withdrawn_if_validation_or_the_health_check_fails(shop: Shop) -> None:
     """The outcome has the words of the model or of the health check."""
     settings = shop.start(
         healthy=lambda: settings.current.pool_size != 2, timings=replace(QUICK, check_seconds=0.5)
@@ -72,7 +72,7 @@ def test_bad_changes_are_withdrawn(shop: Shop) -> None:
     assert shop.calls == [(1, 2), (2, 1)]
 
 
-def test_crashed_program_restarts_with_the_stored_keys(shop: Shop) -> None:
+def test_a_program_that_crashes_in_a_rollout_restarts_with_the_stored_keys(shop: Shop) -> None:
     """It runs again with the stored keys, and the outcome names the exit code."""
     script = 'echo "size $POOL_SIZE"; [ "$POOL_SIZE" = 1 ] || exit 3; exec sleep 600'
     with started(
@@ -86,7 +86,7 @@ def test_crashed_program_restarts_with_the_stored_keys(shop: Shop) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(400)
-def test_a_rollout_outlives_its_leader(tmp_path: Path) -> None:
+def test_a_rollout_completes_despite_the_loss_of_the_leader(tmp_path: Path) -> None:
     """Each of 40 instances may only read the prefix, and gets one callback."""
     deny = ACL | {"KVORUM_ACL_DEFAULT_POLICY": "deny"}
     with running(tmp_path, settings=deny) as cluster, ExitStack() as stack:
@@ -155,7 +155,7 @@ def serve(shop: Shop, command: str) -> subprocess.Popen[bytes]:
 
 
 @pytest.mark.parametrize("name", SERVERS)
-def test_a_real_server_passes_a_good_change_and_stops_a_bad_one(shop: Shop, name: str) -> None:
+def test_real_app_servers_accept_a_good_rollout_and_fail_a_bad_one(shop: Shop, name: str) -> None:
     """Its workers follow the keys, and only their crash counts as one. SIGTERM leaves no trace."""
     command, (bad, reason) = SERVERS[name]
     server = serve(shop, command)

@@ -74,7 +74,7 @@ def test_paused_lock_holder_notices_the_loss_on_resuming(shared: Cluster) -> Non
             holder.kill()
 
 
-def test_a_change_wakes_the_queries_that_outlived_a_leader(shared: Cluster) -> None:
+def test_a_write_wakes_blocking_queries_begun_before_the_leader_was_killed(shared: Cluster) -> None:
     """Many queries for a key, a prefix or a missing key end by a change, not by a time limit."""
     leader, followers = shared.leader(), shared.followers()
     leader.store("w/key", b"old")

@@ -78,7 +78,7 @@ def test_pages_show_the_election_after_the_leader_is_killed(
     watcher.sees("All three nodes agree")
 
 
-def test_election_replay_shows_script_in_names_as_text(tab: Tab, api: Api) -> None:
+def test_election_replay_escapes_html_in_node_names(tab: Tab, api: Api) -> None:
     """A replay tells an election step by step. Names, reasons and addresses from nodes are text."""
     overview = api.call("GET", "cluster/overview")
     own = overview["nodes"][0] | {"role": "follower"}
@@ -209,7 +209,7 @@ def test_member_is_replaced_and_made_leader(new_tab: Callable[..., Tab], tmp_pat
         cluster.kill_all()
 
 
-def test_logs_are_not_compared_without_a_leader(tab: Tab) -> None:
+def test_the_page_shows_no_log_as_lagging_while_there_is_no_leader(tab: Tab) -> None:
     """A node that was asked earlier must not seem to lack a safe entry."""
     draw = """async (leader) => {
       const { logs } = await import(new URL("static/live/logs.js", document.baseURI));

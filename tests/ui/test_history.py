@@ -35,7 +35,9 @@ def revert(tab: Tab, text: str) -> None:
     tab.sees("Revert this change?")
 
 
-def test_prefix_token_reverts_a_change_on_a_phone(new_tab: Callable[..., Tab], api: Api) -> None:
+def test_a_user_with_a_token_for_one_prefix_can_revert_on_a_phone_screen(
+    new_tab: Callable[..., Tab], api: Api
+) -> None:
     """A token for one prefix finds a change below many later ones, reverts it, and undoes that."""
     keys = ("shop/test/limit", "shop/test/added")
     api.put({keys[0]: b"120"})
@@ -75,7 +77,7 @@ def test_prefix_token_reverts_a_change_on_a_phone(new_tab: Callable[..., Tab], a
     tab.sees("This change can't be reverted")
 
 
-def test_revert_keeps_later_changes_or_asks(admin: Tab, api: Api) -> None:
+def test_revert_drops_later_changes_only_after_confirmation(admin: Tab, api: Api) -> None:
     """Later changes of other lines stay. Others are dropped only after the user has seen them."""
     admin.open("")
     api.put({"later": b"a\nb\nc\n"})
@@ -176,7 +178,9 @@ def test_history_hides_secrets_and_marks_purged_values(admin: Tab, api: Api) -> 
         api.call("PUT", "retention", {"Values": [{"Prefix": "", "Keep": None}]})
 
 
-def test_clients_page_follows_the_reports(new_tab: Callable[..., Tab], api: Api) -> None:
+def test_clients_page_updates_when_instances_report_their_status(
+    new_tab: Callable[..., Tab], api: Api
+) -> None:
     """The pages follow the reports, with the words of the node. Names and rules are only text."""
     prefix = "shop/fleet/"
     api.put({f"{prefix}pool_size": b"20", f"{prefix}currency": b"EUR"})

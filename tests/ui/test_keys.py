@@ -147,7 +147,7 @@ def test_saving_changes_only_what_was_edited(tab: Tab, api: Api, key: str) -> No
     assert after == before | changes
 
 
-def test_saving_keeps_a_deadline(tab: Tab, api: Api) -> None:
+def test_saving_an_edited_value_keeps_the_expiry_time_of_the_key(tab: Tab, api: Api) -> None:
     """The page shows the remaining time. A renewal during the edit stays, whatever the browser's
     clock says.
     """
@@ -284,7 +284,9 @@ def test_keys_with_odd_names_are_edited_exactly(tab: Tab, api: Api) -> None:
     assert requests.get(not_utf8, timeout=60).content == rb"\xFF"
 
 
-def test_script_stays_text_from_creation_to_deletion(tab: Tab, api: Api) -> None:
+def test_html_in_a_key_is_escaped_while_creating_viewing_and_deleting_it(
+    tab: Tab, api: Api
+) -> None:
     """Names, values and reasons are shown as text. Deleting needs the typed name."""
     key = f"script/{SCRIPT}"
     tab.open("keys/script/")
@@ -311,7 +313,7 @@ def test_script_stays_text_from_creation_to_deletion(tab: Tab, api: Api) -> None
     assert api.entry(key) is None
 
 
-def test_deleting_a_folder_spares_its_neighbours(tab: Tab, api: Api) -> None:
+def test_deleting_a_folder_keeps_sibling_keys_with_the_same_name_prefix(tab: Tab, api: Api) -> None:
     """Only the keys below the folder are listed and deleted. The request has the reason."""
     keys = ["old/a", "old/b/c", "old", "older/a"]
     api.put(dict.fromkeys(keys, b""))
@@ -329,7 +331,7 @@ def test_deleting_a_folder_spares_its_neighbours(tab: Tab, api: Api) -> None:
     assert [key for key in keys if api.entry(key)] == ["old", "older/a"]
 
 
-def test_copied_commands_work(tab: Tab, api: Api) -> None:
+def test_shell_commands_shown_on_the_key_page_read_that_key(tab: Tab, api: Api) -> None:
     """Each command reads the key, even if its name means something to a shell."""
     api.put({"-it's $HOME": b"copied"})
     tab.open("keys/-it's%20$HOME")

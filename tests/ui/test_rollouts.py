@@ -28,7 +28,9 @@ def press_when_ready(tab: Tab, name: str) -> None:
     tab.press(name)
 
 
-def test_a_bad_change_is_withdrawn(new_tab: Callable[..., Tab], api: Api) -> None:
+def test_a_bad_rollout_started_in_the_editor_is_withdrawn(
+    new_tab: Callable[..., Tab], api: Api
+) -> None:
     """It begins in the editor, on a phone. The texts of instances are only text."""
     api.put({"shop/bad/pool_size": b"20"})
     tab = new_tab(api.url, color_scheme="dark", viewport={"width": 390, "height": 800})

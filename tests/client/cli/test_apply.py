@@ -45,7 +45,7 @@ def in_each_pause(monkeypatch: pytest.MonkeyPatch, *events: Callable[[], object]
     monkeypatch.setattr(following, "_pause", pause)
 
 
-def test_apply_reports_a_withdrawal_despite_an_outage(
+def test_apply_keeps_polling_through_an_outage_and_reports_the_withdrawn_rollout(
     node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The start is repeatable and names the plan. Failed reads don't end the command."""
@@ -70,7 +70,9 @@ def test_apply_reports_a_withdrawal_despite_an_outage(
 
 
 @pytest.mark.parametrize("end", [{"State": "unconfirmed"}, {"State": "done", "Failed": ["a"]}])
-def test_an_unconfirmed_change_fails(node: Any, kvorum: Run, end: dict[str, object]) -> None:
+def test_apply_exits_with_16_if_instances_do_not_confirm_the_change(
+    node: Any, kvorum: Run, end: dict[str, object]
+) -> None:
     """Release 1.1 calls it done, with failed instances."""
     node.documents["/v1/rollouts"] |= end | {"Untried": 2}
     node.documents["/v1/rollouts/812"] = node.documents["/v1/rollouts"]
@@ -81,7 +83,7 @@ def test_an_unconfirmed_change_fails(node: Any, kvorum: Run, end: dict[str, obje
 
 
 @pytest.mark.parametrize(("quiet_seconds", "shown"), [(0, "abc"), (3600, "ac")])
-def test_waiting_messages_are_not_repeated(
+def test_waiting_for_a_rollout_limits_how_often_progress_is_printed(
     node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch, quiet_seconds: int, shown: str
 ) -> None:
     """A new step is always printed."""
@@ -94,7 +96,7 @@ def test_waiting_messages_are_not_repeated(
 
 
 @pytest.mark.parametrize("status", [403, 503])
-def test_unreachable_rollout_has_an_unknown_outcome(
+def test_apply_reports_an_unknown_outcome_if_it_can_no_longer_poll_the_rollout(
     node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch, status: int
 ) -> None:
     """The token is revoked, or the outage lasts too long."""
@@ -119,7 +121,9 @@ def test_ctrl_c_leaves_the_rollout_running(
     assert not any("withdraw" in path for _method, path in node.requests)
 
 
-def test_instance_text_cannot_control_the_terminal(node: Any, kvorum: Run) -> None:
+def test_control_characters_in_messages_from_instances_are_not_printed(
+    node: Any, kvorum: Run
+) -> None:
     """This holds for the list, the details and a refusal."""
     found = rollout(
         "trying", Instances=[EVIL], Failed=[EVIL], Summary=EVIL, Purpose=EVIL, Waiting=EVIL
@@ -163,7 +167,7 @@ def test_bad_input_changes_nothing(
 
 
 @pytest.mark.parametrize("method", ["iterdir", "read_bytes"])
-def test_unreadable_source_is_an_error_and_not_empty(
+def test_apply_fails_without_pruning_if_a_source_file_is_unreadable(
     node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch, method: str
 ) -> None:
     """The fault is planted, because root can read every file."""

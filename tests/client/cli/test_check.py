@@ -83,7 +83,7 @@ def test_different_or_missing_digests_fail_the_check(
     assert due in capsys.readouterr().err
 
 
-def test_a_difference_waits_for_all_digests(
+def test_check_waits_for_the_remaining_nodes_after_two_digests_differ(
     answers: list[dict[str, Any]], capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Two digests that differ don't show which node is wrong, so it waits for the third."""

@@ -98,7 +98,9 @@ def test_status_shows_node_and_peers(node: Any, kvorum: Run) -> None:
     assert lines[20].split() == ["n3", "h3:8300", "no", "-", "-", "-", "-", "-"]
 
 
-def test_status_omits_log_numbers_if_the_log_is_closed(node: Any, kvorum: Run) -> None:
+def test_status_omits_log_indexes_if_the_node_has_closed_its_raft_log(
+    node: Any, kvorum: Run
+) -> None:
     """A node with a full disk reports 0 for its log. The table shows only the known index."""
     node.status = {"node": {"role": "", "last_index": 0, "commit_index": 0, "applied_index": 41}}
     lines = kvorum("status").out.decode().splitlines()
@@ -128,7 +130,7 @@ def down(name: str) -> dict[str, str]:
 
 @pytest.mark.parametrize(("state", "code"), [("degraded", 10), ("no-quorum", 11), ("electing", 11)])
 @pytest.mark.parametrize("own", [[], [down("n2")]])
-def test_status_begins_with_the_verdict(
+def test_status_prints_the_cluster_health_summary_first(
     node: Any, kvorum: Run, state: str, code: int, own: list[Any]
 ) -> None:
     """The overview decides, even if the node itself has noticed nothing. A problem appears once."""
@@ -145,7 +147,9 @@ def test_status_begins_with_the_verdict(
     )
 
 
-def test_status_without_an_overview_is_not_healthy(node: Any, kvorum: Run) -> None:
+def test_status_reports_unknown_health_if_the_cluster_overview_is_unavailable(
+    node: Any, kvorum: Run
+) -> None:
     """A cluster whose state is unknown is not called healthy, and the node is still shown."""
     node.status, node.documents = STATUS, {}
     ran = kvorum("status")
@@ -168,7 +172,7 @@ def test_status_reports_a_missing_leader(node: Any, kvorum: Run) -> None:
 
 
 @pytest.mark.parametrize(("ready", "code"), [((200, "ok"), 0), ((503, "no leader"), 1)])
-def test_healthcheck_is_told_by_the_exit_code(
+def test_healthcheck_exits_with_0_if_the_node_is_healthy_and_1_otherwise(
     node: Any, kvorum: Run, ready: tuple[int, str], code: int
 ) -> None:
     """0 or 1 for the container's engine, the reason for people."""
@@ -235,7 +239,9 @@ def test_python_m_kvorum_runs_the_command_line(node: Any, spawn: Spawn) -> None:
     assert node.data[b"k"].value == b"from a pipe\n"
 
 
-def test_clients_explains_an_instance_with_mixed_revisions(node: Any, kvorum: Run) -> None:
+def test_clients_command_explains_an_instance_whose_processes_differ_in_revision(
+    node: Any, kvorum: Run
+) -> None:
     """The note replaces the reason, and the hint begins at the revision in use."""
     one = {"Name": "a", "State": "lost", "Index": 9, "Reason": "x is missing", "Processes": 2}
     one |= {"Source": "cluster", "Unknown": [], "Note": "1 of 2 processes lost", "Healthy": False}

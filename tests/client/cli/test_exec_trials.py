@@ -39,7 +39,9 @@ def running(node: TrialNode, *options: str) -> AbstractContextManager[Run]:
     return started(node.url, *arguments, script=SHOW, before=[sys.executable, "-c", QUICK])
 
 
-def test_candidate_restarts_the_program_at_once(node: TrialNode) -> None:
+def test_exec_restarts_the_program_with_the_new_values_when_a_rollout_begins(
+    node: TrialNode,
+) -> None:
     """A withdrawal restarts the program again, and the write of the keys does not."""
     with running(node) as run:
         assert run.line() == "size 1"
@@ -57,7 +59,9 @@ def test_candidate_restarts_the_program_at_once(node: TrialNode) -> None:
     assert "restarting the program with rollout 8" in run.errors
 
 
-def test_crash_on_a_candidate_is_reported_and_reverted(node: TrialNode) -> None:
+def test_exec_reports_a_crash_during_a_rollout_and_restarts_with_the_old_values(
+    node: TrialNode,
+) -> None:
     """The cluster learns of it, and the program starts again without waiting for the cluster."""
     with running(node) as run:
         assert run.line() == "size 1"
@@ -69,7 +73,9 @@ def test_crash_on_a_candidate_is_reported_and_reverted(node: TrialNode) -> None:
         assert run.end() == (128 + signal.SIGTERM, "")
 
 
-def test_crash_on_a_candidate_equal_to_the_keys_ends_exec(node: TrialNode) -> None:
+def test_exec_exits_if_the_program_crashes_in_a_rollout_that_changes_no_value(
+    node: TrialNode,
+) -> None:
     """There is nothing to return to, so the command ends."""
     with running(node) as run:
         assert run.line() == "size 1"
@@ -80,7 +86,7 @@ def test_crash_on_a_candidate_equal_to_the_keys_ends_exec(node: TrialNode) -> No
     assert any(one.get("Crash") == f"exit code {128 + signal.SIGUSR1}" for one in node.reports)
 
 
-def test_the_check_gets_the_present_variables(node: TrialNode) -> None:
+def test_the_health_check_command_gets_the_current_environment_variables(node: TrialNode) -> None:
     """Its output goes nowhere, because it may show a value."""
     check = "--check=echo hunter2; echo hunter2 >&2; exit $((SIZE - 1))"
     with running(node, check, "--start-period=0") as run:
@@ -106,7 +112,7 @@ def test_a_check_that_hangs_is_killed(node: TrialNode, tmp_path: Path) -> None:
     wait_until(lambda: not any(alive(int(one)) for one in pids.read_text().split()), "all are gone")
 
 
-def test_job_that_finishes_on_a_candidate_is_not_rerun(node: TrialNode) -> None:
+def test_exec_does_not_rerun_a_program_that_exits_with_0_during_a_rollout(node: TrialNode) -> None:
     """It neither rejects the candidate nor runs again."""
     with running(node) as run:
         assert run.line() == "size 1"
@@ -136,7 +142,7 @@ def test_program_without_a_check_is_not_healthy_while_starting(node: TrialNode) 
     assert (report["Restarts"], report["StartPeriod"]) == (True, 600)
 
 
-def test_each_status_but_503_ends_the_start_period(node: TrialNode) -> None:
+def test_any_health_check_status_except_503_ends_the_startup_grace_period(node: TrialNode) -> None:
     """The URL of a check can contain the program's variables."""
     node.write(size=503)
     with running(node, f"--check={node.url}/status/$SIZE", "--start-period=600"):
@@ -147,7 +153,7 @@ def test_each_status_but_503_ends_the_start_period(node: TrialNode) -> None:
         node.reported(lambda one: one["Check"]["Passed"] is not None)
 
 
-def test_the_name_of_a_program_is_that_of_its_script() -> None:
+def test_a_program_is_named_after_its_script_and_not_its_interpreter() -> None:
     """Two programs with one interpreter are two groups, and a port makes no difference."""
     commands = ["/bin/web -m 64 -p 81", "java -Da=b.jar -jar /a/shop.jar 81", "python3 -m shop 81"]
     assert [program_name(tuple(one.split())) for one in commands] == ["web", "shop.jar", "shop"]

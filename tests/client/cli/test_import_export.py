@@ -115,7 +115,9 @@ def test_an_export_of_nothing_is_an_empty_list(node: Any, kvorum: Run) -> None:
     assert node.requests
 
 
-def test_only_what_differs_is_written(node: Any, kvorum: Run, files: Path) -> None:
+def test_import_with_skip_unchanged_writes_only_changed_keys(
+    node: Any, kvorum: Run, files: Path
+) -> None:
     """--skip-unchanged counts equal keys and sends no PUT for them."""
     kvorum("kv", "import", str(files), "--prefix", "p/")
     (files / "text.conf").write_text("a = 2\n")
@@ -165,7 +167,9 @@ def test_small_import_is_one_atomic_change(node: Any, kvorum: Run, tmp_path: Pat
     assert imported(TOGETHER_MAX + 5, "--skip-unchanged") == (1, "one change")
 
 
-def test_import_warns_of_leftover_list_items(node: Any, kvorum: Run, tmp_path: Path) -> None:
+def test_import_warns_of_stored_list_items_that_the_file_no_longer_has(
+    node: Any, kvorum: Run, tmp_path: Path
+) -> None:
     """Other old keys are not, and a token that can't list gets no warning."""
     spoiling = ["p/as json", "p/dbs/0/port", "p/dbs/1/host", "p/domains/2", "p/single/0"]
     for key in [*spoiling, "p", "p/domains/1", "p/domains2", "p/map/old", "p/other/1"]:
@@ -181,7 +185,7 @@ def test_import_warns_of_leftover_list_items(node: Any, kvorum: Run, tmp_path: P
     assert (ran.code, len(ran.err.splitlines())) == (0, 1)
 
 
-def test_many_keys_go_in_transactions(node: Any, kvorum: Run, tmp_path: Path) -> None:
+def test_import_batches_many_keys_into_transactions(node: Any, kvorum: Run, tmp_path: Path) -> None:
     """A thousand take a sixty-fourth of the requests, each made once; what JSON can't hold goes by
     itself.
     """
@@ -205,7 +209,9 @@ def test_many_keys_go_in_transactions(node: Any, kvorum: Run, tmp_path: Path) ->
     assert node.data[b"\xff"].value == b"odd"
 
 
-def test_long_values_fit_into_transactions(node: Any, kvorum: Run, tmp_path: Path) -> None:
+def test_import_keeps_transactions_of_large_values_below_the_body_limit(
+    node: Any, kvorum: Run, tmp_path: Path
+) -> None:
     """No body is longer than what a node takes."""
     for number in range(MANY):
         (tmp_path / str(number)).write_bytes(b"x" * (100_000 if number < 20 else 10))
@@ -228,7 +234,7 @@ def test_refused_transaction_is_retried_key_by_key(node: Any, kvorum: Run, tmp_p
     assert "k70" in ran.err
 
 
-def test_unknown_transaction_is_retried_only_at_kvorum(
+def test_transaction_with_unknown_outcome_is_retried_on_kvorum_but_not_on_consul(
     node: Any, kvorum: Run, tmp_path: Path
 ) -> None:
     """It is made again under its key; at a Consul all its keys are unknown."""
@@ -283,7 +289,7 @@ def test_unanswered_writes_are_counted_as_unknown(
     assert len({headers["Idempotency-Key"] for headers in puts(node)}) == 1
 
 
-def test_a_node_that_stays_away_ends_the_import(
+def test_import_stops_if_the_node_stays_unreachable(
     node: Any, kvorum: Run, files: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """When nothing can be reached the rest is not tried, and the counts add up."""
@@ -295,7 +301,7 @@ def test_a_node_that_stays_away_ends_the_import(
 
 
 @pytest.mark.slow
-def test_ctrl_c_waits_for_what_is_under_way_and_tells_the_counts(
+def test_interrupted_import_finishes_pending_writes_and_prints_the_counts(
     node: Any, spawn: Spawn, tmp_path: Path
 ) -> None:
     """SIGINT ends an import with 130, SIGTERM with 143; what was acknowledged is in the counts."""
@@ -380,7 +386,7 @@ def test_export_into_a_closed_pipe_ends_quietly(node: Any, spawn: Spawn) -> None
         ("dir", "p/.git/a", 0, "--all"),
     ],
 )
-def test_an_inexact_export_warns(
+def test_export_warns_of_data_that_an_import_would_not_restore(
     node: Any, kvorum: Run, tmp_path: Path, case: tuple[str, str, int, str]
 ) -> None:
     """An export names what an import would not restore."""

@@ -124,7 +124,7 @@ def test_delete_recurse_prints_the_count(node: Any, kvorum: Run) -> None:
     assert kvorum("kv", "delete", "app/", "--recurse", "--yes").out == b"0\n"
 
 
-def test_delete_recurse_asks_and_names_lookalike_keys(
+def test_recursive_delete_asks_first_and_names_sibling_keys_with_the_same_prefix(
     node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a terminal it asks, naming keys that merely begin alike; without one it refuses; "no"
@@ -144,7 +144,7 @@ def test_delete_recurse_asks_and_names_lookalike_keys(
     assert not node.data
 
 
-def test_list_shows_keys_or_rows(node: Any, kvorum: Run) -> None:
+def test_list_prints_key_names_a_table_or_json(node: Any, kvorum: Run) -> None:
     """Names alone, an aligned table, or JSON; control characters never reach the terminal raw."""
     node.store("a/x", b"12345", flags=7)
     node.store("a/\x1b[31m", b"")
@@ -189,7 +189,7 @@ def test_bad_usage_is_exit_code_2_and_sends_nothing(
     assert node.requests == []
 
 
-def test_an_unreachable_node_is_told_with_its_address(
+def test_the_error_for_an_unreachable_node_names_its_address(
     node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Every command says where it tried and what the system said, with exit code 1."""
@@ -235,7 +235,7 @@ def test_scan_ends_at_its_limit(node: Any, kvorum: Run) -> None:
 
 
 @pytest.mark.parametrize("value", ["-Xmx512m", "-h", "--help", "--version", "--cas", "--", "-1"])
-def test_the_argument_after_the_key_is_the_value(node: Any, kvorum: Run, value: str) -> None:
+def test_put_accepts_a_value_that_looks_like_an_option(node: Any, kvorum: Run, value: str) -> None:
     """A value can look like an option. Real options work before the key and after the value."""
     assert kvorum("kv", "put", "a", value).code == 0
     assert kvorum("kv", "put", "--flags", "1", "b", value, "--cas=0").code == 0

@@ -157,7 +157,7 @@ def test_refusal_prints_the_detail_of_the_problem(
 
 @pytest.mark.parametrize("arguments", [("remove", "n4"), ("replace", "n4", "n5", "h5:1")])
 @pytest.mark.parametrize(("typed", "code"), [("y\n", 0), ("\n", 130), (None, 2)])
-def test_a_removal_shows_its_effect_and_asks(
+def test_removing_a_member_shows_a_preview_and_asks_for_confirmation(
     *,
     node: Any,
     kvorum: Run,
@@ -184,7 +184,9 @@ def test_a_removal_shows_its_effect_and_asks(
     assert (ran.code, len(node.requests)) == (code, 1 if code else 2)
 
 
-def test_an_impossible_removal_is_not_offered(node: Any, kvorum: Run) -> None:
+def test_remove_fails_without_a_change_if_the_preview_says_it_is_impossible(
+    node: Any, kvorum: Run
+) -> None:
     """The command names the obstacle, and sends no change."""
     node.documents["/v1/cluster/preview"] = {"possible": False, "summary": "Too few voters."}
     ran = kvorum("member", "remove", "n4")

@@ -25,7 +25,7 @@ def add(monkeypatch: pytest.MonkeyPatch, *names: str) -> None:
     monkeypatch.setattr(EntryPoint, "load", lambda _self: greet)
 
 
-def test_the_server_adds_its_commands() -> None:
+def test_the_server_package_adds_its_commands_to_the_cli() -> None:
     """The installed server adds exactly the commands that the client expects of it."""
     assert plugins.installed().keys() == plugins.OF_SERVER
     for name in plugins.OF_SERVER:

@@ -44,7 +44,7 @@ def port(monkeypatch: pytest.MonkeyPatch) -> Iterator[Port]:
         yield bind
 
 
-def test_the_first_running_node_is_used(
+def test_without_an_address_the_cli_uses_the_first_running_local_node(
     port: Port, kvorum: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A stopped node and another program are skipped. The command names the node that it uses."""
@@ -56,7 +56,7 @@ def test_the_first_running_node_is_used(
     assert "Unsupported method" in ran.err
 
 
-def test_no_node_is_searched_if_an_address_is_known(
+def test_local_ports_are_not_probed_if_a_node_address_is_known(
     port: Port, kvorum: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An option, a variable, and a program at the default port all have priority."""

@@ -53,7 +53,7 @@ def test_diff_hides_both_values_if_one_is_secret(old: bytes) -> None:
     assert "hunter" not in "".join(display.difference(one, display.FULL))
 
 
-def test_the_web_ui_has_the_same_patterns() -> None:
+def test_web_ui_and_cli_detect_secrets_with_the_same_patterns() -> None:
     """Neither front end can change the rule alone."""
     script = (TOP / "service/features/ui/static/values/secrets.js").read_text()
     assert "|".join(re.findall(r'(?m)^  "(.*)",$', script)) == secrets.SECRET_NAME.pattern

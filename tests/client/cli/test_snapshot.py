@@ -81,7 +81,7 @@ def test_save_warns_if_the_server_ignores_the_format(
         assert ("without history and deadlines" in capsys.readouterr().err) == warns
 
 
-def test_restoring_a_history_warns_of_purged_values(
+def test_restoring_a_snapshot_with_history_warns_that_purged_values_return(
     sent: list[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Its tables are shown, and a restore warns that purged values come back."""

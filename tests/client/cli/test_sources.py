@@ -148,7 +148,7 @@ def test_env_lines_become_keys(tmp_path: Path) -> None:
         ("a.conf", "a", "add --format"),
     ],
 )
-def test_a_bad_file_is_named_with_the_place(
+def test_the_error_for_an_invalid_file_names_the_file_and_the_position(
     tmp_path: Path, name: str, content: str | bytes, expected: str
 ) -> None:
     """The message names the file and what is wrong where."""
@@ -208,7 +208,7 @@ def test_duplicate_among_many_names_is_found_quickly(tmp_path: Path) -> None:
         read(tmp_path, "a.json", f'{{{names},"z":1,"z":2}}')
 
 
-def test_own_keys_win_over_yaml_merge_keys(tmp_path: Path) -> None:
+def test_explicit_yaml_keys_override_merged_keys(tmp_path: Path) -> None:
     """A map's own keys win over merged ones, whatever their order; of a list of maps the first one
     wins. A map merged into itself adds nothing.
     """
@@ -227,7 +227,7 @@ def test_own_keys_win_over_yaml_merge_keys(tmp_path: Path) -> None:
     }
 
 
-def test_a_missing_file_and_a_missing_format_are_named(tmp_path: Path) -> None:
+def test_a_missing_file_or_undetectable_format_gives_a_clear_error(tmp_path: Path) -> None:
     """Neither is a traceback."""
     with pytest.raises(ImportInvalid, match=r"absent\.json: No such file"):
         open_source(tmp_path / "absent.json", "auto", lambda: b"")
@@ -311,7 +311,7 @@ def test_directory_import_follows_inner_links_and_reports_skips(tmp_path: Path) 
         ("properties", "a=\xe9", {"a": "é".encode()}, "ISO 8859-1"),
     ],
 )
-def test_nothing_is_dropped_or_emptied_silently(
+def test_reading_an_import_source_reports_every_dropped_or_emptied_value(
     form: str, content: str, keys: dict[str, bytes], note: str
 ) -> None:
     """An export is read as Consul reads it, and everything that is lost gets a note."""

@@ -27,7 +27,7 @@ def _in_an_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
         (("--default-policy", "allow"), "allow", "even without a token, can still read, change"),
     ],
 )
-def test_acl_enable_chooses_deny(
+def test_acl_enable_sets_the_default_policy_to_deny_unless_told_otherwise(
     node: Any, kvorum: Run, options: tuple[str, ...], policy: str, effect: str
 ) -> None:
     """The command says what clients can do afterwards."""
@@ -36,7 +36,7 @@ def test_acl_enable_chooses_deny(
     assert json.loads(node.bodies[0]) == {"enabled": True, "default_policy": policy}
 
 
-def test_an_update_names_the_policies_that_it_takes_away(node: Any, kvorum: Run) -> None:
+def test_token_update_warns_of_the_policies_that_it_removes(node: Any, kvorum: Run) -> None:
     """--policy replaces the whole list, which can contain a policy that denies something."""
     links = [{"ID": "1", "Name": "app"}, {"ID": "2", "Name": "no-secrets"}]
     node.documents["/v1/acl/token/t"] = {"AccessorID": "t", "Policies": links}
@@ -70,7 +70,7 @@ def test_commands_warn_if_the_acl_hides_keys(node: Any, kvorum: Run) -> None:
     assert kvorum("kv", "delete", "db/", "--recurse", "--yes").code == 1
 
 
-def test_an_import_reads_what_consul_reads(node: Any, kvorum: Run) -> None:
+def test_import_accepts_the_same_file_arguments_and_json_as_consul(node: Any, kvorum: Run) -> None:
     """The name may begin with @ and end with anything, and an export may be empty."""
     Path("backup").write_text('[{"key":"a","Value":"MQ==","FLAGS":7}]')
     assert kvorum("kv", "import", "@backup").code == 0
@@ -80,7 +80,9 @@ def test_an_import_reads_what_consul_reads(node: Any, kvorum: Run) -> None:
 
 
 @pytest.mark.usefixtures("node")
-def test_a_dash_is_a_standard_stream(kvorum: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_dash_as_file_name_means_stdin_or_stdout(
+    kvorum: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """No file named "-" is created, and a broken snapshot fails also in a pipe."""
     whole = WITH_ACL.read_bytes()
     pieces = [whole[:99], whole[99:]]
@@ -128,7 +130,9 @@ def test_a_value_must_be_bytes_or_text(node: Any, value: Any) -> None:
     assert node.data[b"x"].value == "é".encode()
 
 
-def test_an_export_to_a_link_writes_its_target(node: Any, kvorum: Any, tmp_path: Path) -> None:
+def test_export_to_a_symlink_writes_to_the_target_file(
+    node: Any, kvorum: Any, tmp_path: Path
+) -> None:
     """The target is first created, and then replaced."""
     (link := tmp_path / "link.json").symlink_to("target.json")
     for key in ("first", "second"):

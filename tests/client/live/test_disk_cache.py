@@ -23,7 +23,7 @@ def snapshot(index: int, cluster: str = "c") -> Snapshot:
     return Snapshot(cluster, index, index, {"shop/a": b"%d" % index, "shop/\udcff": b"\xff"})
 
 
-def test_older_keys_never_replace_newer_ones(tmp_path: Path) -> None:
+def test_an_older_revision_never_overwrites_a_newer_cached_one(tmp_path: Path) -> None:
     """Only later keys or another cluster replace the file, which is private."""
     copy = copy_in(tmp_path / "new")
     for given, kept in [(5, 5), (4, 5), (6, 6)]:
@@ -47,7 +47,9 @@ def test_different_configurations_use_separate_files(tmp_path: Path) -> None:
     assert snapshot(5) in copy_in(tmp_path).load()
 
 
-def test_the_newest_revision_of_the_last_cluster_comes_first(tmp_path: Path) -> None:
+def test_loading_prefers_the_newest_revision_of_the_most_recently_cached_cluster(
+    tmp_path: Path,
+) -> None:
     """An old version that has started from the history writes an old revision late."""
     for second, one in enumerate([snapshot(99, "replaced"), snapshot(14), snapshot(10)]):
         copy = copy_in(tmp_path, str(second))
@@ -56,7 +58,7 @@ def test_the_newest_revision_of_the_last_cluster_comes_first(tmp_path: Path) -> 
     assert copy_in(tmp_path).load() == [snapshot(14), snapshot(10), snapshot(99, "replaced")]
 
 
-def test_only_a_changed_value_postpones_the_write(
+def test_a_pending_cache_write_is_postponed_only_if_the_settings_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A revision with an equal value takes over the write that waits."""
@@ -141,7 +143,7 @@ def test_killed_writers_leave_a_valid_file(tmp_path: Path) -> None:
     assert len(list(tmp_path.iterdir())) <= 3
 
 
-def test_files_of_ended_versions_are_removed(
+def test_outdated_cache_files_of_stopped_application_versions_are_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A version keeps its copy while it runs, or if it has newer keys."""

@@ -91,7 +91,7 @@ def test_sigterm_ends_a_program_that_waits_outside_of_python(
 
 
 @pytest.mark.parametrize(("before", "after"), [(HANDLER, ""), ("", HANDLER)])
-def test_draining_program_signs_off_at_sigterm(
+def test_a_program_with_its_own_sigterm_handler_reports_a_clean_exit(
     node: TrialNode, start: Start, before: str, after: str
 ) -> None:
     """Its own handler runs, it still follows the keys, and its later failure is no crash."""
@@ -102,13 +102,15 @@ def test_draining_program_signs_off_at_sigterm(
     assert ends(node) == {"goodbye"}
 
 
-def test_signals_are_not_written_to_a_descriptor_that_a_daemon_would_reuse(start: Start) -> None:
+def test_the_signal_wakeup_descriptor_has_a_high_number_to_avoid_reuse(start: Start) -> None:
     """A daemon closes all descriptors, and then opens its own files."""
     program = start("print(signal.set_wakeup_fd(-1))")
     assert int(program.communicate(timeout=PATIENCE_SECONDS)[0]) > 500
 
 
-def test_forked_child_reports_its_own_end(node: TrialNode, start: Start) -> None:
+def test_a_forked_child_reports_its_exit_separately_from_its_parent(
+    node: TrialNode, start: Start
+) -> None:
     """A crash is reported even at once. A SIGTERM right after the fork ends only the child."""
     stopped = CHILD.format("until(3)") + "child.terminate(); child.join(); print(child.exitcode)"
     program = start(CHILD.format("1 / 0") + stopped)
@@ -116,7 +118,7 @@ def test_forked_child_reports_its_own_end(node: TrialNode, start: Start) -> None
     assert (ends(node), ends(node, worker=True) - {"goodbye"}) == ({"goodbye"}, {"exit code 1"})
 
 
-def test_looking_at_the_stacks_survives_a_garbage_collection() -> None:
+def test_worker_detection_survives_a_garbage_collection_during_the_call() -> None:
     """Each round moves the collection by one object, so that one falls into the critical call."""
     code = """
 import gc, threading

@@ -219,7 +219,9 @@ FILES = {
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_imported_keys_give_the_values_of_the_file(name: str, tmp_path: Path) -> None:
+def test_keys_imported_from_a_file_parse_to_the_values_in_that_file(
+    name: str, tmp_path: Path
+) -> None:
     """The keys of ``kvorum kv import`` give the values of the file."""
     (tmp_path / name).write_text(FILES[name])
     keys = {one.key: one.read() for one in open_source(tmp_path / name, "auto", bytes).records}
@@ -227,7 +229,7 @@ def test_imported_keys_give_the_values_of_the_file(name: str, tmp_path: Path) ->
     assert asdict(Model(Imported).parse(keys)) == asdict(expected)
 
 
-def test_later_prefixes_win() -> None:
+def test_keys_of_a_later_prefix_override_those_of_an_earlier_prefix() -> None:
     """A later prefix replaces single fields, but whole lists. Folder keys don't count."""
     keys = {
         **dict.fromkeys(["s/db/host", "s/db/port", "s/a/0", "s/a/1", "s/b/0", "s/c"], b"early"),
@@ -258,7 +260,7 @@ class Checked:
         raise ValueError(f"{self.mode} is unknown")
 
 
-def test_only_literal_validation_messages_are_shown() -> None:
+def test_a_validation_message_is_shown_only_if_it_is_a_string_literal() -> None:
     """A literal message is shown. A computed one is replaced by its place in the code."""
     first, second, third = (
         refusal(Model(Checked), {"mode": mode.encode()}) for mode in ("a", "b", SECRET)
@@ -320,7 +322,7 @@ def test_pydantic_errors_omit_the_value(key: str, value: str, reason: str) -> No
     assert refusal(Model(Strict), {key: value.encode()}).startswith(reason)
 
 
-def test_unsupported_model_is_refused_by_name() -> None:
+def test_the_error_for_an_unsupported_model_names_the_class_or_field() -> None:
     """The error names the class or the field."""
     with pytest.raises(TypeError, match="must be a dataclass or a class of pydantic, not dict"):
         Model(dict)
@@ -358,7 +360,9 @@ class CheckedRetry(BaseModel):
 
 @pytest.mark.parametrize("key", ["attempts", "delay"])
 @pytest.mark.parametrize("value", [b"0", b"1"])
-def test_a_nested_model_names_its_own_field(key: str, value: bytes) -> None:
+def test_an_error_in_a_nested_model_names_the_full_path_of_the_field(
+    key: str, value: bytes
+) -> None:
     """The rejection has the whole path, and has it once."""
     for model in (*models(Retry), Model(pydantic.create_model("A", x=(CheckedRetry, ...)))):
         assert refusal(model, {f"x/{key}": value}) == "x/attempts is wrong"
@@ -371,7 +375,7 @@ def test_an_unknown_key_gets_a_hint() -> None:
         assert (model.hint("x.host"), model.hint("colour")) == (" (did you mean x/host?)", "")
 
 
-def test_library_error_names_the_applications_line() -> None:
+def test_a_validation_error_inside_a_library_names_the_calling_application_line() -> None:
     """The library's line would not say which call has failed."""
 
     @dataclass

@@ -43,7 +43,7 @@ def test_fixed_settings_need_no_cluster(monkeypatch: pytest.MonkeyPatch) -> None
         kvorum.settings(App, prefix="shop/")
 
 
-def test_an_override_is_validated_and_calls_back() -> None:
+def test_overriding_fixed_settings_validates_the_values_and_runs_callbacks() -> None:
     """An override changes only the given fields, and only within its block."""
     with kvorum.fixed_settings({"db/host": "a"}, hosts=["x", "y"]):
         settings = kvorum.settings(App, prefix="shop/")
@@ -67,7 +67,7 @@ def test_an_async_callback_is_refused() -> None:
         kvorum.settings(App, prefix="shop/").on_change(callback)
 
 
-def test_only_what_is_needed_is_imported() -> None:
+def test_dataclass_settings_work_without_importing_pydantic() -> None:
     """The rules need no package, and a dataclass does not need pydantic."""
     program = (
         "import sys, dataclasses; sys.modules['pydantic'] = None; import kvorum.live.models.fields;"

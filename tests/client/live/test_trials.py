@@ -75,7 +75,7 @@ def shop(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> Iterator[Shop]:
     assert SECRET not in json.dumps(made.node.reports)
 
 
-def test_withdrawn_candidate_restores_the_stored_settings(shop: Shop) -> None:
+def test_the_stored_settings_return_when_a_rollout_is_withdrawn(shop: Shop) -> None:
     """Callbacks run in one thread, and reports keep describing the stored keys."""
     settings, threads = shop.start(), set()
     settings.on_change(lambda _old, _new: threads.add(threading.get_ident()))
@@ -92,7 +92,9 @@ def test_withdrawn_candidate_restores_the_stored_settings(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("is_stream_late", [False, True])
-def test_successful_rollout_calls_back_once(shop: Shop, is_stream_late: bool) -> None:
+def test_a_successful_rollout_runs_the_change_callback_only_once(
+    shop: Shop, is_stream_late: bool
+) -> None:
     """The old values never return, even if the receipt is faster than the event of the write."""
     settings = shop.start()
     shop.try_out(pool_size=2)
@@ -101,7 +103,7 @@ def test_successful_rollout_calls_back_once(shop: Shop, is_stream_late: bool) ->
     assert (shop.calls, settings.source) == ([(1, 2)], "cluster")
 
 
-def test_the_notice_of_a_rollout_causes_a_report(shop: Shop) -> None:
+def test_an_idle_process_joins_a_rollout_before_its_next_periodic_report(shop: Shop) -> None:
     """An idle process does not wait for its next regular report."""
     shop.node.receipt = {"Next": None}
     settings = shop.start(report_seconds=3600)
@@ -111,7 +113,7 @@ def test_the_notice_of_a_rollout_causes_a_report(shop: Shop) -> None:
     wait_until(lambda: settings.current.pool_size == 3, "the candidate is in force")
 
 
-def test_rejected_candidate_is_tried_only_once(shop: Shop) -> None:
+def test_a_process_does_not_retry_rollout_values_that_it_has_rejected(shop: Shop) -> None:
     """The model or a callback can reject a candidate. It is tried only once."""
     settings = shop.start()
     settings.on_change(lambda _old, new: new.pool_size == 2 and int(new.label))
@@ -124,7 +126,7 @@ def test_rejected_candidate_is_tried_only_once(shop: Shop) -> None:
     assert (shop.calls, settings.source) == ([(1, 2), (2, 1), (1, 3)], "cluster")
 
 
-def test_candidate_overrides_later_stored_changes(shop: Shop) -> None:
+def test_rollout_values_override_keys_written_during_the_rollout(shop: Shop) -> None:
     """A candidate can also repair stored keys. Their rejection is still reported."""
     settings = shop.start()
     shop.try_out(pool_size=2)
@@ -138,7 +140,7 @@ def test_candidate_overrides_later_stored_changes(shop: Shop) -> None:
     assert settings.current == App(pool_size=3, label="new")
 
 
-def test_failing_callback_cannot_block_a_withdrawal(shop: Shop) -> None:
+def test_a_failing_callback_cannot_block_the_withdrawal_of_a_rollout(shop: Shop) -> None:
     """All callbacks learn of the return, even if one of them raises."""
     settings, later = shop.start(), []
     settings.on_change(lambda old, new: old.pool_size == 2 and int(new.label))
@@ -148,7 +150,7 @@ def test_failing_callback_cannot_block_a_withdrawal(shop: Shop) -> None:
     assert (settings.current.pool_size, later) == (1, [2, 1])
 
 
-def test_bad_stored_value_is_rejected_after_the_trial(shop: Shop) -> None:
+def test_a_bad_value_stored_during_a_rollout_is_rejected_when_the_rollout_ends(shop: Shop) -> None:
     """A callback can still reject it when the trial ends."""
     settings = shop.start()
     settings.on_change(lambda _old, new: new.pool_size == 3 and int(new.label))
@@ -161,7 +163,9 @@ def test_bad_stored_value_is_rejected_after_the_trial(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("receipt", [{"Index": 1, "Trial": None}, {"Trial": {"Keys": 5}}])
-def test_old_and_broken_receipts_change_nothing(shop: Shop, receipt: dict[str, Any]) -> None:
+def test_outdated_or_malformed_node_responses_do_not_end_a_rollout_trial(
+    shop: Shop, receipt: dict[str, Any]
+) -> None:
     """A node that lags does not end a trial."""
     shop.start()
     shop.try_out(pool_size=2)
@@ -171,7 +175,7 @@ def test_old_and_broken_receipts_change_nothing(shop: Shop, receipt: dict[str, A
 
 
 @pytest.mark.parametrize("refused", ["/", "/v1/clients", "/v1/settings"])
-def test_process_drops_an_expired_candidate_by_itself(shop: Shop, refused: str) -> None:
+def test_a_process_drops_expired_rollout_values_by_itself(shop: Shop, refused: str) -> None:
     """It needs neither a receipt nor a read."""
     settings = shop.start(trial_seconds=0.5)
 
@@ -184,7 +188,7 @@ def test_process_drops_an_expired_candidate_by_itself(shop: Shop, refused: str) 
     wait_until(lambda: shop.calls[:2] == [(1, 2), (2, 1)], "the stored keys have returned")
 
 
-def test_candidate_is_never_cached_on_disk(shop: Shop) -> None:
+def test_values_on_trial_in_a_rollout_are_never_cached_on_disk(shop: Shop) -> None:
     """Nor do stored keys that have not run, because a candidate hides them."""
 
     def copied() -> str:
@@ -231,7 +235,7 @@ def test_failed_health_check_is_reported_without_values(
     assert (found["Failing"], found["Passed"]) == (True, None)
 
 
-def test_a_check_must_be_a_plain_function(shop: Shop) -> None:
+def test_a_health_check_must_be_a_plain_function(shop: Shop) -> None:
     """The result of an ``async`` function would always look true."""
 
     async def check() -> None:
@@ -283,7 +287,7 @@ def test_hanging_health_check_counts_as_failing(shop: Shop) -> None:
     assert len(set(calls)) == 1
 
 
-def test_recovery_during_a_trial_is_reported(shop: Shop) -> None:
+def test_a_health_check_that_recovers_during_a_rollout_is_reported_as_passing(shop: Shop) -> None:
     """The cluster must see the recovery, because one failure may be chance."""
     works = threading.Event()
     shop.start(works.is_set)
@@ -329,7 +333,7 @@ def test_callback_registered_late_gets_missed_changes(shop: Shop) -> None:
     wait_until(lambda: seen == [(2, 1)], "the callback has caught up")
 
 
-def test_a_job_outside_of_rollouts_ignores_a_candidate(shop: Shop) -> None:
+def test_a_process_with_rollouts_disabled_uses_only_the_stored_settings(shop: Shop) -> None:
     """It follows the stored keys. Its name has the prefix, and its group has the label."""
     shop.options = {"rollouts": False, "group": "eu"}
     shop.start(report_seconds=0.05)
@@ -341,7 +345,7 @@ def test_a_job_outside_of_rollouts_ignores_a_candidate(shop: Shop) -> None:
     assert re.fullmatch(r".+@.+:shop App-\w{6}/eu", f"{report['Name']} {report['Group']}")
 
 
-def test_check_begun_before_the_candidate_does_not_count(shop: Shop) -> None:
+def test_a_health_check_begun_before_a_rollout_does_not_count_for_it(shop: Shop) -> None:
     """A check that began with the old settings proves nothing."""
     begun, results = [], SimpleQueue[bool]()
     shop.start(lambda: begun.append(1) or results.get(timeout=PATIENCE_SECONDS))
@@ -355,7 +359,7 @@ def test_check_begun_before_the_candidate_does_not_count(shop: Shop) -> None:
     shop.passed()
 
 
-def test_failures_in_the_start_period_count_only_after_a_success(shop: Shop) -> None:
+def test_failed_health_checks_at_startup_are_ignored_until_one_has_passed(shop: Shop) -> None:
     """Within it, failures count only after the first success."""
     works, calls = threading.Event(), []
     shop.start(lambda: calls.append(1) or works.is_set(), start_period_seconds=3600)
@@ -383,7 +387,9 @@ sys.exit(pid and os.waitpid(pid, 0)[1])
 
 
 @pytest.mark.parametrize("prelude", ["", "from gevent import monkey; monkey.patch_all()"])
-def test_forked_child_inherits_the_candidate_and_checks_itself(shop: Shop, prelude: str) -> None:
+def test_a_forked_child_inherits_rollout_values_and_runs_its_own_health_check(
+    shop: Shop, prelude: str
+) -> None:
     """It inherits the candidate, checks its own health, and leaves the trial like its parent."""
 
     def both(matches: Callable[[Report], object]) -> None:

@@ -303,7 +303,7 @@ def test_a_pending_entry_commits_when_a_removal_shrinks_the_quorum() -> None:
     assert cluster.commands("c") == [b"x"]
 
 
-def test_learners_never_decide() -> None:
+def test_learners_count_in_no_quorum_and_never_campaign() -> None:
     """A learner counts in no quorum, does not campaign even when told to, and gets what the others
     get.
     """

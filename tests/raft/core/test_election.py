@@ -164,7 +164,7 @@ def test_split_votes_do_not_livelock() -> None:
     assert drawn == set(range(T, 2 * T))
 
 
-def test_timeouts_are_drawn_for_every_candidacy() -> None:
+def test_each_campaign_gets_a_new_random_election_timeout() -> None:
     """Each new campaign waits a newly drawn time."""
     cluster = Cluster("ab")
     draws = iter([3, 7, 1])

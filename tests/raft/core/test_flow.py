@@ -32,7 +32,7 @@ def inflight(cluster: Cluster, peer: str) -> int:
     return next(status.inflight for status in cluster["a"].status().peers if status.peer == peer)
 
 
-def test_appends_pause_while_the_window_is_full() -> None:
+def test_appends_pause_when_too_many_are_in_flight() -> None:
     """Sending pauses at the limit, resumes on an answer, and recovers from lost appends with the
     next heartbeats.
     """
@@ -144,7 +144,7 @@ def test_a_leader_refuses_proposals_over_the_limit_of_uncommitted_bytes() -> Non
     assert cluster["a"].status().uncommitted_bytes == 0
 
 
-def test_committing_inherited_entries_does_not_lower_the_uncommitted_bytes() -> None:
+def test_committing_entries_of_an_earlier_leader_frees_no_proposal_quota() -> None:
     """When a new leader commits a tail that it never counted, its own uncommitted bytes stay
     counted.
     """

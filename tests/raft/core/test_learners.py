@@ -119,7 +119,7 @@ def test_a_learner_replaces_a_member_in_one_change() -> None:
         assert cluster.members("a") == cluster.members("d") == "abd///"
 
 
-def test_a_planned_promotion_is_updated_when_its_members_change() -> None:
+def test_a_pending_learner_promotion_adapts_to_later_membership_changes() -> None:
     """Whoever is removed is not promoted; whose place is gone replaces nobody; a promotion by hand
     ends the other.
     """

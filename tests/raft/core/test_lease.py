@@ -288,7 +288,7 @@ def test_responses_of_non_voters_do_not_count_toward_the_lease() -> None:
     assert cluster["a"].round_for_lease == begun
 
 
-def test_sending_timeout_now_ends_the_lease_for_the_rest_of_the_term() -> None:
+def test_telling_a_transfer_target_to_campaign_ends_the_lease_for_the_term() -> None:
     """There is no lease before the request to campaign leaves, nor after the transfer is given up:
     the request may still arrive.
     """
@@ -309,7 +309,7 @@ def test_sending_timeout_now_ends_the_lease_for_the_rest_of_the_term() -> None:
     assert cluster["a"].round_for_lease > 0
 
 
-def test_a_transfer_keeps_the_lease_until_timeout_now_is_sent() -> None:
+def test_a_leader_keeps_its_lease_while_the_transfer_target_catches_up() -> None:
     """While the target catches up, and when it never does, nothing has left that could cost the
     leader its place.
     """

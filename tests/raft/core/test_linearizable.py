@@ -164,7 +164,7 @@ def test_a_follower_refuses_a_request_for_a_read_index() -> None:
         cluster.read("b")
 
 
-def test_an_unasked_read_index_is_dropped() -> None:
+def test_a_read_index_response_without_a_waiting_read_is_ignored() -> None:
     """An answer that nobody waits for, or a second one, is passed over."""
     cluster = led()
     context = cluster.read("b")

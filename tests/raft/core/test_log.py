@@ -32,7 +32,7 @@ def applied(log: RaftLog, index: int) -> RaftLog:
     return log
 
 
-def test_a_loaded_log_is_durable() -> None:
+def test_entries_loaded_from_disk_count_as_durable_and_are_not_rewritten() -> None:
     """What was found on the disk counts as durable, and nothing of it is written again."""
     log = make(1, 1, 2, commit=2)
     assert (
@@ -47,7 +47,7 @@ def test_a_loaded_log_is_durable() -> None:
     assert log.bytes == 3 * SIZE
 
 
-def test_an_empty_log_ends_at_its_boundary() -> None:
+def test_an_empty_log_takes_its_last_index_and_term_from_the_snapshot() -> None:
     """Without entries the boundary is the last entry."""
     log = RaftLog(Boundary(7, 3), (), 0, 7)
     assert (log.first_index, log.last_index, log.last_term, log.commit) == (8, 7, 3, 7)
@@ -92,7 +92,7 @@ def test_entries_that_would_leave_a_gap_are_refused() -> None:
     assert log.last_index == 1
 
 
-def test_entries_are_paged_by_bytes() -> None:
+def test_reading_entries_respects_the_byte_limit_but_returns_at_least_one() -> None:
     """As many entries as fit are given, at least one, and none beyond the named last one."""
     log = make(1, 1, 1, 1)
     assert [item.index for item in log.entries_from(2, 2 * SIZE)] == [2, 3]

@@ -43,7 +43,7 @@ def test_the_status_of_a_follower_shows_its_election_timer() -> None:
     assert node.role is not before
 
 
-def test_settings_can_be_replaced() -> None:
+def test_the_config_of_a_node_can_be_replaced() -> None:
     """A node uses the new ones from then on."""
     cluster = Cluster("abc")
     node = cluster["a"]
@@ -51,7 +51,7 @@ def test_settings_can_be_replaced() -> None:
     assert node.config is QUICK
 
 
-def test_a_ready_says_whether_there_is_anything_to_write() -> None:
+def test_node_output_needs_a_disk_write_only_for_hard_state_entries_or_snapshot() -> None:
     """Messages and committed entries alone need no disk."""
     boundary = Boundary(1, 1)
     assert not Ready(1, messages=(Heartbeat("a", "b", 1, 0, 1),), committed=entries(1)).must_persist

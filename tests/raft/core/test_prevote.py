@@ -99,7 +99,7 @@ def test_late_pre_votes_do_not_count_as_votes() -> None:
     assert (cluster["a"].role, cluster["a"].term) == (Role.CANDIDATE, 1)
 
 
-def test_a_grant_for_another_term_is_dropped() -> None:
+def test_a_pre_vote_granted_for_another_term_is_ignored() -> None:
     """A pre-candidate counts grants for the next term only."""
     cluster = Cluster("abc")
     cluster.drop = lambda message: isinstance(message, PreVoteRequest)

@@ -31,7 +31,7 @@ def test_a_probed_follower_gets_one_append_at_a_time() -> None:
     assert not progress.nudge
 
 
-def test_the_window_is_bounded_by_count_and_by_bytes() -> None:
+def test_appends_in_flight_are_limited_by_count_and_by_bytes() -> None:
     """Appends are sent ahead until the count or the bytes in flight reach their limits."""
     progress = replicating()
     for index in (5, 6, 7):
@@ -44,7 +44,7 @@ def test_the_window_is_bounded_by_count_and_by_bytes() -> None:
     assert not large.may_send(APPENDS, BYTES)
 
 
-def test_an_acceptance_frees_the_window_up_to_its_index() -> None:
+def test_an_acknowledgement_clears_the_appends_in_flight_up_to_its_index() -> None:
     """An answer covers every append up to its index; one that is old is no news and frees
     nothing.
     """
@@ -64,7 +64,7 @@ def test_an_acceptance_frees_the_window_up_to_its_index() -> None:
     assert (progress.match, progress.next, progress.inflight) == (9, 10, 0)
 
 
-def test_an_empty_append_does_not_fill_the_window() -> None:
+def test_an_empty_append_does_not_count_as_in_flight() -> None:
     """An append without entries moves neither the window nor the next index; it ends a nudge."""
     progress = replicating()
     progress.retry()

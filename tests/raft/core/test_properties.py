@@ -160,7 +160,9 @@ class _AnySnapshot(dict[tuple[int, int], list[Entry]]):
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
 )
 @given(data=some.data())
-def test_any_order_of_delivery_is_safe(data: some.DataObject) -> None:
+def test_raft_invariants_hold_if_messages_are_reordered_duplicated_or_lost(
+    data: some.DataObject,
+) -> None:
     """Whatever arrives, in whatever order, doubled or lost: one leader a term, one entry an index,
     every node sound.
     """

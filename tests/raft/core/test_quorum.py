@@ -89,7 +89,7 @@ def test_the_result_of_a_vote_agrees_with_brute_force(count: int) -> None:
         )
 
 
-def test_every_pair_of_small_configurations_needs_both_majorities() -> None:
+def test_a_joint_quorum_needs_both_majorities_for_all_sets_of_up_to_four_voters() -> None:
     """For every pair of configurations of up to four ids, overlapping or not, both halves must
     agree.
     """
@@ -120,7 +120,7 @@ def test_every_pair_of_small_configurations_needs_both_majorities() -> None:
 
 
 @pytest.mark.parametrize("count", range(1, 7))
-def test_every_split_of_six_voters_needs_both_majorities(count: int) -> None:
+def test_a_joint_quorum_needs_both_majorities_for_every_split_of_six_voters(count: int) -> None:
     """For every way to split up to six ids over two configurations a decision takes a majority of
     each; all pairs are such a split, renamed.
     """
@@ -154,7 +154,7 @@ def test_every_split_of_six_voters_needs_both_majorities(count: int) -> None:
             assert (agreed >= 1) is won
 
 
-def test_majorities_of_neighbouring_configurations_overlap() -> None:
+def test_majorities_overlap_if_configurations_differ_by_one_voter() -> None:
     """Any majority of n voters meets any majority of n + 1 voters: why one server at a time is
     safe.
     """

@@ -81,7 +81,7 @@ def test_a_divergent_log_is_repaired_with_one_round_trip_per_term() -> None:
     assert cluster.log_terms("b") == cluster.log_terms("a")
 
 
-def test_a_conflict_below_commit_stops_the_node() -> None:
+def test_an_append_that_conflicts_with_a_committed_entry_raises_an_error() -> None:
     """An append that would replace a committed entry raises loudly, and the log stays."""
     cluster = Cluster("abc", logs={"b": (entries(1, 1, 1), HardState(1, None, 2))})
     with pytest.raises(LogDiverged, match="entry 2 in term 1, but a has entry 2 in term 5"):
@@ -129,7 +129,7 @@ def test_heartbeats_do_not_restart_the_search_for_the_matching_index() -> None:
     assert (peer.state, peer.next) == (ProgressState.PROBE, 13)
 
 
-def test_a_late_refusal_does_not_cancel_a_snapshot() -> None:
+def test_a_late_append_rejection_does_not_cancel_a_snapshot_transfer() -> None:
     """With a snapshot under way a refusal of an earlier append changes nothing."""
     cluster = probing_leader()
     cluster.write("a", b"x")
@@ -288,7 +288,7 @@ def test_no_append_is_acknowledged_while_a_snapshot_is_installed() -> None:
     assert cluster["c"].leader == "a"
 
 
-def test_a_snapshot_that_matches_the_log_keeps_the_tail() -> None:
+def test_a_snapshot_that_matches_the_log_keeps_the_entries_after_it() -> None:
     """When the log already holds the snapshot's last entry, it only commits; what comes after
     stays.
     """
@@ -321,7 +321,7 @@ def test_a_snapshot_that_does_not_match_replaces_the_log(log: tuple[int, ...]) -
     assert status.configuration == configuration("abd")
 
 
-def test_a_crash_before_the_install_keeps_the_old_state() -> None:
+def test_a_crash_before_a_snapshot_is_installed_keeps_the_old_state() -> None:
     """Until the step of the disk is done a restart finds the old log; after it the new one, in
     full.
     """
@@ -342,7 +342,7 @@ def test_a_crash_before_the_install_keeps_the_old_state() -> None:
     )
 
 
-def test_earlier_entries_can_be_reported_as_applied_during_an_installation() -> None:
+def test_the_applied_index_can_advance_while_a_snapshot_is_being_installed() -> None:
     """While a snapshot is being installed the machine may still report what it had been given
     before; the applied index is the old one until then.
     """
@@ -416,7 +416,7 @@ def test_replication_resumes_after_a_snapshot_without_new_writes(answer_lost: bo
     assert (peer.state, peer.match) == (ProgressState.REPLICATE, 22)
 
 
-def test_no_second_snapshot_is_sent_if_the_log_continues_an_older_one() -> None:
+def test_the_leader_resumes_appends_if_the_follower_no_longer_needs_a_snapshot() -> None:
     """A follower that reports an older index which the log continues is replicated to, without
     another snapshot.
     """
@@ -443,7 +443,7 @@ def test_a_snapshot_never_lowers_the_term() -> None:
     assert (cluster["b"].term, cluster["b"].status().vote) == (7, "c")
 
 
-def test_a_snapshot_boundary_exists_only_for_applied_entries() -> None:
+def test_a_snapshot_can_be_taken_only_at_an_applied_index_still_in_the_log() -> None:
     """A label can be had for what is applied and still in the log; anything else is a bug of the
     caller.
     """

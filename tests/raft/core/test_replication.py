@@ -488,7 +488,7 @@ def test_an_unreachable_peer_is_probed() -> None:
     ]
 
 
-def test_an_idle_follower_is_replicated_to_again_after_a_reconnect() -> None:
+def test_replication_resumes_after_a_reconnect_without_new_writes() -> None:
     """Nothing is written after a lost connection: the next heartbeat that is answered ends the
     search for the follower's log.
     """

@@ -42,7 +42,7 @@ def installing() -> Cluster:
     return cluster
 
 
-def test_a_change_of_leader_during_an_installation_needs_no_second_snapshot() -> None:
+def test_a_leader_change_during_a_snapshot_install_needs_no_second_snapshot() -> None:
     """A follower that installs the old leader's state goes on with the new leader's entries; that
     one sends no second state.
     """
@@ -212,7 +212,9 @@ def test_two_partitions_bridged_by_one_node_find_a_leader(bridge: str) -> None:
 
 
 @pytest.mark.parametrize("order", ["abc", "cab", "bca"])
-def test_the_next_leader_decides_a_membership_change_after_a_crash(order: str) -> None:
+def test_an_uncommitted_membership_change_survives_only_if_the_next_leader_has_it(
+    order: str,
+) -> None:
     """When the leader dies with a change on its own disk only, the change is undone, or carried
     out: as the next leader holds it or not.
     """

@@ -85,7 +85,7 @@ def test_a_leader_with_a_slow_disk_hands_over() -> None:
     assert cluster.commands("b") == [b"slow"] * 2
 
 
-def test_occasional_slow_writes_cost_no_leadership() -> None:
+def test_a_leader_stays_despite_occasional_slow_disk_writes() -> None:
     """A quick write shows that the disk has recovered."""
     cluster = led_by_a()
     for _ in range(4):
@@ -94,7 +94,7 @@ def test_occasional_slow_writes_cost_no_leadership() -> None:
     assert (leaders(cluster), stalls(cluster)) == (["a"], [])
 
 
-def test_a_long_queue_costs_no_leadership() -> None:
+def test_a_leader_with_a_long_backlog_stays_while_entries_keep_committing() -> None:
     """Entries wait much longer than the limit, but the quorum keeps storing some."""
     cluster = led_by_a()
     first = cluster["a"].last_index + 1

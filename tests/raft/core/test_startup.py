@@ -75,7 +75,7 @@ def test_a_follower_restored_from_an_old_disk_copy_stops() -> None:
         cluster.settle()
 
 
-def test_a_follower_whose_disk_is_current_takes_part_again() -> None:
+def test_a_follower_restarted_without_data_loss_resumes_replication() -> None:
     """After an ordinary restart a node takes part as soon as all members have answered."""
     cluster = with_entries(2)
     cluster.restart("b")
@@ -159,7 +159,7 @@ def with_a_leader_that_lacks_entries() -> Cluster:
     return cluster
 
 
-def test_a_starting_node_waits_two_timeouts_for_all_members() -> None:
+def test_a_starting_node_waits_two_election_timeouts_for_all_members_to_respond() -> None:
     """The answers of a quorum are not enough, because only the last member may know of a loss."""
     cluster = restored_beside_a_lagging_node()
     cluster.run(2 * T - 1, "b", "c")
@@ -169,7 +169,7 @@ def test_a_starting_node_waits_two_timeouts_for_all_members() -> None:
 
 
 @pytest.mark.parametrize("ticks", [T, 2 * T])
-def test_a_slow_response_still_stops_a_node_with_an_old_disk_copy(ticks: int) -> None:
+def test_a_node_with_an_old_disk_copy_stops_even_if_a_peer_reveals_it_late(ticks: int) -> None:
     """The answer counts while the node waits, and also after the node has begun to take part."""
     cluster = restored_beside_a_lagging_node()
     cluster.run(ticks, "b", "c")
@@ -178,7 +178,7 @@ def test_a_slow_response_still_stops_a_node_with_an_old_disk_copy(ticks: int) ->
         cluster.run(T, "b")
 
 
-def test_a_late_response_about_a_forgotten_term_stops_the_node() -> None:
+def test_a_node_stops_if_a_peer_reports_late_that_the_node_has_lost_a_term() -> None:
     """The forgotten term can lie among the terms that the node has passed since its start, because
     starting nodes skip terms. The node has promised nothing in this term since its start.
     """
@@ -191,7 +191,7 @@ def test_a_late_response_about_a_forgotten_term_stops_the_node() -> None:
         cluster["b"].step(PositionResponse("a", "b", forgotten, start.context, forgotten, 5))
 
 
-def test_a_node_without_a_leader_repeats_its_position_requests_often() -> None:
+def test_a_leaderless_node_repeats_its_data_loss_check_at_every_heartbeat_interval() -> None:
     """An election can make a loss permanent at any moment, so the answer must not wait."""
     cluster = restored_beside_a_lagging_node()
     cluster.run(2 * T + 1, "b", "c")
@@ -216,7 +216,7 @@ def test_entries_acknowledged_after_the_start_are_not_reported_as_lost() -> None
     assert OlderCopyNoticed not in map(type, cluster.servers["b"].observations)
 
 
-def test_a_starting_node_stores_no_later_term() -> None:
+def test_a_node_stores_no_newer_term_before_its_data_loss_check_ends() -> None:
     """A later term on the disk would hide the older copy from the next start."""
     cluster = restored_beside_a_lagging_node()
     cluster.hand_over(Heartbeat("c", "b", 2, 0, 1))
@@ -227,7 +227,7 @@ def test_a_starting_node_stores_no_later_term() -> None:
         cluster.settle()
 
 
-def test_a_starting_node_skips_terms_only_if_a_voter_and_a_leader_are_missing() -> None:
+def test_a_starting_node_jumps_its_term_only_with_a_silent_voter_and_no_leader() -> None:
     """The silent voter may have seen the next term. A leader shows that the term is the newest."""
     assert with_a_leader_that_lacks_entries()["c"].term > 1 + SKIPPED_TERMS_MIN
     cluster = Cluster("abcde")
@@ -239,7 +239,7 @@ def test_a_starting_node_skips_terms_only_if_a_voter_and_a_leader_are_missing() 
     assert (cluster["b"].state.is_starting, cluster["b"].term) == (False, 1)
 
 
-def test_a_new_cluster_skips_no_terms() -> None:
+def test_a_new_cluster_begins_at_term_1_even_if_a_voter_starts_late() -> None:
     """Its first term is 1, even if a voter starts late."""
     cluster = Cluster("abc")
     cluster.asks_after_start = True
@@ -307,7 +307,7 @@ def test_a_majority_restarts_without_the_remaining_nodes() -> None:
     assert cluster["a"].leader == "b"
 
 
-def test_a_node_neither_votes_nor_appends_until_its_position_is_confirmed() -> None:
+def test_a_node_neither_votes_nor_appends_until_its_data_loss_check_ends() -> None:
     """Until it has an answer, a node neither votes nor campaigns, takes no entry, and answers no
     heartbeat.
     """
@@ -332,7 +332,7 @@ def test_a_node_neither_votes_nor_appends_until_its_position_is_confirmed() -> N
     assert (node.role, node.installing) == (Role.FOLLOWER, None)
 
 
-def test_a_position_response_for_an_earlier_start_is_ignored() -> None:
+def test_the_data_loss_check_ignores_a_response_from_before_the_restart() -> None:
     """An answer tells what was remembered when it was given: one to an earlier start may be too
     old.
     """
@@ -360,7 +360,7 @@ def test_a_higher_index_in_an_earlier_term_is_not_taken_for_data_loss() -> None:
     assert node.state.startup.answered == {"a"}
 
 
-def test_a_node_with_an_old_configuration_asks_the_leader() -> None:
+def test_a_node_with_an_outdated_member_list_checks_for_data_loss_with_the_leader() -> None:
     """Every member that the node knows may have been replaced: the answer of the leader that speaks
     to it is enough.
     """
@@ -376,7 +376,7 @@ def test_a_node_with_an_old_configuration_asks_the_leader() -> None:
     assert not node.state.is_starting
 
 
-def test_the_position_response_of_a_silent_leader_counts_when_it_returns() -> None:
+def test_the_data_loss_check_ends_when_a_leader_that_answered_it_is_heard_again() -> None:
     """An answer of the leader is enough only while it is known as the leader. One that comes during
     its silence ends the start when the leader speaks again.
     """
@@ -396,7 +396,7 @@ def test_the_position_response_of_a_silent_leader_counts_when_it_returns() -> No
     assert not node.state.is_starting
 
 
-def test_the_leader_announces_positions_on_change_and_periodically() -> None:
+def test_the_leader_broadcasts_member_log_positions_on_change_and_periodically() -> None:
     """An idle leader repeats the positions once an election timeout, because a notice may
     be lost.
     """
@@ -407,7 +407,7 @@ def test_the_leader_announces_positions_on_change_and_periodically() -> None:
     assert cluster["c"].state.positions.of("b") == Position("b", 1, 2)
 
 
-def test_positions_are_written_at_most_once_per_election_timeout() -> None:
+def test_member_log_positions_are_saved_at_most_once_per_election_timeout() -> None:
     """A change is written within an election timeout, and nothing when nothing has changed."""
     cluster = with_entries(1)
     assert Position("b", 1, 2) in cluster.servers["c"].positions
@@ -416,7 +416,7 @@ def test_positions_are_written_at_most_once_per_election_timeout() -> None:
     assert cluster.servers["c"].positions == ()
 
 
-def test_positions_of_non_members_are_not_stored() -> None:
+def test_log_positions_of_non_members_are_not_stored() -> None:
     """What a leader tells of others than the members is not kept, so that the table stays as small
     as the cluster.
     """
@@ -425,14 +425,14 @@ def test_positions_of_non_members_are_not_stored() -> None:
     assert [position.node for position in cluster["b"].state.positions.all()] == ["a", "b", "c"]
 
 
-def test_a_position_request_with_a_later_term_does_not_depose_the_leader() -> None:
+def test_a_log_position_request_with_a_later_term_does_not_depose_the_leader() -> None:
     """The term of a request does not unseat a leader: the node that asks takes no part yet."""
     cluster = with_entries(1)
     cluster["a"].step(PositionRequest("b", "a", 9, 1))
     assert cluster["a"].role is Role.LEADER
 
 
-def test_positions_survive_encoding_and_decoding() -> None:
+def test_member_log_positions_survive_encoding_and_decoding() -> None:
     """Positions survive their way to the disk; bytes that are none are refused."""
     found = Positions((Position("b", 2, 7), Position("a", 1, 9)))
     assert decode_positions(encode_positions(found.all())) == (

@@ -75,7 +75,7 @@ def test_a_transfer_is_abandoned_after_an_election_timeout() -> None:
     assert cluster.commands("a") == [b"x", b"y"]
 
 
-def test_the_leader_continues_if_its_timeout_now_is_lost() -> None:
+def test_the_leader_stays_if_its_request_to_campaign_never_reaches_the_target() -> None:
     """When the request to campaign is lost, the leader leads on after an election timeout."""
     cluster = led()
     cluster.drop = lambda message: isinstance(message, TimeoutNow)
@@ -198,7 +198,7 @@ def test_the_leader_resumes_after_a_timeout_if_the_target_dies() -> None:
     assert (cluster.leaders, cluster["a"].term, cluster.commands("a")) == (["a"], 1, [b"x"])
 
 
-def test_a_repeated_or_outdated_timeout_now_starts_no_election() -> None:
+def test_a_repeated_or_outdated_request_to_campaign_starts_no_election() -> None:
     """A TimeoutNow that arrives again after the transfer, or of an earlier term, changes neither
     leader nor term.
     """
@@ -223,7 +223,7 @@ def test_the_new_leader_learns_the_progress_of_its_followers() -> None:
     assert {peer.match_index for peer in cluster["b"].status().peers} == {2}
 
 
-def test_a_timeout_now_that_arrives_after_the_transfer_ended_is_ignored() -> None:
+def test_a_request_to_campaign_is_ignored_after_the_transfer_was_abandoned() -> None:
     """A target that was cut off while the leader gave up does not campaign when the old message
     arrives at last.
     """
@@ -239,7 +239,7 @@ def test_a_timeout_now_that_arrives_after_the_transfer_ended_is_ignored() -> Non
     assert (cluster.leaders, cluster.terms) == (["a"], {1})
 
 
-def test_a_target_ignores_a_timeout_now_from_before_its_pause() -> None:
+def test_a_target_ignores_a_request_to_campaign_sent_before_its_process_paused() -> None:
     """A process that was paused sees no time pass: the driver tells it, and earlier calls count no
     more.
     """
@@ -251,7 +251,7 @@ def test_a_target_ignores_a_timeout_now_from_before_its_pause() -> None:
     assert (cluster.leaders, cluster.terms) == (["a"], {1})
 
 
-def test_a_timeout_now_of_protocol_version_1_is_obeyed_at_once() -> None:
+def test_a_request_to_campaign_in_protocol_version_1_is_obeyed_at_once() -> None:
     """Its call to campaign is obeyed at once, as before."""
     cluster = led()
     cluster["b"].step(TimeoutNow("a", "b", 1))

@@ -106,7 +106,7 @@ def test_every_print_in_a_sample_states_its_expected_output(blocks: list[str]) -
     assert (len(blocks) >= 10, prints >= 15) == (True, True)
 
 
-def test_the_named_programs_exist() -> None:
+def test_every_module_that_the_guide_tells_readers_to_run_exists() -> None:
     """Every ``python -m …`` that a page of the library names can be run."""
     named = {
         name

@@ -153,14 +153,16 @@ def test_a_single_node_acknowledges_after_its_sync(library: Path, workspace: Pat
         ("snapshot-unsynced", RECEIVER),
     ],
 )
-def test_planted_faults_are_found(library: Path, workspace: Path, mutant: str, role: str) -> None:
+def test_simulated_crashes_expose_planted_durability_bugs(
+    library: Path, workspace: Path, mutant: str, role: str
+) -> None:
     """A node that answers early, syncs too little or splits what belongs together is caught by
     as few images as the other tests check.
     """
     assert hunt(library, workspace, mutant, [role], count=2 * IMAGES)
 
 
-def test_the_command_fails_if_a_class_of_crashes_has_no_image(
+def test_the_crash_tool_fails_if_a_kind_of_crash_was_never_checked(
     library: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It prints how many images of each role and class it checked, and a class without any is a

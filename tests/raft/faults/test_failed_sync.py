@@ -100,7 +100,9 @@ def test_a_failed_sync_of_a_checkpoint_stops_the_node(library: Path, workspace: 
     assert not acknowledged
 
 
-def test_planted_retry_after_a_failed_sync_is_found(library: Path, workspace: Path) -> None:
+def test_a_planted_bug_that_keeps_writing_after_a_failed_sync_is_detected(
+    library: Path, workspace: Path
+) -> None:
     """M27: a log that forgets its failure and takes the next write gives itself away by an
     acknowledgement.
     """

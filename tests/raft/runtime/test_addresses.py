@@ -36,7 +36,7 @@ def configuration(**addresses: str) -> Configuration:
     )
 
 
-def test_given_addresses_override_the_log_until_the_node_has_caught_up() -> None:
+def test_supplied_peer_addresses_override_the_log_until_the_node_has_caught_up() -> None:
     """What is told wins over the configuration until the node has caught up; a configuration that
     is undone gives way to the one before it.
     """
@@ -65,7 +65,7 @@ def test_a_leader_prefers_the_addresses_in_its_configuration() -> None:
     assert addresses.book("a") == {"b": "b", "x": "apart"}
 
 
-def test_verified_addresses_have_priority() -> None:
+def test_a_verified_peer_address_overrides_supplied_and_configured_ones() -> None:
     """Even a leader uses them, because it needs a quorum to change the configuration."""
     addresses = Addresses()
     addresses.verified = {"b": "moved"}
@@ -192,7 +192,7 @@ def test_a_joining_server_ignores_outdated_addresses_in_old_entries(run: Run) ->
     run(scenario())
 
 
-def test_a_given_address_is_kept_until_the_new_leader_has_committed(run: Run) -> None:
+def test_a_supplied_leader_address_is_kept_until_that_leader_commits_an_entry(run: Run) -> None:
     """A new leader may not know yet that the entry with its address is committed: what was told of
     it counts on until its term has one.
     """
@@ -226,7 +226,7 @@ def test_a_given_address_is_kept_until_the_new_leader_has_committed(run: Run) ->
     run(scenario())
 
 
-def test_addresses_given_at_the_join_are_later_replaced_by_the_log(run: Run) -> None:
+def test_addresses_in_the_log_replace_those_supplied_when_joining(run: Run) -> None:
     """A member that moved after a server has joined is followed by that server too, and so is one
     whose told address was wrong from the start.
     """

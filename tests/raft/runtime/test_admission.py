@@ -297,7 +297,9 @@ def test_a_call_with_an_infinite_deadline_waits_for_its_result(run: Run) -> None
 
 
 @pytest.mark.parametrize("fault", [ValueError("no time"), "text"])
-def test_a_batch_is_rejected_if_the_stamp_callback_fails(run: Run, fault: object) -> None:
+def test_a_batch_is_rejected_if_the_callback_that_stamps_commands_fails(
+    run: Run, fault: object
+) -> None:
     """What the application's stamp does not take is rejected, at the leader and through a follower,
     and those beside it go on.
     """
@@ -328,7 +330,7 @@ def test_a_batch_is_rejected_if_the_stamp_callback_fails(run: Run, fault: object
     run(scenario())
 
 
-def test_a_batch_is_rejected_if_the_precede_callback_fails(run: Run) -> None:
+def test_a_batch_is_rejected_if_the_callback_that_prepends_commands_fails(run: Run) -> None:
     """If the application can't say what belongs in front of a batch, or the leader can't take it,
     nothing of the batch is appended.
     """

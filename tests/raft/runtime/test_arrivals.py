@@ -63,7 +63,7 @@ def test_an_aborted_snapshot_does_not_block_the_next() -> None:
     assert newest(store) == 20
 
 
-def test_an_unannounced_snapshot_stops_blocking_others_after_a_while() -> None:
+def test_a_received_but_never_installed_snapshot_blocks_others_only_for_a_while() -> None:
     """When nobody tells the node of a snapshot the next may come after a while; never while one is
     being installed.
     """

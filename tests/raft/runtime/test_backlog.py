@@ -160,7 +160,7 @@ def test_delayed_entries_are_applied_before_a_snapshot_is_installed(
     run(scenario())
 
 
-def test_many_bytes_or_an_urgent_entry_end_the_delay_early(run: Run) -> None:
+def test_delayed_entries_are_applied_early_if_large_or_followed_by_an_urgent_one(run: Run) -> None:
     """It ends when too many bytes wait, and when a later entry has a shorter delay."""
 
     async def scenario() -> None:

@@ -96,7 +96,7 @@ def test_a_snapshot_whose_message_was_lost_does_not_block_the_next(run: Run) -> 
     run(scenario())
 
 
-def test_a_machine_that_wants_a_checkpoint_gets_one(run: Run) -> None:
+def test_a_checkpoint_is_made_when_the_state_machine_requests_one(run: Run) -> None:
     """However few entries there were; until it does, none is made."""
 
     async def scenario() -> None:
@@ -273,7 +273,7 @@ def test_writes_that_arrive_during_a_checkpoint_are_compacted_too(run: Run) -> N
     run(scenario())
 
 
-def test_erasing_does_not_wait_for_a_follower(run: Run) -> None:
+def test_a_leader_erases_its_log_and_snapshots_even_while_a_follower_is_down(run: Run) -> None:
     """The log and the snapshots go although a follower is down, which then gets a new snapshot."""
 
     async def scenario() -> None:

@@ -57,7 +57,9 @@ def test_a_slow_follower_answers_heartbeats(run: Run, slow: str) -> None:
 
 
 @pytest.mark.parametrize("slow", ["disk", "machine"])
-def test_a_leader_with_a_slow_disk_or_machine_still_sends_heartbeats(run: Run, slow: str) -> None:
+def test_a_leader_with_a_slow_disk_or_state_machine_still_sends_heartbeats(
+    run: Run, slow: str
+) -> None:
     """A leader whose disk or machine is held up still leads, and commits by its followers'
     disks.
     """
@@ -143,7 +145,7 @@ def test_a_failed_disk_write_stops_the_node(run: Run, who: str) -> None:
     run(scenario())
 
 
-def test_a_machine_that_raises_stops_the_node_at_that_index(run: Run) -> None:
+def test_an_exception_in_the_state_machine_stops_the_node_at_that_entry(run: Run) -> None:
     """The entry is named and never skipped; whoever waits is told unknown, whoever comes later that
     the node has stopped.
     """

@@ -139,7 +139,7 @@ def test_a_result_that_depends_on_the_state_waits_for_the_state_machine(run: Run
     run(scenario())
 
 
-def test_a_barrier_waits_until_commands_answered_early_are_applied(run: Run) -> None:
+def test_a_read_barrier_waits_until_commands_with_predicted_results_are_applied(run: Run) -> None:
     """Whoever was answered before the machine had the command finds it there after a barrier, under
     the lease as well.
     """
@@ -199,7 +199,7 @@ def test_delayed_entries_are_applied_when_a_caller_needs_them(run: Run, need: st
     run(scenario())
 
 
-def test_the_leader_calls_foresee_once_for_each_committed_entry(run: Run) -> None:
+def test_only_the_leader_predicts_results_and_only_once_per_committed_entry(run: Run) -> None:
     """Only a leader is asked, about each entry that is committed while it leads, in order, and
     before the lease tells that it is there to be read.
     """
@@ -235,7 +235,7 @@ def test_the_leader_calls_foresee_once_for_each_committed_entry(run: Run) -> Non
     run(scenario())
 
 
-def test_a_command_answered_early_survives_a_change_of_leader(run: Run) -> None:
+def test_a_command_acknowledged_before_being_applied_survives_a_leader_change(run: Run) -> None:
     """A command whose result was told, and which the leader's machine never got, is there under the
     next leader, which foresees as well.
     """
@@ -262,7 +262,7 @@ def test_a_command_answered_early_survives_a_change_of_leader(run: Run) -> None:
     run(scenario())
 
 
-def test_early_results_pause_while_the_state_machine_is_far_behind(
+def test_result_prediction_pauses_while_the_state_machine_is_far_behind(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """No more is told ahead of the machine than the limit, until it has caught up: otherwise
@@ -338,7 +338,7 @@ def test_a_batch_with_one_unpredictable_result_waits_for_the_state_machine(
     assert told == [(b"2", b"3", b"4")]
 
 
-def test_early_results_of_later_entries_do_not_complete_a_batch() -> None:
+def test_a_proposal_never_gets_the_predicted_results_of_later_entries() -> None:
     """Results of entries behind a batch that waits for the machine are never taken for its own,
     wherever they begin and however many they are.
     """
@@ -353,7 +353,7 @@ def test_early_results_of_later_entries_do_not_complete_a_batch() -> None:
     assert mistaken == []
 
 
-def test_an_early_result_from_another_term_does_not_complete_a_batch() -> None:
+def test_a_proposal_never_gets_the_predicted_result_of_an_entry_of_another_term() -> None:
     """When the entry at its place is of another term a batch is not settled by what is known of
     that; applied, it is lost.
     """
@@ -367,7 +367,7 @@ def test_an_early_result_from_another_term_does_not_complete_a_batch() -> None:
 
 
 @pytest.mark.parametrize("known", list(product((False, True), repeat=4)), ids=str)
-def test_mixed_early_and_applied_results_reach_the_right_callers(known: tuple[bool, ...]) -> None:
+def test_predicted_and_applied_results_each_reach_the_right_caller(known: tuple[bool, ...]) -> None:
     """Batches whose results are known are settled at once, whatever lies between; the others by the
     machine, each once and with its own results.
     """

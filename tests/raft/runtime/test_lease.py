@@ -85,7 +85,7 @@ def test_a_response_to_a_very_old_heartbeat_gives_no_lease() -> None:
     assert lease.is_held(1, 2)
 
 
-def test_a_drift_of_100_percent_disables_the_lease() -> None:
+def test_an_allowed_clock_drift_of_100_percent_disables_the_lease() -> None:
     """With a drift of 100 percent there is never a lease."""
     lease = Lease(0, Clock())
     lease.sending(1, 1)
@@ -343,7 +343,7 @@ def test_followers_learn_the_first_and_last_commit_of_a_burst_at_once(run: Run) 
     run(scenario())
 
 
-def test_a_transfer_revokes_the_lease_first(run: Run) -> None:
+def test_a_leader_gives_up_its_lease_as_soon_as_a_leadership_transfer_begins(run: Run) -> None:
     """From the call of the transfer on the old leader serves nothing under its lease; nor does a
     node that has stopped.
     """
@@ -387,7 +387,7 @@ def test_the_lease_callback_reports_each_extension_and_the_end() -> None:
     assert told[2:] == [(0, 7)]
 
 
-def test_the_lease_callback_runs_before_dependent_messages_are_sent(run: Run) -> None:
+def test_the_lease_callback_runs_before_a_commit_or_transfer_is_sent_to_peers(run: Run) -> None:
     """No message says more is committed than whoever relies on the lease was told before it left,
     and none calls a successor before the lease has ended for them; a leader that stops ends it,
     too.

@@ -115,7 +115,7 @@ def test_a_start_whose_caller_is_cancelled_is_undone(run: Run) -> None:
     run(scenario())
 
 
-def test_a_cancelled_start_waits_for_its_thread(run: Run) -> None:
+def test_a_cancelled_start_returns_only_after_its_disk_thread_has_finished(run: Run) -> None:
     """While a thread still reads the disk a cancelled start does not return: whoever owns the
     directory may use it again at once.
     """

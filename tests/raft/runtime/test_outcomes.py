@@ -104,7 +104,7 @@ def test_a_follower_read_waits_until_earlier_writes_are_applied(run: Run) -> Non
     run(told())
 
 
-def test_an_isolated_node_reports_no_leader_and_a_growing_age(run: Run) -> None:
+def test_an_isolated_node_reports_no_leader_and_growing_staleness(run: Run) -> None:
     """A node that is cut off says so: it names no leader, its age grows, and what it has applied
     never goes back, across a restart too.
     """

@@ -97,7 +97,7 @@ def test_a_kill_before_a_snapshot_is_restored_keeps_the_old_state() -> None:
     ) == (2, 0, 2, [])
 
 
-def test_a_kill_between_restore_and_log_reset_gives_the_new_state() -> None:
+def test_a_kill_between_snapshot_restore_and_log_reset_keeps_the_snapshot_state() -> None:
     """The machine holds the snapshot, the log is the old one: the log is reset, with the hard state
     kept, and the node starts from the new state.
     """
@@ -109,7 +109,7 @@ def test_a_kill_between_restore_and_log_reset_gives_the_new_state() -> None:
     assert disk.recover().applied == 9  # and once more
 
 
-def test_a_snapshot_is_restored_again_if_only_the_log_was_reset() -> None:
+def test_a_state_machine_behind_the_compacted_log_is_restored_from_the_snapshot() -> None:
     """The other order, of a machine that lost its restored state: the snapshot is restored
     again.
     """

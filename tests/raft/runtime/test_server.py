@@ -82,7 +82,7 @@ def test_a_single_server_commits_and_keeps_its_data_across_a_restart(run: Run) -
     run(scenario())
 
 
-def test_every_proposal_gets_a_true_outcome_while_leaders_change(run: Run) -> None:
+def test_reported_proposal_outcomes_match_the_applied_commands_across_failovers(run: Run) -> None:
     """While leaders stop one after the other every caller gets one answer: a result that is there
     once, or an honest error.
     """
@@ -255,7 +255,7 @@ def test_a_server_can_be_stopped_twice_and_before_its_start(run: Run) -> None:
     run(scenario())
 
 
-def test_commands_are_stamped_once_by_the_leader(run: Run) -> None:
+def test_only_the_leader_runs_the_stamp_callback_and_once_per_command(run: Run) -> None:
     """The leader stamps its own commands and forwarded ones, each once; every machine sees the same
     bytes.
     """
@@ -277,7 +277,7 @@ def test_commands_are_stamped_once_by_the_leader(run: Run) -> None:
     run(scenario())
 
 
-def test_commands_from_the_precede_callback_are_appended_before_the_batch(run: Run) -> None:
+def test_commands_that_a_callback_prepends_are_logged_right_before_the_batch(run: Run) -> None:
     """What the application wants before a batch lies right in front of it, stamped, at the leader
     and through a follower; the callers get the results of their own commands.
     """

@@ -43,7 +43,7 @@ def operation(
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_stop_at_any_moment_gives_every_caller_a_true_outcome(run: Run, seed: int) -> None:
+def test_a_stop_at_any_moment_reports_no_wrong_outcome_to_any_caller(run: Run, seed: int) -> None:
     """Whatever is under way, cut, cancelled or late when a node stops: each of its callers is told
     at once, no table keeps an entry.
 

@@ -104,7 +104,7 @@ def test_a_batch_skipped_by_a_snapshot_has_an_unknown_outcome() -> None:
     assert told.error is LeadershipLost
 
 
-def test_a_waiting_batch_fails_when_its_index_is_reused() -> None:
+def test_a_pending_proposal_fails_when_a_later_one_takes_its_log_index() -> None:
     """A later leadership of the same node that appends at an index of an earlier batch has cut that
     one off.
     """
@@ -157,7 +157,7 @@ def test_at_the_deadline_unsent_batches_are_rejected_and_others_are_unknown() ->
     assert proposals.waiting == 1
 
 
-def test_a_batch_that_the_old_leader_refuses_gets_its_full_time_again() -> None:
+def test_a_proposal_refused_by_the_old_leader_is_retried_with_its_full_deadline() -> None:
     """The shorter wait after a change of leader applies only to the attempt that was under way."""
     proposals, told = Proposals(1.0), Told()
     proposals.forwarded(refused := batch(1, told), "b")
@@ -229,7 +229,7 @@ def test_at_a_stop_unsent_batches_are_rejected_and_others_are_unknown() -> None:
     assert proposals.waiting == 0
 
 
-def test_reads_wait_for_confirmation_and_for_the_machine() -> None:
+def test_a_read_completes_once_its_read_index_is_confirmed_and_applied() -> None:
     """A confirmed read is served at once when its index is applied, else as soon as it is."""
     reads, now, later = Reads(1.0), Told(), Told()
     reads.add(Read(now, 10.0))
@@ -294,7 +294,7 @@ def test_a_read_whose_index_is_never_reached_is_refused() -> None:
     assert late.error is ReadRefused
 
 
-def test_queued_work_is_batched_up_to_the_next_standalone_task() -> None:
+def test_the_work_queue_batches_items_in_order_but_returns_each_task_alone() -> None:
     """All work before a task is one batch, the task comes alone, the end comes last; no batch is
     over the limit.
     """

@@ -11,7 +11,7 @@ from raft.testing.sim.runner import run_seed
 pytestmark = pytest.mark.slow
 
 
-def test_a_seed_repeats_its_steps_in_another_process() -> None:
+def test_the_same_seed_gives_the_same_simulation_in_another_process() -> None:
     """The other process has another hash seed. It prints each step, and the digest of all."""
     lines = subprocess.check_output(
         [sys.executable, "-m", "raft.testing.sim", "--seed", "11", "--trace"],

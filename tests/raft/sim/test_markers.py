@@ -52,7 +52,7 @@ def state_of(
     return state
 
 
-def test_an_uncommitted_entry_of_an_old_term_on_a_quorum_is_counted() -> None:
+def test_coverage_counts_an_old_term_entry_that_is_on_a_quorum_but_uncommitted() -> None:
     """Figure 8: a leader that sees a quorum hold an earlier term's entry, and nothing of its own
     yet, is noted; one that has committed is not.
     """
@@ -75,7 +75,7 @@ def test_an_uncommitted_entry_of_an_old_term_on_a_quorum_is_counted() -> None:
     assert "old-term entry withheld" not in noted(state, accepted)
 
 
-def test_only_a_vote_of_an_earlier_term_is_counted_as_late() -> None:
+def test_coverage_counts_a_vote_as_late_only_if_granted_in_an_earlier_term() -> None:
     """A vote of an earlier term is noted, one of the present term and a refusal are not."""
     state = state_of()
     state.adopt_term(4)
@@ -85,7 +85,7 @@ def test_only_a_vote_of_an_earlier_term_is_counted_as_late() -> None:
     assert noted(state, VoteResponse("b", "a", 3, granted=False)) == set()
 
 
-def test_refused_votes_are_counted_by_reason() -> None:
+def test_coverage_counts_refused_votes_by_reason() -> None:
     """Silence, a vote that is given and a log that is behind are told apart."""
     state = state_of()
     assert noted(state, VoteRequest("b", "a", 4, 2, 1)) == {"vote refused: log behind"}
@@ -102,7 +102,7 @@ def test_refused_votes_are_counted_by_reason() -> None:
     }
 
 
-def test_outdated_snapshots_and_appends_are_counted_separately() -> None:
+def test_coverage_counts_outdated_snapshots_and_appends_separately() -> None:
     """A snapshot at or below the commit index, one that keeps the tail, and appends of earlier
     terms are told apart.
     """
@@ -119,7 +119,7 @@ def test_outdated_snapshots_and_appends_are_counted_separately() -> None:
     assert noted(state, Heartbeat("b", "a", 3, 9, 1)) == {"commit withheld: log not verified"}
 
 
-def test_a_retried_read_round_is_counted() -> None:
+def test_coverage_counts_a_read_confirmed_by_a_later_heartbeat_as_a_retry() -> None:
     """An answer to a later round than the one that reads wait for is noted when its sender had not
     answered that one.
     """
@@ -137,7 +137,7 @@ def test_a_retried_read_round_is_counted() -> None:
     }
 
 
-def test_an_election_during_a_joint_change_is_counted() -> None:
+def test_coverage_counts_an_election_during_a_joint_membership_change() -> None:
     """The configuration that counts is the one the log held at the election, not one that was
     appended since.
     """
@@ -154,7 +154,7 @@ def test_an_election_during_a_joint_change_is_counted() -> None:
     assert counts["elected in a joint change"] == 2
 
 
-def test_a_truncated_configuration_is_counted() -> None:
+def test_coverage_counts_a_log_truncation_that_removes_a_configuration() -> None:
     """A tail that held a configuration is told from one that did not."""
     counts = Counter[str]()
     markers.truncated(counts, entries(1, 1))
@@ -162,7 +162,9 @@ def test_a_truncated_configuration_is_counted() -> None:
     assert (counts["logs truncated"], counts["configuration truncated"]) == (2, 1)
 
 
-def test_counting_markers_does_not_change_a_schedule(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_counting_coverage_does_not_change_a_simulation_run(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A schedule takes the same steps whether or not anybody takes note."""
     watched = run_seed(3)
     for kind in ARRIVING:
@@ -173,7 +175,7 @@ def test_counting_markers_does_not_change_a_schedule(monkeypatch: pytest.MonkeyP
     assert watched.counts["append with nothing new"]
 
 
-def test_the_required_marker_count_grows_with_the_number_of_schedules() -> None:
+def test_required_coverage_counts_grow_with_the_number_of_simulation_runs() -> None:
     """A hundred in a hundred thousand; in short runs the common ones once; nothing in very short
     ones.
     """
@@ -192,13 +194,13 @@ def test_the_required_marker_count_grows_with_the_number_of_schedules() -> None:
     ]
 
 
-def test_a_marker_below_its_minimum_is_reported() -> None:
+def test_a_coverage_marker_that_is_hit_too_rarely_is_reported() -> None:
     """A marker below its minimum is named with both numbers."""
     counts = {marker.name: MINIMUM for marker in MARKERS} | {"read round retried": 99}
     assert markers.missed(counts, MINIMUM_OF) == [("read round retried", 99, MINIMUM)]
 
 
-def test_marker_names_are_unique() -> None:
+def test_coverage_marker_names_are_unique() -> None:
     """Forty markers or more, each once; what counts as a fault is listed once too."""
     names = [marker.name for marker in MARKERS]
     assert len(set(names)) == len(names) >= 40

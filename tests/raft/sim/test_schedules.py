@@ -36,7 +36,7 @@ planted again (:mod:`tests.tools.mutants.core`).
 """
 
 
-def test_the_first_schedules_pass_and_inject_every_kind_of_fault() -> None:
+def test_simulations_of_the_first_seeds_pass_and_inject_every_kind_of_fault() -> None:
     """The first schedules violate nothing, inject every kind of fault, and reach the common ones of
     the branches that only faults reach.
     """

@@ -87,7 +87,9 @@ def test_every_flipped_bit_is_detected(directory: Path, pattern: bytes) -> None:
         ("UPDATE records SET checksum = 1 WHERE name = 'cluster'", "'cluster'"),
     ],
 )
-def test_changed_and_missing_rows_are_named(directory: Path, statement: str, due: str) -> None:
+def test_the_corruption_error_names_the_changed_or_missing_row(
+    directory: Path, statement: str, due: str
+) -> None:
     """Each column counts; the error says what is damaged and what to do, and leaves the file as it
     is.
     """
@@ -139,7 +141,7 @@ def test_a_file_that_is_not_a_database_is_refused(tmp_path: Path) -> None:
     ("length", "journal"),
     [(4097, b"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7"), (4096, b"another"), (4096, b"")],
 )
-def test_a_foreign_file_is_refused_even_beside_a_journal(
+def test_a_non_sqlite_log_file_is_refused_even_if_a_journal_file_exists(
     tmp_path: Path, length: int, journal: bytes
 ) -> None:
     """Only what the first write of a log can have left is taken for that: no more than a page,

@@ -121,7 +121,7 @@ def test_a_torn_last_write_is_damage_only_if_it_was_acknowledged(tmp_path: Path)
     log.close()
 
 
-def test_older_copies_and_lost_logs_are_refused(tmp_path: Path) -> None:
+def test_opening_an_outdated_or_missing_log_is_refused_as_corruption(tmp_path: Path) -> None:
     """Fifty older copies of the files, with and without their write-ahead log: none of them votes
     or acknowledges as the old self.
     """

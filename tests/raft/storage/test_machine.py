@@ -71,7 +71,9 @@ CONTRACTS = [
 
 
 @pytest.mark.parametrize("machine", [Forgetful, Random, Meddling, Additive])
-def test_the_contract_finds_a_broken_machine(machine: Callable[[], Counter]) -> None:
+def test_the_contract_tests_fail_for_each_broken_state_machine(
+    machine: Callable[[], Counter],
+) -> None:
     """Each machine that breaks one promise fails a test of the suite, and the sound one
     fails none.
     """

@@ -238,7 +238,7 @@ def test_using_a_closed_store_raises_a_storage_error(store: SqliteLog) -> None:
     assert "closed" in str(raised(StorageFailed, store.load))
 
 
-def test_a_missing_directory_is_named(tmp_path: Path) -> None:
+def test_opening_a_log_in_a_missing_directory_names_it_in_the_error(tmp_path: Path) -> None:
     """The error names the file and hints at the directory."""
     error = raised(StorageFailed, lambda: SqliteLog(tmp_path / "absent"))
     assert str(tmp_path / "absent") in error.cause

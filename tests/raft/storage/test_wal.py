@@ -86,7 +86,7 @@ def test_lost_sectors_of_the_last_transaction_do_not_count_as_damage(check: Chec
     check(new)
 
 
-def test_a_leftover_commit_mark_with_old_salts_is_ignored(check: Check) -> None:
+def test_a_stale_commit_frame_left_by_a_torn_write_does_not_count_as_damage(check: Check) -> None:
     """The header of frame 62 lies across two sectors, too: the mark and the salts are in the first,
     the checksum in the second. If only the first is lost, the frame still has the checksum that the
     next frame continues.

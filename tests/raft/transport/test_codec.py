@@ -390,7 +390,7 @@ def test_each_decoding_error_names_its_cause(
         accept(body)
 
 
-def test_version_cluster_recipient_and_content_are_checked_in_this_order() -> None:
+def test_decoding_checks_version_then_cluster_then_recipient_then_content() -> None:
     """Version comes before cluster, cluster before recipient, recipient before content."""
     for body, error in (
         (body_of(["bad"], version=9, cluster="other", to="n3"), UnsupportedVersion),
@@ -416,7 +416,7 @@ def test_size_is_checked_before_decoding() -> None:
         accept(b"\xff" * 11, 10)
 
 
-def test_one_body_has_one_sender_and_one_recipient() -> None:
+def test_messages_with_different_senders_or_recipients_cannot_be_encoded_together() -> None:
     """Messages of different parties can't share a body, and an empty body can't be made."""
     for batch in (
         (HEARTBEAT, Heartbeat("n9", TO, 1, 1, 1)),

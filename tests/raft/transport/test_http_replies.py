@@ -123,7 +123,7 @@ def test_replies_need_no_connection_of_their_own(open_http_world: OpenWorld) -> 
     asyncio.run(scenario(), debug=True)
 
 
-def test_only_replies_are_sent_inside_http_responses(open_http_world: OpenWorld) -> None:
+def test_only_raft_replies_are_piggybacked_on_http_responses(open_http_world: OpenWorld) -> None:
     """Appends, heartbeats and batches keep to their lanes, where their order is kept; what is held
     back waits for a reply.
     """
@@ -211,7 +211,7 @@ def test_a_request_of_an_unknown_peer_is_answered_at_once(open_http_world: OpenW
     asyncio.run(scenario(), debug=True)
 
 
-def test_a_response_waits_only_a_short_time_for_a_reply(
+def test_an_http_response_waits_only_briefly_for_a_raft_reply_to_carry(
     open_http_world: OpenWorld, run: Run
 ) -> None:
     """A request that nobody replies to is answered long before its sender takes the silence for an
@@ -233,7 +233,9 @@ def test_a_response_waits_only_a_short_time_for_a_reply(
     run(scenario())
 
 
-def test_the_number_of_delayed_responses_is_limited(open_http_world: OpenWorld) -> None:
+def test_only_a_limited_number_of_http_responses_wait_for_raft_replies(
+    open_http_world: OpenWorld,
+) -> None:
     """Behind so many the oldest is given: a peer that asks much must not wait for its window."""
 
     async def scenario() -> None:
@@ -280,7 +282,7 @@ def test_a_large_reply_is_sent_as_a_separate_request(open_http_world: OpenWorld)
     ],
     ids=["another route", "not HTTP"],
 )
-def test_a_request_of_another_kind_releases_the_delayed_responses(
+def test_an_unrelated_request_flushes_http_responses_waiting_for_raft_replies(
     open_http_world: OpenWorld, run: Run, behind: bytes, status: bytes
 ) -> None:
     """Another request on the connection is answered at once, and so is what was held back before
@@ -335,7 +337,7 @@ def test_a_reply_is_sent_separately_if_the_connection_has_closed(
 
 
 @pytest.mark.parametrize("how", ["the connection ends", "others ask", "the time is up"])
-def test_a_reply_is_not_lost_if_its_response_is_released_at_the_same_time(
+def test_a_raft_reply_is_not_lost_if_its_http_response_is_flushed_concurrently(
     open_http_world: OpenWorld, how: str
 ) -> None:
     """Between the moment in which a message is put on an answer and the end of the turn the answer
@@ -368,7 +370,9 @@ def test_a_reply_is_not_lost_if_its_response_is_released_at_the_same_time(
     asyncio.run(scenario())
 
 
-def test_delayed_responses_are_released_when_a_peer_is_removed(open_http_world: OpenWorld) -> None:
+def test_waiting_http_responses_are_sent_empty_when_their_peer_is_removed(
+    open_http_world: OpenWorld,
+) -> None:
     """What was held back for one who is no peer any more is given."""
 
     async def scenario() -> None:

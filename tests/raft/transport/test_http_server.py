@@ -399,7 +399,7 @@ def test_a_second_server_on_the_same_port_fails(run: Run) -> None:
     run(scenario())
 
 
-def test_dead_listener_is_noticed(run: Run) -> None:
+def test_the_server_reports_not_listening_after_its_socket_dies(run: Run) -> None:
     """A listening socket that dies under the server shows: the node must end rather than be
     deaf.
     """

@@ -44,7 +44,7 @@ def test_a_stop_aborts_snapshots_dials_and_pending_requests(raw_peer: Any, singl
     asyncio.run(scenario(), debug=True)
 
 
-def test_snapshot_is_cancelled_with_its_caller(raw_peer: Any, single: Any) -> None:
+def test_cancelling_the_caller_aborts_the_snapshot_transfer(raw_peer: Any, single: Any) -> None:
     """A cancelled caller takes the connection with it."""
 
     async def scenario() -> None:

@@ -174,7 +174,9 @@ def test_answers_have_the_version_of_the_request(open_http_world: OpenWorld, ver
     asyncio.run(scenario(), debug=True)
 
 
-def test_a_reply_unknown_to_an_old_node_gives_an_empty_response(open_http_world: OpenWorld) -> None:
+def test_a_reply_type_that_an_old_node_does_not_know_is_left_out_of_the_response(
+    open_http_world: OpenWorld,
+) -> None:
     """A reply that the version of the request does not know is dropped: its sender is answered."""
 
     async def scenario() -> None:

@@ -219,7 +219,7 @@ def test_certificates_are_replaced_while_nodes_run(
 
 
 @pytest.mark.parametrize("old", [None, "optional"])
-def test_a_node_in_transition_talks_to_peers_with_and_without_tls(
+def test_a_node_with_optional_tls_talks_to_peers_with_and_without_tls(
     run: Run, authority: Authority, old: str | None
 ) -> None:
     """A node that accepts both talks to a node without TLS, and to one that requires TLS."""

@@ -90,13 +90,13 @@ def test_the_snapshot_format_of_version_1_never_changes() -> None:
     assert decode_piece(body, "c1", T, 1_000) == piece
 
 
-def test_every_message_of_version_one_is_recorded() -> None:
+def test_every_message_type_of_version_1_has_a_recorded_sample() -> None:
     """No message is missing above."""
     recorded = {type(message) for message, _ in VERSION_ONE}
     assert recorded == set(KINDS.values()) - set(MESSAGES_SINCE)
 
 
-def test_new_fields_stand_last_and_have_a_default() -> None:
+def test_message_fields_added_after_version_1_come_last_and_have_defaults() -> None:
     """An older version leaves out the end of a message, and the defaults take its place."""
     for message_class, since in FIELDS_SINCE.items():
         versions = [since.get(field.name, 1) for field in fields(message_class)]

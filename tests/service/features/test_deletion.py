@@ -80,10 +80,12 @@ def test_cluster_works_with_all_features_deleted(tmp_path: Path) -> None:
     """Replication, repeated writes, the comparison of states and a change of the leader work."""
     assert "events" in FEATURES
     with running_without(set(FEATURES), tmp_path, 3) as cluster:
-        test_check.test_a_new_cluster_rises_to_its_feature_level(cluster)
+        test_check.test_a_new_cluster_reaches_the_highest_feature_level_automatically(cluster)
         use_the_core([cluster.leader(), *cluster.followers()])
         test_idempotency.test_concurrent_duplicates_apply_once(cluster)
-        test_cluster.test_stop_answers_waiting_queries_and_hands_over(cluster)
+        test_cluster.test_a_stopping_leader_answers_blocking_queries_and_transfers_leadership(
+            cluster
+        )
 
 
 def use_the_core(nodes: list[Node]) -> None:
