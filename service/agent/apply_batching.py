@@ -4,9 +4,9 @@ See docs/design/consensus.md.
 
 During a stream of plain puts, a node applies one large batch every :data:`GATHER_SECONDS`. A large
 batch writes each database page once instead of many times. A put of a watched key is applied at
-once, and every other command ends the long wait. Reads need no rule here, because the Raft library
-applies all entries that a read needs. Without this module all responses stay correct, but each put
-needs more CPU time.
+once, and any command other than a put waits only for the usual short delay. Reads need no rule
+here, because the Raft library applies all entries that a read needs. Without this module all
+responses stay correct, but each put needs more CPU time.
 """
 
 import time
@@ -83,7 +83,7 @@ class ApplyBatching:
         return 0.0 if self._backlog is None else self._backlog.age_seconds
 
     def record(self, worker: Hashable, message: Subscribe | Interest) -> None:
-        """Record that a worker's blocking queries begin or cease to wait for something."""
+        """Record that a worker's blocking queries start or stop watching the state or some keys."""
         if isinstance(message, Subscribe):
             (self._subscribed.add if message.on else self._subscribed.discard)(worker)
         else:
@@ -100,7 +100,7 @@ class ApplyBatching:
         """Return how many seconds after the previous batch these committed entries must be applied.
 
         The result is 0 if a blocking query may wait for them, :data:`GATHER_SECONDS` during a
-        stream of puts, and otherwise ``usual``.
+        stream of puts, and otherwise ``usual``, the Raft library's default delay.
         """
         before, self._last = self._last, self._clock()
         if self._last - before >= STREAM_GAP_SECONDS:

@@ -27,13 +27,14 @@ POLL_SECONDS = 5.0
 
 
 class Certificates:
-    """The certificate of this node.
+    """Loads this node's TLS certificates, reloads them when they change, and reports problems.
 
     :param server: returns the Raft server; None while the node does not take part in a cluster.
     :ivar security: the TLS settings of the node; None if the setting ``peer_tls`` is ``off``.
     :ivar numbers: the values for ``/metrics``.
     :ivar warnings: one sentence for each problem of a certificate, as ``cause; remedy``.
-    :raises SettingsInvalid: when a certificate can't work at any time. The error names the setting.
+    :raises SettingsInvalid: when a certificate is unusable for a reason other than its validity
+        dates. The error names the setting.
     """
 
     def __init__(
@@ -72,7 +73,7 @@ class Certificates:
         self._report()
 
     def check_members(self, others: int) -> None:
-        """Refuse to run a node that has peers, but no certificate.
+        """Refuse to run without a certificate if TLS is on and the cluster has other members.
 
         :param others: the number of other members in the configuration of the cluster.
         :raises SettingsInvalid: when a certificate is missing.
@@ -97,7 +98,9 @@ class Certificates:
         return contexts, naming_of(files)
 
     def _report(self) -> None:
-        """Publish the warnings and the earliest expiry, and log each new warning."""
+        """Update the certificate warnings and the metric for the earliest expiry. Log new
+        warnings.
+        """
         watched = [one for one in (self._own, self._https) if one]
         warnings = list(dict.fromkeys(text for one in watched for text in one.warnings()))
         for text in warnings:

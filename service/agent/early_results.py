@@ -28,9 +28,11 @@ class EarlyResults:
     applied. All methods run on the event loop's thread.
 
     :param page: the shared memory in which this object records which key each entry changes.
-    :param acl_seen: returns :attr:`service.store.machine.KvMachine.acl_seen`.
-    :param offset_seen: returns :attr:`service.store.machine.KvMachine.offset_seen`.
-    :param checks: returns :attr:`service.store.machine.KvMachine.checks`.
+    :param acl_seen: returns a recently applied log index, and the index of the last ACL change up
+        to that entry.
+    :param offset_seen: returns the applied index, and the number that is added to log indexes
+        before clients see them.
+    :param checks: returns the key prefixes whose values must match a schema.
     """
 
     def __init__(
@@ -55,9 +57,8 @@ class EarlyResults:
         A predicted result does not contain the key's new ModifyIndex. This index can't be
         predicted, because a put does not change it if the key already has the same value.
 
-        A result contains a data index. So nothing is predicted while a restore, which can change
-        the index offset, may be among the entries that are not applied yet. The same holds for a
-        change of the rules for values.
+        Nothing is predicted while the unapplied entries may include the restore of a backup or a
+        schema change. A restore can shift the index in a result, and a schema can reject a write.
         """
         results: list[bytes | None] = []
         applied, offset = self._offset_seen()

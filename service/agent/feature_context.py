@@ -38,7 +38,7 @@ Task = Callable[[], Coroutine[Any, Any, None]]
 
 @dataclass
 class Registrations:
-    """What the features have registered. Only the agent reads this object."""
+    """The tasks, request handlers, metrics and status fields that features add to the agent."""
 
     tasks: list[Task] = field(default_factory=list)
     permanent_tasks: list[Task] = field(default_factory=list)
@@ -52,7 +52,7 @@ class Registrations:
         return {name: value for read in self.metrics for name, value in read().items()}
 
     def report(self) -> dict[str, Any]:
-        """The fields that features add to the node's report."""
+        """The fields that features add to the status report that the agent sends to web workers."""
         return {name: value for read in self.reports for name, value in read().items()}
 
 
@@ -83,10 +83,10 @@ class FeatureContext:
         level: int = FIRST,
         tables: Collection[str] = (),
     ) -> None:
-        """Repeat a step while this node leads. The first step runs as soon as the node leads. If a
-        step fails, the error is logged, and the step runs again after the pause.
+        """Call ``step`` repeatedly while this node leads, starting as soon as it becomes the
+        leader. If a call fails, the error is logged, and the calls continue after a pause.
 
-        :param step: see :data:`service.agent.tasks.leader_loop.Step`.
+        :param step: does the work that is due. It may return the seconds until its next call.
         :param purpose: completes the log line "the leader could not ...".
         :param pause_seconds: the longest pause between two steps.
         :param level: the step runs only if the cluster has at least this feature level.
@@ -124,7 +124,7 @@ class FeatureContext:
         """Run a task on this node, whether or not the node leads. The task starts after each start
         of the Raft server, and is cancelled after the server has stopped.
 
-        :param permanent: run the task as long as the process instead.
+        :param permanent: if True, start the task only once, and run it until the process ends.
         """
         registered = self._registrations
         (registered.permanent_tasks if permanent else registered.tasks).append(run)
@@ -144,7 +144,7 @@ class FeatureContext:
         self._registrations.peer_routes[path] = route
 
     def add_metrics(self, read: Callable[[], dict[str, float]]) -> None:
-        """Add values to ``/metrics``. ``service/api/monitoring/metric_names.py`` describes them."""
+        """Register a function that returns values for ``/metrics``, by their metric names."""
         self._registrations.metrics.append(read)
 
     def add_report(self, read: Callable[[], dict[str, Any]]) -> None:
@@ -183,7 +183,8 @@ class FeatureContext:
         return await self.server.propose([encode(command) for command in commands])
 
     async def ask(self, request: msgspec.Struct) -> Any:
-        """Send a request to another feature, as a worker would; see :meth:`answer_workers`.
+        """Pass a request to the feature that has registered a handler for its type with
+        :meth:`answer_workers`, and return the response.
 
         :raises LookupError: when no feature handles the request.
         """

@@ -39,7 +39,7 @@ class LogStream:
         self._listener.listen(min(self._levels.values(), default=0))
 
     def close(self) -> None:
-        """End all subscriptions."""
+        """Stop sending log lines to all workers."""
         self._levels.clear()
         self._listener.listen(0)
 
@@ -50,7 +50,7 @@ class LogStream:
         self._loop.call_soon_threadsafe(self.send, line)
 
     def send(self, line: protocol.Logged) -> None:
-        """Send a line to the workers that have subscribed to its level."""
+        """Send a log line to the workers whose subscription includes the line's level."""
         for worker, level in self._levels.items():
             if line.level >= level:
                 worker.send(line)

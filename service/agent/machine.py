@@ -90,7 +90,7 @@ class ObservedMachine(StateMachine):
         again.
     :ivar changes: the queue through which the event loop receives the changes. The thread that
         applies log entries adds the changes to this queue.
-    :ivar digests: computes a digest of the state for each check in the log.
+    :ivar digests: computes a digest of the state at each ``CheckState`` entry.
     :ivar listeners: functions that the apply thread calls with the changes of each batch.
     """
 
@@ -108,8 +108,8 @@ class ObservedMachine(StateMachine):
         self.listeners: list[Callable[[Changes], None]] = []
 
     def replace(self, machine: KvMachine) -> None:
-        """Use a new state machine, because the agent has opened the files again. All blocking
-        queries then return, because the workers may have missed changes.
+        """Wrap a new state machine, after the agent has reopened its files. Wake all blocking
+        queries, because the workers may have missed changes.
         """
         self._use(machine)
         self.changes.append(Changes(machine.applied_index, [], [], everything=True))
@@ -185,7 +185,9 @@ class ObservedMachine(StateMachine):
         self.store.check_snapshot(index, term, read)
 
     def restore(self, index: int, term: int, read: Callable[[int], bytes]) -> None:
-        """Replace the state with a snapshot, and notify the listeners."""
+        """Replace the state with a snapshot, and report the change to the ``listeners``
+        callbacks.
+        """
         with translate_errors("install a snapshot", self._data_dir, foreign=True):
             self.store.restore(index, term, read)
         self._notify()

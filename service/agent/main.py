@@ -204,7 +204,9 @@ class Agent:
                 self._node.machine.store.close()
 
     def _create_parts(self, stores: Stores) -> None:
-        """Create the parts that need the open files and then live as long as the process."""
+        """Create the agent's long-lived components, such as the HTTP server for peers and the
+        handler for worker requests. They need the open log and state in ``stores``.
+        """
         settings, registered, trust = self._settings, self._registrations, self._trust
         node = self._node = NodeContext(
             stores.identity,
@@ -243,8 +245,8 @@ class Agent:
         self._acl: AclSwitch = AclSwitch(settings, self._workers.switch_acl)
 
     def _follow_state(self) -> None:
-        """After a change of the state, check again whether access control is on. Also make
-        ``Trust`` reopen the state file, which may have been replaced.
+        """Reread from the state whether access control is on. Also close the connection through
+        which :class:`Trust` reads the state file, because the file may have been replaced.
         """
         self._acl.refresh()
         self._trust.close()  # otherwise a replaced file would stay on the disk until the next read
@@ -406,11 +408,12 @@ class Agent:
         return 0
 
     async def _leave(self, view: MembershipView) -> int:
-        """Handle the removal of this node. From now on, it serves only stale reads.
+        """Handle the news that the leader's member list, ``view``, does not contain this node.
+        Serve only stale reads until the agent stops, and then return the exit code.
 
         :raises StorageCorrupt: when the cluster has not removed this node, but the node's disk
             contains an older copy of its data.
-        :raises Released: when the node must return as a new member now.
+        :raises Released: when the node must join again as a new member now.
         """
         node, name = self._node, self._settings.name
         check_disk(node.identity, self._settings.peer_advertise, view.members)

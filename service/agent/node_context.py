@@ -25,8 +25,8 @@ from service.store.machine import KvMachine
 
 
 class NodeContext:
-    """The present parts and the condition of the node. This object lives as long as the process,
-    but a recovery from a storage failure replaces its parts. So don't keep them in variables.
+    """Gives access to the node's components, such as the Raft server, and to its status. Don't
+    cache the components, because a recovery from a storage failure replaces them.
 
     :param tick_ms: the length of a Raft tick, in milliseconds.
     :ivar server: the Raft server; None while the node does not take part in a cluster. The same
@@ -118,7 +118,7 @@ class NodeContext:
     def attach(
         self, server: RaftServer, levels: FeatureLevels, discovery: Discovery, other: OtherCluster
     ) -> None:
-        """Record that the Raft server has started."""
+        """Store the newly started Raft server, and the components that run along with it."""
         self.server, self.levels = server, levels
         self.discovery, self.other_cluster = discovery, other
 
@@ -128,12 +128,14 @@ class NodeContext:
         self.server = self.levels = self.discovery = self.other_cluster = None
 
     def reopen(self, identity: Identity, state: KvMachine, bootstrap: Bootstrap) -> None:
-        """Use the files that the agent has opened again after a storage failure."""
+        """Switch to the state and identity that the agent has reloaded after a storage failure."""
         self.machine.replace(state)
         self.identity, self.bootstrap = identity, bootstrap
 
     def observe(self, observation: Observation) -> None:
-        """Note the time of each change of the leader."""
+        """If a Raft event is a change of the leader, store the current time as
+        ``leader_since_ms``.
+        """
         if isinstance(observation, LeaderChanged):
             self.leader_since_ms = time.time_ns() // 1_000_000
 

@@ -35,7 +35,8 @@ class EarlierVersion(ErrorResponse):
 
 @dataclass(frozen=True)
 class PeerRoute(Generic[Request, Response]):
-    """One kind of request. A request is JSON; the request None has an empty body.
+    """Declares an HTTP endpoint between agents: its path, and its request and response types.
+    Requests are sent as JSON; a request of None is sent as an empty body.
 
     :param seconds: how long the sender waits for the response.
     :param codec: the encoding of the response: ``msgspec.json`` or ``msgspec.msgpack``.

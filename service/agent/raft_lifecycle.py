@@ -179,7 +179,7 @@ class RaftLifecycle:
         return server
 
     def _serve(self, server: RaftServer) -> None:
-        """Connect the running Raft server with the peers and the web workers."""
+        """Start passing the requests of peers and web workers to the running Raft server."""
         cluster_id, config = self._node.cluster_id, self._reloading.config
         self._node.raft_log.learn_names(server.status().configuration)
         changes = MemberChanges(
@@ -205,14 +205,16 @@ class RaftLifecycle:
             self._workers.serve(server, members.handle, self._scrubber.suspect)
 
     async def _health(self) -> dict[str, Any]:
-        """The health of the servers; empty if no feature provides it."""
+        """Ask the feature that monitors the members for its health report; empty if there
+        is none.
+        """
         handler = self._features.handlers.find(Health)
         return await handler(Health()) if handler else {}
 
     def _start_tasks(
         self, server: RaftServer, store: SqliteLog, acl: AclMaintenance
     ) -> list[asyncio.Task[Any]]:
-        """Start the core's tasks that run at the same time as the Raft server.
+        """Start the background tasks that run along with the Raft server, except those of features.
 
         :returns: the tasks. The first task ends when the cluster has removed the node. The second
             task fails when the state is damaged.

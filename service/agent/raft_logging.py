@@ -1,5 +1,6 @@
 """Creates the log messages about changes of a node's Raft state, such as a new leader. The messages
-contain the names of nodes, not their ids. Two kinds of events also become warnings of the node.
+contain the names of nodes, not their ids. Stalled commits and a start from an outdated disk also
+appear as warnings in the node's status.
 """
 
 import logging
@@ -57,7 +58,7 @@ class RaftEventLog:
         self._names: dict[str, str] = {}
 
     def record(self, observation: Observation, configuration: Configuration) -> None:
-        """Log an event; see :func:`describe`."""
+        """Log a Raft event. If the event indicates a problem, also keep it for :attr:`warnings`."""
         self.learn_names(configuration)
         text = self.with_names(describe(observation, configuration))
         if isinstance(observation, CommitStalled | OlderCopyNoticed):
@@ -67,7 +68,7 @@ class RaftEventLog:
             log.info("%s", text)
 
     def learn_names(self, configuration: Configuration) -> None:
-        """Remember the names of some members for :meth:`with_names`."""
+        """Remember the name of each member, so that log messages can show names instead of ids."""
         self._names |= {member.id: member.name for member in configuration.members}
 
     def with_names(self, text: str) -> str:
@@ -86,7 +87,9 @@ class RaftEventLog:
 
     @property
     def warnings(self) -> list[str]:
-        """One sentence of the form ``cause; remedy`` for each kind of recent trouble."""
+        """Warnings about recent Raft problems, such as stalled commits, each as ``cause;
+        remedy``.
+        """
         return [
             f"at {time.strftime('%H:%M:%S UTC', time.gmtime(moment))} {text}"
             for moment, text in self._latest.values()

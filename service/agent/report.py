@@ -1,4 +1,4 @@
-"""Describes the node for the web workers."""
+"""Builds the node's status report, which web workers request from the agent."""
 
 from collections.abc import Mapping
 from typing import Any

@@ -38,7 +38,7 @@ AskMembers = Callable[[bytes], Awaitable[membership.Reply]]
 
 
 async def _not_formed(_operation: bytes) -> membership.Reply:
-    """The response of a node that does not take part in a cluster."""
+    """Answer a membership request with an error, because this node is not in a cluster."""
     return membership.problem(membership.NO_LEADER, "this node does not take part in a cluster")
 
 

@@ -1,4 +1,5 @@
-"""The authority of a cluster: a key that signs the certificates of all nodes and clients.
+"""The certificate authority (CA) of a cluster: a key that signs the certificates of all nodes and
+clients.
 
 The key stays in one directory, on one machine, and is never sent to a node. A node needs only the
 certificate of the authority, its own certificate and its own key.
@@ -67,7 +68,7 @@ _BEGIN_CERTIFICATE = b"-----BEGIN CERTIFICATE-----"
 
 
 class AuthorityUnusable(KvorumError):
-    """The directory of the authority can't be used. The text has the reason."""
+    """The files of the certificate authority can't be used. The error message has the reason."""
 
 
 class Issued(NamedTuple):
@@ -109,7 +110,8 @@ class Authority:
 
     @classmethod
     def load(cls, directory: Path) -> "Authority":
-        """Load the authority from its directory. Continue its replacement, if one has begun.
+        """Load the certificate authority from its directory. If a successor was created long enough
+        ago for all nodes to trust it, the successor takes over first.
 
         :raises AuthorityUnusable: when there is no authority, or when its files can't be used.
         """
@@ -132,10 +134,9 @@ class Authority:
 
     @classmethod
     def begin_replacement(cls, directory: Path, lifetime: timedelta = AUTHORITY_LIFETIME) -> None:
-        """Create the next authority. All nodes first trust both authorities. After
-        :data:`SETTLED_SECONDS`, the next one signs new certificates for all nodes. The directories
-        of nodes inside ``directory`` contain both authorities at once, so that an operator can copy
-        them to the nodes.
+        """Start a CA rotation: create a new authority, and add its certificate to the trusted ones
+        in each node's subdirectory of ``directory``. After :data:`SETTLED_SECONDS`, the new
+        authority takes over the signing.
 
         :raises AuthorityUnusable: when a replacement has already begun, or when a file can't be
             written.
@@ -151,7 +152,7 @@ class Authority:
 
     @classmethod
     def finish_replacement(cls, directory: Path) -> None:
-        """Stop trusting the previous authority.
+        """End a CA rotation: remove the old authority from the trusted certificates.
 
         :raises AuthorityUnusable: when the certificates of the nodes still need it.
         """
@@ -186,7 +187,7 @@ class Authority:
         return made
 
     def require_valid(self) -> None:
-        """Make sure that a certificate of this authority can work now.
+        """Check that the current time is within the validity period of this certificate authority.
 
         :raises AuthorityUnusable: when the authority has expired, or is not valid yet.
         """
@@ -215,7 +216,7 @@ class Authority:
 
         :param hosts: names and IP addresses at which clients reach the node with HTTPS, in addition
             to its name and the local addresses.
-        :param invited: see :func:`is_from_invitation`.
+        :param invited: whether to mark the certificate as issued by ``kvorum member invite``.
         """
         names = dict.fromkeys((name, *LOCAL_HOSTS, *hosts))
         return self._issue(
@@ -227,7 +228,7 @@ class Authority:
         )
 
     def for_client(self, name: str, lifetime: timedelta = CLIENT_LIFETIME) -> Issued:
-        """Sign a certificate for a client. The name only describes the certificate."""
+        """Issue a client certificate. ``name`` is only a label, and grants no permissions."""
         return self._issue(name, lifetime, [ExtendedKeyUsageOID.CLIENT_AUTH])
 
     def _issue(
@@ -273,7 +274,7 @@ def is_from_invitation(certificate: x509.Certificate) -> bool:
 
 
 def signed_by(authority: x509.Certificate, data: bytes, signature: bytes) -> bool:
-    """Whether :meth:`Authority.sign` has created a signature.
+    """Whether ``signature`` is a valid signature of ``data`` by a certificate authority.
 
     :param authority: the certificate of the authority.
     """
@@ -288,7 +289,7 @@ def signed_by(authority: x509.Certificate, data: bytes, signature: bytes) -> boo
 
 
 def _continue_replacement(directory: Path) -> None:
-    """Let the next authority take over once the nodes have had time to trust it."""
+    """During a CA rotation, switch to the new CA once the nodes have had time to trust it."""
     if (directory / NEXT).exists() and _age_seconds(directory / NEXT) >= SETTLED_SECONDS:
         # If this is interrupted between the two steps, the next call repeats both.
         write(directory / PREVIOUS, (directory / KEY).read_bytes())

@@ -1,4 +1,4 @@
-"""Decides whether a certificate works. The tools that keep certificates, the start of a node and
+"""Decides whether a certificate works. The tools that renew certificates, the start of a node and
 each reload all use :func:`check`.
 
 The check is a real TLS handshake in memory. So it accepts the same files as the other nodes do, and
@@ -66,20 +66,20 @@ class Period(NamedTuple):
 
 
 def problem_of(periods: list[Period]) -> str:
-    """The reason why the certificates from :func:`check` do not work now; empty if they work. A
-    problem of an authority is reported first, because renewing the node's certificate would not
+    """The reason why a certificate chain with these validity periods is not valid now; empty if it
+    is valid. A problem of a CA is reported first, because renewing the node's certificate would not
     solve it.
     """
     return next(filter(None, (period.problem() for period in reversed(periods))), "")
 
 
 def check(files: Files) -> list[Period]:
-    """Check everything that does not depend on the time: the key, the permitted uses, and for a
-    node also the authority and the name.
+    """Check a certificate, ignoring its validity dates: its key, its permitted uses, and for a
+    node's certificate also its issuer and its name.
 
-    :returns: the periods of the certificate and of the authorities on which it depends. The files
-        work only within all of these periods; see :func:`problem_of`.
-    :raises CertificateUnusable: when the files can't work at any time.
+    :returns: the validity periods of the certificate and of the authorities on which it depends.
+        The files work only within all of these periods; see :func:`problem_of`.
+    :raises CertificateUnusable: when a check fails.
     """
     try:
         try:
@@ -117,7 +117,7 @@ def naming_of(files: Files) -> Shared | Separate:
 
 
 def _shake_hands(files: Files, flags: int) -> list[Mapping[str, Any]]:
-    """Let a server and a client that both have these files connect to each other.
+    """Run a TLS handshake in memory, with the certificate in ``files`` on both sides.
 
     :returns: the verified chain, from the certificate to its last authority.
     """

@@ -25,5 +25,5 @@ class Files(NamedTuple):
 
     @property
     def paths(self) -> list[Path]:
-        """All files."""
+        """The paths of the certificate, its key, and the CA files that are set."""
         return [path for path in self if isinstance(path, Path)]

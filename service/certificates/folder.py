@@ -41,7 +41,7 @@ def provide(
     authority has signed it, or when one of the hosts is missing. The new certificate keeps all
     hosts of the old one.
 
-    :param hosts: see :meth:`Authority.for_node`.
+    :param hosts: further host names and IP addresses that the certificate must contain.
     :returns: whether there is a new certificate.
     :raises AuthorityUnusable: when the authority is not valid now, or a file can't be written.
     """
@@ -70,7 +70,9 @@ def provide(
 
 
 def problem_in(directory: Path, name: str) -> str:
-    """The reason why the files in a directory don't work for a node now; empty if they work."""
+    """Why the certificate in a directory is unusable for the node ``name``; empty if it
+    is usable.
+    """
     files = Files(directory / CERTIFICATE, directory / KEY, None, directory / AUTHORITY, name)
     try:
         return problem_of(check(files))

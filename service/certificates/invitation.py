@@ -5,7 +5,7 @@ addresses of the members, and a ticket. The ticket is a permission to join, whic
 signed. Every node can verify the signature with the certificate of the authority.
 
 The key of an invitation exists nowhere else, and its certificate is marked. The members accept such
-a certificate only together with the secret of the node that has used the ticket
+a certificate only together with the private signing key of the node that has used the ticket
 (:mod:`service.agent.membership.node_keys`).
 """
 
@@ -32,7 +32,7 @@ class InvitationInvalid(KvorumError):
 
 
 class Ticket(msgspec.Struct, frozen=True):
-    """The permission to join.
+    """The part of an invitation that permits one node to join. The certificate authority signs it.
 
     :param id: identifies the ticket, so that it can be used only once.
     :param name: the name of the new node.
@@ -61,11 +61,11 @@ class Invitation(msgspec.Struct, frozen=True):
     ticket: str
 
     def settings(self, directory: Path, *, is_member: bool = False) -> dict[str, str]:
-        """Store the certificate and the settings in a directory, and return the settings. A second
-        call keeps the stored certificate, because it may have been renewed in the meantime.
+        """Store this invitation's certificate and node settings in a directory, and return the
+        settings. A second call keeps the stored certificate, which may have been renewed.
 
-        :param is_member: whether the node has the data of a member. It then keeps its secret.
-            Otherwise a new invitation creates a new secret, because the old one may be stolen.
+        :param is_member: whether the node already belongs to a cluster. If it does not, a new
+            invitation also replaces the node's private signing key, which may have been stolen.
         """
         is_stored = invited.stored_settings(directory).get("join_ticket") == self.ticket
         try:
@@ -100,12 +100,13 @@ def invite(
     *,
     hosts: Iterable[str] = (),
 ) -> str:
-    """Create an invitation.
+    """Create the text with which a new machine can join the cluster as the node ``name``.
 
-    :param directory: the directory for renewals of the new node's certificate. It gets a new key,
-        because an earlier machine with this name may have the present one.
+    :param directory: where renewed certificates for the node are written. The private key there is
+        replaced, because an earlier machine with this name may have a copy.
     :param lifetime: how long the invitation can be used.
     :param hosts: the host names and IP addresses at which HTTPS clients reach the new node.
+    :param join: the peer addresses of existing members, separated by commas.
     """
     folder.forget(directory)
     folder.provide(authority, name, directory, hosts=hosts)
@@ -142,7 +143,7 @@ def read(text: str) -> Invitation:
 
 
 def verify(ticket: str, name: str, authorities: bytes) -> Ticket:
-    """Check a ticket.
+    """Check the signature, node name and expiry of a ticket: an invitation's permission to join.
 
     :param name: the name of the server that wants to join.
     :param authorities: the certificates of the trusted authorities, as PEM.
@@ -164,7 +165,7 @@ def verify(ticket: str, name: str, authorities: bytes) -> Ticket:
 
 
 def ticket_id(ticket: str) -> str:
-    """The id in a ticket, without checking its signature; empty if there is none."""
+    """Extract the id from an invitation's ticket without verifying it; empty if it is malformed."""
     try:
         return msgspec.json.decode(_bytes(ticket.partition(".")[0]), type=Ticket).id
     except (ValueError, RecursionError):

@@ -40,8 +40,8 @@ def stored_settings(directory: Path) -> dict[str, str]:
 
 
 def provide_secret(directory: Path) -> None:
-    """Create the secret of the node, unless it exists. The file is synced, because the cluster
-    refuses a node that has lost its secret.
+    """Create the file with the node's private signing key, unless it exists. The file is synced,
+    because the cluster refuses a node that has lost this key.
 
     :raises OSError: when the file can't be written.
     """

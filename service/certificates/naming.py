@@ -1,4 +1,4 @@
-"""Decides for which node a certificate counts (docs/design/members.md).
+"""Decides which node a peer's certificate identifies (docs/design/members.md).
 
 An authority may also sign certificates for other programs. So a node compares each certificate with
 its own one. It compares names and not keys, because a renewal changes the key.
@@ -56,8 +56,8 @@ class Separate:
 
     @classmethod
     def of(cls, node: str, own: Certificate) -> "Separate":
-        """Create the rule from this node's certificate: the domain is what follows the node's
-        name.
+        """Create an instance for the node named ``node``, taking the domain from its certificate
+        ``own``. For the node ``n1``, the name ``n1.example.org`` gives ``.example.org``.
         """
         names = names_of(own)
         longer = [name.removeprefix(node) for name in names if name.startswith(f"{node}.")]

@@ -14,10 +14,10 @@ _Loaded = TypeVar("_Loaded")
 
 
 class Watched(Generic[_Loaded]):
-    """The certificate that a process uses. Call :meth:`look` at the start, and then regularly.
+    """Reloads a certificate when its files change. Call :meth:`look` at the start, and regularly.
 
     :param load: reads the files. It raises OSError if it can't.
-    :ivar periods: the periods of the certificates in use; empty before the first load.
+    :ivar periods: the validity periods of the certificates in use; empty before the first load.
     :ivar refusal: the reason why the present files are not in use; empty if they are in use.
     """
 
@@ -34,7 +34,7 @@ class Watched(Generic[_Loaded]):
         A certificate that has expired or is not valid yet is loaded only if the process has no
         valid one. So a node with a wrong clock starts, and works as soon as its clock is correct.
 
-        :returns: the result of ``load``; None if the process keeps what it has.
+        :returns: the result of ``load``; None if the process keeps its current certificate.
         """
         seen = versions(self._files.paths)
         if seen == self._seen:

@@ -76,7 +76,7 @@ def _ready(settings: Settings) -> tuple[bool, str]:
 
 
 def _certificate(settings: Settings) -> dict[str, str]:
-    """The variables with which a client on this machine can use HTTPS."""
+    """The environment variables that a local client needs for HTTPS; empty if plain HTTP is on."""
     if settings.api_http:
         return {}
     return {

@@ -77,7 +77,9 @@ def secrets(
 def _provide(
     api: Api, authority: str, tls: str, lifetime: timedelta, hosts: tuple[str, ...]
 ) -> bool:
-    """Make sure that the Secret ``tls`` has a good certificate, and return whether it is new."""
+    """Create or renew the nodes' certificate in the Kubernetes Secret named ``tls``, if necessary.
+    Return whether a new certificate was issued.
+    """
     with TemporaryDirectory() as directory:
         present = api.get("secrets", tls)
         signer = _authority(api, authority, Path(directory), may_create=present is None)
@@ -98,7 +100,9 @@ def _provide(
 
 
 def _authority(api: Api, name: str, directory: Path, *, may_create: bool) -> Authority:
-    """Load the authority from its Secret, or create both."""
+    """Load the certificate authority from the Kubernetes Secret ``name``. If the Secret is missing
+    and ``may_create`` is True, create a new authority and store it there.
+    """
     if (secret := api.get("secrets", name)) is not None:
         write(directory / KEY, _content(secret, KEY))
         authority = Authority.load(directory)
@@ -116,10 +120,10 @@ def _authority(api: Api, name: str, directory: Path, *, may_create: bool) -> Aut
 
 
 def _unpack(secret: Object, authority: Authority, place: Path) -> None:
-    """Write the files of the nodes' Secret into a directory.
+    """Write the nodes' TLS files from a Kubernetes Secret into the directory ``place``.
 
-    :raises KubernetesError: when the nodes trust another authority. They would get the new files at
-        different times, and reject each other meanwhile.
+    :raises KubernetesError: when the Secret's CA is not ``authority``. Switching the CA would make
+        the nodes reject each other until all have the new files.
     """
     if _content(secret, "ca.crt") != authority.trusted:
         raise KubernetesError(

@@ -21,7 +21,8 @@ class KubernetesError(KvorumError):
 
 
 class Api:
-    """The objects in the namespace of this pod. A ``kind`` is a plural, such as ``secrets``.
+    """A Kubernetes client for this pod's namespace. In its methods, ``kind`` is the plural name of
+    a resource, such as ``secrets``.
 
     :raises KubernetesError: when this process does not run in a pod, and from each method when a
         request fails.

@@ -81,8 +81,8 @@ def server(config_file: Path | None, only_print: bool, output: str, **given: str
 def _invited(
     invitation: str, flags: Mapping[str, str], environ: Mapping[str, str], file: Path | None
 ) -> dict[str, str]:
-    """Return the variables from a new invitation, or from the invitation of an earlier start. All
-    settings of the user have priority over these variables.
+    """Return the node settings in an invitation as ``KVORUM_`` environment variables, except those
+    that the user has set. If ``invitation`` is empty, use the one stored at an earlier start.
     """
     given = collect(dict.fromkeys((row.name for row in SETTINGS), False), environ, flags, file, [])
     data_dir = given["data_dir"].value if "data_dir" in given else Settings().data_dir

@@ -37,7 +37,7 @@ class DataUnusable(KvorumError):
 
 
 class Mark(msgspec.Struct, frozen=True):
-    """The record of a recovery, which is stored next to the record of the new cluster.
+    """Records on disk that ``kvorum data recover`` has created this cluster from an older one.
 
     :param at: the time of the recovery, in UTC.
     :param from_cluster: the id of the old cluster.
@@ -86,8 +86,8 @@ class Inspection:
 
     @property
     def replaces_log(self) -> bool:
-        """Whether the snapshot in ``restores`` replaces the whole log, because the log does not
-        contain the snapshot's last entry.
+        """Whether installing the pending snapshot (``restores``) would discard the whole log,
+        because the log does not contain the snapshot's last entry.
         """
         return (
             self.restores is not None

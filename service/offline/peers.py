@@ -22,7 +22,7 @@ ASK_SECONDS = 3.0
 
 
 class PeerResponse(NamedTuple):
-    """The response from one address.
+    """The result of probing a peer address before a recovery, to see whether a node runs there.
 
     :param text: a description of the response.
     :param cluster_id: the cluster of the node; empty if no node responded, or if the node does not
@@ -55,7 +55,7 @@ def certificate(environ: Mapping[str, str]) -> Security | None:
 
 
 def ask(addresses: Sequence[str], security: Security | None = None) -> list[PeerResponse]:
-    """Send one request to each address. All requests run at the same time."""
+    """Ask all addresses concurrently which node runs there, and to which cluster it belongs."""
 
     async def everybody() -> list[PeerResponse]:
         return await asyncio.gather(*(_ask(address, security) for address in addresses))

@@ -45,7 +45,7 @@ _COPY = "before-recovery-"
 
 @dataclass(frozen=True, slots=True)
 class RecoveryPlan:
-    """The plan of a recovery.
+    """Describes how ``kvorum data recover`` will start a new cluster from one node's data.
 
     :ivar old: the last configuration in the log. ``new`` is the first configuration of the new
         cluster.

@@ -81,7 +81,7 @@ def as_json(found: Inspection) -> dict[str, Any]:
 
 
 def as_text(found: Inspection) -> str:
-    """The result as text, with one line for each fact."""
+    """Format the inspection of a data directory as text, with one line for each fact."""
     rows = list(_lines(found))
     width = max(len(title) for title, _ in rows)
     return "\n".join(f"{title.ljust(width)}  {text}".rstrip() for title, text in rows)

@@ -14,8 +14,8 @@ _OPTIONS_MAX = 20
 
 
 def entries_left_out(found: Inspection, skipped: Collection[int]) -> list[StoredEntry]:
-    """Read the entries that the operator wants to leave out. The operator must choose all entries
-    that this version can't apply.
+    """Read the log entries with the indexes ``skipped``, which the operator wants a recovery to
+    leave out. They must include every entry that this version can't apply.
 
     :raises DataUnusable: when an entry can't be left out, or when further entries must be left out.
         The error message names these entries.

@@ -21,8 +21,8 @@ _trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # only glibc has it
 
 
 def return_free_memory() -> None:
-    """Give free pages back to the system. Otherwise each process would keep the memory of its
-    highest load, and a node would need the sum of these peaks.
+    """Return this process's free heap memory to the operating system. Otherwise the process would
+    stay as large as it was at its highest load.
     """
     if _trim is not None:
         _trim(0)

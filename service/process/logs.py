@@ -54,7 +54,7 @@ def configure(level: str, form: str, node: str, stream: TextIO | None = None) ->
 
 
 def make_handler(form: str, node: str, stream: TextIO) -> logging.Handler:
-    """Create the handler that writes the lines; for the parameters see :func:`configure`."""
+    """Create a handler that writes log lines to ``stream``. Parameters: see :func:`configure`."""
     handler: logging.Handler
     try:
         handler = DroppingHandler(stream.fileno())
@@ -76,7 +76,8 @@ class DroppingHandler(logging.Handler):
 
     The handler has no thread, because the supervisor and gunicorn fork.
 
-    :ivar dropped: the number of dropped lines. A line reports them as soon as writing works again.
+    :ivar dropped: the number of dropped lines. The handler logs a warning about them as soon as
+        writing works again.
     """
 
     def __init__(self, fd: int) -> None:
@@ -96,7 +97,7 @@ class DroppingHandler(logging.Handler):
         self._poll.register(self._fd, POLLOUT)
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Write a record, or drop it."""
+        """Write a log record. If writing would block or fails, drop the record and count it."""
         try:
             lines = self.format(record) + "\n"
         except Exception:  # noqa: BLE001 - as every handler does
@@ -141,7 +142,9 @@ class Budget(logging.Filter):
         self.used: dict[tuple[str, int], tuple[int, int]] = {}  # a second, and its lines
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Whether a line is logged."""
+        """Return False if a log record exceeds the rate limit. Otherwise shorten it if
+        necessary.
+        """
         if record.levelno <= logging.DEBUG or hasattr(record, "always"):
             return True
         now, kind = int(time.monotonic()), (record.name, record.levelno)
@@ -187,7 +190,7 @@ class Listener(logging.Handler):
         root.setLevel(min((one.level for one in root.handlers if one.level), default=logging.INFO))
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Pass on a record."""
+        """Pass a log record to this listener's callback."""
         try:
             self._hear(record)
         except Exception:  # noqa: BLE001 - as every handler does
@@ -195,8 +198,8 @@ class Listener(logging.Handler):
 
 
 def set_level(level: str) -> None:
-    """Change the level of the stream: ``debug``, ``info``, ``warning`` or ``error``. Listeners keep
-    their own level.
+    """Set the level of the process's log output: ``debug``, ``info``, ``warning`` or ``error``.
+    Each :class:`Listener` keeps its own level.
     """
     root = logging.getLogger()
     for one in root.handlers:

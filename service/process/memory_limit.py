@@ -38,8 +38,8 @@ def memory_advice(root: Path = Path("/")) -> str:
 
 
 def _groups(root: Path) -> Iterator[Path]:
-    """The directories of this process's memory cgroup and of all groups around it, innermost first.
-    A container may see only the last one, which is then its own group.
+    """The directories of this process's memory cgroup and of its ancestors, innermost first. In a
+    container, only the root directory may exist; it is then the container's own cgroup.
     """
     for line in _read(root / "proc/self/cgroup").splitlines():
         controllers, _, path = line.partition(":")[2].partition(":")

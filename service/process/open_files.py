@@ -14,8 +14,8 @@ loop over all possible descriptors become slow.
 
 
 def raise_limit() -> None:
-    """Raise the limit of this process to :data:`WANTED`, or to the highest value that the system
-    allows. Child processes that are started later inherit the limit.
+    """Raise this process's limit of open files to :data:`WANTED`, or to the highest value that the
+    system allows. Child processes that are started later inherit the limit.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = WANTED if hard == resource.RLIM_INFINITY else min(hard, WANTED)

@@ -32,7 +32,9 @@ def host_address(*, is_ipv6: bool) -> str:
 
 
 def remember_name(data_dir: Path, name: str) -> None:
-    """Store the name in the data directory. If this fails, the next start tries again."""
+    """Store the node's name in the data directory. Errors are ignored; the next start
+    tries again.
+    """
     if _stored_name(data_dir) != name:
         with suppress(OSError):
             (data_dir / FILE_NAME).write_text(f"{name}\n")

@@ -117,7 +117,7 @@ TRADE_OFFS: Mapping[str, str] = {
 
 
 def shown_value(row: Setting, settings: Settings) -> str | int | float:
-    """The value of a setting for the output. Secrets are masked."""
+    """The value of a setting as ``--print-config`` shows it. Secrets are masked."""
     value = getattr(settings, row.name)
     if row.secret and value:
         return MASKED

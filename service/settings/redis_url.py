@@ -16,9 +16,9 @@ _TLS_OPTION = re.compile(
 
 
 def check_redis_url(text: str) -> None:
-    """Refuse a URL that can't work.
+    """Check the syntax and the options of a Redis URL, without connecting.
 
-    :raises ValueError: its text may quote a part of the password, so it must not be shown.
+    :raises ValueError: when the URL is invalid. Never show its message, which may quote a password.
     """
     if not re.fullmatch(r"(rediss?|unix)://[^\s#]+", text):
         raise ValueError("the scheme is unknown, or a character is not escaped")

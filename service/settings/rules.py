@@ -94,8 +94,8 @@ def peer_files(s: Settings) -> Files | None:
 
 
 def https_files(s: Settings) -> Files | None:
-    """The certificate for HTTPS; None without HTTPS. If it is also the certificate for connections
-    between nodes, it must pass the same checks.
+    """The files of the HTTPS certificate; None without HTTPS. If the node uses the same certificate
+    for its peers, the result includes the cluster's CA and the node's name for verification.
     """
     if not s.api_tls_bind:
         return None
@@ -231,7 +231,9 @@ def _size_rules(s: Settings) -> Iterator[Rule]:
 
 
 def _raft_rules(s: Settings) -> Iterator[Rule]:
-    """Check the rules of the Raft library, with messages that name the settings of the node."""
+    """Check the constraints between the ``raft_…`` settings. For each constraint, yield whether it
+    holds, and its error message.
+    """
     for name, how, other in RULES:
         label = f"raft_{other}"
         value, limit = getattr(s, f"raft_{name}"), getattr(s, label)

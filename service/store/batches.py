@@ -1,4 +1,4 @@
-"""Decodes and applies the entries of a batch."""
+"""Decodes a batch of committed Raft log entries, and applies their commands to the state."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
@@ -59,7 +59,7 @@ def execute(
 ) -> list[Result | None]:
     """Apply the commands of a batch, in order.
 
-    :param commands: from :func:`read`.
+    :param commands: the timestamp and decoded command of each entry, from :func:`read`.
     :param awaited: whether a caller waits for the results. If False, all results are None.
     :returns: one result for each entry; None for Raft's own entries.
     :raises CommandInvalid: when an entry has no valid command.
@@ -91,7 +91,7 @@ class _Group:
     advance, or one other command. See :data:`service.store.registry.Observer`.
 
     :ivar start: the position of the first command in the batch.
-    :ivar compared: the keys whose ModifyIndex the conditions need.
+    :ivar compared: the keys whose ModifyIndex a conditional write (cas) in the group compares.
     """
 
     start: int

@@ -42,13 +42,13 @@ class Timer(NamedTuple):
 
 
 class Notice(NamedTuple):
-    """Describes the effect of an entry in words, for a feature that keeps a record of changes.
+    """Describes the effect of a log entry in words, for the change history.
 
-    :param index: the data index of the entry.
+    :param index: the index of the log entry, as clients see it.
     :param kind: what has changed, such as ``acl`` or ``members``.
     :param summary: a short text without secrets, such as ``deleted the policy shop``.
-    :param prefix: a folder. Each client that may read all of its keys may see the notice. With
-        None, the client needs a management token.
+    :param prefix: a client may see the notice if it may read all keys with this prefix. With None,
+        the client needs a management token.
     """
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
@@ -82,12 +82,12 @@ class Changes(NamedTuple):
 
     @property
     def nothing(self) -> bool:
-        """True if no blocking query can wait for any of these changes."""
+        """Whether no key, session or table has changed, so that no blocking query must be woken."""
         return not (self.keys or self.prefixes or self.everything or self.tables or self.sessions)
 
 
 class ChangeLog:
-    """Collects changes until :meth:`pop` returns them."""
+    """Collects which keys, sessions and tables have changed, until :meth:`pop` returns them."""
 
     def __init__(self) -> None:
         self._keys: dict[bytes, None] = {}

@@ -25,7 +25,7 @@ KEPT = 16
 
 
 class Stage(StrEnum):
-    """The progress of a digest."""
+    """How far a node has got with computing the digest (hash) of its state at a log index."""
 
     BEHIND = "behind"
     COMPUTING = "computing"
@@ -56,8 +56,8 @@ class StateDigest(msgspec.Struct, frozen=True):
 
 
 class Digests:
-    """Computes and stores digests. A new check cancels the computation for the previous check. Each
-    check reads the state of a node only once, even if many clients request the result.
+    """Computes digests (hashes) of this node's state in the background, and keeps the latest ones
+    by log index. Starting a new computation cancels the running one.
     """
 
     def __init__(self) -> None:

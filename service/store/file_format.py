@@ -27,7 +27,7 @@ def to_signed(number: int) -> int:
 
 
 def to_unsigned(number: int) -> int:
-    """The inverse of :func:`to_signed`."""
+    """Convert a signed 64-bit number from SQLite into the unsigned number with the same bits."""
     return number + INTEGER_MODULUS if number < 0 else number
 
 
@@ -37,7 +37,7 @@ def format_of(level: int) -> int:
 
 
 def level_of(version: int) -> int:
-    """The inverse of :func:`format_of`."""
+    """The feature level of a state file with the format number ``version``."""
     return max(FIRST, version - FORMAT_VERSION + FIRST)
 
 

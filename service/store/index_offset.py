@@ -18,7 +18,7 @@ _NAME = "index-offset"
 
 
 def read(connection: Connection) -> int:
-    """Read the offset."""
+    """Read the index offset: the number that is added to log indexes before clients see them."""
     found = connection.execute(
         "SELECT modify_index FROM table_indexes WHERE name = ?", (_NAME,)
     ).fetchone()
@@ -26,7 +26,9 @@ def read(connection: Connection) -> int:
 
 
 def store(connection: Connection, offset: int) -> None:
-    """Store a new offset, and replace the triggers, because they contain the offset."""
+    """Store a new index offset: the number that is added to log indexes before clients see them.
+    Also recreate the SQL triggers that contain this number as a constant.
+    """
     connection.execute("INSERT OR REPLACE INTO table_indexes VALUES (?, ?)", (_NAME, offset))
     for name, statement in index_triggers(offset).items():
         connection.execute(f"DROP TRIGGER {name}")
@@ -36,7 +38,8 @@ def store(connection: Connection, offset: int) -> None:
 def index_triggers(offset: int) -> dict[str, str]:
     """Return the name and the SQL text of each trigger that updates the applied index.
 
-    :param offset: it is a constant in the text, so that a write does not have to read it.
+    :param offset: the number that is added to log indexes before clients see them. The triggers
+        subtract it from the ModifyIndex of a written key to get the log index.
     """
     applied = f"NEW.modify_index - {offset:d}" if offset else "NEW.modify_index"
     return {

@@ -50,8 +50,8 @@ too, so with the history the limit corresponds to about 8,000 changed keys.
 
 
 class KvMachine(StateMachine):
-    """Implements :class:`raft.ports.machine.StateMachine`. That class describes in which order and
-    in which threads the Raft library calls the methods.
+    """Applies committed log entries to the SQLite state. :class:`raft.ports.machine.StateMachine`
+    describes in which order and in which threads the Raft library calls the methods.
 
     The methods :meth:`checkpoint`, :meth:`capture`, :meth:`hold` and :meth:`digest` use their own
     connections, so they may run in other threads during :meth:`apply`.
@@ -63,11 +63,12 @@ class KvMachine(StateMachine):
     :ivar on_failed: called when a command has failed, on the thread that applies entries.
     :ivar acl_seen: the index of a recently applied entry, and the index of the newest ACL change up
         to this entry. Both indexes are updated when a command that depends on the ACL is applied.
-    :ivar offset_seen: the applied index, and the index offset after this entry
-        (:mod:`service.store.index_offset`). Any thread may read this pair.
-    :ivar checks: the values that need a check. They are at least as new as ``offset_seen``.
+    :ivar offset_seen: the applied index, and the number added to log indexes before clients see
+        them (:mod:`service.store.index_offset`). Any thread may read this pair.
+    :ivar checks: the key prefixes whose values must match a schema, as of the applied index in
+        ``offset_seen`` or later.
     :ivar restores: the number of snapshots that this object has restored.
-    :ivar followed: if this is a queue, each applied entry is added to it.
+    :ivar followed: a queue that gets each applied entry while the state file is rewritten, or None.
     :raises StateDamaged: when any page of the state file differs from its checksum. All pages are
         compared before the state is used.
     :raises StateUnreadable: when this version of kvorum can't read the state file, or when the file
@@ -109,7 +110,9 @@ class KvMachine(StateMachine):
 
     @property
     def data_index(self) -> int:
-        """The data index of the last applied entry. Any thread may read this property."""
+        """The index of the last applied entry as clients see it: its log index plus the offset that
+        restores of backups have added. Any thread may read this property.
+        """
         return sum(self.offset_seen)
 
     def applied(self) -> tuple[int, int]:
@@ -184,7 +187,9 @@ class KvMachine(StateMachine):
         *,
         awaited: bool,
     ) -> tuple[list[Result | None], Mapping[int, int]]:
-        """Apply the commands. Return their results and :attr:`Transaction.unmoved`."""
+        """Apply the commands in one transaction. Return their results, and a map from the index of
+        each put that changed nothing to the ModifyIndex that its key has kept.
+        """
         transaction = Transaction(
             self._connection,
             self.registry.tables,
@@ -335,7 +340,7 @@ class KvMachine(StateMachine):
         self._changes.add_everything()
 
     def adopt(self) -> None:
-        """Continue with the file of the next generation, which :mod:`service.store.rewrite` has
+        """Switch to the fresh copy of the state file that :mod:`service.store.rewrite` has
         prepared. This method must not run at the same time as :meth:`apply` or :meth:`restore`.
         """
         if self._received is not None:  # restore() can create this file again
@@ -404,9 +409,9 @@ class KvMachine(StateMachine):
     def _release(self, *, moved: bool) -> None:
         """Close all connections.
 
-        :param moved: True if the whole log was moved into the file. If False, the log must remain,
-            so this method closes a read-only connection last. If a writing connection were closed
-            last, SQLite would move the log without updating the checksums.
+        :param moved: True if the whole write-ahead log was moved into the state file. If False, the
+            log must remain, so this method closes a read-only connection last. If a writing
+            connection were closed last, SQLite would move the log without updating the checksums.
         """
         connections = [self._checkpointer, self._connection]
         connections.insert(0 if moved else 2, self._pin)
@@ -462,7 +467,8 @@ class KvMachine(StateMachine):
 
     @contextmanager
     def _recording_damage(self) -> Iterator[None]:
-        """Remember the first damage that is found, so that :meth:`check_some` reports it.
+        """If the ``with`` block finds the state file damaged, remember the error, so that later
+        calls of :meth:`check_some` raise it, too.
 
         :raises StateDamaged: instead of SQLite's error for a damaged file.
         """

@@ -55,7 +55,7 @@ class Found(NamedTuple):
     :param index: the value for the header X-Consul-Index. It is the key's ModifyIndex or, if the
         key does not exist, the highest index at which any key was changed. It is at least 1.
     :param applied: the index of the last entry in the state that was read.
-    :param extras: the columns that features have added to :attr:`Reader.key_read`.
+    :param extras: further columns with the data that features store about this key.
     """
 
     row: Row | None
@@ -157,7 +157,7 @@ class Reader:
     the file.
 
     :ivar data_dir: the node's directory.
-    :ivar key_read: the statement of :meth:`get`.
+    :ivar key_read: the SQL statement that :meth:`get` runs. Features can add columns to it.
     """
 
     def __init__(self, data_dir: Path) -> None:
@@ -200,7 +200,7 @@ class Reader:
         """Read all keys with the prefix, and their values.
 
         :param ranges: the parts of the prefix that the client may read, in byte order; None for the
-            whole prefix. Other keys are not read, and have no effect on the index.
+            whole prefix. Other keys are not read, and have no effect on the returned index.
         :param collect: gets the rows page by page; its result becomes ``rows``. It is called again
             if the state file is replaced in the meantime.
         :param seconds_max: the maximum duration of the read. There is a limit because the
@@ -349,7 +349,9 @@ def _open_current(data_dir: Path) -> _Connections:
 
 
 def _point_read(read: statements.KeyRead, key: bytes, opened: _Connections) -> Found:
-    """Read a key with a statement for the file's feature level, which may lack newer tables."""
+    """Read a key with the SQL statement that fits the state file's feature level. The usual
+    statement may refer to tables that this file does not have yet.
+    """
     with opened.borrow() as connection:
         _position(opened, connection)
         statement = read.at_level(engine.level(connection))
@@ -365,8 +367,8 @@ def _versions(opened: _Connections) -> tuple[int, int]:
 
 
 def _found(columns: tuple[Any, ...]) -> Found:
-    """Convert the result of :class:`service.store.statements.KeyRead`. Three columns describe the
-    state, seven are those of a :class:`Row`, and the others belong to features.
+    """Build a :class:`Found` from the SQL row for one key. The first three columns come from the
+    table ``meta``, the next seven form a :class:`Row`, and features have added the rest.
     """
     if columns[3] is None:
         return Found(None, columns[1] or 1, columns[0])

@@ -43,8 +43,10 @@ class StatePart:
     :param commands: maps the class of each command to the function that applies it.
     :param clean_up: called with the leader's time, in milliseconds since 1970, whenever old
         tombstones are removed.
-    :param observer: for a feature that must know about the commands of all other features.
-    :param checks: for the one feature that has rules for values. It reads them at any level.
+    :param observer: returns a context manager that is entered while any commands are applied, so
+        that a feature can follow the commands of all other features.
+    :param checks: reads which key prefixes have a schema for their values. Only one feature may set
+        it, and it must work at every feature level.
     """
 
     tables: Sequence[StateTable] = ()
@@ -55,10 +57,11 @@ class StatePart:
 
 
 class Registry:
-    """The tables and the commands of a build. All nodes of a cluster need the same features.
+    """All replicated tables, and the function that applies each type of command. All nodes of a
+    cluster must register the same features.
 
     :param features: the parts that the features add to those of the core.
-    :ivar tables: all replicated tables, in the order of the digest.
+    :ivar tables: all replicated tables, in the order in which they are hashed to compare states.
     :raises ValueError: when two parts declare the same table or the same command.
     """
 
@@ -86,7 +89,8 @@ class Registry:
     ) -> Result:
         """Apply a command.
 
-        :param index: the data index of the command's entry (:mod:`service.store.index_offset`).
+        :param index: the index of the command's log entry, as clients see it
+            (:mod:`service.store.index_offset`).
         :param stamp_ms: the time at which the leader appended the entry, in milliseconds since
             1970.
         :returns: the result for the sender of the command.
@@ -154,8 +158,8 @@ class Registry:
 
 
 def _check_state(transaction: Transaction, index: int, _stamp_ms: int, _: object) -> WriteResult:
-    """Change nothing. After this entry, the caller computes the digest of the state. The result
-    contains the log index, because the nodes store their digests under this index.
+    """Apply a ``CheckState`` command, which changes nothing but makes each node hash its state. The
+    result contains the Raft log index, under which the nodes store their hashes.
     """
     return WriteResult(ok=True, index=index - transaction.offset)
 

@@ -40,7 +40,8 @@ class Rewrite:
         self._entries: deque[tuple[int, int, bytes | None]] = deque()
 
     def prepare(self) -> None:
-        """Create the copy. This takes long, and may run in any thread while entries are applied.
+        """Copy the state into a temporary file. This takes long, and may run in any thread while
+        entries are applied.
 
         :raises StateDamaged: when the state is damaged. The copy would hide the damage.
         :raises StateUnreadable: when the copy can't be written, or was cancelled.
@@ -60,8 +61,8 @@ class Rewrite:
             raise StateUnreadable(f"the state can't be copied: {error}") from error
 
     def finish(self) -> None:
-        """Make the copy the file of the next generation. No entry may be applied from now until
-        :meth:`KvMachine.adopt` has returned.
+        """Bring the copy of the state up to date, and rename it to be the next state file. No entry
+        may be applied from now until :meth:`KvMachine.adopt` has returned.
 
         :raises StateUnreadable: when the file can't be written, or when a snapshot has replaced the
             state in the meantime. The state stays usable.
@@ -113,7 +114,7 @@ class Rewrite:
             copying.result()
 
     def _catch_up(self, copy: KvMachine) -> None:
-        """Apply to the copy the queued entries that the live state has already applied."""
+        """Bring a copy of the state up to date: apply the log entries that were queued for it."""
         remaining = len(self._entries)
         while remaining:
             if self.cancelled:

@@ -117,7 +117,8 @@ class KeyRead:
         self.text = self.at_level(FEATURE_LEVEL)
 
     def add(self, table: str, column: str, level: int) -> None:
-        """Also read a column of a table whose primary key is the column ``key``.
+        """Extend the SQL statement that reads a key, so that it returns ``column`` from this key's
+        row in a feature's ``table``. The table's primary key must be the column ``key``.
 
         :param level: the feature level that creates the table.
         """
@@ -127,7 +128,9 @@ class KeyRead:
         self.text = self.at_level(FEATURE_LEVEL)
 
     def at_level(self, level: int) -> str:
-        """The statement for a state at a feature level. Columns of later tables are NULL."""
+        """The SQL statement that reads a key from a state at this feature level. It returns NULL
+        for the columns of tables that exist only at higher levels.
+        """
         if level not in self._texts:
             columns = [
                 "applied_index, kv_index, superseded_by",
@@ -242,8 +245,8 @@ def unbind(connection: Connection, statement: str, count: int, values: Sequence[
     """Free SQLite's copies of the values of a statement that was just executed, if they are long.
 
     Each cached statement keeps its last parameters, and there is a statement for each number of
-    rows. The driver can't clear parameters, so this function binds NULLs. The last parameter is too
-    large for SQLite, so the statement is not executed.
+    rows. The driver can't clear parameters, so this function binds NULLs. As the last parameter, it
+    deliberately binds a number that overflows, so that the statement is not executed again.
 
     :param count: the number of parameters.
     """

@@ -49,8 +49,8 @@ from sqlalchemy.schema import CreateIndex, CreateTable, SchemaItem
 
 
 class OnRestore(enum.Enum):
-    """What the restore of an archive does to the rows of a table, before it adds the archive's. If
-    the archive contains the table itself (:class:`Archived`), all rows are replaced.
+    """Whether restoring a backup keeps or deletes the existing rows of a table. If the backup
+    contains a copy of the whole table (:class:`Archived`), the rows are replaced in either case.
     """
 
     KEEP = enum.auto()
@@ -58,11 +58,10 @@ class OnRestore(enum.Enum):
 
 
 class Now(NamedTuple):
-    """The log entry that completes a restore.
+    """The index and the time of the log entry that finishes restoring a backup.
 
-    :param index: the data index of the entry. It is normally above all indexes in the archive. If
-        the command has not announced a higher index, such an index is reduced to this one, because
-        later writes must get higher indexes than the restored records.
+    :param index: the index of the entry, as clients see it. The indexes of restored records are
+        capped at this value, so that later writes get higher indexes.
     :param stamp_ms: the time at which the leader appended the entry, in milliseconds since 1970.
     """
 
@@ -71,7 +70,7 @@ class Now(NamedTuple):
 
 
 class RecordKind(NamedTuple):
-    """Describes how the records of an archive with one name are written into a table.
+    """Describes how one kind of record in a backup archive, such as sessions, is restored.
 
     :param type: the type of a decoded record.
     :param put: writes one decoded record.
@@ -89,15 +88,18 @@ class Archived:
     """Marks a table as part of backups in kvorum's format, and defines which of its rows a restore
     refuses as invalid.
 
-    An archive can be crafted. Types and constraints are always checked. In addition, refuse each
-    row that could make a command fail or a task repeat itself for ever.
+    An attacker can craft a backup archive. Types and constraints are always checked. In addition,
+    refuse each row that could make a command fail or a task repeat itself for ever.
 
-    :param indexes: the columns with data indexes. These must not be above the archive's index.
-    :param refused: maps a description, which continues "has a row", to an SQL condition for invalid
-        rows. The condition can read the feature's other archived tables, and the column ``kv.key``.
+    :param indexes: the columns that hold indexes such as a ModifyIndex. Their values must not be
+        above the index at which the archive was saved.
+    :param refused: maps the end of the error message "... has a row ..." to an SQL condition for
+        invalid rows. The condition can read the feature's other archived tables, and the column
+        ``kv.key``.
     :param has_rows: whether an empty table is refused.
-    :param decodes: for a table with encoded columns, whether a row is valid.
-    :param level: the feature level from which archives contain the table, if it is older.
+    :param decodes: for a table with encoded columns, a function that says whether a row is valid.
+    :param level: the feature level from which archives contain the table, if this is higher than
+        the level that creates the table.
     """
 
     indexes: Sequence[str] = ()
@@ -108,12 +110,13 @@ class Archived:
 
 
 class Restore(NamedTuple):
-    """A restore that is about to replace the state. For the first two fields, see :class:`Now`.
+    """Describes a backup archive that is about to replace the state. ``index`` and ``stamp_ms`` are
+    the index and the time of the log entry that restores it.
 
     :param keys: the name of a table like ``kv`` with the keys of the archive.
     :param tables: the names of the archived tables that the archive contains.
     :param last_index: the highest index in the archive.
-    :param saved_ms: when an archive with tables was saved, in milliseconds since 1970.
+    :param saved_ms: when the archive was saved, in milliseconds since 1970, if it contains tables.
     """
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
@@ -126,12 +129,12 @@ class Restore(NamedTuple):
 
 @dataclass(frozen=True)
 class StateTable:
-    """Declares a replicated table. The declaration can't change once its level is released.
+    """Declares a replicated table. The declaration must not change after it was part of a release.
 
     :param table: the columns and the indexes. The first column of the primary key must be unique,
-        because the digest reads the rows in its order.
+        because the rows are sorted by it for the digest (the hash of the state).
     :param level: the feature level that creates the table. Below this level, it does not exist.
-    :param on_restore: what the restore of an archive does to the rows.
+    :param on_restore: whether restoring a backup archive keeps or deletes the existing rows.
     :param records: the records of an archive that belong into this table.
     :param triggers: maps the name of each SQL trigger to the text that follows the name in ``CREATE
         TRIGGER``. The triggers are created with the table. ``BEFORE INSERT ON kv`` runs for every
@@ -139,9 +142,9 @@ class StateTable:
         changes a row, the key is reported as changed. No trigger runs while a restore replaces
         the rows.
     :param archived: set this if archives in kvorum's format contain the table. Only for features.
-    :param around_restore: surrounds a restore, for a table that must know what the restore changes.
-    :param position: only for the tables of level 1. The digest reads the tables in the order of
-        level, position and name, and this order must be the same in all versions.
+    :param around_restore: returns a context manager that is entered while a backup is restored.
+    :param position: the sort position of a table of level 1. The digest reads the tables in the
+        order of level, position and name, and this order must be the same in all versions.
     :param purge: for a table with copies of values. The function removes the copies of old values.
         Its arguments are a connection, a key, and whether this key is a prefix.
     """

@@ -42,22 +42,21 @@ prepared statement.
 
 
 class Transaction:
-    """Applies one batch of entries.
+    """The SQLite transaction in which one batch of log entries is applied.
 
     A feature changes keys with :meth:`put` and :meth:`delete`, and its own tables through
     :meth:`open`.
 
     :param connection: the connection for writing, without an open transaction.
-    :param declared: :attr:`service.store.registry.Registry.tables`.
+    :param declared: the declarations of all replicated tables.
     :param level: the feature level of the state.
-    :param offset: the index offset of the state. Only :meth:`commit` uses a log index. All
-        other indexes are data indexes (:mod:`service.store.index_offset`).
-    :param checks: those of the state. They are read again after a command that can change them.
-    :ivar idempotency_keys: those of all commands in the batch.
+    :param offset: the number added to a log index to get the *data index*, which clients see. Only
+        :meth:`commit` takes a log index; all other methods take data indexes.
+    :param checks: the key prefixes whose values must match a schema.
+    :ivar idempotency_keys: the idempotency keys of all commands in the batch.
     :ivar touched: keys whose rows are unchanged, but that are reported as changed, because a
         feature has changed its own data about them.
-    :ivar notices: a command adds a notice if it changes something else than keys that an operator
-        wants to know about.
+    :ivar notices: descriptions, for the change history, of changes to other things than keys.
     :ivar acl_found: the result of :meth:`acl_index`; None if the method was not called, or if the
         ACL may have changed since the call.
     :ivar unmoved: the puts that have changed nothing: for each data index, the ModifyIndex of the
@@ -104,7 +103,7 @@ class Transaction:
         self._connection.execute("BEGIN IMMEDIATE")
 
     def look_up(self, keys: Sequence[bytes]) -> None:
-        """Read the ModifyIndex of all given keys with as few statements as possible."""
+        """Prefetch the ModifyIndex of several keys, so that :meth:`modify_index` needs no query."""
         if keys:
             self._flush()
         for start in range(0, len(keys), key_rows.LOOKUPS_MAX):
@@ -145,20 +144,23 @@ class Transaction:
         return key_rows.compared(self._connection, wanted)
 
     def value(self, key: bytes) -> bytes:
-        """Return the value of an existing key. Call :meth:`rows` directly before this method, so
-        that the collected puts are written.
+        """Return the value of an existing key. Call :meth:`rows` directly before this method,
+        because only that call flushes the buffered puts to SQLite.
         """
         found: bytes = self._connection.execute(statements.VALUE, (key,)).fetchone()[0]
         return found
 
     def tree(self, prefix: bytes, bytes_max: int) -> list[Row] | None:
         """Return all keys with a prefix; None if their total size exceeds ``bytes_max``. Call
-        :meth:`rows` directly before this method, so that the collected puts are written.
+        :meth:`rows` directly before this method, because only that call flushes the buffered puts
+        to SQLite.
         """
         return key_rows.tree(self._connection, prefix, bytes_max)
 
     def put_lock(self, index: int, row: Row) -> None:
-        """Write all columns of a key except CreateIndex."""
+        """Write a key after a lock or unlock, including its session and LockIndex. An existing key
+        keeps its CreateIndex.
+        """
         self._flush()
         columns = (
             row.key,
@@ -174,8 +176,9 @@ class Transaction:
         self.keys.append(row.key)
 
     def put(self, index: int, key: bytes, value: bytes, flags: int) -> None:
-        """Set a key with the next upsert. The ModifyIndex becomes ``index``, and the LockIndex 0.
-        The CreateIndex and the session stay. A put that would change nothing is skipped.
+        """Set a key. The write is buffered, so that many puts share one SQL statement. The
+        ModifyIndex becomes ``index``, and the LockIndex 0. The CreateIndex and the session stay. A
+        put that would change nothing is skipped.
         """
         if len(self._waiting) == ROWS_MAX:
             self._flush()
@@ -195,7 +198,7 @@ class Transaction:
             self.touched.append(key)
 
     def requests(self) -> idempotency.Requests:
-        """Return the requests that have idempotency keys."""
+        """Return the object that looks up and stores the results of requests by idempotency key."""
         if self._requests is None:
             self._requests = idempotency.Requests(
                 self._connection, self.idempotency_keys, self.level
@@ -203,9 +206,7 @@ class Transaction:
         return self._requests
 
     def set_all(self, index: int, operations: Sequence[TxnOperation]) -> list[Row]:
-        """Set several different keys, as :meth:`put` does. The results are
-        read with one statement after all keys were written.
-        """
+        """Apply ``set`` operations on distinct keys. Return the resulting rows, without values."""
         for operation in operations:
             self.put(index, operation.key, operation.value, operation.flags)
         self._flush()
@@ -294,8 +295,8 @@ class Transaction:
         self._connection.execute(statements.REAP, (up_to,))
 
     def open(self) -> Connection:
-        """Write all that was collected, and return the connection. The caller may use this
-        connection to write all tables except the table of keys.
+        """Flush all buffered writes, and return the SQLite connection. The caller may use it to
+        write all tables except ``kv``.
         """
         self._flush()
         if self._requests is not None:
@@ -315,7 +316,7 @@ class Transaction:
             self.level, self._requests = level, None
 
     def skip_indexes(self, count: int) -> None:
-        """Add ``count`` to the data indexes of all later entries."""
+        """Make the indexes that clients see jump ahead by ``count``, for all later log entries."""
         connection = self.open()
         self.offset += count
         index_offset.store(connection, self.offset)
@@ -329,7 +330,8 @@ class Transaction:
     def replace_all(self, timers: Sequence[Timer]) -> None:
         """Record that the whole state was replaced.
 
-        :param timers: the timers that ended or began because of the replacement.
+        :param timers: the timers of sessions and lock delays that ended or began because of the
+            replacement.
         """
         self.replaced = True
         self.timers += timers
@@ -349,8 +351,9 @@ class Transaction:
             self._connection.execute("ROLLBACK")
 
     def _delete_range(self, index: int, stamp_ms: int, keys: Range) -> bool:
-        """Delete keys, and return whether there were any. The tombstones are written first, so a
-        trigger on them sees both the index and the key's last row.
+        """Delete a range of keys, and return whether any existed. The tombstones are inserted
+        first, so that SQL triggers on the tombstone table can still read the rows that are being
+        deleted.
         """
         connection = self.open()
         tombstones = statements.tombstone_range(keys.bounded)
@@ -365,7 +368,7 @@ class Transaction:
             self.timers.append(Timer(kind, name, index, duration_ns))
 
     def _flush(self) -> None:
-        """Write the collected puts."""
+        """Write the puts that :meth:`put` has buffered, with one SQL statement."""
         keys = self._waiting
         if not keys:
             return
@@ -385,8 +388,8 @@ class Transaction:
         self._parameters = []
 
     def _record_unmoved(self, keys: list[bytes]) -> None:
-        """Read the ModifyIndex of the keys after an upsert that has skipped rows, and update
-        :attr:`unmoved`.
+        """Find out which of the puts that were just written have changed nothing, and store the
+        ModifyIndex of their keys in :attr:`unmoved`.
         """
         found: str = self._connection.execute(
             statements.modify_indexes(len(keys)), keys

@@ -96,7 +96,9 @@ def reap_orphans(children: Sequence[Child]) -> None:
 
 
 def advice(code: int) -> str:
-    """Return the advice for an unexpected end of a process, with a leading space, or nothing."""
+    """If an exit code means SIGKILL, return a hint about memory limits to append to a log line.
+    Otherwise return an empty text.
+    """
     return f" {memory_advice()}" if code == -signal.SIGKILL else ""
 
 

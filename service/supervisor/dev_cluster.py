@@ -72,7 +72,7 @@ class ClusterFailed(KvorumError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterPlan:
-    """A cluster to run.
+    """Describes the local cluster that ``kvorum dev`` will run.
 
     :param settings: the settings of each node, in order.
     :param data_dir: the directory that contains the nodes' directories.
@@ -171,7 +171,7 @@ def _check_shape(root: Path, nodes: int, port: int) -> None:
 
 
 class LoopbackCluster:
-    """Runs the nodes of a plan.
+    """Starts, watches and stops the node processes of a local development cluster.
 
     :param ready: returns whether a node is ready, and the reason if it is not.
     :param tell: prints a message for the user.
@@ -332,8 +332,9 @@ class LoopbackCluster:
         return taken is not None and taken.si_signo in _STOP_SIGNALS
 
     def _stop(self) -> None:
-        """Stop all nodes at the same time. This method returns at the deadline or after a second
-        signal, even if some nodes still run. The caller then kills these nodes.
+        """Stop all nodes at the same time. This method returns after ``stop_deadline_ms`` and a
+        short margin, or at another stop signal such as Ctrl-C, even if some nodes still run. The
+        caller then kills these nodes.
         """
         alive = [child for child in self._nodes.values() if child.ended() is None]
         if alive:

@@ -54,7 +54,7 @@ class NoAccessLog(gunicorn.glogging.Logger):  # type: ignore[misc]  # gunicorn h
         return False
 
     def error(self, msg: str, *args: Any, **kwargs: Any) -> None:
-        """Log an error. Add advice to gunicorn's line about a killed worker."""
+        """Log an error. If it reports a killed worker, append a hint about memory limits."""
         advised = f"{msg} {memory_advice()}" if "out of memory" in str(msg) else msg
         super().error(advised, *args, **kwargs)
 

@@ -40,7 +40,7 @@ class _Runner(BaseApplication):  # type: ignore[misc]  # gunicorn has no types
 
 
 class Application(WSGIApplication, _Runner):  # type: ignore[misc]  # gunicorn has no types
-    """gunicorn's command, without the change of the module path."""
+    """gunicorn's application, except that it does not add the current directory to ``sys.path``."""
 
     def chdir(self) -> None:
         """Keep the current directory and the module path as they are."""

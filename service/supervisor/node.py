@@ -151,7 +151,7 @@ class Supervisor:
     def _handle_signal(self, seconds: float | None) -> int | None:
         """Wait for a signal and handle it.
 
-        :returns: the reason why the node must stop; None if the node continues to run.
+        :returns: the node's exit code if the node must stop; None if it continues to run.
         """
         taken = (
             signal.sigwaitinfo(SIGNALS)
@@ -189,7 +189,9 @@ class Supervisor:
         return [child for child in (self._agent, self._web) if child is not None]
 
     def _stop(self, code: int) -> int:
-        """Stop the web server, then the agent. Kill both at the deadline or at a second signal."""
+        """Stop the web server, then the agent, and return the node's exit code. Give up after
+        ``stop_deadline_ms`` or at a second stop signal; the caller then kills the processes.
+        """
         deadline = time.monotonic() + self._live.now.stop_deadline_ms / 1000
         if self._agent is not None and self._agent_ready and self._agent.ended() is None:
             self._agent.send(signal.SIGUSR2)

@@ -13,8 +13,9 @@ READ_BYTES = 65_536
 
 
 class SettingsPipe:
-    """The supervisor's side of the pipe. The kernel sends SIGIO to the supervisor when the pipe has
-    data to read. So the supervisor only needs to wait for signals, and not for the pipe.
+    """The pipe through which the supervisor receives reloaded settings from the agent. The kernel
+    sends SIGIO to the supervisor when the pipe has data to read. So the supervisor only needs to
+    wait for signals, and not for the pipe.
 
     :ivar inlet: the file descriptor for writing, which the agent inherits.
     """
@@ -34,7 +35,7 @@ class SettingsPipe:
         )
 
     def read(self) -> Iterator[dict[str, Any]]:
-        """All messages that have arrived since the last call."""
+        """Yield each set of settings that the agent has sent since the last call."""
         with suppress(BlockingIOError):
             while data := os.read(self._outlet, READ_BYTES):
                 self._rest += data

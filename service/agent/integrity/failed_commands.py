@@ -60,7 +60,8 @@ class FailedCommands:
         )
 
     async def run(self, server: RaftServer, gather: Gather, suspect: Callable[[str], None]) -> None:
-        """Check the state after new failures, until the task is cancelled.
+        """Whenever a replicated command has failed, verify this node's state file and, on the
+        leader, compare the states of all nodes. Runs until the task is cancelled.
 
         :param gather: asks all nodes for the digest of their state at an index; see
             :meth:`service.agent.integrity.state_comparison.StateComparison.gather`.

@@ -29,7 +29,7 @@ class Kind(StrEnum):
 
     :cvar DAMAGED_STATE: the node moves only its damaged state.
     :cvar DAMAGED: the node moves all its files.
-    :cvar REMOVED: a node that was removed moves all its files before it returns.
+    :cvar REMOVED: a node that was removed moves all its files before it joins again.
     :cvar BY_HAND: an operator moves all files of the node.
     """
 

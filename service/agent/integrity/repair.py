@@ -127,7 +127,9 @@ class Repair:
     async def _ask(
         self, damage: StorageCorrupt, known: _Known, report: Callable[[str], None]
     ) -> returning.RejoinInfo:
-        """Wait until a leader confirms that the cluster works without this node's data."""
+        """Ask the other nodes until a leader confirms that the cluster works without this node's
+        data. Return the cluster's id and addresses, which this node needs to join again.
+        """
         name = self._settings.name
         if known.identity is not None and known.identity.name != name:
             raise _refused(
@@ -171,7 +173,8 @@ class Repair:
     def _objection(
         self, damage: StorageCorrupt, known: _Known, status: int, response: dict[str, Any]
     ) -> str:
-        """The reason why a response does not allow the repair; empty if the response allows it.
+        """The reason why a peer's response, a list of members, does not allow this node to discard
+        its damaged data; empty if discarding them is safe.
 
         A response with status 200 proves that the cluster has a leader and that a quorum has
         confirmed this leader.

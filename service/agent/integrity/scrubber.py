@@ -28,12 +28,14 @@ class Scrubber:
         self._reason = ""
 
     def suspect(self, reason: str = "a worker could not read the state") -> None:
-        """Verify the whole file now, because the state may be damaged."""
+        """Request an immediate checksum verification of the whole state file. ``reason``
+        is logged.
+        """
         self._reason = reason
         self._suspected.set()
 
     async def run(self) -> None:
-        """Verify pages until the task is cancelled.
+        """Compare the pages of the state file with their checksums, until the task is cancelled.
 
         :raises StorageCorrupt: when a page is damaged. The node must not continue.
         """

@@ -7,9 +7,10 @@ Until a node belongs to a cluster, it repeatedly asks the other nodes to describ
 1. If a node responds as a member, no cluster forms. If the record of its cluster contains this
    node's incarnation (the id of its data directory), this node copies the record. Otherwise this
    node is :class:`NotAMember`, and must ask to join (:mod:`service.agent.membership.joining`).
-2. If all addresses respond, and enough nodes are empty, this node proposes them as the founders.
-   It never leaves out a name that it has proposed before, even after a restart.
-3. If all founders propose the same, the one with the first name creates the record of the cluster.
+2. If all addresses respond, and enough nodes are empty, this node proposes them as the founders
+   (the initial members). It never leaves out a name that it has proposed before, even after a
+   restart.
+3. If all founders propose the same, the alphabetically first one creates the record of the cluster.
 
 So two clusters can't form with a common node: one proposal of this node would contain the other,
 and the larger one needs the consent of the node that has created the smaller cluster.
@@ -85,12 +86,12 @@ class Search(NamedTuple):
     """How a node finds the others by a DNS name.
 
     :param name: the setting ``discover``, with its port.
-    :param expect: the smallest number of founders.
+    :param expect: the smallest number of nodes that may form a new cluster.
     :param address: this node's setting ``peer_advertise``.
     :param resolve: returns the addresses behind the name as ``host:port``, or raises OSError.
-    :param proposed: the names that this node has proposed as founders before its last start.
-    :param keep: stores these names on the disk.
-    :param votes: see :class:`Hello`.
+    :param proposed: the names that this node has proposed as initial members before its last start.
+    :param keep: stores the proposed names on disk.
+    :param votes: False if this node only joins an existing cluster, and never forms one.
     """
 
     name: str
@@ -119,10 +120,10 @@ class _Waiting(Exception):
 class Bootstrap:
     """Finds the existing cluster of a node without data, or forms a new one with the other nodes.
 
-    :param members: the initial members, including this node; empty with ``search``.
+    :param members: the initial members, including this node; empty if ``search`` finds them by DNS.
     :param cluster: the cluster to which the node already belongs; None if it belongs to no cluster.
     :param call: sends one request to a peer.
-    :param acl: returns :attr:`service.agent.tasks.acl_switch.AclSwitch.own`.
+    :param acl: returns whether access control is on, and whether it denies requests by default.
     """
 
     def __init__(
@@ -151,7 +152,9 @@ class Bootstrap:
         self._news = diagnosis.News()
 
     def hello(self) -> Hello:
-        """The description of this node."""
+        """Describe this node to a peer that is looking for a cluster: name, id, cluster
+        and so on.
+        """
         search = self._search
         return Hello(
             VERSION,
@@ -191,10 +194,10 @@ class Bootstrap:
             await asyncio.sleep(PAUSE_SECONDS * (1 if rounds < QUICK_ROUNDS else 5))
 
     async def _round(self) -> Cluster | NotAMember:
-        """Ask all nodes once for their descriptions, and then try to find or form the cluster.
+        """Ask all candidate nodes once to describe themselves, and use the responses to find or
+        form the cluster. Raise :class:`_Waiting` if neither is possible yet.
 
-        Rounds never overlap. So a late response, sent before a node lost its disk, can't arrive
-        after this node has proposed that node as an initial member.
+        Calls never overlap, so a late response to an earlier call can't affect a later decision.
         """
         proposal: dict[str, str] = {}
         try:
@@ -357,8 +360,8 @@ class Bootstrap:
     def _form(
         self, founders: list[FormedMember], proposal: dict[str, str], hellos: Collection[Hello]
     ) -> Cluster:
-        """Create the record of a new cluster. Only the initial member with the first name does
-        this, and only when all others propose the same list of initial members.
+        """Create a new cluster with the members ``founders``. Raise :class:`_Waiting` unless this
+        node is the alphabetically first of them, and all others propose the same members.
         """
         first = founders[0].name
         if first != self._identity.name:

@@ -45,8 +45,8 @@ CONTACT_SECONDS = 2.0
 
 
 class Admission:
-    """Decides which servers may join, and records their keys. This base class accepts every server;
-    :class:`service.agent.membership.invitations.Invitations` has the rules.
+    """Decides which servers may join, and records their TLS keys. This base class accepts every
+    server; :class:`service.agent.membership.invitations.Invitations` has the rules.
     """
 
     def describe(self) -> dict[str, Any]:
@@ -63,23 +63,24 @@ class Admission:
         """Check whether a non-member may add itself, and raise :class:`Refused` if it may not."""
 
     async def admit(self, member: Member, peer: Credential, ticket: str, *, is_new: bool) -> str:  # noqa: ARG002 - for subclasses
-        """Accept the key of a server from now on. The leader calls this before it adds the server.
+        """Make the cluster accept the TLS key of a server that the leader is about to add.
 
-        :param is_new: whether the server takes its name from another machine.
-        :returns: a warning if the key of that machine may still count.
+        :param ticket: the signed permission to join from the server's invitation; may be empty.
+        :param is_new: whether the server replaces another machine with the same node name.
+        :returns: a warning if the replaced machine's key may remain valid; otherwise empty.
         """
         return ""
 
     async def revoke(self, _member: Member) -> str:
-        """Refuse the key of a member as soon as it has left. The leader calls this before the
-        change, so that there is no moment without protection.
+        """Revoke a member's TLS key, effective from the moment of the member's removal. The leader
+        calls this before it removes the member, so that the key never outlives the membership.
 
         :returns: a sentence that tells the operator whether the key is revoked.
         """
         return ""
 
     async def release(self, _member: Member, *, is_released: bool) -> None:
-        """Set or clear the mark that allows a member to join again after its coming removal."""
+        """Record whether a member that is about to be removed may later join the cluster again."""
 
     def released(self) -> dict[str, NodeId]:
         """The nodes that may join again after their removal: maps each name to its old id."""
@@ -90,8 +91,8 @@ class MemberChanges:
     """Adds, removes, promotes and demotes members, and transfers leadership. Runs on the leader.
 
     :param call: sends one request to a peer.
-    :param config: a member that has sent no message for the election timeout does not count as
-        alive.
+    :param config: the Raft settings. A member counts as dead if it is silent for their election
+        timeout.
     :param required_level: returns the feature level that a new server must support.
     :param admission: decides which servers may join.
     """
@@ -117,10 +118,11 @@ class MemberChanges:
     async def execute(
         self, operation: ask.Operation, applicant: Credential | None
     ) -> tuple[NodeId, str]:
-        """Execute an operation on the leader.
+        """On the leader, add, remove, promote or demote members, or transfer leadership.
 
-        :returns: the id of the changed member or of the new leader, and the result of
-            :meth:`Admission.revoke`. Each is empty if there is none.
+        :param applicant: the TLS credential of a server that asks to join; None for other requests.
+        :returns: the id of the changed member or of the new leader, and a notice for the operator
+            about revoked TLS keys. Each is empty if there is none.
         :raises Refused: when the operation is not allowed.
         :raises RaftError: when the change could not be replicated.
         """
@@ -146,8 +148,8 @@ class MemberChanges:
         return member.id
 
     async def _remove(self, name: str) -> tuple[NodeId, str]:
-        """Remove a member permanently, and revoke its key. If ``kvorum member keep`` has already
-        removed the member, withdraw its permission to join again.
+        """Remove a member permanently, and revoke its TLS key. If ``kvorum member keep`` has
+        already removed the member, withdraw its permission to join again.
         """
         members = self._server.status().configuration.members
         is_member = any(name in {one.name, one.id} for one in members)
@@ -235,8 +237,8 @@ class MemberChanges:
             await asyncio.sleep(PAUSE_SECONDS)
 
     async def _step_aside(self, name: str) -> None:
-        """If a change would take away this node's vote, first transfer leadership to another voter.
-        The cluster then needs no election.
+        """If ``name``, the member that is about to lose its vote, is this node, try to transfer
+        leadership to another voter. The cluster then does not wait for an election timeout.
 
         If no other voter becomes the leader, this node makes the change itself and leads until the
         change is committed.
@@ -271,8 +273,8 @@ class MemberChanges:
                 await self._check_gone(old, wanted)
 
         def admit(status: Status) -> Change:
-            """Check the new server's feature level, and build the change that adds it. This runs
-            right before the append, because the cluster's level may have risen in the meantime.
+            """Check the new server's feature level, and build the configuration change that adds
+            it. The check is repeated for each attempt, because the cluster's level can rise.
             """
             if hello.level < (required := self._required_level()):
                 detail = (

@@ -21,7 +21,7 @@ OTHER_NODE = "another node responds at this address"
 
 
 def of_error(error: Exception) -> str:
-    """The likely cause of a request to a member that got no valid response."""
+    """Explain to the operator why a request to another member probably failed with ``error``."""
     for cause in causes(error):
         if message := getattr(cause, "verify_message", ""):
             return f"this node refuses its certificate: {message}; check clocks and certificates"
@@ -38,12 +38,12 @@ def of_error(error: Exception) -> str:
 
 
 def of_refusal(text: str) -> str:
-    """The reason that a member has sent, in a form that is safe for logs and HTTP headers."""
+    """Quote another member's error message in a form that is safe for logs and HTTP headers."""
     return "it reports: " + printable(text[:REFUSAL_CHARACTERS_MAX])
 
 
 def printable(text: str) -> str:
-    """A text with parts from other nodes, in a form that is safe for logs and HTTP headers."""
+    """Truncate untrusted text and replace all but printable ASCII, for logs and HTTP headers."""
     return re.sub(r"[^ -~]", "?", text[:2_000])
 
 
@@ -70,7 +70,8 @@ class Clocks:
         self._at_boot: dict[NodeId, float] = {}  # each member's time when this machine started
 
     def record(self, node: NodeId, reported: float, *, sent: float, received: float) -> None:
-        """Compare the time in a response with this node's clock. All times are seconds since 1970.
+        """Record how far a member's clock, which showed ``reported``, differs from this node's
+        clock. All times are seconds since 1970.
 
         The member has read its clock between ``sent`` and ``received``. Only the distance from this
         interval counts, so a slow network or a paused process causes no warning.
@@ -85,8 +86,8 @@ class Clocks:
     def agrees(self, node: NodeId, now: float) -> bool:
         """Whether a member's clock is known to agree with this node's time ``now``.
 
-        The member's last reported time is advanced with a clock that can't be set. So the result
-        changes at once if this node's clock jumps.
+        The member's time is estimated as its last reported time plus the monotonic time since. So
+        the result changes at once if this node's clock jumps.
         """
         at_boot = self._at_boot.get(node)
         return at_boot is not None and abs(at_boot + _uptime_seconds() - now) <= CLOCK_SECONDS_MAX

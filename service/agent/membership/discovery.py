@@ -53,7 +53,7 @@ SILENT_SECONDS = 3.0
 
 
 class Announcement(msgspec.Struct, frozen=True):
-    """The address of a node. A request and its response both have this form.
+    """The message in which a node tells a peer its address. The peer responds with its own.
 
     :param id: the sender's id in the Raft configuration.
     :param process: a random id that changes whenever the sender starts. It distinguishes two nodes
@@ -159,7 +159,7 @@ class Discovery:
     async def run(self) -> None:
         """Call :meth:`poll` regularly, until the task is cancelled.
 
-        A member that announces a new address starts a new round at once, because the present round
+        A member that announces a new address restarts the poll at once, because the running poll
         may still wait for a response from the old address.
         """
         try:
@@ -186,7 +186,8 @@ class Discovery:
                 waited += SHORT_PAUSE_SECONDS
 
     async def poll(self) -> None:
-        """Send one round of announcements, and update the addresses and the warnings.
+        """Send this node's address to all members once. From their responses, update their known
+        addresses and the warnings about them.
 
         :raises RaftError: when this node leads, but could not change the configuration.
         """
@@ -297,7 +298,9 @@ class Discovery:
         )
 
     def _record_silence(self, member: Member, address: str) -> str:
-        """Record that a member did not respond. Return a warning after :data:`SILENT_SECONDS`."""
+        """Record that a member did not respond. Return a warning if it has been silent for
+        :data:`SILENT_SECONDS`; otherwise an empty text.
+        """
         since = self._silent_since.setdefault(member.id, self._clock())
         if not self._is_unreachable(member):
             return ""
@@ -310,7 +313,7 @@ class Discovery:
         return now - self._silent_since.get(member.id, now) >= SILENT_SECONDS
 
     def _report(self, warnings: list[str], others: list[Member]) -> None:
-        """Publish the results of a round, and log what has changed."""
+        """Store the warnings and the names of unreachable members, and log what has changed."""
         for text in warnings:
             if text not in self.warnings:
                 log.warning("%s", text)

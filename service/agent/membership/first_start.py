@@ -29,7 +29,8 @@ def create_bootstrap(
 ) -> Bootstrap:
     """Create the object that describes this node to others, and that forms or finds the cluster.
 
-    :param acl: see :class:`Bootstrap`, also for ``call``.
+    :param acl: returns whether access control is on, and whether it denies requests by default.
+    :param call: sends one request to a peer.
     """
     cluster = identity.load_cluster(store)
     if cluster is None and returning.load(settings.data_dir):
@@ -54,7 +55,8 @@ async def become_member(
 ) -> Cluster:
     """Form a cluster or join one, and store the record of the cluster.
 
-    :param begin: see :meth:`Joining.run`.
+    :param begin: called after joining, to fetch the members' TLS keys from the leader. If it
+        returns False, the request to join is repeated.
     :raises FormationFailed: when the settings can't lead to a cluster.
     """
     me, rejoin = bootstrap.hello(), returning.load(settings.data_dir)
@@ -97,7 +99,7 @@ async def _return(
     notify: Callable[[str], None],
     begin: Begin,
 ) -> Joined | None:
-    """Join the cluster to which this node has belonged, and no other one.
+    """Try to rejoin this node's former cluster, which ``rejoin`` names, until this succeeds.
 
     :param places: further addresses to try, from the settings.
     """

@@ -26,7 +26,9 @@ DIVERGED_RECORD = "diverged"
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """The name and the incarnation of a node, and the format of its data directory."""
+    """The name of a node, the random id of its data directory (``incarnation``), and the format
+    version of this directory.
+    """
 
     format: int
     name: str
@@ -42,15 +44,15 @@ class FormedMember(msgspec.Struct, frozen=True):
 
 
 class Cluster(msgspec.Struct, frozen=True):
-    """The record of a cluster. All initial members store the same record. A node that joined later
-    stores a record without the list of members.
+    """The id of a cluster and its initial members, as each node stores them on disk. The list of
+    members is empty on a node that joined later.
     """
 
     cluster_id: str
     members: list[FormedMember]
 
     def member(self, incarnation: str) -> FormedMember | None:
-        """The member with the given incarnation; None if no member has this incarnation."""
+        """The initial member whose node id is ``incarnation``; None if there is no such member."""
         return next((member for member in self.members if member.incarnation == incarnation), None)
 
     def configuration(self) -> Configuration:
@@ -141,7 +143,7 @@ def keep_divergence(log: SqliteLog, cause: str) -> None:
     """Record on disk that the cluster has lost writes which this node still has. From then on, the
     node does not take part in the cluster, because the leader would overwrite these writes.
 
-    :param cause: a sentence about the two logs.
+    :param cause: a sentence that says how this node's log differs from the leader's.
     """
     log.put(DIVERGED_RECORD, cause.encode())
 

@@ -3,7 +3,8 @@ servers that join or leave (:mod:`service.agent.membership.node_keys`).
 
 If access control is on, a new member needs an invitation, because it can read all data. The nodes
 remember which server has used an invitation, so that each can be used only once. The names in the
-setting ``join_allowed``, released names and nodes with the shared certificate need no invitation.
+setting ``join_allowed``, nodes that ``kvorum member keep`` has removed, and nodes that share one
+certificate need no invitation.
 """
 
 from collections.abc import Callable
@@ -40,7 +41,7 @@ _USED = "the invitation was already used by another server"
 
 
 class Invitations(Admission):
-    """Checks the invitations of joining servers, and records or revokes the keys of members.
+    """Checks the invitations of joining servers, and records or revokes the TLS keys of members.
 
     :param acl_enabled: returns whether access control is on.
     """
@@ -54,7 +55,9 @@ class Invitations(Admission):
         self._trust = trust
 
     def describe(self) -> dict[str, Any]:
-        """Extra JSON fields for a list of members: what this node knows about members and keys."""
+        """This node's :class:`TrustView` (the members and their TLS keys), as an extra JSON field
+        for the response when another member asks for the list of members.
+        """
         return self._trust.describe()
 
     async def meet(self, _call: Call, address: str) -> tuple[Hello, Credential | None]:
@@ -96,8 +99,8 @@ class Invitations(Admission):
             raise Refused(ask.NO_LEADER, detail) from error
 
     async def admit(self, member: Member, peer: Credential, ticket: str, *, is_new: bool) -> str:
-        """Record the key of a server that is about to be added, so that all nodes accept it. Return
-        a warning if the key of an earlier member with this name stays valid.
+        """Record the TLS key of a server that is about to be added, so that all nodes accept it.
+        Return a warning if the key of an earlier member with this name stays valid.
         """
         if self._settings.peer_tls_shared:
             return ""
@@ -144,8 +147,8 @@ class Invitations(Admission):
         )
 
     async def revoke(self, member: Member) -> str:
-        """Revoke the key of a member that is about to be removed, if possible. Return a sentence
-        that tells the operator the result.
+        """Revoke the TLS key of a member that is about to be removed, if possible. Return a
+        sentence that tells the operator the result.
         """
         name = member.name
         if (obstacle := self._obstacle_to_revoking(member)) is not None:
@@ -160,7 +163,7 @@ class Invitations(Admission):
         return f"the key of {name} is revoked, until you add or invite {name} again"
 
     async def release(self, member: Member, *, is_released: bool) -> None:
-        """Set or clear the mark that allows a member to join again after its coming removal."""
+        """Record whether a member that is about to be removed may later join the cluster again."""
 
         def make(history: History) -> Record | None:
             old = history.newest().get(member.name, Record(member.name, member.id))
@@ -182,7 +185,9 @@ class Invitations(Admission):
         return {one.name: one.id for one in records if one.released}
 
     def _obstacle_to_revoking(self, member: Member) -> str | None:
-        """Why the key of a member can't be revoked; empty without TLS, and None if it can."""
+        """The reason why a member's TLS key can't be revoked. Return None if it can be revoked, and
+        an empty text if TLS is off.
+        """
         history = self._trust.history()
         if self._settings.peer_tls == "off":
             return ""
@@ -245,8 +250,8 @@ class Invitations(Admission):
         return None if found is None else found.decode()
 
     def _other_user(self, member: Member, record: Record | None) -> str:
-        """The name of another member that has the certificate or the key of a member; empty if this
-        node knows none.
+        """The name of another member that uses the same TLS key as ``member``; empty if this node
+        knows no such member.
         """
         seen = dict(self._trust.seen)
         with suppress(OSError, ValueError):

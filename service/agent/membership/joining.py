@@ -58,8 +58,8 @@ class Joining:
         request to join, but waits until an operator adds it.
     :param returning: whether this server is an initial member that has lost its data. Such a server
         may join only by replacing the member with the same name.
-    :param ticket: see :class:`service.ipc.membership.Add`.
-    :param call: see :class:`service.agent.membership.member_requests.MemberRequests`.
+    :param ticket: the signed permission to join from this server's invitation; may be empty.
+    :param call: sends one request to a peer.
     """
 
     def __init__(
@@ -95,8 +95,8 @@ class Joining:
 
         :param notify: called with the reason why this node is not a member yet. Each new reason is
             also logged.
-        :param begin: see :meth:`service.agent.membership.trust.Trust.begin`. If it fails, the
-            server repeats its request, and so learns the present leader.
+        :param begin: called after joining, to fetch the members' TLS keys from the leader. If it
+            returns False, the request to join is repeated.
         :raises FormationFailed: when another running node already has this name.
         """
         while (joined := await self.attempt(notify, begin)) is None:
@@ -104,7 +104,9 @@ class Joining:
         return joined
 
     async def attempt(self, notify: Callable[[str], None], begin: Begin | None) -> Joined | None:
-        """Like :meth:`run`, but ask each target once. After a failure, pause and return None."""
+        """Send the request to join to each target node in turn, until one attempt succeeds. If none
+        does, pause briefly and return None. The parameters are those of :meth:`run`.
+        """
         for target in self.targets:
             ask = sender_for(target, self._call)
             status, response = await ask(asking.Members() if self._by_hand else self._wanted)
@@ -195,7 +197,7 @@ def sender_for(target: str, call: Call) -> Ask:
 
 
 def _ask_api(url: str, operation: asking.Operation) -> Reply:
-    """Send the request to the HTTP API. This function blocks, so it runs in a thread."""
+    """Ask a node's HTTP API to add this server or to list the members. This function blocks."""
     from kvorum import Client, ClientError  # noqa: PLC0415 - only a node that joins by a URL needs it
 
     try:

@@ -44,7 +44,7 @@ PAUSE_SECONDS = 0.05
 
 
 class Envelope(msgspec.Struct, frozen=True):
-    """A request between nodes.
+    """A request to list or change the members, as one node sends it to another.
 
     :param operation: the result of :func:`service.ipc.membership.encode`.
     :param forwarded: whether another node has forwarded this request. No request is forwarded
@@ -64,7 +64,8 @@ def wrap(operation: ask.Operation) -> Envelope:
 
 
 async def send(call: Call, address: str, request: Envelope, seconds: float) -> Reply:
-    """Send a request to a node, and return its document, which may describe a problem.
+    """Send a membership request to a node. Return the HTTP status and the decoded JSON body, even
+    if the status is an error.
 
     :raises OSError: when there is no response.
     :raises ValueError: when the response is invalid.
@@ -162,9 +163,11 @@ class MemberRequests:
     async def handle(
         self, body: bytes, *, forwarded: bool = False, applicant: Credential | None = None
     ) -> Reply:
-        """Execute a request if this node leads. Otherwise forward the request to the leader.
+        """Execute a membership request if this node leads. Otherwise forward it to the leader.
 
-        :param forwarded: see :class:`Envelope`, also for ``applicant``.
+        :param forwarded: whether another node has forwarded the request, which may happen only
+            once.
+        :param applicant: the TLS credential of a server that asks to join; None for other requests.
         """
         try:
             operation = ask.decode(body)

@@ -16,7 +16,7 @@ from service.ipc.problems import ProblemType
 class Refused(Exception):
     """A request to change the members was rejected. Nothing has changed.
 
-    :param kind: see :mod:`service.ipc.membership`.
+    :param kind: the type of problem to report to the client (:mod:`service.ipc.membership`).
     """
 
     def __init__(self, kind: ProblemType, detail: str) -> None:
@@ -168,8 +168,8 @@ def document(status: Status, cluster_id: str, tick_ms: int) -> dict[str, Any]:
 
 
 def for_non_member(response: dict[str, Any]) -> dict[str, Any]:
-    """Remove all facts about the log from a :func:`document`. The rest lets a server join, or find
-    out that it was removed.
+    """Reduce the JSON list of members to what a non-member may see: enough to join, or to learn of
+    its own removal, but no log indexes.
     """
     fields = ("id", "name", "address", "suffrage", "leader")
     members = [{field: one.get(field) for field in fields} for one in response.get("members", [])]

@@ -1,8 +1,8 @@
-"""Records which certificates count for the name of a node (docs/design/members.md).
+"""Records which certificates are accepted under each node name (docs/design/members.md).
 
 A name without a record accepts every certificate of the authority. The cluster adds a record when
 an operator removes, replaces or admits a node, and when a node has a secret. Only the newest record
-of a name counts. The records are notes in the replicated state, so all nodes agree on them.
+of a name counts. The records are stored in the replicated state, so all nodes agree on them.
 
 An invited node creates a *secret*, which is a signing key that never leaves its machine. The node
 proves on each connection that it has the secret. So its invitation alone is not enough to act as
@@ -34,7 +34,7 @@ _PUBLIC_BYTES = 32
 
 
 class Facts(NamedTuple):
-    """The properties of a certificate that decide whether it matches a :class:`Record`.
+    """The properties of a peer's certificate that decide whether the cluster accepts it.
 
     :param key: the SHA-256 digest of the public key.
     :param issued: the beginning of the validity, in seconds since 1970.
@@ -50,17 +50,17 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     """The key or secret that a peer must have to be accepted under a node's name.
 
     :param id: the id of the member for which the record was made.
-    :param secret: the public half of the member's secret. If it is set, every certificate with the
-        name counts together with this secret, and none counts without it.
-    :param key: the key with which the member was admitted. Without a secret, only this key and
-        later certificates count, so that renewals need no new record.
+    :param secret: the public half of an extra signing key that the member has created. If it is
+        set, a peer must prove that it has this signing key, and ``key`` is ignored.
+    :param key: the digest of the certificate key with which the member was admitted. Certificates
+        that were issued later are accepted, too, so that renewals need no new record.
     :param issued: :attr:`Facts.issued` of the certificate with this key.
     :param ticket: the id of the invitation with which the member was admitted.
-    :param removed: whether an operator has removed the member. No certificate with the name counts
-        from the moment when ``id`` leaves the configuration.
+    :param removed: whether an operator has removed the member. No certificate with the name is
+        accepted from the moment when ``id`` leaves the configuration.
     :param released: whether ``kvorum member keep`` removes or has removed the member. The node may
-        then return (:mod:`service.agent.membership.returning`). After its return, ``id`` is still
-        its old id.
+        then join again (:mod:`service.agent.membership.returning`). After its return, ``id`` is
+        still its old id.
     """
 
     name: str
@@ -81,10 +81,10 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class History(NamedTuple):
-    """All records of node keys in the replicated state, from the oldest to the newest.
+    """All records of which TLS key is accepted for which node, from the oldest to the newest.
 
-    :param number: the number of the newest note; 0 if there is none.
-    :param is_kept: whether the cluster has reached :data:`LEVEL`.
+    :param number: the sequence number of the newest record; 0 if there is none.
+    :param is_kept: whether the cluster's feature level is high enough to store such records.
     """
 
     records: list[Record]
@@ -96,7 +96,9 @@ class History(NamedTuple):
         return {record.name: record for record in self.records}
 
     def extended(self, record: Record) -> KeepNote:
-        """The command that adds a record. It has no effect if another record was added first."""
+        """Build the Raft command that appends ``record`` to this history. The command has no effect
+        if another record has been appended since this history was read.
+        """
         return KeepNote(f"{note_rows.NODE_KEY}{self.number + 1:012}", msgspec.json.encode(record))
 
 
@@ -111,7 +113,7 @@ def read(connection: Connection) -> History:
 
 @lru_cache(maxsize=256)
 def facts_of(certificate: bytes) -> Facts:
-    """Describe a certificate in DER."""
+    """Extract the key digest, issue time and invitation flag from a DER-encoded certificate."""
     try:
         found = x509.load_der_x509_certificate(certificate)
         key = found.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
@@ -125,8 +127,8 @@ class Secret:
     """This node's private signing key, with which it proves its identity in addition to its
     certificate.
 
-    :param content: the content of its file.
-    :ivar public: the value for :attr:`Record.secret`.
+    :param content: the bytes of the node's secret file, from which the key is derived.
+    :ivar public: the public key, in hexadecimal.
     """
 
     def __init__(self, content: bytes) -> None:

@@ -29,9 +29,9 @@ class OtherCluster:
     """Warns if another cluster lists this node as a member, or if the setting ``join`` points to
     another cluster.
 
-    :param is_alone: says whether this node has formed its cluster from nothing, and is still the
-        only member. Other nodes only warn, because otherwise any certificate of the authority could
-        take a whole cluster out of service.
+    :param is_alone: returns whether this node is the only member of a cluster that it has formed
+        itself. Only such a node also becomes unready when another cluster lists it. Otherwise one
+        false claim could take a whole cluster out of service.
     :param clock: returns a monotonic time in seconds.
     """
 
@@ -52,17 +52,18 @@ class OtherCluster:
 
     @property
     def waits_for(self) -> str:
-        """The reason why this node is not ready; empty if there is none."""
+        """Why this node is unready, if the cause is that another cluster lists it; else empty."""
         return self._claim if self._stops and self._is_claimed else ""
 
     @property
     def warnings(self) -> list[str]:
-        """One sentence for each problem."""
+        """Warnings that another cluster lists this node, or that ``join`` names another cluster."""
         claim = self._claim if self._is_claimed and not self._stops else ""
         return [text for text in (claim, self._wrong_join) if text]
 
     def hear(self, cluster_id: str, address: str, members: Sequence[str]) -> None:
-        """Handle the announcement of a member of another cluster.
+        """Handle a message from a node of another cluster. If that cluster has a member with this
+        node's name, log and remember the conflict.
 
         :param address: the sender's address for peers.
         :param members: the names of the members of the sender's cluster.
@@ -115,5 +116,5 @@ class OtherCluster:
 
 
 def _quoted(text: str) -> str:
-    """A text of another node, in a form that is safe for logs and HTTP headers."""
+    """Truncate untrusted text and replace all but printable ASCII, for logs and HTTP headers."""
     return "".join(one if " " <= one <= "~" else "?" for one in text[:_QUOTED_MAX])

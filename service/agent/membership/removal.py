@@ -62,7 +62,7 @@ async def until_removed(
     still a member. It also passes the members' current addresses to the Raft server.
 
     :param addresses: further nodes to ask. Maps each node's id to its address.
-    :param seeds: further places to ask, in case all members have moved.
+    :param seeds: addresses from the settings to ask, in case all members have moved.
     :returns: the leader's list of members.
     """
     while True:

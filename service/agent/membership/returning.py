@@ -2,9 +2,9 @@
 
 See docs/design/members.md.
 
-The command *releases* a name before it removes the member. A released node that runs turns unready,
-and stays out after its removal. A node that learns of its removal right after its start sets its
-data aside and joins again.
+Before the command removes a member, it marks the member as *released*: allowed to join again. A
+running node then becomes unready, and does not rejoin until it is restarted. A node that learns of
+its removal right after its start sets its data aside and joins again.
 
 Until it is a member again, a file names its cluster. While this file exists, the node forms no
 cluster and joins no other one. A repair also writes this file if the node uses ``discover``.
@@ -42,7 +42,7 @@ class RejoinInfo(msgspec.Struct, frozen=True):
 
 
 class Released(Exception):
-    """The leader has confirmed that this node was removed and may return."""
+    """The leader has confirmed that this node was removed from the cluster and may join again."""
 
     def __init__(self, rejoin: RejoinInfo) -> None:
         super().__init__(f"this node was removed from cluster {rejoin.cluster_id}, and now returns")
@@ -72,7 +72,7 @@ def store(data_dir: Path, rejoin: RejoinInfo) -> None:
 
 
 def load(data_dir: Path) -> RejoinInfo | None:
-    """The cluster to which this node returns; None if it is not returning.
+    """Read from disk which cluster this node must join again; None if it need not rejoin.
 
     :raises FormationFailed: when the file can't be used.
     """

@@ -1,12 +1,12 @@
 """Decides which nodes with a valid certificate are members (docs/design/members.md).
 
-A node counts as a member if the configuration has its name, and if it fits the record of this name
-(:mod:`service.agent.membership.node_keys`). All other nodes are non-members. If all nodes share one
-certificate, every node that has it counts as a member.
+A node counts as a member if the configuration has its name, and if it has the key that is recorded
+for this name (:mod:`service.agent.membership.node_keys`). All other nodes are non-members. If all
+nodes share one certificate, every node that has it counts as a member.
 
 This node's configuration may be outdated, so a non-member may be the new leader. A node that has
 refused a non-member and hears from no leader therefore asks the members that it knows. It uses the
-newest of their views until its own log has caught up.
+newest of their *views* (lists of members and keys) until its own log has caught up.
 
 A node keeps its view in a file of its own. So it also knows the members and their keys while its
 log or its state is damaged, and before its Raft server runs. A node that joins gets its first view
@@ -56,8 +56,9 @@ class TrustView(msgspec.Struct, frozen=True):
     :param members: maps the id of each member to its name.
     :param position: the term of the node's last entry, and the index of its configuration. A view
         with a higher position contains every committed change that a lower one contains.
-    :param records: the newest record of each name.
-    :param number: see :class:`service.agent.membership.node_keys.History`, also for ``is_kept``.
+    :param records: maps each node name to the record of the TLS key that is accepted for it.
+    :param number: the sequence number of the newest of these records.
+    :param is_kept: whether the cluster's feature level is high enough to store such records.
     """
 
     members: dict[NodeId, str] = {}
@@ -121,9 +122,10 @@ class Trust(Guard):
     A node that has never run in a cluster accepts every certificate, because it has no data to
     protect. While its Raft server is stopped, a node uses the members and keys that it knew last.
 
-    :param security: the TLS settings, which get this object as their guard; None without TLS.
+    :param security: the TLS settings; None without TLS. This object installs itself there, so that
+        the transport consults it about each peer.
     :ivar seen: maps each name to the latest credential that was accepted for it.
-    :raises SettingsInvalid: when the node's secret can't be read.
+    :raises SettingsInvalid: when the node's private signing key can't be read.
     """
 
     def __init__(self, settings: Settings, security: Security | None) -> None:
@@ -174,8 +176,8 @@ class Trust(Guard):
         return self.revocation(peer) or f"{', '.join(peer.names)} is not known as a member"
 
     def prove(self, binding: bytes) -> bytes:
-        """Sign ``binding``, which identifies a connection, with this node's secret; empty if the
-        node has no secret.
+        """Sign ``binding``, which identifies a connection, to prove this node's identity to the
+        peer. Return empty bytes if this node has no signing key besides its certificate.
         """
         return self._secret.prove(binding) if self._secret else b""
 
@@ -188,7 +190,7 @@ class Trust(Guard):
     # --- called by the agent
 
     def revocation(self, peer: Credential) -> str:
-        """The reason why the cluster refuses the key of a node; empty if it does not."""
+        """The reason why the cluster has revoked a peer's TLS key; empty if it is not revoked."""
         view = self._view
         if view is None or self.accepted(peer):
             return ""
@@ -220,7 +222,9 @@ class Trust(Guard):
         )
 
     def describe(self) -> dict[str, Any]:
-        """Extra JSON fields for a list of members: what this node knows about members and keys."""
+        """This node's :class:`TrustView` (the members and their TLS keys), as an extra JSON field
+        for the response when another member asks for the list of members.
+        """
         self.refresh()
         return {"view": self._own}
 
@@ -241,9 +245,9 @@ class Trust(Guard):
         leader is asked, because the list of members may still contain the machine that this node
         replaces.
 
-        :param name: the leader's name, from the response to the request to join; also ``address``.
+        :param name: the leader's name, which its certificate must contain.
         :returns: whether the leader has responded.
-        :raises StorageError: when the view can't be stored.
+        :raises StorageError: when the fetched data can't be stored.
         """
         if self._security is None:
             return True
@@ -272,7 +276,7 @@ class Trust(Guard):
             self._stored = None
 
     def refresh(self) -> None:
-        """Read the members again from the Raft configuration, and their keys from the state."""
+        """Read the members again from the Raft configuration, and their TLS keys from the state."""
         try:
             if self._server is None:
                 return
@@ -312,8 +316,8 @@ class Trust(Guard):
         return self._history
 
     async def record(self, server: RaftServer, make: Callable[[History], Record | None]) -> None:
-        """Replicate a new record of a node's key, and wait until this node uses it. Below the
-        required feature level, nothing happens.
+        """Store in the replicated state which TLS key is accepted for a node, and wait until this
+        node has applied the change. Do nothing if the cluster's feature level is too low.
 
         :param make: creates the record from the present ones, or returns None if none is needed.
         :raises RaftError: when the record could not be replicated.
@@ -331,7 +335,7 @@ class Trust(Guard):
             await server.propose([encode(history.extended(added))])
 
     async def run(self, server: RaftServer, others: Callable[[], list[Member]]) -> None:
-        """Keep the known members and their keys up to date, until the task is cancelled.
+        """Keep the known members and their TLS keys up to date, until the task is cancelled.
 
         :param others: returns the other members with their present addresses.
         """
@@ -353,7 +357,8 @@ class Trust(Guard):
             self._verdicts.clear()
 
     def _with_stored(self, own: TrustView) -> TrustView:
-        """Complete the view ``own`` with the view that is saved on disk.
+        """Merge the members and TLS keys from this node's log and state (``own``) with those that
+        the node has saved in a separate file.
 
         The saved keys are used if they are newer, as happens while the state is rebuilt. A joining
         node also uses the saved members, because its log begins with outdated configurations.
@@ -367,8 +372,8 @@ class Trust(Guard):
         )
 
     def _keep(self, own: TrustView) -> None:
-        """Save a view to disk if its members or keys have changed. The file is not synced, because
-        the event loop must not wait for the disk. The next start replaces an outdated file.
+        """Save the known members and their TLS keys to a file, if they have changed. The file is
+        not synced, because the event loop must not wait for the disk.
         """
         old = self._stored and msgspec.structs.replace(self._stored.view, position=own.position)
         if self._security is not None and own.members and own != old:
@@ -405,8 +410,8 @@ class Trust(Guard):
             await self.record(server, self._own_record)
 
     def _own_record(self, history: History) -> Record | None:
-        """Build the record that registers this node's secret with the cluster; None if none is
-        needed. The first node needs one, and so do nodes that joined at an earlier feature level.
+        """Build the record that registers this node's public signing key with the cluster. Return
+        None if the node has no signing key, or if one is already registered.
         """
         if self._secret is None or self._server is None:
             return None
@@ -440,8 +445,8 @@ class Trust(Guard):
     async def _ask(
         self, address: str, own: TrustView, is_trusted: Callable[[Credential], bool]
     ) -> tuple[Credential | None, TrustView, list[_Listed]] | None:
-        """Ask the node at an address which members and keys it knows; None if no trusted node
-        responds there. The credential is None without TLS.
+        """Ask the node at an address which members and TLS keys it knows. Return its credential
+        (None without TLS), its view and its members; None if no trusted node responds.
         """
         found: list[Credential] = []
 

@@ -42,7 +42,8 @@ WAITING = "the ACL's builtin policy and tokens do not exist yet"
 
 
 class AclMaintenance:
-    """Maintains the ACL while this node leads. See the module's docstring.
+    """While this node leads, creates the ACL's initial policy and tokens, and removes expired
+    tokens.
 
     :param settings: the node's settings. Settings whose names begin with ``acl_`` can't change
         while the node runs.
@@ -70,7 +71,9 @@ class AclMaintenance:
             notify(WAITING)
 
     async def run(self) -> None:
-        """Maintain the ACL until the task is cancelled, while access control is on."""
+        """Create the ACL's initial policy and tokens, and remove expired tokens, while this node
+        leads and access control is on. Runs until the task is cancelled.
+        """
         switch = self._switch
         repeat = partial(repeat_on_leader, self._server, self._maintain, purpose="update the ACL")
         try:
@@ -102,8 +105,8 @@ class AclMaintenance:
             self._notify("")
 
     def due(self) -> Command | None:
-        """Read this node's state, and return the next command that is necessary to maintain the
-        ACL. Return None if no command is necessary.
+        """The command that creates the ACL's missing initial policy and tokens, or that removes
+        expired tokens. Return None if this node's state needs neither.
         """
         now_ms = time.time_ns() // 1_000_000
         # A follower reads rarely, so an open connection would keep a replaced file on the disk.

@@ -34,7 +34,7 @@ class AclSwitch:
     run on the event loop's thread.
 
     :param notify: called with the new value whenever :attr:`now` changes, and once at the start.
-    :ivar now: the value for this node.
+    :ivar now: both flags, as this node currently enforces them.
     """
 
     def __init__(self, settings: Settings, notify: Callable[[Switch], None]) -> None:
@@ -115,7 +115,7 @@ class AclSwitch:
         self._state.close()
 
     async def _ask_others(self, server: RaftServer, call: Call) -> bool:
-        """Ask all other members.
+        """Ask all other members whether access control is on, and update :attr:`now` accordingly.
 
         :returns: whether this node must ask again, because its state may be outdated.
         """

@@ -33,7 +33,8 @@ PASS_SECONDS = 0.25
 
 
 class FeatureLevels:
-    """Manages the feature level on one node. All methods run on the event loop's thread.
+    """Tracks and raises the cluster's feature level: the number that limits commands to those that
+    all members support. All methods run on the event loop's thread.
 
     :param machine: the state machine. Its state contains the current level of the cluster.
     :param call: makes one request to a peer; see
@@ -73,14 +74,14 @@ class FeatureLevels:
         """Add the leader's timestamp in front of a command. The leader appends the result to the
         log.
 
-        :raises LevelTooLow: see :meth:`check`.
+        :raises LevelTooLow: when the command needs a higher feature level than the cluster has.
         """
         self.check(command)
         return admit(command, time.time_ns() // 1_000_000)
 
     async def run(self, server: RaftServer) -> None:
-        """Raise the level of the cluster as soon as all members support a higher level. Only the
-        leader does this.
+        """Raise the feature level of the cluster as soon as all members support a higher level.
+        Only the leader does this.
 
         This method returns when the cluster uses the highest level that this version supports.
         """
@@ -100,8 +101,8 @@ class FeatureLevels:
         self.held_by = []
 
     async def poll(self, server: RaftServer) -> None:
-        """Ask each member once for its highest level, and raise the level of the cluster if
-        possible.
+        """Ask each member once for its highest supported feature level, and raise the level of the
+        cluster if possible.
 
         :raises RaftError: when the change could not be replicated.
         """
@@ -122,8 +123,8 @@ class FeatureLevels:
         log.info("the cluster now uses feature level %d, which all members support", lowest)
 
     async def _ask(self, member: Member, own: str) -> tuple[int, str]:
-        """Ask a member for its level. Return the highest level that the member supports, and a text
-        about the member for log messages. The level is 0 if the member does not respond.
+        """Ask a member for its feature level. Return the highest level that the member supports,
+        and a text about the member for log messages. The level is 0 if the member does not respond.
         """
         if member.id == own:
             return FEATURE_LEVEL, f"{member.name} knows level {FEATURE_LEVEL}"
@@ -152,7 +153,7 @@ class LevelledServer(RaftServer):
     The leader checks each command before it appends the command to the log. But some earlier
     versions lack this check. So each node also checks the commands that it proposes.
 
-    :param check: see :meth:`FeatureLevels.check`.
+    :param check: raises LevelTooLow for a command that some member may not support.
     """
 
     def __init__(self, *, check: Callable[[bytes], None], **arguments: Any) -> None:
@@ -162,7 +163,7 @@ class LevelledServer(RaftServer):
     async def propose(
         self, commands: Sequence[bytes], within: float | None = None
     ) -> tuple[bytes, ...]:
-        """See :class:`raft.runtime.server.RaftServer`.
+        """Check that all members support the commands, replicate them, and return their results.
 
         :raises ProposalInvalid: when the Raft library rejects a command, or when it is not certain
             that all members support the command.

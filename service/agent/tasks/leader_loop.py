@@ -36,9 +36,10 @@ async def repeat_on_leader(
 ) -> None:
     """Repeat a step while this node leads. If a step fails, log the error and try again later.
 
+    :param step: does the work that is due. It may return the seconds until its next call.
     :param purpose: completes the log line "the leader could not ...".
-    :param pause_seconds: the longest pause between two passes.
-    :param prepare: called at the start of each pass, also while this node does not lead.
+    :param pause_seconds: the longest pause between two iterations.
+    :param prepare: called at the start of each iteration, also while this node does not lead.
     :param is_allowed: returns whether the cluster's feature level allows the step.
     :param until: the loop ends when this function returns True, or when its task is cancelled.
     :param wakeup: setting this event ends a pause.

@@ -68,8 +68,8 @@ class Deadlines:
             self.put_back(timer, now + TTL_FACTOR * timer.duration_ns / _NANOSECONDS)
 
     def replace(self, timers: Iterable[Timer], now: float) -> None:
-        """Remove all timers that the current state does not contain, and record the timers of the
-        current state as in :meth:`record`.
+        """Replace all session timers with ``timers``. An unchanged timer keeps its deadline, and a
+        new or renewed one starts at ``now``.
         """
         found = list(timers)
         names = {timer.name for timer in found}
@@ -143,13 +143,14 @@ class SessionExpiry:
         )
 
     def pause_seconds(self) -> float:
-        """The time until the leader's next tick. The leader wakes up at the next deadline, because
-        other clients may be waiting for the locks of this session.
+        """How long the leader may sleep before it looks for expired sessions again: until the next
+        session expires, but at most :data:`TICK_SECONDS`.
         """
         return min(max(self._deadlines.earliest() - self._clock, TICK_SECONDS_MIN), TICK_SECONDS)
 
     def tick(self, now: float, *, has_leader: bool) -> None:
-        """Advance the clock that measures the time of sessions, and process the queued timers.
+        """Advance the clock that measures session TTLs, unless there is no leader. Then start or
+        remove the timers of sessions that were created, renewed or ended since the last call.
 
         :param now: the time of a monotonic clock, in seconds.
         """
@@ -173,9 +174,9 @@ class SessionExpiry:
 
     async def _end_expired(self, server: RaftServer) -> float:
         """Propose to end the expired sessions. If a session still exists after
-        :data:`RETRY_SECONDS`, it becomes due again.
+        :data:`RETRY_SECONDS`, its end is proposed again.
 
-        :returns: see :meth:`pause_seconds`.
+        :returns: the seconds to wait before the next call.
         """
         due = self.due()
         for timer in due:

@@ -18,10 +18,10 @@ KEEP_INTERVALS = 15
 
 
 async def run(server: RaftServer, data_index: Callable[[], int]) -> None:
-    """Record the data index every minute. While this node leads, propose to remove all
+    """Record the current index every minute. While this node leads, propose to remove all
     tombstones up to the index that was recorded 15 minutes ago. Runs until the task is cancelled.
 
-    :param data_index: returns the data index of the last applied entry.
+    :param data_index: returns the index of the last applied entry, as clients see it.
     """
     indexes: deque[int] = deque(maxlen=KEEP_INTERVALS + 1)
 

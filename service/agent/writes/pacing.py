@@ -1,8 +1,8 @@
-"""Lets long commands wait, so that they don't arrive faster than the nodes can handle them.
+"""Throttles large commands, so that they don't arrive faster than the nodes can handle them.
 
 The log is in memory until its entries are applied and durable in the state. A command that is being
 replicated is in memory several times. Without this module, many writes of large values would use up
-the memory of all nodes. Short commands never wait.
+the memory of all nodes. Small commands never wait.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ class Pacing:
     """Throttles large commands, so that they don't use up the memory of the nodes. All methods run
     on the event loop's thread.
 
-    :param log_is_long: see :func:`is_long_log`.
+    :param log_is_long: returns whether the Raft log has grown too large for compaction to keep up.
     """
 
     def __init__(self, log_is_long: Callable[[], bool]) -> None:

@@ -28,7 +28,7 @@ def guarded(commands: Mapping[int, bytes], since: int) -> dict[int, bytes]:
     the retry if it may already have forgotten the first attempt.
 
     :param commands: encoded commands, by the ids of their requests.
-    :param since: the data index that this node had applied before the first attempt.
+    :param since: this node's applied index before the first attempt, as clients see it.
     """
     found = {}
     for id_, encoded in commands.items():
@@ -49,7 +49,7 @@ def _with_guard(command: Command, since: int) -> Command | None:
 async def resend(
     server: RaftServer, commands: Mapping[int, bytes], deadline: float
 ) -> dict[int, bytes]:
-    """Propose the commands from :func:`guarded` again, and return their results by request id.
+    """Retry writes that have an idempotency key, and return their results by request id.
 
     A refused retry is left out: the first attempt may still have succeeded, so the outcome of this
     write stays unknown.

@@ -94,7 +94,7 @@ def switch(view: Transaction, index: int, stamp_ms: int, command: SwitchAcl) -> 
 def _notices(
     connection: Connection, index: int, puts: Sequence[Record], deletes: Sequence[str]
 ) -> list[Notice]:
-    """Describe an ACL change in words, for the history. Call this before applying the change."""
+    """Describe an ACL change in words, for the change history. Call this before applying it."""
     verbs = [
         ("changed" if acl_rows.find(connection, row_id_of(record)) else "created", record)
         for record in puts

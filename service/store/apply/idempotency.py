@@ -2,7 +2,7 @@
 times.
 
 From feature level 3 on, an idempotency key belongs to the token of its command. From level 4 on,
-the result of a put without a condition has no ModifyIndex, because each node would have to read it.
+the stored result of an unconditional put omits the ModifyIndex, which saves each node a query.
 """
 
 from collections.abc import Callable

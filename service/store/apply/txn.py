@@ -37,8 +37,8 @@ class Found:
         self._bytes_left = ANSWER_BYTES_MAX
 
     def row(self, key: bytes) -> Row | None:
-        """Return a key as it was before the transaction; None if it did not exist. The row can
-        contain a placeholder instead of the value.
+        """Return a key as it was before the transaction; None if it did not exist. The row's value
+        may be a placeholder; :meth:`value` reads the real one.
         """
         return self._rows.get(key)
 
@@ -80,7 +80,9 @@ class Found:
 
 
 class Bounded(Found):
-    """Like :class:`Found`, but reads only permitted keys, and counts every row of the result."""
+    """The state on which a transaction is evaluated. Unlike :class:`Found`, it lists only keys that
+    the client may read, and counts every returned row towards the response's size limit.
+    """
 
     def __init__(self, view: Transaction, command: BoundedTxn) -> None:
         super().__init__(view, command.operations)
@@ -91,7 +93,9 @@ class Bounded(Found):
         return self._reads.value(key)
 
     def tree(self, prefix: bytes) -> list[Row]:
-        """Read the permitted keys with a prefix, and count them towards the size limit."""
+        """Read the keys with a prefix that the client may read, and count them towards the
+        response's size limit.
+        """
         return self._reads.tree(prefix)
 
     def count(self, key: bytes, value: bytes) -> None:

@@ -10,8 +10,8 @@ from service.store.tables import StateTable
 
 
 def find_or_create(data_dir: Path, tables: Sequence[StateTable], first: int) -> int:
-    """Return the generation of the state file in use. If there is no state file, create an empty
-    one.
+    """Return the generation of the state file in use: the N in ``state-N.db``. If there is no state
+    file, create an empty one.
 
     :param first: the generation number of a new state file.
     :raises StateDamaged: when there are state files with entries, but the file CURRENT is missing.
@@ -32,8 +32,8 @@ def find_or_create(data_dir: Path, tables: Sequence[StateTable], first: int) -> 
 
 
 def _refuse_to_forget(path: Path) -> None:
-    """Refuse to start if the file CURRENT is missing but a state file contains data. A state file
-    without entries is harmless: it comes from an interrupted first start.
+    """Raise StateDamaged if a state file contains applied entries. Called when the file CURRENT,
+    which names the state file in use, is missing: starting with an empty state would lose data.
     """
     # Open the file read-only, because closing a writing connection would move the write-ahead log
     # into the file.

@@ -55,7 +55,7 @@ class Held:
     The write-ahead log keeps growing while the transaction is open, so close this object soon.
 
     :param path: the state file in use.
-    :param tables: :attr:`service.store.registry.Registry.tables`.
+    :param tables: the declarations of all replicated tables.
     :raises StateUnreadable: when the file can't be opened.
     """
 
@@ -90,8 +90,8 @@ class Held:
 def digest(
     connection: Connection, tables: Sequence[StateTable], go_on: Callable[[], bool] = lambda: True
 ) -> Digest | None:
-    """Compute the digest through a connection with an open read transaction; see
-    :meth:`Held.digest`.
+    """Hash the whole state, through a connection with an open read transaction. ``go_on`` is called
+    regularly; if it returns False, stop and return None.
     """
     index, term, kv_index, _ = connection.execute(statements.META).fetchone()
     level = engine.level(connection)
@@ -109,8 +109,8 @@ def digest(
 
 
 def _steps(connection: Connection, table: Table) -> Iterator[tuple[int, bytes]]:
-    """Read a table in steps, in the order of its keys. Return the text of all rows in pieces, each
-    with its number of rows. A line break separates the rows of one step.
+    """Serialize all rows of a table for hashing, in the order of their keys. Yield the text in
+    pieces, each with the number of rows in it.
     """
     measure, read = _statements(table, "")
     following = _statements(table, "WHERE {key} > ?")
@@ -131,9 +131,9 @@ def _steps(connection: Connection, table: Table) -> Iterator[tuple[int, bytes]]:
 
 
 def _statements(table: Table, condition: str) -> tuple[str, str]:
-    """Return two statements about the next rows of a table. The first returns their
-    size in bytes. The second returns the number of rows, the last key, and all rows as one text, in
-    the order of their keys.
+    """Return two statements about one page of the table's rows that match the WHERE clause
+    ``condition``. The first returns their size in bytes. The second returns the number of rows, the
+    last key, and all rows as one text, in the order of their keys.
     """
     key = table.primary_key.columns[0].name if table.primary_key.columns else "key"
     row = " || ',' || ".join(f"quote({column.name})" for column in table.columns)

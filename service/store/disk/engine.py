@@ -96,10 +96,10 @@ def open_still(path: Path) -> Connection:
 
 
 def open_scratch(directory: Path | None, schema: Iterable[str]) -> Connection:
-    """Create a database without a name, which disappears when it is closed. Any thread may use it,
-    but only one at a time.
+    """Create a temporary SQLite database, which disappears when it is closed. Any thread may use
+    it, but only one at a time.
 
-    :param directory: None for the system's directory of temporary files.
+    :param directory: where to create the file; None for the system's temporary directory.
     :param schema: the statements that create its tables.
     """
     with NamedTemporaryFile(prefix="archive-", suffix=".tmp", dir=directory) as file:

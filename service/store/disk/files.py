@@ -37,7 +37,7 @@ def explained(problem: str) -> Iterator[None]:
 
 
 def state_path(data_dir: Path, generation: int) -> Path:
-    """The path of a generation's state file."""
+    """The path of the state file with a given generation number: ``state-<generation>.db``."""
     return data_dir / f"state-{generation}.db"
 
 

@@ -18,7 +18,7 @@ _FINDINGS_MAX = 100
 
 @dataclass(slots=True)
 class StateReport:
-    """The content of a state file.
+    """The result of inspecting a state file.
 
     :ivar digest: the digest of the state; None if the file can't be read. ``problems`` then
         contains the reason.
@@ -35,12 +35,12 @@ class StateReport:
 
 
 def inspect_state(path: Path, original: Path, tables: Sequence[StateTable]) -> StateReport:
-    """Read and verify a whole file.
+    """Read a whole state file, verify its structure and its checksums, and report the findings.
 
     :param path: a complete state file without a write-ahead log. No process may write to this file.
     :param original: the path of the state file in the data directory, if ``path`` is a copy of this
         file. The checksums are beside the original file.
-    :param tables: :attr:`service.store.registry.Registry.tables`.
+    :param tables: the declarations of all replicated tables.
     """
     report = StateReport()
     try:

@@ -81,8 +81,8 @@ class PageSums:
     def check(self, *, mend: bool = True) -> None:
         """Compare every page with its checksum, before SQLite opens the file.
 
-        :param mend: True to store new checksums for the pages that a checkpoint was moving when the
-            node crashed.
+        :param mend: True to store new checksums for the pages that a checkpoint was copying from
+            the write-ahead log when the node crashed.
         :raises StateDamaged: when a page is damaged. The message contains the number of the first
             damaged page.
         """
@@ -116,8 +116,9 @@ class PageSums:
             )
 
     def check_some(self, pages: int = PAGES_A_STEP) -> bool:
-        """Compare the next pages of a file in use with their checksums. After the end of the file,
-        the next call begins at the first page again. No checkpoint may run during this call.
+        """Compare the next ``pages`` pages of the state file with their checksums. Each call
+        continues where the last one stopped, and wraps around at the end. No checkpoint may run
+        meanwhile.
 
         :returns: whether this call has reached the end of the file.
         :raises StateDamaged: as :meth:`check`.
@@ -145,8 +146,8 @@ class PageSums:
         log into the file. Call this method while an open read transaction still prevents SQLite
         from overwriting the log.
 
-        :param salts: the salts of the log. The caller must check that the checkpoint has not
-            changed these salts.
+        :param salts: the random numbers that identify the log's current content. The caller must
+            check that the checkpoint has not changed these salts.
         :param frames: the number of frames in the log.
         :param index: the index of the last entry in these frames.
         :raises StateUnreadable: when the file can't be written.
@@ -165,9 +166,9 @@ class PageSums:
         self._recorded = (salts, frames)
 
     def _known(self, salts: bytes) -> int:
-        """Return how many frames at the beginning of the log were already processed: their pages
-        are in the file, and the checksums of these pages are stored. If the salts have changed
-        since the last checkpoint, the log was overwritten, and the result is 0.
+        """Return how many frames at the beginning of the write-ahead log were already processed:
+        their pages are in the file, and the checksums of these pages are stored. If the salts have
+        changed since the last checkpoint, the log was overwritten, and the result is 0.
         """
         return self._recorded[1] if self._recorded[0] == salts else 0
 
@@ -271,7 +272,9 @@ def _store(path: Path, sums: "array[int]", index: int) -> None:
 
 
 def _refuse_format_1(path: Path) -> None:
-    """Refuse a file of format 1. It never had checksums, so it must not count as damaged."""
+    """If a state file has the obsolete format 1, raise an error that says how to convert it. This
+    format has no checksums, so the file would otherwise be reported as damaged.
+    """
     with files.explained(f"{path} can't be read"), path.open("rb") as file:
         header = file.read(_VERSIONS.size)
     if len(header) == _VERSIONS.size and _VERSIONS.unpack(header) == (1, APPLICATION_ID):

@@ -98,7 +98,10 @@ def schema_text(connection: Connection) -> list[tuple[str, ...]]:
 
 
 def schema_text_of(tables: Sequence[StateTable], at: int, offset: int = 0) -> list[tuple[str, ...]]:
-    """Return the SQL schema of a valid state database with a feature level and an index offset."""
+    """Return the SQL schema that a state file must have at the feature level ``at``.
+
+    :param offset: the number added to log indexes before clients see them. Triggers contain it.
+    """
     with closing(cast("Connection", dbapi2.connect(":memory:"))) as made:
         _create_first_level(made, tables)
         complete(made, tables, at)

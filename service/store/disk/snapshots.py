@@ -135,7 +135,7 @@ def verify(path: Path, tables: Sequence[StateTable], index: int, term: int) -> N
 
 
 def _has_schema_of(connection: Connection, tables: Sequence[StateTable], level: int) -> bool:
-    """Whether a file has exactly the tables of a feature level, and the triggers for its offset."""
+    """Whether a state file has exactly the tables, indexes and triggers of a feature level."""
     found = schema.schema_text(connection)
     # The offset can be read safely only if its table is as expected.
     if any(one not in found for one in schema.schema_text_of(tables, level) if one[0] == "table"):

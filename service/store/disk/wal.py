@@ -31,7 +31,7 @@ _FRAME_BYTES = _FRAME.size + PAGE_BYTES
 
 
 class Frame(NamedTuple):
-    """A page in the log.
+    """A copy of a database page in SQLite's write-ahead log.
 
     :ivar page: the number of the page. The first page has the number 1.
     :ivar content: the bytes of the page.
@@ -42,13 +42,13 @@ class Frame(NamedTuple):
 
 
 def path_of(database: Path) -> Path:
-    """The path of a database's log."""
+    """The path of a database's write-ahead log."""
     return database.with_name(database.name + "-wal")
 
 
 def salts(path: Path) -> bytes:
-    """Return the salts: random numbers that SQLite changes when it overwrites the log from its
-    beginning. Empty if there is no log.
+    """Return the salts: random numbers that SQLite changes when it overwrites the write-ahead log
+    from its beginning. Empty if there is no log.
     """
     try:
         with path.open("rb") as file:
@@ -80,8 +80,8 @@ def newest_frames(path: Path, after: int, up_to: int) -> Iterator[Frame]:
 
 
 def pages_named(path: Path, after: int) -> set[int]:
-    """Return the numbers of all pages in the log. Frames with invalid checksums are included. This
-    function may be called while SQLite uses the log.
+    """Return the numbers of all pages in the write-ahead log. Frames with invalid checksums are
+    included. This function may be called while SQLite uses the log.
 
     :param after: the number of frames to skip at the beginning of the log.
     """
@@ -103,8 +103,8 @@ def pages_named(path: Path, after: int) -> set[int]:
 
 
 def pages_committed(path: Path) -> dict[int, int]:
-    """Find the pages that SQLite would read from the log instead of the file, and compute their
-    CRC-32. These pages belong to complete transactions with valid checksums.
+    """Find the pages that SQLite would read from the write-ahead log instead of the file, and
+    compute their CRC-32. These pages belong to complete transactions with valid checksums.
 
     This function processes every byte in Python, which takes about 0.1 ms per frame. It is only
     needed after a crash during a checkpoint.

@@ -1,1 +1,1 @@
-"""The queries of the tables, except for the table of keys."""
+"""The SQL queries that read and write the rows of the state's tables."""

@@ -38,7 +38,7 @@ _decoder = msgspec.msgpack.Decoder(Record)
 
 
 class Switch(NamedTuple):
-    """The switch for access control.
+    """The cluster-wide settings of access control.
 
     :ivar enabled: whether access control is on.
     :ivar denies: whether requests without a matching rule are refused.
@@ -49,7 +49,9 @@ class Switch(NamedTuple):
 
 
 class Everything(NamedTuple):
-    """The whole ACL at one moment: all records by their ids, and the result of :func:`indexes`."""
+    """The whole ACL at one moment: tokens, policies and roles by their ids, and the indexes of
+    their last changes.
+    """
 
     tokens: dict[str, Token]
     policies: dict[str, Policy]
@@ -58,11 +60,11 @@ class Everything(NamedTuple):
 
     @property
     def last_index(self) -> int:
-        """The index of the last change."""
+        """The index of the last change of any token, policy or role."""
         return self.indexes.get(TABLE, 0)
 
     def add(self, record: Record) -> None:
-        """Add or replace a record."""
+        """Add a token, policy or role, or replace the one with the same id."""
         match record:
             case Token():
                 self.tokens[record.accessor] = record
@@ -95,7 +97,7 @@ def indexes(connection: Connection) -> dict[str, int]:
 
 
 def switch(connection: Connection) -> Switch | None:
-    """The switch for access control; None if the cluster has none yet."""
+    """Read whether access control is on and denies by default; None if this is not stored yet."""
     rows = connection.execute(
         "SELECT name FROM table_indexes WHERE name LIKE 'access-control-%'"
     ).fetchall()
@@ -104,7 +106,9 @@ def switch(connection: Connection) -> Switch | None:
 
 
 def put_switch(connection: Connection, index: int, *, enabled: bool, denies: bool | None) -> None:
-    """Change the switch. If ``denies`` is None, the default policy stays the same."""
+    """Store whether access control is on, and whether it denies requests by default. If ``denies``
+    is None, the default policy stays the same.
+    """
     for names, value in ((_ENABLED, enabled), (_DENIES, denies)):
         if value is not None:
             connection.execute("DELETE FROM table_indexes WHERE name = ?", (names[not value],))
@@ -112,7 +116,7 @@ def put_switch(connection: Connection, index: int, *, enabled: bool, denies: boo
 
 
 def find(connection: Connection, id_: str) -> Record | None:
-    """Read a record.
+    """Read a token, policy or role.
 
     :param id_: the result of :func:`service.domain.acl.records.row_id`.
     """
@@ -130,7 +134,7 @@ def find_token(connection: Connection, secret_hash: bytes) -> Token | None:
 
 
 def put(connection: Connection, record: Record) -> str:
-    """Store a record. An existing record with the same id is replaced.
+    """Store a token, policy or role. An existing record with the same id is replaced.
 
     :returns: the kind of the record.
     """
@@ -145,7 +149,7 @@ def put(connection: Connection, record: Record) -> str:
 
 
 def delete(connection: Connection, id_: str) -> str:
-    """Remove a record.
+    """Remove a token, policy or role.
 
     :returns: the kind of the record; empty if the record did not exist.
     """
@@ -164,6 +168,8 @@ def expired(connection: Connection, now_ms: int) -> list[str]:
 
 
 def move_indexes(connection: Connection, index: int, names: set[str]) -> None:
-    """Store ``index`` as the index of the last change for the given kinds of records."""
+    """Store ``index`` as the index of the last change of each named part of the ACL, such as the
+    tokens or the policies.
+    """
     for name in sorted(names):
         connection.execute(_MOVE, (name, index))

@@ -21,11 +21,13 @@ _TRIM = f"""
 
 
 def add(connection: Connection, up_to: int) -> None:
-    """Note the requests of tokens up to an index, before they are removed."""
+    """Remember the idempotency keys that tokens have used up to the index ``up_to``. Call this
+    before the stored results of these requests are evicted.
+    """
     for (owner,) in set(connection.execute(_ADD, (up_to,))):
         connection.execute(_TRIM, (owner, KEYS_MAX))
 
 
 def expire(connection: Connection, before: int) -> None:
-    """Forget the requests below an index."""
+    """Forget the evicted idempotency keys that were first used below the index ``before``."""
     connection.execute(f"DELETE FROM {TABLE} WHERE first_index < ?", (before,))

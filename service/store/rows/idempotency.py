@@ -43,8 +43,9 @@ def _rows_in(result: bytes) -> list[Row]:
 
 
 def purge(connection: Connection, name: bytes, tree: bool) -> None:
-    """Erase the stored results that contain an old value of the key ``name``, or with ``tree`` of
-    any key with this prefix. The idempotency keys stay, so a retry is not applied twice.
+    """Erase the results that are stored for retries, if they contain a former value of the key
+    ``name``. If ``tree`` is True, ``name`` is a prefix. The idempotency keys stay, so a retry is
+    not applied twice.
     """
 
     def is_old(row: Row) -> bool:
@@ -83,7 +84,7 @@ _ROWS_MAX = 128
 
 
 class Remembered(NamedTuple):
-    """A request that was applied, with its result."""
+    """An applied request with an idempotency key. Its result is stored to answer retries."""
 
     first_index: int
     digest: bytes
@@ -119,7 +120,9 @@ def _id(key: str, owner: str) -> str:
 
 
 class _Newest(NamedTuple):
-    """The index of the newest row, and the total size of all rows without it and with it."""
+    """The newest row of the idempotency table: its index, and the running total of all row sizes
+    before and after this row was added.
+    """
 
     first_index: int = 0
     start_bytes: int = 0
@@ -159,14 +162,18 @@ class Requests:
         return find(self._connection, key, owner)
 
     def was_evicted(self, key: str, owner: str) -> bool:
-        """Whether a token has used a key for which :meth:`find` has just found no result."""
+        """Whether the token ``owner`` has used this idempotency key, but the stored result was
+        evicted to save space. Call this only after :meth:`find` has returned None.
+        """
         if key in self._new or not self._notes_evicted:
             return False
         query = f"SELECT 1 FROM {evicted_requests.TABLE} WHERE id = ?"
         return bool(self._connection.execute(query, (_id(key, owner),)).fetchall())
 
     def forgotten_up_to(self) -> int:
-        """Return the index of the newest removed request; 0 if none was removed."""
+        """The index of the newest request whose stored result was removed; 0 if none was
+        removed.
+        """
         self.flush()
         found = self._connection.execute(_CUT).fetchone()
         return found[0] if found else 0
@@ -191,7 +198,9 @@ class Requests:
             self.flush()
 
     def flush(self) -> None:
-        """Write what was collected. Afterwards, other code may read and change the table."""
+        """Write the buffered insertions and removals to the idempotency table. Afterwards, other
+        code may read and change the table.
+        """
         execute = self._connection.execute
         for start in range(0, len(self._rows), _ROWS_MAX):
             chunk = self._rows[start : start + _ROWS_MAX]
@@ -221,8 +230,8 @@ def _insert(rows: int) -> str:
 
 
 def shift(connection: Connection, count: int, level: int) -> None:
-    """Add ``count`` to the index of each request, because a restore skips so many indexes.
-    Otherwise the requests would seem old, and would be removed too early.
+    """Add ``count`` to the index of each stored idempotency key, when the restore of a backup skips
+    ``count`` indexes. Otherwise the keys would seem old, and would be removed too early.
     """
     # The negative numbers prevent two rows from having the same primary key in between.
     for table in _tables(level):

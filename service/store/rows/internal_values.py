@@ -1,4 +1,4 @@
-"""Reads and writes the values that only the nodes use."""
+"""Reads and writes replicated values that clients can't see, such as the used invitations."""
 
 from sqlite3 import Connection
 

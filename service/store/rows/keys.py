@@ -22,7 +22,9 @@ _columns = msgspec.json.Decoder(list[tuple[int, int, int, str | None, int, int]]
 
 
 def compared(connection: Connection, wanted: Mapping[bytes, bytes | None]) -> dict[bytes, Row]:
-    """Read several keys; see :meth:`service.store.transaction.Transaction.rows`."""
+    """Read the rows of the keys in ``wanted`` that exist, without loading their values. A row gets
+    the value from ``wanted`` if the stored value equals it, and otherwise a different placeholder.
+    """
     found: dict[bytes, Row] = {}
     keys = list(wanted)
     for start in range(0, len(keys), LOOKUPS_MAX):

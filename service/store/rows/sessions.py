@@ -70,7 +70,7 @@ def insert(connection: Connection, index: int, session: Session) -> None:
 
 
 def renew(connection: Connection, index: int, id_: str) -> None:
-    """Store the index of a renewal."""
+    """Record that a session was renewed by the log entry with this index."""
     connection.execute("UPDATE sessions SET renewed_index = ? WHERE id = ?", (index, id_))
 
 

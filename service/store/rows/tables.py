@@ -14,7 +14,7 @@ _CLEAR_ACL_INDEXES = "DELETE FROM table_indexes WHERE name = 'acl' OR name LIKE 
 
 
 def _restore_session(connection: Connection, now: Now, session: Session) -> None:
-    """Restore a session. Its TTL begins again."""
+    """Insert a session from a backup. Its TTL starts anew."""
     sessions.insert(connection, min(session.create_index, now.index), session)
     sessions.renew(connection, now.index, session.id)
 
@@ -62,8 +62,8 @@ def _restore_acl(connection: Connection, now: Now, record: Record) -> None:
 
 
 def _restore_acl_indexes(connection: Connection, now: Now, indexes: dict[str, int]) -> None:
-    """Restore the indexes of the ACL. The restore counts as the last change of the ACL, so that the
-    workers discard their cached permissions.
+    """Restore the indexes of the ACL's last changes from a backup. The restore counts as the last
+    change of the ACL, so that the workers discard their cached permissions.
     """
     for name, index in (indexes | {acl.TABLE: now.index}).items():
         acl.move_indexes(connection, min(index, now.index), {name})

@@ -28,11 +28,13 @@ _ESCAPED = bytes(range(0x20)) + b'"\\<>&'
 
 
 class Moment:
-    """Reads the state at one moment. Implements :class:`service.domain.txn.Base`.
+    """Reads keys for a KV transaction from one consistent state, and limits the size of the
+    results. Implements :class:`service.domain.txn.Base`.
 
     :param connection: a connection with an open transaction.
-    :param readable: see :class:`service.domain.commands.BoundedTxn`.
-    :param writes: whether the transaction also writes.
+    :param readable: maps a prefix to the key ranges in it that the client may read. A prefix that
+        is not listed is fully readable.
+    :param writes: whether the KV transaction also writes, which lowers the size limit.
     """
 
     def __init__(
@@ -63,9 +65,9 @@ class Moment:
         return found
 
     def tree(self, prefix: bytes) -> list[Row]:
-        """Read the keys with a prefix that the client may read. The read stops at the limit.
+        """Read the keys with a prefix, leaving out those that the client may not read.
 
-        :raises OperationFailed: as :meth:`count`.
+        :raises OperationFailed: when the transaction's results exceed their size limit.
         """
         rows = []
         for first, end in self._readable.get(prefix, [(prefix, upper_bound(prefix))]):
@@ -79,7 +81,7 @@ class Moment:
         return rows
 
     def count(self, key: bytes, value: bytes) -> None:
-        """Count a row towards the limit.
+        """Count a key and its value towards the size limit of the transaction's results.
 
         :raises OperationFailed: when this row and all earlier ones together exceed the limit.
         """
