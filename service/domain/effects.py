@@ -164,7 +164,7 @@ class Checks(NamedTuple):
         """
         if not self.prefixes:
             return False
-        return any(key.startswith(self.prefixes) for key, _ in unchecked_values(command))
+        return any(key.startswith(self.prefixes) for key, _, _ in unchecked_values(command))
 
 
 NO_CHECKS = Checks()
@@ -175,16 +175,16 @@ def checked_names(command: Command) -> list[bytes]:
     inner = command.command if isinstance(command, commands.Once) else command
     if isinstance(inner, StartRollout):
         return [inner.prefix]
-    return [key for key, _ in unchecked_values(inner)]
+    return [key for key, _, _ in unchecked_values(inner)]
 
 
-def unchecked_values(command: Command) -> list[tuple[bytes, bytes]]:
-    """Return the (key, value) pairs that a command tries to write, in order, so that they can be
-    validated against schemas.
+def unchecked_values(command: Command) -> list[tuple[bytes, bytes, int]]:
+    """Return the keys, values and flags that a command tries to write, in order, so that they can
+    be validated against schemas.
     """
     match command:
         case commands.KvPut():
-            return [(command.key, command.value)]
+            return [(command.key, command.value, command.flags)]
         case (
             commands.Permitted()
             | commands.Once()
@@ -193,9 +193,10 @@ def unchecked_values(command: Command) -> list[tuple[bytes, bytes]]:
         ):
             return unchecked_values(command.command)
         case commands.KvLock():
-            return [(command.operation.key, command.operation.value)]
+            return [(command.operation.key, command.operation.value, command.operation.flags)]
         case commands.Txn():
-            return [(one.key, one.value) for one in command.operations if one.verb in _SETTING]
+            writes = (one for one in command.operations if one.verb in _SETTING)
+            return [(one.key, one.value, one.flags) for one in writes]
         case _:
             return []
 

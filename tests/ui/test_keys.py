@@ -11,6 +11,7 @@ import pytest
 import requests
 from playwright.sync_api import Route, expect
 
+from kvorum.formats.values import TEXT
 from tests.support.cluster import wait_until
 from tests.support.ui.shop import DATABASE, Api
 from tests.support.ui.tab import SCRIPT, Tab
@@ -145,6 +146,15 @@ def test_saving_changes_only_what_was_edited(tab: Tab, api: Api, key: str) -> No
     after = api.entry(key)
     changes = {"Value": b"\xef\xbb\xbfa\r\nb\nC\r\nd\re", "ModifyIndex": after["ModifyIndex"]}
     assert after == before | changes
+
+
+def test_saving_removes_the_type_that_a_file_gave(tab: Tab, api: Api) -> None:
+    """The mark describes the old value."""
+    api.put({"marked/debug": b"5"}, Flags=TEXT)
+    tab.open("keys/?key=marked/debug&do=edit")
+    save(tab, "false")
+    tab.sees("Saved")
+    assert api.entry("marked/debug")["Flags"] == 0
 
 
 def test_saving_an_edited_value_keeps_the_expiry_time_of_the_key(tab: Tab, api: Api) -> None:

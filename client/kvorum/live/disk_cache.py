@@ -12,6 +12,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from kvorum.formats.values import flags_of, marked
 from kvorum.live.prefixes import Snapshot
 from kvorum.live.process import in_background
 
@@ -189,6 +190,7 @@ def _read(path: Path) -> Snapshot | None:
             found = json.load(file)
         if found["Format"] == _FORMAT:
             keys = {key: b64decode(value, validate=True) for key, value in found["Keys"].items()}
+            keys |= {key: marked(keys[key], one) for key, one in found.get("Flags", {}).items()}
             return Snapshot(found["Cluster"], int(found["Index"]), int(found["Revision"]), keys)
     return None
 
@@ -200,6 +202,7 @@ def _write(path: Path, snapshot: Snapshot) -> None:
         "Index": snapshot.index,
         "Revision": snapshot.revision,
         "Keys": {key: b64encode(value).decode() for key, value in snapshot.keys.items()},
+        "Flags": {key: flags_of(value) for key, value in snapshot.keys.items() if flags_of(value)},
     }
     draft = path.with_suffix(".new")  # one name, so that killed processes leave at most one file
     draft.unlink(missing_ok=True)

@@ -1,7 +1,6 @@
 """Gives settings fixed values in an application's own tests, without a cluster."""
 
 import dataclasses
-import json
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -9,8 +8,9 @@ from datetime import timedelta
 from enum import Enum
 from typing import Any, Self
 
+from kvorum.formats.values import to_keys
 from kvorum.live.models import fields
-from kvorum.live.models.fields import Keys, below
+from kvorum.live.models.fields import Keys
 
 _active: list["FixedSettings"] = []
 _stops: list[type[BaseException]] = []
@@ -82,19 +82,7 @@ def as_keys(values: Mapping[str, object]) -> Keys:
     """Convert the values of settings fields into keys and values as the cluster would
     store them.
     """
-    return dict(_flatten("", _plain(values)))
-
-
-def _flatten(key: str, value: Any) -> Iterator[tuple[str, bytes]]:
-    if isinstance(value, dict | list) and (value or not key):
-        for name, part in value.items() if isinstance(value, dict) else enumerate(value):
-            yield from _flatten(below(key, name), part)
-    elif isinstance(value, bytes):
-        yield key, value
-    elif isinstance(value, bool | dict | list):
-        yield key, json.dumps(value).encode()
-    else:
-        yield key, b"" if value is None else str(value).encode()
+    return dict(to_keys(_plain(values)))
 
 
 def _plain(value: Any) -> Any:
@@ -108,7 +96,7 @@ def _plain(value: Any) -> Any:
     elif hasattr(value, "get_secret_value"):
         value = value.get_secret_value()
     if isinstance(value, Mapping):
-        return {_plain(name): _plain(part) for name, part in value.items()}
+        return {str(_plain(name)): _plain(part) for name, part in value.items()}
     if isinstance(value, list | tuple | set | frozenset):
         return [_plain(one) for one in value]
     if isinstance(value, timedelta):

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from kvorum.formats.values import is_ignored
 from kvorum.live.errors import Invalid
 from kvorum.live.models import fields
 from kvorum.live.models.fields import Keys
@@ -65,7 +66,7 @@ class Prefixes:
         longest_first = sorted(self.names, key=len, reverse=True)
         for key, value in snapshot.keys.items():
             prefix = next(filter(key.startswith, longest_first), None)
-            if prefix is not None and not fields.is_ignored(key.removeprefix(prefix), value):
+            if prefix is not None and not is_ignored(key.removeprefix(prefix), value):
                 layers[prefix][key.removeprefix(prefix)] = value
         for name, layer in layers.items():
             if not layer and name not in self._optional:

@@ -10,6 +10,7 @@ import requests
 from kvorum.client import Client
 from kvorum.connection import Parameters, Request
 from kvorum.errors import ClientError
+from kvorum.formats.values import marked
 from kvorum.history.records import Change, decoding
 from kvorum.history.watch import Watch
 from kvorum.live.prefixes import Prefixes, Snapshot
@@ -111,7 +112,10 @@ class Remote:
 
 def _snapshot(found: Any) -> Snapshot:
     with decoding():
-        keys = {one["Key"]: b64decode(one["Value"] or "", validate=True) for one in found["Keys"]}
+        keys = {
+            one["Key"]: marked(b64decode(one["Value"] or "", validate=True), one.get("Flags", 0))
+            for one in found["Keys"]
+        }
         return Snapshot(str(found["Cluster"]), int(found["Index"]), int(found["Revision"]), keys)
 
 
@@ -130,5 +134,5 @@ def _after(before: Snapshot, change: Change) -> Snapshot | None:
         elif one.new.value is None:
             return None
         else:
-            keys[one.key] = one.new.value
+            keys[one.key] = marked(one.new.value, one.new.flags)
     return Snapshot(before.cluster, change.index, change.index, keys)

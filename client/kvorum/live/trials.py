@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from kvorum.formats.values import marked
 from kvorum.history.records import decoding
 from kvorum.live.errors import Invalid
 from kvorum.live.prefixes import Snapshot
@@ -102,7 +103,9 @@ class Receipts:
         if trial.get("Keys") is None:  # it has just lapsed; a later receipt has the keys again
             return None
         keys = {
-            str(one["Key"]): None if one["New"] is None else b64decode(one["New"], validate=True)
+            str(one["Key"]): None
+            if one["New"] is None
+            else marked(b64decode(one["New"], validate=True), one.get("Flags", 0))
             for one in trial["Keys"]
         }
         return Candidate(rollout, int(trial.get("Base", 0)), keys)

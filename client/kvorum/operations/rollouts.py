@@ -115,6 +115,7 @@ class Rollouts(Base):
         keys: NewValues,
         *,
         prune: bool = False,
+        typed: bool = False,
         steps: Sequence[str | int] = (),
         bake: str | float | None = None,
         confirm: str | float | None = None,
@@ -123,7 +124,8 @@ class Rollouts(Base):
         errors as :meth:`apply`, but needs only the right to read the prefix.
         """
         body = _body(prefix, keys, prune, steps, Bake=bake, Confirm=confirm) | {"DryRun": True}
-        request = with_json("POST", _ROLLOUTS, body)._replace(parameters=EXACT, reads=True)
+        parameters = {**EXACT, "typed": ""} if typed else EXACT
+        request = with_json("POST", _ROLLOUTS, body)._replace(parameters=parameters, reads=True)
         return self._ask_rollouts(request, _plan)
 
     def apply(
@@ -132,6 +134,7 @@ class Rollouts(Base):
         keys: NewValues,
         *,
         prune: bool = False,
+        typed: bool = False,
         steps: Sequence[str | int] = (),
         bake: str | float | None = None,
         confirm: str | float | None = None,
@@ -150,6 +153,8 @@ class Rollouts(Base):
         :param keys: maps each full key to its new value, or to None to delete it; see
             :data:`NewValues`. Unchanged keys are not written.
         :param prune: also delete the keys below the prefix that ``keys`` lacks.
+        :param typed: the values come from YAML, JSON or TOML (docs/values.md). A schema then
+            refuses the number 5 where it demands text.
         :param steps: how many instances have the change in each step, such as ``[1, "25%"]``.
         :param bake: how long each step lasts, in seconds or as ``"2m"``, which is the default.
         :param confirm: how long the instances are watched after the write; by default, ``bake``.
@@ -163,6 +168,7 @@ class Rollouts(Base):
         body |= {} if seen is None else {"Seen": seen}
         headers = self._node.write_headers(once, author, reason)
         request = with_json("POST", _ROLLOUTS, body, headers)
+        request = request._replace(parameters={"typed": ""}) if typed else request
         return self._change(request._replace(has_index=seen is not None))
 
     def rollout(self, id: str, *, keys: bool = False) -> Rollout:

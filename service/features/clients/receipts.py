@@ -1,7 +1,7 @@
 """The responses to client reports. Rollouts use them to send a trial change to a process."""
 
 from collections.abc import Callable
-from typing import Annotated, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 from service.api.openapi.annotations import note
 from service.api.services import Services
@@ -13,6 +13,7 @@ class NewKey(TypedDict):
 
     Key: str
     New: Annotated[bytes | None, note("Null deletes the key.")]
+    Flags: NotRequired[Annotated[int, note("Left out if 0.")]]
 
 
 class Candidate(TypedDict, total=False):

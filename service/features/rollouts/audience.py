@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from sqlite3 import Connection
 
+from kvorum.formats.values import marked
 from kvorum.live.models import fields
 from service.domain.acl.authorizer import Range
 from service.domain.rollouts import NewValue
@@ -137,10 +138,11 @@ class _Layers:
         """
         condition, parameters = past.within([Range.below(prefix.encode())])
         names, left = {}, self._budget
-        for (key,) in self._connection.execute(f"SELECT key FROM kv WHERE {condition}", parameters):
+        query = f"SELECT key, flags FROM kv WHERE {condition}"
+        for key, flags in self._connection.execute(query, parameters):
             if left < 0:
                 break
             name = key.decode(errors="replace").removeprefix(prefix)
-            names[name] = b""
+            names[name] = marked(b"", flags)
             left -= 1 + _extra_cost([name])
         return names

@@ -29,6 +29,7 @@ from service.features.rollouts.last_check import LastChecks
 from service.features.rollouts.recording import Recorder
 from service.features.rollouts.rows import CONFIRMING, DONE, TRYING, UNCONFIRMED, WITHDRAWN, Rollout
 from service.features.schemas import isolation
+from service.features.schemas.checking import changes_of
 from service.settings import Settings
 from service.store.disk import engine
 from service.store.rows import acl as acl_rows
@@ -206,7 +207,7 @@ class Driver:
 
         Return None while the schema check is still running.
         """
-        changes = {rollout.prefix + one.name: one.value for one in keys}
+        changes = changes_of(rollout.prefix, keys)
         if (checked := self._checks.outcome(connection, rollout, changes)) is None:
             return None
         level, (version, problem) = engine.level(connection), checked

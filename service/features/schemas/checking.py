@@ -11,10 +11,12 @@ from itertools import islice
 from sqlite3 import Connection
 from typing import NamedTuple
 
+from kvorum.formats.values import is_ignored, marked
 from kvorum.live.models import fields
 from kvorum.text import escaped
 from service.domain.effects import Checks
 from service.domain.keys import upper_bound
+from service.domain.rollouts import NewValue
 from service.features.schemas import isolation, rows
 from service.features.schemas.limits import TOO_COSTLY, VIOLATIONS_MAX, Budget, TooCostly
 from service.features.schemas.rows import Binding
@@ -107,10 +109,10 @@ class Stored(NamedTuple):
     def read(cls, connection: Connection, folder: bytes) -> "Stored":
         """Read a folder."""
         checks, found, size = rows.checks(connection), {}, 0
-        query = "SELECT key, value FROM kv WHERE key >= ? AND key < ?"
+        query = "SELECT key, value, flags FROM kv WHERE key >= ? AND key < ?"
         with closing(connection.execute(query, (folder, upper_bound(folder)))) as cursor:
-            for key, value in cursor:
-                found[key] = value
+            for key, value, flags in cursor:
+                found[key] = marked(value, flags)
                 # One emoji makes Python store each character of a name in four bytes.
                 size += len(key) * (1 if key.isascii() else 4) + len(value)
                 if len(found) > KEYS_MAX or size > BYTES_MAX:
@@ -145,6 +147,18 @@ def check_result(
                 binding, _together(Stored.read(connection, folder), binding, changes, budget)
             )
     return verdict
+
+
+def changes_of(
+    prefix: bytes, keys: Iterable[NewValue], *, typed: bool = False
+) -> dict[bytes, bytes | None]:
+    """Convert the keys of a rollout for :func:`check_result`."""
+    return {
+        prefix + one.name: None
+        if one.value is None
+        else marked(one.value, one.flags or 0, typed=typed)
+        for one in keys
+    }
 
 
 def check_stored(stored: Stored, binding: Binding) -> list[Violation]:
@@ -233,7 +247,7 @@ def _violations(
     from service.features.schemas import validation  # noqa: PLC0415 - see the module's docstring
 
     keys = {_relative(binding, key): value for key, value in values}
-    keys = {key: value for key, value in keys.items() if not fields.is_ignored(key, value)}
+    keys = {key: value for key, value in keys.items() if not is_ignored(key, value)}
     scope = None if complete is None else _relative(binding, complete)
     if not keys and scope != "":
         return

@@ -6,12 +6,14 @@ schema. If only some keys of a folder are validated, rules that span keys are sk
 
 from collections.abc import Callable, Generator, Iterator
 from contextvars import ContextVar
+from datetime import date, time
 from fractions import Fraction
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from jsonschema import Draft202012Validator, ValidationError, validators
 
+from kvorum.formats.values import data_of
 from kvorum.live.models import fields
 from kvorum.live.models.dataclass_models import CONVERSIONS
 from kvorum.live.models.options import Schema, resolve
@@ -65,11 +67,13 @@ class KeyReader(fields.Reader):
         """Record that the list or map ``value`` was built from the folder ``key``."""
         self.folders[id(value)] = Gathered(value, names, self.is_complete(key))
 
-    def ignore(self, content: dict[str, Any], name: str, node: Any) -> None:
+    def ignore(self, content: dict[str, Any], name: str, node: Any, key: str) -> None:
         """Keep a key that the schema does not describe, so that the validator can reject it."""
-        if isinstance(node, fields.Folder):
-            node = {} if node.own is None else node.own.decode(errors="replace")
-        content[name] = node
+        content[name] = self.read(True, node, key).value
+
+    def data(self, value: bytes) -> Any:
+        """JSON Schema knows the dates and times of TOML only as text."""
+        return value.decode() if isinstance(data := data_of(value), date | time) else data
 
     def lacks_keys(self, value: Any) -> bool:
         """Whether a value was made of only some keys of a folder."""

@@ -8,6 +8,7 @@ from typing import Any
 
 from jsonschema import ValidationError
 
+from kvorum.formats.values import Folder, escape, unescape
 from kvorum.live.errors import Invalid
 from kvorum.live.models import fields
 from kvorum.live.models.options import TYPES, Schema
@@ -89,8 +90,8 @@ def _options_of(reader: KeyReader, options: list[Schema], key: str) -> list[Sche
     found: list[Schema] = []
     for option in options:
         if option["type"] == "object":
-            name = next(iter(reader.children(option, fields.Folder(None, {key: b""}))))
-            part = reader.part_of(option, name)
+            name = next(iter(reader.children(option, Folder(None, {key: b""}))))
+            part = reader.part_of(option, unescape(name))
         elif option["type"] == "array" and (name := key.partition("/")[0]).isdecimal():
             fixed = option.get("prefixItems", ())
             part = fixed[int(name)] if int(name) < len(fixed) else option.get("items")
@@ -164,8 +165,10 @@ class _Wording:
             folder = self._reader.folders.get(id(value))
             if isinstance(step, int):
                 name = folder.names[step] if folder else str(step)
+            elif folder:
+                name = escape(step) if escape(step) in folder.names else step
             else:
-                name = step if folder or step in self._names else fields.HIDDEN
+                name = step if step in self._names else fields.HIDDEN
             key, value = fields.below(key, name), value[step]
         return key
 

@@ -20,8 +20,8 @@ from typing import Any, NamedTuple
 
 import yaml
 
-from kvorum.cli.formats.sources import without_duplicates
-from kvorum.cli.formats.yaml_source import check_maps
+from kvorum.formats.sources import refuse_constant, without_duplicates
+from kvorum.formats.yaml_source import Loader, check_maps
 
 CHARACTERS_MAX = {"json": 512 * 1024, "yaml": 64 * 1024, "toml": 64 * 1024}
 YAML_SECONDS_MAX = 1.0
@@ -61,15 +61,12 @@ def check(text: str, language: str) -> SyntaxResult:
 
 
 def _json(text: str) -> SyntaxResult:
-    def refuse(constant: str) -> None:
-        raise ValueError(f"{constant} is not a JSON value")
-
     try:
         json.loads(
             text,
             parse_int=len,
             parse_float=len,
-            parse_constant=refuse,
+            parse_constant=refuse_constant,
             object_pairs_hook=without_duplicates,
         )
     except json.JSONDecodeError as error:
@@ -78,7 +75,7 @@ def _json(text: str) -> SyntaxResult:
     return SyntaxResult(True)
 
 
-class _TimedLoader(yaml.SafeLoader):
+class _TimedLoader(Loader):
     def __init__(self, text: str) -> None:
         super().__init__(text)
         self._deadline = time.thread_time() + YAML_SECONDS_MAX

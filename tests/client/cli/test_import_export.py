@@ -77,10 +77,11 @@ def test_every_export_format_can_be_imported(
         "p/utf8": "ä😀".encode(),
         "p/breaks": "a\x85b\u2028c\x0b\r\n$x\0".encode(),
         "p/yes": b"yes",
-        "p/null": b"null",
     }
     if form in {"consul", "yaml"}:
         values["p/binary"] = b"\x00\xff"
+    if form in {"consul", "env"}:
+        values["p/null"] = b"null"  # a document has null, which an import stores as an empty value
     if form != "env":
         values["p/sub/deep"] = b"1.10"
         values["p/"] = b"the folder itself"
@@ -330,9 +331,10 @@ def test_interrupted_import_finishes_pending_writes_and_prints_the_counts(
 @pytest.mark.parametrize(
     ("form", "keys", "expected"),
     [
-        ("json", {"a": b"1", "a/b": b"2"}, "'a/b' has both a value and keys below it"),
+        ("json", {"a": b"1", "a/b": b"2"}, "'a' has both a value and keys below it"),
         ("json", {"a": b"\xff"}, "'a' is not text"),
-        ("yaml", {"a/" * 100: b""}, "more than 100 levels"),
+        ("toml", {"a/b": b""}, "'a/b' is null"),
+        ("yaml", {"a/" * 100: b"1"}, "more than 100 levels"),
         ("env", {"1a": b""}, "'1a' can't be converted to the name of a variable"),
         ("env", {"a/b": b"", "a-b": b""}, "both become the variable a_b"),
         ("dir", {"../x": b""}, "'../x' can't be a file path"),

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.cli.formats.errors import ImportInvalid
-from kvorum.cli.formats.sources import open_source
+from kvorum.formats.errors import ImportInvalid
+from kvorum.formats.sources import open_source
 
 
 def read(tmp_path: Path, name: str, content: str | bytes, form: str = "auto") -> dict[str, bytes]:
@@ -115,6 +115,9 @@ def test_env_lines_become_keys(tmp_path: Path) -> None:
         ("a.json", "[" * 100_000, "a.json"),
         ("a.yaml", "a: [", "a.yaml: line 1"),
         ("a.yaml", "a: 1\nb: 2\na: 3\n", "line 3, column 1: the key 'a' appears twice"),
+        ("a.yaml", "a: !vault x", "line 1, column 4: the tag !vault can't be stored"),
+        ("a.yaml", "a: 1\na/b: 2", "'a' has both a value and keys below it"),
+        ("a.yaml", "a:\n\tb: 1", "line 2, column 1"),
         ("a.yaml", "- a\n", "expected a map"),
         ("a.yaml", "a: 1\n---\nb: 2\n", "put each document into its own file"),
         ("a.yaml", 'a: "\\ud800"', "a.yaml"),
@@ -162,25 +165,22 @@ def test_an_alias_bomb_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     """Aliases that multiply end at the limit of keys instead of filling the memory."""
     lines = ["a0: &a0 {x0: 1, x1: 1, x2: 1, x3: 1, x4: 1, x5: 1, x6: 1, x7: 1, x8: 1, x9: 1}"]
     lines += [f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 10)}]" for n in range(1, 7)]
-    monkeypatch.setattr("kvorum.cli.formats.sources.KEYS_MAX", 10_000)
+    monkeypatch.setattr("kvorum.formats.sources.KEYS_MAX", 10_000)
     with pytest.raises(ImportInvalid, match="more than 10000 keys"):
         read(tmp_path, "bomb.yaml", "\n".join(lines))
 
 
 @pytest.mark.parametrize(("first", "form"), [("{x: 1}", "{{<<: [{}]}}"), ("[]", "[{}]")])
-def test_an_alias_bomb_without_keys_is_refused(
+def test_an_alias_bomb_without_scalars_is_harmless(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first: str, form: str
 ) -> None:
-    """Aliases that multiply without giving a key, or merge the same few keys again and again, end
-    at the limit of values.
-    """
-    monkeypatch.setattr("kvorum.cli.formats.yaml_source.NODES_MAX", 1_000)
+    """Empty lists count as keys. Merging the same few keys again and again costs nothing."""
+    monkeypatch.setattr("kvorum.formats.yaml_source.NODES_MAX", 1_000)
+    monkeypatch.setattr("kvorum.formats.sources.KEYS_MAX", 1_000)
     lines = [f"a0: &a0 {first}"]
     lines += [f"a{n}: &a{n} {form.format(', '.join([f'*a{n - 1}'] * 10))}" for n in range(1, 30)]
     if form.startswith("["):
-        with pytest.raises(
-            ImportInvalid, match="more than 1000 values, including the values that aliases"
-        ):
+        with pytest.raises(ImportInvalid, match="more than 1000 keys"):
             read(tmp_path, "bomb.yaml", "\n".join(lines))
     else:
         assert read(tmp_path, "bomb.yaml", "\n".join(lines)) == {f"a{n}/x": b"1" for n in range(30)}
@@ -195,7 +195,7 @@ def test_expanded_size_of_a_file_is_limited(
     """A long value that many aliases stand for, or a long name above many values, does not fill the
     memory.
     """
-    monkeypatch.setattr("kvorum.cli.formats.sources.GROWTH_BYTES_MAX", 1_000)
+    monkeypatch.setattr("kvorum.formats.sources.GROWTH_BYTES_MAX", 1_000)
     repeated = ", ".join(["*a" if name == "a.yaml" else "1"] * 1_000)
     with pytest.raises(ImportInvalid, match="bytes in total, including repeated parts"):
         read(tmp_path, name, content.format("x" * 1_000, repeated))
@@ -298,7 +298,6 @@ def test_directory_import_follows_inner_links_and_reports_skips(tmp_path: Path) 
         ("yaml", "a: []\nb: 1\n---\n", {"a": b"[]", "b": b"1"}, ""),
         ("yaml", "a: {}\nb: [[], {<<: {}}]", {"a": b"{}", "b/0": b"[]", "b/1": b"{}"}, ""),
         ("yaml", "a:", {"a": b""}, "'a' is null"),
-        ("yaml", "a: !vault x", {"a": b"x"}, "the tag !vault of 'a' is ignored"),
         ("json", '{"a": {"b": {}, "c": []}}', {"a/b": b"{}", "a/c": b"[]"}, ""),
         ("json", '{"a": null}', {"a": b""}, "'a' is null"),
         ("toml", "[a]", {"a": b"{}"}, ""),

@@ -17,7 +17,7 @@ import pytest
 from pydantic import AliasChoices, BaseModel, ConfigDict, Field, SecretStr
 
 from kvorum import Invalid
-from kvorum.cli.formats.sources import open_source
+from kvorum.formats.sources import open_source
 from kvorum.live.models.model import Model
 from kvorum.live.prefixes import Prefixes, Snapshot
 
@@ -93,8 +93,8 @@ VALID = [
     (int | None, "null", None),
     (int | None, "0", 0),
     (str | None, "", None),
-    (str | None, "null", "null"),
-    (int | str, "5", "5"),
+    (str | None, "null", None),
+    (int | str, "5", 5),
     (int | float, "5", 5),
     (bool | int, "1", 1),
     (Literal["auto"] | int, "5", 5),
@@ -104,7 +104,7 @@ VALID = [
     (Level, "2", Level.HIGH),
     (NewType("Port", int), "80", 80),
     (Annotated[int, "a note"], "80", 80),
-    (Any, "5", "5"),
+    (Any, "5", 5),
     (Any, {"x/0": "a", "x/1/b": "c"}, ["a", {"b": "c"}]),
     (Path, "/etc/app", Path("/etc/app")),
     (Decimal, "1.10", Decimal("1.10")),
@@ -153,6 +153,7 @@ INVALID = [
     (Literal[1, 2], "true", "x must be 1 or 2"),
     (date, SECRET, "x must be a date such as 2026-01-31"),
     (timedelta, SECRET, "x must be a duration such as 90, 1m30s or PT90S"),
+    (timedelta, "1h30", "x must be a duration such as 90, 1m30s or PT90S"),
     (UUID, SECRET, "x must be a UUID"),
     (IPv4Address, SECRET, "x must be an IPv4 address"),
     (Decimal, SECRET, "x must be a number"),

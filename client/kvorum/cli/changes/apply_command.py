@@ -24,16 +24,16 @@ from kvorum.cli.console import (
     writer,
     yes_option,
 )
-from kvorum.cli.formats.errors import ImportInvalid
 from kvorum.cli.formats.leftovers import find_leftovers
 from kvorum.cli.formats.options import read_source, source_options
-from kvorum.cli.formats.sources import Source, as_folder
 from kvorum.cli.history import display
 from kvorum.cli.history.common import as_json, word
 from kvorum.cli.history.display import BRIEF, FULL, counted
 from kvorum.cli.history.secrets import secrets_option
 from kvorum.errors import UNKNOWN
-from kvorum.live.models.fields import with_folders
+from kvorum.formats.errors import ImportInvalid
+from kvorum.formats.sources import Source, as_folder
+from kvorum.formats.values import marked, with_folders
 from kvorum.operations.rollouts import NewValues
 from kvorum.text import is_utf8
 
@@ -107,6 +107,7 @@ def apply(
     wanted = _wanted(source, path, folder)
     totals = [one.strip() for one in steps.split(",")] if steps else []
     how: dict[str, Any] = {"prune": prune, "steps": totals, "bake": bake, "confirm": confirm_time}
+    how["typed"] = source.is_nested
     with writer(address, token) as client, advised(folder):
         if prune:
             _check_left_out(client, source, folder)
@@ -173,7 +174,7 @@ def _wanted(source: Source, path: Path, folder: str) -> NewValues:
                 " Base64; apply its parts to separate prefixes"
             )
         key = record.key.removeprefix(folder) if is_whole else record.key
-        wanted[key] = Content(value, record.flags) if source.is_export else value
+        wanted[key] = Content(value, record.flags) if source.is_export or record.flags else value
     return wanted
 
 
@@ -198,11 +199,12 @@ def _plan(
     :param tidies: also delete stored keys that conflict with a list or a map in the file, such as
         the extra items of a list that has become shorter.
     """
-    leftovers = find_leftovers(client, folder, wanted) if tidies else {}
+    marks = {key: marked(b"", getattr(one, "flags", 0)) for key, one in wanted.items()}
+    leftovers = find_leftovers(client, folder, marks) if tidies else {}
     keys = {**wanted, **dict.fromkeys(leftovers)}
     plan = client.plan(folder, keys, **how)
     # The index of the plan guards only against later writes.
-    if tidies and find_leftovers(client, folder, wanted) != leftovers:
+    if tidies and find_leftovers(client, folder, marks) != leftovers:
         raise Conflict(f"the keys below {folder} have just changed; run the command again")
     if leftovers:
         key, problem = next(iter(leftovers.items()))

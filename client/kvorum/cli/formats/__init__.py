@@ -1,1 +1,1 @@
-"""The file formats that ``kvorum kv import`` reads and ``kvorum kv export`` writes."""
+"""What ``kvorum kv import`` and ``kvorum apply`` share: their input, and old keys in its way."""

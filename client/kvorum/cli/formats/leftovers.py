@@ -4,16 +4,16 @@ import`` warns about them.
 """
 
 import shlex
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from itertools import pairwise
 from os.path import commonprefix
 
 from kvorum import Client, ClientError
-from kvorum.cli.formats.sources import NOTES_MAX
-from kvorum.live.models.fields import with_folders
+from kvorum.formats.sources import NOTES_MAX
+from kvorum.formats.values import Keys, lists_in, unescape, with_folders
 
 
-def find_leftovers(client: Client, folder: str, keys: Collection[str]) -> dict[str, str]:
+def find_leftovers(client: Client, folder: str, keys: Keys) -> dict[str, str]:
     """Map each stored key that conflicts with the file's lists and maps to an explanation.
 
     :param folder: the prefix of the file's keys.
@@ -24,7 +24,7 @@ def find_leftovers(client: Client, folder: str, keys: Collection[str]) -> dict[s
     return dict(_leftovers([key for key in stored if key not in keys], keys, folder))
 
 
-def leftover_warnings(client: Client, folder: str, keys: Collection[str]) -> list[str]:
+def leftover_warnings(client: Client, folder: str, keys: Keys) -> list[str]:
     """Return warnings about stored keys that conflict with the imported ``keys``, such as surplus
     items of a shortened list. Return an empty list if the stored keys can't be read.
     """
@@ -40,10 +40,14 @@ def leftover_warnings(client: Client, folder: str, keys: Collection[str]) -> lis
     return lines + [f"{more} further warnings are not shown"] * (more > 0)
 
 
-def _leftovers(others: list[str], keys: Collection[str], folder: str) -> Iterator[tuple[str, str]]:
+def _leftovers(others: list[str], keys: Keys, folder: str) -> Iterator[tuple[str, str]]:
     # A number in the prefix, as in "shards/0/", is not the position in a list.
     imported = set(with_folders(keys)) - set(with_folders([folder])) if others else set()
+    lists, renamed = lists_in(keys) & imported, {unescape(key): key for key in keys}
     for key in others:
+        if key in renamed:
+            yield key, f"is now named {renamed[key]!r}"
+            continue
         if key in imported:
             yield key, "still has a value, but the file makes it a folder of keys"
             continue
@@ -51,10 +55,6 @@ def _leftovers(others: list[str], keys: Collection[str], folder: str) -> Iterato
             if outer in keys:
                 yield key, f"is still there, but the file makes {outer!r} one key"
                 break
-            if (
-                outer in imported
-                and f"{outer}/0" in imported
-                and inner.rpartition("/")[2].isdigit()
-            ):
+            if outer in lists and inner.rpartition("/")[2].isdigit():
                 yield key, f"is not in the file, but is still a part of the list {outer!r}"
                 break

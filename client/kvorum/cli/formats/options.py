@@ -9,8 +9,8 @@ from typing import Any
 import click
 
 from kvorum.cli.console import printable, say
-from kvorum.cli.formats.sources import FORMATS, Source, open_source
 from kvorum.cli.progress import progress
+from kvorum.formats.sources import FORMATS, Source, open_source
 
 
 def source_options(command: Callable[..., Any]) -> Callable[..., Any]:

@@ -19,8 +19,8 @@ from types import FrameType
 
 from kvorum import Client, ClientError, Once, SchemaViolated
 from kvorum.cli.console import printable
-from kvorum.cli.formats.sources import Record
 from kvorum.errors import UNKNOWN
+from kvorum.formats.sources import Record
 from kvorum.text import is_utf8
 
 MESSAGES_MAX = 20

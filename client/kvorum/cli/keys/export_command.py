@@ -21,9 +21,9 @@ from kvorum.cli.console import (
     print_result,
     say,
 )
-from kvorum.cli.formats.errors import ExportInvalid
-from kvorum.cli.formats.targets import FORMATS, loss, write_directory, write_stream
 from kvorum.cli.progress import progress
+from kvorum.formats.errors import ExportInvalid
+from kvorum.formats.targets import FORMATS, loss, write_directory, write_stream
 
 
 @click.command("export", cls=Command, examples=["--to backup.json", "app/ --format yaml"])
@@ -61,14 +61,14 @@ def export_command(
 
     The format consul is the same as in `consul kv export`. It contains full keys and flags, and
     values can be any bytes. In all other formats, PREFIX is removed from the keys. In the formats
-    json and env, values must be text. `kvorum kv import` can read all formats. Other users can't
-    read the files that --to creates.
+    json, toml and env, values must be text. `kvorum kv import` can read all formats. Other users
+    can't read the files that --to creates.
 
     The command warns if the token may read only some of the keys, and fails if it may read none.
     An export without keys never replaces a file that has keys.
     """
     to_file = not is_standard_output(target)
-    if not to_file and (form == "dir" or (output == "json" and form in {"yaml", "env"})):
+    if not to_file and (form == "dir" or (output == "json" and form in {"yaml", "toml", "env"})):
         raise click.UsageError(
             "--format dir requires --to DIRECTORY"
             if form == "dir"

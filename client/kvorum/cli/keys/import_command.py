@@ -22,12 +22,13 @@ from kvorum.cli.console import (
     write_options,
     writer,
 )
-from kvorum.cli.formats.errors import ImportInvalid
 from kvorum.cli.formats.leftovers import leftover_warnings
 from kvorum.cli.formats.options import read_source, source_options
-from kvorum.cli.formats.sources import Source, as_folder
 from kvorum.cli.keys.bulk import MESSAGES_MAX, BulkWriter, Digest, Tally, digest
 from kvorum.cli.progress import progress
+from kvorum.formats.errors import ImportInvalid
+from kvorum.formats.sources import Source, as_folder
+from kvorum.formats.values import marked
 
 
 @click.command(
@@ -93,7 +94,7 @@ def import_command(
     # The bulk writer has its own pauses, which a signal can end.
     with writer(address, token, retry_seconds=0) as client:
         known = _stored(client, prefix) if skip_unchanged else None
-        keys = {record.key for record in source.records if source.is_nested}
+        keys = {one.key: marked(b"", one.flags) for one in source.records if source.is_nested}
         warnings = leftover_warnings(client, as_folder(prefix), keys) if keys else []
         with progress("importing", len(source.records)) as advance:
             bulk = BulkWriter(client, parallel, patience_seconds, since=_index(client), known=known)

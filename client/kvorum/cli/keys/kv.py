@@ -33,12 +33,12 @@ from kvorum.cli.console import (
     writer,
     yes_option,
 )
-from kvorum.cli.formats.sources import as_folder
 from kvorum.cli.history.common import MOMENT, MOMENTS, explained, word
 from kvorum.cli.history.display import counted
 from kvorum.cli.keys.export_command import export_command
 from kvorum.cli.keys.import_command import import_command
 from kvorum.cli.keys.scan_command import scan_command
+from kvorum.formats.sources import as_folder
 
 FLAGS_MAX = 2**64 - 1
 INDEX_MAX = 2**64 - 1

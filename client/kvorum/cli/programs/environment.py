@@ -4,6 +4,7 @@ import os
 import re
 from collections.abc import Mapping, Sequence
 
+from kvorum.formats.values import unescape
 from kvorum.live.errors import Invalid
 
 VARIABLE_BYTES_MAX = 128 * 1024 - 1
@@ -62,7 +63,7 @@ class Environment:
                 raise Invalid(key, "has a zero byte, which a variable can't hold")
             if len(value) > (allowed := VARIABLE_BYTES_MAX - len(name) - 1):
                 raise Invalid(key, f"is too long for a variable; the limit is {allowed:,} bytes")
-            environ[name.encode()] = value
+            environ[name.encode()] = bytes(value)  # a new mark alone must not cause a restart
         size = sum(len(name) + len(value) + _ENTRY_BYTES for name, value in environ.items())
         if keys and size > self._bytes_max:
             raise Invalid(
@@ -72,7 +73,7 @@ class Environment:
         return environ
 
     def _name(self, key: str) -> str:
-        name = self._prefix + key.translate(_SEPARATORS).upper()
+        name = self._prefix + unescape(key).translate(_SEPARATORS).upper()
         if not key.isascii() or not _NAME.fullmatch(name):
             raise Invalid(
                 key,

@@ -14,6 +14,7 @@ from types import NoneType, UnionType
 from typing import Any, Literal, NamedTuple, Union
 from uuid import UUID
 
+from kvorum.formats.values import TEXT, marked
 from kvorum.live.errors import Invalid, rejection
 from kvorum.live.models import fields
 from kvorum.live.models.fields import Keys, Schema, below
@@ -173,9 +174,10 @@ class DataclassModel:
         def build(content: Any, key: str, keys: Keys) -> Any:
             found = {}
             for name, value in content.items():
-                inner = below(key, name if fields.exists(keys, below(key, name)) else fields.HIDDEN)
+                inner = fields.entry_key(keys, key, name)
                 try:
-                    typed = fields.read({"additionalProperties": names.schema}, {"": name.encode()})
+                    text = marked(name.encode(), TEXT)
+                    typed = fields.read({"additionalProperties": names.schema}, {"": text})
                     typed_name = names.build(typed.content[""], inner, keys)
                 except Invalid:
                     raise Invalid(inner, fields.WRONG_NAME) from None

@@ -1,22 +1,32 @@
-"""Converts flat keys and their byte values into nested, typed data (docs/live-settings.md).
+"""Converts flat keys and their byte values into nested, typed data (docs/values.md).
 
-A JSON Schema gives the type of each field. Other constraints, such as limits and required fields,
-are left to the caller. This module needs only the standard library.
+A JSON Schema gives the type of each field. If this type allows the data that
+:mod:`kvorum.formats.values` gives, the field gets them. Otherwise other spellings are tried. Other
+constraints, such as limits, are left to the caller. This module needs only the standard library.
 """
 
 import json
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from decimal import Decimal
 from typing import Any, NamedTuple
 
+from kvorum.formats.values import (
+    POSITION,
+    Folder,
+    Typed,
+    data_of,
+    escape,
+    lists_in,
+    unescape,
+    with_folders,
+)
+from kvorum.formats.values import Keys as Keys  # noqa: PLC0414 - exported from here
 from kvorum.live.errors import Invalid
-from kvorum.live.models.options import CONDITIONAL, TYPES, Options, has_type
+from kvorum.live.models.options import TYPES, Options, has_type
 from kvorum.live.models.options import Schema as Schema  # noqa: PLC0414 - exported from here
-
-Keys = Mapping[str, bytes]
-"""Values by their keys, which are relative to a prefix."""
 
 MISSING = "is missing"
 KEY_AND_FOLDER = "must be either one key or a folder of keys, not both"
@@ -58,10 +68,10 @@ _BOOLEANS = {
 _OF_MAPS = frozenset(
     {"properties", "patternProperties", "additionalProperties", "propertyNames", "required"}
 )
-_POSITION = re.compile(r"0|[1-9][0-9]{0,8}")
+_GUIDING = _OF_MAPS | {"items", "prefixItems", "format", "enum"}
 _OCTAL = re.compile(r"[-+]?0[0-9_]+")
 _SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
-_AMOUNT = re.compile(r"([0-9]{1,15}(?:\.[0-9]{1,15})?)(ms|[smhd]|$)")
+_AMOUNT = re.compile(r"([0-9]{1,15}(?:\.[0-9]{1,15})?)(ms|[smhd])")
 
 
 class Document(NamedTuple):
@@ -73,20 +83,19 @@ class Document(NamedTuple):
 
 def merge(layers: Iterable[Keys]) -> dict[str, bytes]:
     """Merge sets of keys, where later layers override earlier ones. A key replaces the same key and
-    all keys below it. A list (``x/0``, ``x/1``, …) replaces the whole earlier list. A key with the
-    value ``{}`` is dropped if a later layer has keys below it.
+    all keys below it. A list (``x/0``, ``x/1``, …) replaces the whole earlier list. A key with
+    null, ``[]`` or ``{}`` is dropped if a later layer has keys below it.
     """
     merged: dict[str, bytes] = {}
     for layer in layers:
-        lists = {key.removesuffix("/0") for key in with_folders(layer) if key.endswith("/0")}
-        replaced = lists | layer.keys()
+        replaced = lists_in(layer) | layer.keys()
         merged = {
             key: value for key, value in merged.items() if replaced.isdisjoint(with_folders([key]))
         }
         for key in with_folders(layer):
-            if merged.get(key) == b"{}":
+            if key in merged and bytes(merged[key]) in {b"", b"null", b"{}", b"[]"}:
                 del merged[key]
-        merged.update(layer)
+        merged.update({key: layer[key] for key in sorted(layer, key=unescape)})
     return merged
 
 
@@ -113,11 +122,6 @@ def field_keys(schema: Schema) -> list[str]:
     return list(Reader(schema).field_keys(schema, "", 3))
 
 
-def is_ignored(key: str, value: bytes) -> bool:
-    """Whether a key only stands for a folder. Consul's UI creates such keys."""
-    return not key or (key.endswith("/") and not value)
-
-
 def limit_rule(name: str, limit: object) -> str:
     """Return the error text for a violated schema limit, such as "must be at most 32"."""
     is_whole = isinstance(limit, float) and limit.is_integer() and abs(limit) < 1e16
@@ -129,41 +133,12 @@ def below(key: str, name: object) -> str:
     return f"{key}/{name}" if key else str(name)
 
 
-def exists(keys: Keys, key: str) -> bool:
-    """Whether a key exists, or is the folder of other keys."""
-    return key in keys or any(one.startswith(f"{key}/") for one in keys)
-
-
-def with_folders(keys: Iterable[str]) -> Iterator[str]:
-    """Each key, after the folders that contain it: ``a``, ``a/b``, ``a/b/c``."""
-    for key in keys:
-        yield from (key[: slash.start()] for slash in re.finditer("/", key))
-        yield key
-
-
-class Folder(NamedTuple):
-    """A node in the tree of keys. ``own`` is the value stored at the node's path, or None. ``keys``
-    has the values below this path, by relative key.
-    """
-
-    own: bytes | None
-    keys: dict[str, bytes]
-
-    def children(self) -> dict[str, "Folder"]:
-        """Map the name of each direct child of this folder to its own :class:`Folder`."""
-        found: dict[str, Folder] = {}
-        for key, value in self.keys.items():
-            name, slash, rest = key.partition("/")
-            child = found.setdefault(name, Folder(None, {}))
-            if slash:
-                child.keys[rest] = value
-            else:
-                found[name] = child._replace(own=value)
-        return found
-
-    def names(self, key: str) -> list[str]:
-        """List the full names of all keys in this folder, where ``key`` is the folder's path."""
-        return [key] * (self.own is not None) + [below(key, one) for one in self.keys]
+def entry_key(keys: Keys, key: str, name: str) -> str:
+    """The key of an entry of the map ``key``, for an error. A name within a value is hidden."""
+    for inner in (below(key, escape(name)), below(key, name)):
+        if inner in keys or any(one.startswith(f"{inner}/") for one in keys):
+            return inner
+    return below(key, HIDDEN)
 
 
 @dataclass
@@ -205,6 +180,8 @@ class Reader:
 
     def __init__(self, root: Schema) -> None:
         self.root = root
+        self._top: Folder | None = None
+        self._has_typed = False
         self.options = Options(root, self.spend)
 
     def spend(self, alternatives: int = 1) -> None:
@@ -217,6 +194,10 @@ class Reader:
         del pattern, name
         return True
 
+    def data(self, value: bytes) -> Any:
+        """The data that a value stands for."""
+        return data_of(value)
+
     def is_complete(self, key: str) -> bool:
         """Whether the input contains all keys below ``key``, and not only some of them."""
         del key
@@ -227,25 +208,26 @@ class Reader:
         ``value``. ``names`` are the names of the folder's children.
         """
 
-    def ignore(self, content: dict[str, Any], name: str, node: Any) -> None:
+    def ignore(self, content: dict[str, Any], name: str, node: Any, key: str) -> None:
         """A hook that runs for each entry of a map that matches no field of the schema."""
 
     def read_keys(self, keys: Keys) -> Result:
         """Parse keys into nested dicts and lists, with the types that the root schema declares."""
-        return self.read(self.root, Folder(None, dict(keys)), "")
+        self._top = Folder(None, dict(keys))
+        self._has_typed = any(isinstance(one, Typed) for one in keys.values())
+        return self.read(self.root, self._top, "")
 
     def read(self, schema: Schema | bool, node: Any, key: str) -> Result:
         """Convert a folder or a JSON value to the type that the subschema ``schema`` declares."""
         self.spend()
         options = self.options(schema)
         if not isinstance(node, Folder):
+            if _allows_anything(options):
+                return Result(node)
             return self._best(options, node, key) or _wrong(key, expected(options))
-        containers = [one for one in options if one["type"] in {"array", "object"}]
         if node.own is None:
-            rule = f"{expected(options)}, not a folder of keys"
-            found = [self._container(one, node, key) for one in containers if not _is_no_list(one)]
-            return min(found, key=Result.misfit, default=_wrong(key, rule))
-        if node.keys and containers:
+            return self._folder(options, node, key)
+        if node.keys and any(one["type"] in {"array", "object"} for one in options):
             return _wrong(key, KEY_AND_FOLDER)
         result = self._text(options, node.own, key)
         result.unknown += [below(key, one) for one in node.keys]
@@ -258,21 +240,53 @@ class Reader:
                 yield below(key, name)
                 yield from self.field_keys(part, below(key, name), levels - 1)
 
+    def _folder(self, options: list[Schema], node: Folder, key: str) -> Result:
+        has_gaps = not self.is_complete(key)
+        is_list = node is not self._top and node.is_list(has_gaps=has_gaps)
+        if has_gaps and any(map(_is_no_list, options)):
+            is_list = False
+        shapes = ["array", "object"] if is_list else ["object", "array"]
+        if _has_all_types(options) or (_is_typed(node) and not has_gaps):
+            del shapes[1]
+        fitting = (one for shape in shapes for one in options if one["type"] == shape)
+        found = [self._container(one, node, key) for one in fitting]
+        given = TYPES[shapes[0]][1] if _is_typed(node) else "a folder of keys"
+        wrong = _wrong(key, f"{expected(options)}, not {given}")
+        return min(found, key=Result.misfit, default=wrong)
+
     def _text(self, options: list[Schema], value: bytes, key: str) -> Result:
-        if not value and any(one["type"] == "null" for one in options):
+        data = self.data(value)
+        if _allows_anything(options):
+            return Result(data)
+        if isinstance(value, Typed) and not isinstance(data, str | bytes):
+            advice = "; put it in quotes" * bool(value and self._best(options, value.decode(), key))
+            return self._best(options, data, key) or _wrong(key, expected(options) + advice)
+        if not value and data is None and any(one["type"] == "null" for one in options):
             return Result(None)
         if any(one.get("format") == "binary" for one in options):
-            return Result(value)
+            return Result(bytes(value))
+        return self._spelled(options, value, data, key)
+
+    def _spelled(self, options: list[Schema], value: bytes, data: Any, key: str) -> Result:
+        """Find the first meaning of a value that one of the options accepts."""
         try:
             text = value.decode()
         except UnicodeDecodeError:
             return _wrong(key, "must be text in UTF-8")
-        found = (self._best(options, meaning, key) for meaning in _meanings(text))
-        if result := next(filter(None, found), None):
-            return result
+        if isinstance(value, Typed):
+            return self._best(options, text, key) or _wrong(key, expected(options))
+        # A float would lose digits of a Decimal, and 0644 is seldom meant as 644.
+        reads_digits = any(one.get("format") in {"decimal", "duration"} for one in options)
+        is_unsafe = type(data) in {int, float} and (reads_digits or _OCTAL.fullmatch(text))
+        first = None
+        for meaning in _meanings(text if is_unsafe or isinstance(data, bytes) else data, text):
+            if (result := self._best(options, meaning, key)) and not result.problems:
+                is_rounded = type(meaning) is float and type(result.value) is int and meaning
+                return Result(int(Decimal(text))) if is_rounded else result
+            first = first or result
         is_json = any(one["type"] in {"array", "object"} for one in options)
         example = ', such as ["a", "b"] or [1, 2]' * any(one["type"] == "array" for one in options)
-        return _wrong(key, expected(options) + " in JSON" * is_json + example)
+        return first or _wrong(key, expected(options) + " in JSON" * is_json + example)
 
     def _best(self, options: list[Schema], value: Any, key: str) -> Result | None:
         """Convert a JSON value with the alternative in ``options`` that fits it best. Return None
@@ -297,7 +311,7 @@ class Reader:
         is_folder = isinstance(node, Folder)
         if is_folder:
             children = node.children()
-            if not all(map(_POSITION.fullmatch, children)):
+            if not all(map(POSITION.fullmatch, children)):
                 return _wrong(key, "must be a list, whose keys are named 0, 1, 2 and so on")
             items = sorted((int(name), child) for name, child in children.items())
         else:
@@ -319,21 +333,23 @@ class Reader:
         known, result = schema.get("properties", {}), Result({})
         is_folder = isinstance(node, Folder)
         children = self.children(schema, node) if is_folder else node
-        for name, child in children.items():
-            inner = below(key, name if is_folder or name in known else HIDDEN)
+        for level, child in children.items():
+            name = unescape(level) if is_folder else level
+            inner = below(key, level if is_folder or name in known else HIDDEN)
             if (part := self.part_of(schema, name)) is not None:
                 result.value[name] = result.merge(self.read(part, child, inner))
             else:
-                result.unknown += child.names(inner) if is_folder else [inner]
-                self.ignore(result.value, name, child)
+                result.unknown += [inner] * (not is_folder or child.own is not None)
+                result.unknown += [below(inner, one) for one in child.keys] if is_folder else []
+                self.ignore(result.value, name, child, inner)
         if is_folder:
             self.gathered(result.value, key, list(children))
         for name in schema.get("required", ()) if not is_folder or self.is_complete(key) else ():
-            if name not in children:
+            if name not in result.value:
                 result.missing += 1
-                # An import writes no key for an empty map, and the nested model may have defaults.
+                # A nested model needs no key if all its fields have defaults.
                 options = self.options(known.get(name, True))
-                if len(options) == 1 and "properties" in options[0]:
+                if len(options) == 1 and "properties" in options[0] and not self._has_typed:
                     result.value[name] = {}
         return result
 
@@ -343,7 +359,7 @@ class Reader:
         if not values or schema.get("additionalProperties"):
             values.append(schema.get("additionalProperties", True))
         types = {one["type"] for part in values for one in self.options(part)}
-        if schema.get("properties") or types & {"array", "object"}:
+        if schema.get("properties") or types & {"array", "object"} or _is_typed(folder):
             return folder.children()
         # The values have no parts, so a slash belongs to a name, as in "/api/v1".
         return {name: Folder(value, {}) for name, value in folder.keys.items()}
@@ -360,10 +376,19 @@ class Reader:
         others: Schema | bool | None = option.get("additionalProperties")
         if others is not None:
             return None if others is False else others
-        maps = (one for part in option.get(CONDITIONAL, ()) for one in self.options(part))
-        if parts := [one["properties"][name] for one in maps if name in one.get("properties", ())]:
-            return {"anyOf": parts}
         return None if "properties" in option or patterns else True
+
+
+def _is_typed(folder: Folder) -> bool:
+    return all(isinstance(one, Typed) for one in folder.keys.values())
+
+
+def _has_all_types(options: list[Schema]) -> bool:
+    return len({one["type"] for one in options}) == len(TYPES)
+
+
+def _allows_anything(options: list[Schema]) -> bool:
+    return _has_all_types([one for one in options if _GUIDING.isdisjoint(one)])
 
 
 def _is_no_list(option: Schema) -> bool:
@@ -374,11 +399,14 @@ def _is_no_list(option: Schema) -> bool:
     return option["type"] == "array" and not has_items and not _OF_MAPS.isdisjoint(option)
 
 
-def _meanings(text: str) -> Iterator[Any]:
-    """Yield each possible interpretation of ``text`` in order of preference: string, JSON, boolean,
-    number. Spellings from configuration files, such as ``yes`` and ``0x1F``, are accepted.
+def _meanings(data: Any, text: str) -> Iterator[Any]:
+    """Yield each possible interpretation of ``text`` in order of preference: its ``data``, string,
+    JSON, boolean, number. Spellings from files, such as ``yes`` and ``0x1F``, are accepted.
     """
+    yield data
     yield text
+    if not text:
+        yield None
     yield (text := text.strip())
     with suppress(ValueError, RecursionError):
         yield json.loads(text)
@@ -396,12 +424,12 @@ def _adapted(schema: Schema, value: Any) -> Any:
     as ``1m30s`` is converted to ISO 8601. Other values are returned unchanged.
     """
     if schema["type"] == "integer" and isinstance(value, float) and value.is_integer():
-        return int(value)
+        return int(Decimal(repr(value)))
     if schema.get("format") == "duration" and type(value) in {str, int, float}:
-        text = str(value).strip()
+        text = re.sub(r"\A[0-9.]+\Z", r"\g<0>s", str(value).strip())  # "1h30" stays invalid
         if 0 < len(text) < 100 and not _AMOUNT.sub("", text):
             parts = _AMOUNT.findall(text)
-            return f"PT{sum(float(number) * _SECONDS[unit or 's'] for number, unit in parts):f}S"
+            return f"PT{sum(float(number) * _SECONDS[unit] for number, unit in parts):f}S"
     return value
 
 

@@ -16,9 +16,7 @@ TYPES: dict[str, tuple[tuple[type, ...], str]] = {
     "object": ((dict,), "a map"),
     "null": ((type(None),), "empty"),
 }
-CONDITIONAL = "$conditional"
-"""In an option, the parts of its schema that count only under a condition, such as ``then``."""
-_REPLACED = frozenset({"$ref", "allOf", "anyOf", "oneOf", "const", CONDITIONAL})
+_REPLACED = frozenset({"$ref", "allOf", "anyOf", "oneOf", "const"})
 
 
 def has_type(name: str, value: Any) -> bool:
@@ -66,8 +64,6 @@ class Options:
         own = {name: value for name, value in schema.items() if name not in _REPLACED}
         if "const" in schema:
             own["enum"] = [schema["const"]]
-        conditional = [schema[name] for name in ("if", "then", "else") if name in schema]
-        own[CONDITIONAL] = [*conditional, *schema.get("dependentSchemas", {}).values()]
         choices = [[resolve(self._root, schema["$ref"])]] if "$ref" in schema else []
         choices += [[part] for part in schema.get("allOf", ())]
         choices += [schema[name] for name in ("anyOf", "oneOf") if name in schema]
@@ -108,6 +104,6 @@ def _both(first: Schema, second: Schema) -> Schema:
             both[name] = {**other, **one, **shared}
         elif name in {"items", "additionalProperties"}:
             both[name] = False if one is False or other is False else {"allOf": [one, other]}
-        elif name in {"required", CONDITIONAL}:
+        elif name == "required":
             both[name] = [*one, *other]
     return both

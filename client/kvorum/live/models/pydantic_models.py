@@ -121,8 +121,8 @@ class PydanticModel:
         key = ""
         for part in error["loc"]:
             if isinstance(content, dict) and part in content:
-                is_public = part in self._declared or fields.exists(keys, below(key, part))
-                key, content = below(key, part if is_public else fields.HIDDEN), content[part]
+                is_field, content = part in self._declared, content[part]
+                key = below(key, part) if is_field else fields.entry_key(keys, key, str(part))
             elif isinstance(content, list) and isinstance(part, int) and part < len(content):
                 key, content = below(key, part), content[part]
             elif part in self._declared and part == error["loc"][-1]:

@@ -1,7 +1,7 @@
 """``GET /v1/settings``: all keys below some prefixes, from one moment."""
 
 from sqlite3 import Connection
-from typing import Annotated, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
@@ -26,10 +26,11 @@ blueprint = NativeBlueprint(__name__)
 
 
 class Setting(TypedDict):
-    """A key with its value."""
+    """A key with its value. The flags are left out if they are 0."""
 
     Key: str
     Value: bytes
+    Flags: NotRequired[int]
 
 
 class SettingsAtMoment(TypedDict):
@@ -78,4 +79,6 @@ def _keys(connection: Connection, ranges: list[Range], index: int, *, exact: boo
             problem = f"the keys below the prefixes have more than {BYTES_MAX} bytes"
             raise Problem(413, f"{problem}; name longer prefixes")
         found.append({"Key": key_text(row.key, exact=exact), "Value": row.value})
+        if row.flags:
+            found[-1]["Flags"] = row.flags
     return found

@@ -8,6 +8,7 @@ from typing import Annotated, NotRequired, TypedDict
 import msgspec
 from flask import request
 
+from kvorum.formats.values import marked
 from service.api import shares
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
@@ -188,7 +189,7 @@ def _dry_run(prepare: Prepare, exact: bool) -> JsonResponse[Undone]:
         )
         shown = _first(found)
         document = _document(past.now(connection), len(steps), shown, exact)
-        values = [(one.key, one.new.value or b"") for one in shown if one.new is not None]
+        values = [(key, marked(new.value or b"", new.flags)) for key, _, new in shown if new]
         if broken := review(connection, values):
             document["Warnings"] = [
                 SchemaWarning(Key=key.decode(errors="replace"), Rule=rule) for key, rule in broken

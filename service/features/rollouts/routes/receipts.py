@@ -8,6 +8,7 @@ from typing import NamedTuple, TypeVar
 from flask import Blueprint
 
 from service.api.services import Services, on_start
+from service.domain.rollouts import NewValue
 from service.errors import RequestRejected, StateUnreadable
 from service.features.clients.model import Report
 from service.features.clients.receipts import Candidate, NewKey, Receipt, Receipts, ReceiptSource
@@ -63,10 +64,7 @@ class _Active:
 
     def _keys(self, offer: _Offer) -> list[NewKey]:
         found = self._read(lambda _, connection: rows.candidate(connection, int(offer.id)))
-        return [
-            NewKey(Key=offer.prefix + one.name.decode(errors="replace"), New=one.value)
-            for one in found or []
-        ]
+        return [_new_key(offer.prefix, one) for one in found or []]
 
     def _refresh(self, generation: int, connection: Connection) -> int:
         if (version := (generation, rows.version(connection))) != self._version:
@@ -104,3 +102,8 @@ def _receipt(
         if trial.get("Keys") != []:
             receipt["Trial"] = trial
     return receipt
+
+
+def _new_key(prefix: str, new: NewValue) -> NewKey:
+    found = NewKey(Key=prefix + new.name.decode(errors="replace"), New=new.value)
+    return {**found, "Flags": new.flags} if new.flags else found

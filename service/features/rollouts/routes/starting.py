@@ -11,12 +11,13 @@ from typing import Annotated, NamedTuple, NotRequired, TypedDict, TypeVar
 from flask import request
 from msgspec.structs import replace
 
+from kvorum.formats.values import is_mark, without_type
 from service.api import shares
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
 from service.api.http.errors import RequestRefused
 from service.api.native.problems import Problem
-from service.api.native.requests import Body
+from service.api.native.requests import Body, Flag
 from service.api.native.views import JsonResponse, NativeBlueprint
 from service.api.openapi.annotations import note
 from service.api.reads.consistency import Freshness
@@ -88,12 +89,16 @@ def _check_reader() -> None:
     view_checks("Needs the right to read the whole prefix, and to write the keys.", _check_reader)
 )
 def start_rollout(
-    body: Annotated[RolloutRequest, Body(BYTES_MAX, turn="plans")],
+    body: Annotated[RolloutRequest, Body(BYTES_MAX, turn="plans")], *, typed: Flag = False
 ) -> JsonResponse[RolloutDocument | RolloutPlan]:
-    """Write many keys as one change. With steps, chosen instances try the change first."""
+    """Write many keys as one change. With steps, chosen instances try the change first.
+
+    :param typed: if present, the values come from YAML, JSON or TOML, and a schema converts none of
+        them to another type.
+    """
     shared, environ = services(), request.environ
     requested = command_of(body, shared.settings.kv_value_bytes_max)
-    planner = _Planner(requested, prune=body.prune, dry_run=body.dry_run)
+    planner = _Planner(requested, prune=body.prune, dry_run=body.dry_run, typed=typed)
     if body.dry_run:
         planner.check_permission(shared.permissions.local(environ))
         return JsonResponse(planner.read(planner.describe))
@@ -153,9 +158,9 @@ class _Planner:
     :ivar last: the planned command from the most recent call of :meth:`check`.
     """
 
-    def __init__(self, command: StartRollout, *, prune: bool, dry_run: bool) -> None:
+    def __init__(self, command: StartRollout, *, prune: bool, dry_run: bool, typed: bool) -> None:
         self.command = self.last = command
-        self.prune, self._dry_run = prune, dry_run
+        self.prune, self._dry_run, self._typed = prune, dry_run, typed
         self._entry_bytes_max = services().settings.raft_proposal_bytes_max
         self._view, self._cluster = ClusterReports([]), services().backend.node_state.cluster_id
 
@@ -227,6 +232,7 @@ class _Planner:
         prefix, members, untried = command.prefix, list[Witness](), 0
         if command.seen is not None:
             queries.Moment("Seen", command.seen).resolve(connection)
+        command = replace(command, keys=[self._unmarked(connection, one) for one in command.keys])
         wanted = [*command.keys, *self._pruned(connection)]
         keys = plan.changing(connection, prefix, sorted(wanted, key=lambda one: one.name))
         check_count(len(keys), "the change has")
@@ -238,7 +244,7 @@ class _Planner:
             seen = now if command.seen is None else command.seen
             command = replace(command, keys=keys + expiring, seen=seen, withdraws=[*contradicted])
         self._check_size(command)
-        changes = {prefix + one.name: one.value for one in keys}
+        changes = checking.changes_of(prefix, wanted if self._typed else keys, typed=self._typed)
         verdict = checking.check_result(connection, prefix, changes)
         if verdict.refusals:
             raise refused(verdict.refusals)
@@ -273,6 +279,14 @@ class _Planner:
         fleet = Fleet(audience.background(connection, rollout, self._cluster, 0, now_ms), (), 0)
         fleet.observe(rollout, FleetSnapshot(0, users.processes))
         return [one for one in fleet.witnesses.values() if one.is_present]
+
+    def _unmarked(self, connection: Connection, new: NewValue) -> NewValue:
+        """A key keeps its flags by default, but not a mark that describes its old value."""
+        old = plan.stored(connection, self.command.prefix + new.name)
+        if new.flags is not None or old is None or not is_mark(old.flags):
+            return new
+        edited = old.flags if old.value == new.value else without_type(old.flags)
+        return NewValue(new.name, new.value, 0 if self._typed else edited)
 
     def _pruned(self, connection: Connection) -> list[NewValue]:
         if not self.prune:

@@ -9,6 +9,7 @@ import msgspec
 from flask import request
 from gevent.threadpool import ThreadPool
 
+from kvorum.formats.values import marked
 from service.api import shares
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
@@ -63,7 +64,7 @@ class Checker:
         """Validate the values of a write. Raise ``RequestRefused`` if they break an enforced
         schema.
         """
-        values = unchecked_values(command)
+        values = [(key, marked(value, flags)) for key, value, flags in unchecked_values(command)]
         keys = [key for key, _ in values]
 
         def read(connection: Connection) -> tuple[Rules, list[bytes]]:
@@ -92,7 +93,7 @@ def _newly_doubled(connection: Connection, rules: Rules, command: Write) -> Iter
         return {key for key in keys if key not in deleted and not key.startswith(trees)}
 
     values = unchecked_values(command)
-    written = staying(key for key, _ in values if rules.of(key) and not key.endswith(b"/"))
+    written = staying(key for key, _, _ in values if rules.of(key) and not key.endswith(b"/"))
     paths = [key.split(b"/", _LEVELS_MAX) for key in written]
     folders = {b"/".join(path[:end]) for path in paths for end in range(1, len(path))}
     for name in sorted(filter(rules.of, staying(written | folders))):

@@ -44,6 +44,7 @@ CONDITIONAL = {
     "if": {"properties": {"kind": {"const": "tcp"}}, "required": ["kind"]},
     "then": {"properties": {"port": NUMBER}, "required": ["port"]},
 }
+EITHER = {"type": ["array", "object"], "items": {"$ref": "#"}, "properties": {"0": {"$ref": "#"}}}
 PATTERNS = {"patternProperties": {"^n": NUMBER, "^t": {"type": "string"}}}
 
 
@@ -116,10 +117,10 @@ def doubling(keyword: str, levels: int = 14) -> dict[str, Any]:
         ({"$ref": "#/default", "default": {"pattern": "(a+)+$"}}, "must name a part"),
         ({"$ref": "#"}, "circle"),
         ({"if": {"not": {"$ref": "#"}}}, "circle"),
-        (field({"$id": "http://127.0.0.1:1/"}), "$id"),
+        (field({"$id": "http://127.0.0.1:1/", "$ref": "#"}), "$id"),
         ({"$dynamicRef": "#a"}, "not supported"),
         ({"unevaluatedProperties": False}, "not supported"),
-        ({"items": [{}]}, "must be a schema"),
+        ({"items": [1]}, "must be a schema"),
         ({"required": [{"a": 1}]}, "list of names"),
         ({"maximum": "9"}, '"#/maximum" is invalid'),
         ({"pattern": "(?=a)"}, "RE2"),
@@ -163,7 +164,7 @@ def test_patterns_never_use_pythons_regex_engine(
 @pytest.mark.parametrize(
     ("schema", "key", "value"),
     [
-        ({}, "0/" * 60 + "0", b""),
+        (EITHER, "0/" * 60 + "0", b""),
         ({}, "a/" * 5_000 + "a", b""),
         (field({"pattern": "[a-z]{900}!"}), "a", b"a" * 500_000),
         (field({"type": "array", "items": NUMBER}), "a", b"[" + b"1," * 250_000 + b"1]"),
@@ -182,7 +183,7 @@ def test_huge_or_deep_values_are_refused() -> None:
     assert judged(field(NUMBER), "a", b"0x" + b"f" * 100_000)
     assert judged(field(NUMBER), "a", b"9" * 100_000)
     assert judged(field({"type": "array"}), "a", b"[" * 100_000)
-    assert judged(field({"type": "array"}), "a", b"[" * 600 + b"]" * 600)
+    assert judged(field({"items": {"$ref": "#/properties/a"}}), "a", b"[" * 600 + b"]" * 600)
 
 
 class State:

@@ -17,7 +17,7 @@ import { TextField } from "../values/text-field.js";
 import { countdown, pathHead, reasonFields, reasonInput } from "./parts.js";
 import { folderHref, keyHref, nameOf, pathOf } from "./paths.js";
 import { RuleCheck, schemaWarning } from "./schema.js";
-import { absentEntry, readKey, writeKey } from "./store.js";
+import { absentEntry, flagsAfterEdit, readKey, writeKey } from "./store.js";
 
 const THEIRS = "Their version, stored now";
 
@@ -140,7 +140,9 @@ class Edit {
       session && notice("warning", "A session has locked this key", "The session keeps its lock."),
       diffView(before, shownText(this.#base), "After saving", this.field.text),
       Boolean(lineEndsHint) && h("p.hint", lineEndsHint),
-      Boolean(flags) && h("p.hint", `The key keeps its flags (${flags}).`),
+      Boolean(flags) && h("p.hint", flagsAfterEdit(flags) === flags
+        ? `The key keeps its flags (${flags}).`
+        : "A file gave the old value its type. The new value is read as after kvorum kv put."),
       deadline && h("p.hint", "The key keeps its deadline. It expires ", countdown(deadline), "."),
       reasonFields(this.#reason),
       actions(
@@ -182,7 +184,8 @@ class Edit {
     const finish = (detail) =>
       this.#step.isConnected && go(keyHref(path), notice("good", "Saved", detail));
     try {
-      if (await writeKey(this.#base, toBytes(text), reason)) return finish(reason);
+      const flags = flagsAfterEdit(this.#base.flags);
+      if (await writeKey({ ...this.#base, flags }, toBytes(text), reason)) return finish(reason);
     } catch (error) {
       this.#mayBeSaved ||= error.uncertain;
       if (!this.#mayBeSaved) return this.#refused(error, "Not saved");

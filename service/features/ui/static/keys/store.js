@@ -52,6 +52,15 @@ function deadlineOf(headers) {
   return atMs ? { atMs, remainingMs: () => endMs - performance.now() } : null;
 }
 
+/** The upper bits of flags that say which type a file gave to a value (docs/values.md). */
+const MARK = 0x6b766d * 2 ** 24;
+
+/** The flags after an edit. A mark loses its type, because that describes the old value. */
+export function flagsAfterEdit(flags) {
+  if (flags < MARK || flags >= MARK + 2 ** 24) return flags;
+  return flags < MARK + 4 ? 0 : flags - (flags % 4);
+}
+
 /**
  * Replace the value of an entry, and keep its flags, its lock and its deadline. Return false if the
  * key no longer has the entry's version. So it is safe to repeat a call whose outcome is unknown.

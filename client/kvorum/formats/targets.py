@@ -5,36 +5,23 @@ import re
 from base64 import b64encode
 from collections.abc import Iterable
 from pathlib import Path
-from typing import IO, Any
+from typing import IO
 
-import yaml
-
-from kvorum import Entry
-from kvorum.cli.formats.directory_source import is_internal
-from kvorum.cli.formats.env_file import quoted
-from kvorum.cli.formats.errors import ExportInvalid
-from kvorum.cli.formats.sources import DEPTH_MAX, as_folder
+from kvorum.answers import Entry
+from kvorum.formats import values
+from kvorum.formats.directory_source import is_internal
+from kvorum.formats.env_file import quoted
+from kvorum.formats.errors import ExportInvalid
+from kvorum.formats.rendering import render
+from kvorum.formats.sources import as_folder
 from kvorum.paths import key_path
 from kvorum.text import is_utf8
 
-FORMATS = ("consul", "json", "yaml", "env", "dir")
+FORMATS = ("consul", "json", "yaml", "toml", "env", "dir")
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_SIMPLE_JSON = re.compile(rb"true|false|[-+.0-9eE]*|\[]|{}")
 _AS_JSON_ESCAPE = "backslashreplace"
 """A byte of a key that is not UTF-8 is a surrogate. Python and JSON have the same escape for it."""
-
-
-class _Dumper(yaml.SafeDumper):
-    """Writes YAML in which every text keeps its unprintable characters."""
-
-    def represent_str(self, data: str) -> yaml.ScalarNode:
-        """Represent a string in YAML, in double quotes if it has unprintable characters. Other
-        quoting styles can't preserve characters such as U+0085.
-        """
-        style = None if data.isprintable() else '"'
-        return self.represent_scalar("tag:yaml.org,2002:str", data, style)
-
-
-_Dumper.add_representer(str, _Dumper.represent_str)
 
 
 def loss(entry: Entry, form: str, prefix: str) -> str:
@@ -50,7 +37,18 @@ def loss(entry: Entry, form: str, prefix: str) -> str:
         return "an import will give other names to some keys"
     if form == "dir" and is_internal(Path(name)):
         return "an import without --all will leave out some keys"
-    return "an import will not restore the flags of some keys" if entry.flags else ""
+    is_document, value = form not in {"env", "dir"}, values.marked(entry.value, entry.flags)
+    if is_document and _is_reshaped(name, value):
+        return "an import will store the same data in other keys or spellings"
+    keeps_flags = not entry.flags or (is_document and values.is_mark(entry.flags))
+    return "" if keeps_flags else "an import will not restore the flags of some keys"
+
+
+def _is_reshaped(name: str, value: bytes) -> bool:
+    """Whether a key stands for a folder, or has JSON that a file would not give as one value."""
+    if isinstance(values.data_of(value), str | bytes) or values.flags_of(value):
+        return False
+    return values.is_ignored(name, value) or not _SIMPLE_JSON.fullmatch(value)
 
 
 def write_stream(entries: Iterable[Entry], form: str, prefix: str, stream: IO[bytes]) -> int:
@@ -63,25 +61,14 @@ def write_stream(entries: Iterable[Entry], form: str, prefix: str, stream: IO[by
     """
     if form == "consul":
         return _consul(entries, stream)
-    found = [(_below(entry.key, prefix), entry.value) for entry in entries]
-    if form == "env":
-        text = _env(found)
-    elif form == "json":
-        text = (
-            json.dumps(
-                _nested([(key, _text(key, value)) for key, value in found]),
-                indent=2,
-                ensure_ascii=False,
+    found: dict[str, bytes] = {}
+    for entry in entries:
+        if (name := _below(entry.key, prefix)) in found:
+            raise ExportInvalid(
+                f"two keys would get the name {name!r}; end the prefix with a slash"
             )
-            + "\n"
-        )
-    else:
-        text = yaml.dump(
-            _nested([(key, _text_or_bytes(value)) for key, value in found]),
-            Dumper=_Dumper,
-            allow_unicode=True,
-            sort_keys=False,
-        )
+        found[name] = values.marked(entry.value, entry.flags)
+    text = _env(found.items()) if form == "env" else render(found, form)
     stream.write(text.encode("utf-8", _AS_JSON_ESCAPE))
     return len(found)
 
@@ -156,34 +143,8 @@ def _text(key: str, value: bytes) -> str:
         ) from error
 
 
-def _text_or_bytes(value: bytes) -> str | bytes:
-    try:
-        return value.decode("utf-8")
-    except UnicodeDecodeError:
-        return value
-
-
-def _nested(pairs: Iterable[tuple[str, Any]]) -> dict[str, Any]:
-    root: dict[str, Any] = {}
-    for key, value in pairs:
-        level = root
-        *folders, name = key.split("/")
-        if len(folders) >= DEPTH_MAX:
-            raise ExportInvalid(f"{key!r} has more than {DEPTH_MAX} levels; use --format consul")
-        for folder in folders:
-            level = level.setdefault(folder, {})
-            if not isinstance(level, dict):
-                break
-        if not isinstance(level, dict) or name in level:
-            raise ExportInvalid(
-                f"{key!r} has both a value and keys below it; only --format consul supports this"
-            )
-        level[name] = value
-    return root
-
-
 def _variable(key: str) -> str:
-    return re.sub(r"[/.-]", "_", key)
+    return re.sub(r"[/.-]", "_", values.unescape(key))
 
 
 def _env(pairs: Iterable[tuple[str, bytes]]) -> str:

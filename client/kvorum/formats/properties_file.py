@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 
-from kvorum.cli.formats.errors import ImportInvalid
+from kvorum.formats.errors import ImportInvalid
 
 _BLANKS = " \t\f"
 _PAIR = re.compile(r"((?:\\.|[^\\=: \t\f])*)[ \t\f]*[=:]?[ \t\f]*(.*)")

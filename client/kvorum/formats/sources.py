@@ -1,11 +1,9 @@
 """Reads the input of ``kvorum kv import`` and ``kvorum apply``: a directory, the output of
 ``consul kv export``, or a YAML, JSON, TOML, ``.env`` or ``.properties`` file.
 
-The names of nested maps are joined by "/" to form a key. The items of a list have the names 0, 1,
-and so on. A value is exactly the text in the file: 1.10 remains 1.10. Null becomes an empty value.
-An empty list or map becomes one key with ``[]`` or ``{}`` as its value. Invalid input raises an
-:class:`ImportInvalid`, whose text names the file and the position. A file is read completely before
-the first key is written.
+:mod:`kvorum.formats.values` converts the data of YAML, JSON and TOML into keys.
+Invalid input raises an :class:`ImportInvalid`, whose text names the file and the position. A file
+is read completely before the first key is written.
 """
 
 import json
@@ -13,20 +11,18 @@ import re
 import tomllib
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from datetime import date, datetime, time
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, NoReturn
 
-from kvorum.cli.formats.consul_source import read_consul
-from kvorum.cli.formats.directory_source import find_files
-from kvorum.cli.formats.env_file import read_env
-from kvorum.cli.formats.errors import ImportInvalid
-from kvorum.cli.formats.properties_file import read_properties
-from kvorum.cli.formats.yaml_source import flatten_yaml
+from kvorum.formats.consul_source import read_consul
+from kvorum.formats.directory_source import find_files
+from kvorum.formats.env_file import read_env
+from kvorum.formats.errors import ImportInvalid
+from kvorum.formats.properties_file import read_properties
+from kvorum.formats.values import DEPTH_MAX, check_tree, data_of, flags_of, literal, to_keys
 
 FORMATS = ("auto", "dir", "consul", "json", "yaml", "toml", "env", "properties")
 KEYS_MAX = 1_000_000
-DEPTH_MAX = 100
 GROWTH_MAX = 10
 GROWTH_BYTES_MAX = 64 * 1024 * 1024
 """The total size of all keys and values may be up to :data:`GROWTH_MAX` times the size of the file,
@@ -167,13 +163,15 @@ def _read(
         case "properties":
             return read_properties(text, place)
         case "yaml":
-            return flatten_yaml(text, place, note)
+            from kvorum.formats.yaml_source import read_yaml  # noqa: PLC0415 - PyYAML is an extra
+
+            return _flatten(read_yaml(text, place), place, note)
         case "toml":
-            return _flatten("", _toml(text, place), place, note)
+            return _flatten(_toml(text, place), place, note)
         case _ if text.lstrip().startswith("["):
             return read_consul(text, place, note)
         case _:
-            return _flatten("", _json(text, place), place, note)
+            return _flatten(_json(text, place), place, note)
 
 
 def _directory(root: Path, folder: str, everything: bool) -> Source:
@@ -224,13 +222,18 @@ def without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return content
 
 
+def refuse_constant(name: str) -> NoReturn:
+    """Refuse NaN and Infinity, which Python's parser of JSON would accept."""
+    raise ValueError(f"{name} is not a JSON value; put it in quotes")
+
+
 def _json(text: str, place: str) -> dict[str, Any]:
     try:
         content = json.loads(
             text,
-            parse_int=str,
-            parse_float=str,
-            parse_constant=str,
+            parse_int=literal,
+            parse_float=literal,
+            parse_constant=refuse_constant,
             object_pairs_hook=without_duplicates,
         )
     except json.JSONDecodeError:
@@ -246,33 +249,21 @@ def _toml(text: str, place: str) -> dict[str, Any]:
     if _DEEP_KEY.search(text):
         raise ImportInvalid(f"{place}: a key is nested more than {DEPTH_MAX} levels deep")
     try:
-        return tomllib.loads(text, parse_float=str)
+        return tomllib.loads(text, parse_float=literal)
     except ValueError as error:  # also raised for a number with too many digits for Python
         raise ImportInvalid(f"{place}: {error}") from error
 
 
 def _flatten(
-    prefix: str, content: Any, place: str, note: Callable[[str], None], depth: int = 0
+    content: dict[str, Any], place: str, note: Callable[[str], None]
 ) -> Iterator[tuple[str, bytes, int]]:
-    if depth > DEPTH_MAX:
-        raise ImportInvalid(f"{place}: {prefix!r} is nested more than {DEPTH_MAX} levels deep")
-    if isinstance(content, (dict, list)):
-        if depth and not content:
-            yield prefix, json.dumps(content).encode(), 0
-        items = content.items() if isinstance(content, dict) else enumerate(content)
-        for name, value in items:
-            yield from _flatten(
-                str(name) if depth == 0 else f"{prefix}/{name}", value, place, note, depth + 1
-            )
-    else:
-        if content is None:
-            note(f"{prefix!r} is null, so it gets an empty value")
-        yield prefix, _scalar(content).encode("utf-8", "surrogatepass"), 0
-
-
-def _scalar(value: Any) -> str:
-    if value is None:
-        return ""
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    return value.isoformat() if isinstance(value, (date, datetime, time)) else str(value)
+    keys = {}
+    try:
+        for key, value in to_keys(content):
+            if not value and data_of(value) is None:
+                note(f"{key!r} is null, so it gets an empty value")
+            keys[key] = value
+            yield key, bytes(value), flags_of(value)
+        check_tree(keys)
+    except ValueError as error:
+        raise ImportInvalid(f"{place}: {error}") from error

@@ -7,7 +7,7 @@ values on every machine, and can't copy secrets from the environment into the st
 import re
 from collections.abc import Iterator
 
-from kvorum.cli.formats.errors import ImportInvalid
+from kvorum.formats.errors import ImportInvalid
 
 _IGNORED = re.compile(r"(?:\s+|#.*)*")
 _NAME = re.compile(r"""(?:export[ \t]+)?(?:([^\s=#'"]+)[ \t]*=|([\w.-]+)[ \t]*:)[ \t]*""")

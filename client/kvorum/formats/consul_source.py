@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from decimal import Decimal
 from typing import Any
 
-from kvorum.cli.formats.errors import ImportInvalid
+from kvorum.formats.errors import ImportInvalid
 
 FLAGS_MAX = 2**64 - 1
 _FIELDS = ("key", "flags", "value")
@@ -54,7 +54,8 @@ def _entry(fields: dict[str, Any], place: str) -> tuple[str, bytes, int]:
     key, flags, value = map(fields.get, _FIELDS)
     if not isinstance(key, str):
         raise ImportInvalid(
-            f'{place}: expected an object with a "key", as in the output of `consul kv export`'
+            f'{place}: expected an object with a "key", as in the output of `consul kv export`;'
+            " put any other list below a name"
         )
     digits = "0" if flags is None else str(flags)
     if not (digits.isascii() and digits.isdigit() and Decimal(digits) <= FLAGS_MAX):

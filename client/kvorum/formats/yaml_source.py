@@ -1,46 +1,74 @@
-"""Converts nested YAML into keys. This module uses PyYAML's node tree instead of Python values. So
-each value is exactly the text in the file, and each error names a line.
+"""Reads YAML with the types of YAML 1.2's core schema. This module uses PyYAML's node tree instead
+of its Python values. So each number keeps its spelling, and each error names a line.
 """
 
 import re
 from base64 import b64decode
-from binascii import Error as Base64Error
-from collections.abc import Callable, Iterator
+from typing import Any
 
 import yaml
 
-from kvorum.cli.formats.errors import ImportInvalid
+from kvorum.formats.errors import ImportInvalid
+from kvorum.formats.values import DEPTH_MAX, literal
 
-DEPTH_MAX = 100
 NODES_MAX = 2_000_000
 """The largest number of nodes to process. A short file can expand to very many nodes, because each
 alias repeats the whole content that it refers to.
 """
 _TAG_DIRECTIVE = re.compile("^%TAG", re.MULTILINE)
-_STANDARD_TAGS = "tag:yaml.org,2002:"
-_BINARY_TAG = "tag:yaml.org,2002:binary"
-_NULL_TAG = "tag:yaml.org,2002:null"
-_MERGE_TAG = "tag:yaml.org,2002:merge"
+_OLD_LINE_BREAK = re.compile("[\x85\u2028\u2029]")
+_BLANK_REST = re.compile(r"[ \t]*(?=[#\r\n\0])")
+_TAG = "tag:yaml.org,2002:"
+_MERGE_TAG = f"{_TAG}merge"
+CORE_SCHEMA = {
+    f"{_TAG}null": re.compile(r"(~|null|Null|NULL|)\Z"),
+    f"{_TAG}bool": re.compile(r"(true|True|TRUE|false|False|FALSE)\Z"),
+    f"{_TAG}int": re.compile(r"([-+]?[0-9]+|0o[0-7]+|0x[0-9a-fA-F]+)\Z"),
+    f"{_TAG}float": re.compile(
+        r"([-+]?((\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?|\.(inf|Inf|INF))|\.(nan|NaN|NAN))\Z"
+    ),
+}
+"""The spellings that are not text (YAML 1.2.2, section 10.3.2)."""
 
 
-def flatten_yaml(
-    text: str, place: str, note: Callable[[str], None]
-) -> Iterator[tuple[str, bytes, int]]:
-    """Convert each scalar in a YAML document into a key, a value and flags. The flags are always 0.
+class Loader(yaml.SafeLoader):
+    """PyYAML's parser, with the types and the tabs of YAML 1.2."""
+
+    yaml_implicit_resolvers = {None: [*CORE_SCHEMA.items(), (_MERGE_TAG, re.compile(r"<<\Z"))]}  # noqa: RUF012 - as in the base class
+
+    def scan_to_next_token(self) -> None:
+        """Also skip tabs, unless they indent something."""
+        while True:
+            super().scan_to_next_token()
+            if self.buffer[self.pointer] != "\t":
+                return
+            blank = _BLANK_REST.match(self.buffer, self.pointer)
+            if not blank and self.allow_simple_key and not self.flow_level:
+                return
+            while self.buffer[self.pointer] in " \t":
+                self.forward()
+
+
+def read_yaml(text: str, place: str) -> dict[str, Any]:
+    """Read a YAML document for :func:`kvorum.formats.values.to_keys`.
 
     A document with a ``%TAG`` directive, which defines an abbreviation for tags, is rejected. The
     parser would repeat the full tag for each value, which can need much memory. kvorum does not use
     such tags.
 
     :param place: the name of the file, for error messages.
-    :param note: called with a sentence for everything that is left out or becomes an empty value.
     :raises ImportInvalid: when the YAML is invalid; the text names the line.
     """
     if _TAG_DIRECTIVE.search(text):
         raise ImportInvalid(f"{place}: %TAG is not supported")
+    if found := _OLD_LINE_BREAK.search(text):  # PyYAML would read it as a line break
+        line = text.count("\n", 0, found.start()) + 1
+        raise ImportInvalid(
+            f"{place}: line {line}: write {found[0]!a} as an escape in double quotes"
+        )
     try:
         # A "---" at the end of a file begins an empty document.
-        documents = (one for one in yaml.compose_all(text, yaml.SafeLoader) if one.value != "")
+        documents = (one for one in yaml.compose_all(text, Loader) if one.value != "")
         root, second = next(documents, None), next(documents, None)
         if second is not None:
             raise _invalid(
@@ -48,8 +76,9 @@ def flatten_yaml(
                 "this is a second YAML document, but an import reads only one; put each document"
                 ' into its own file, or remove the line "---" between them',
             )
-        if root is not None:
-            yield from _Document(note).pairs(root)
+        if not isinstance(root, yaml.MappingNode | None):
+            raise _invalid(root, "expected a map at the top level; put the data below a name")
+        return dict(_Document().data(root, 0)) if root else {}
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark
         where = f"line {mark.line + 1}, column {mark.column + 1}: " if mark else ""
@@ -64,7 +93,7 @@ def check_maps(root: yaml.Node) -> None:
 
     :raises yaml.MarkedYAMLError: when a key is repeated or is not text, or a merge is invalid.
     """
-    document, waiting, seen = _Document(lambda _text: None), [root], {root}
+    document, waiting, seen = _Document(), [root], {root}
     while waiting:
         node = waiting.pop()
         inner = node.value if isinstance(node, yaml.SequenceNode) else []
@@ -76,52 +105,40 @@ def check_maps(root: yaml.Node) -> None:
 
 
 class _Document:
-    """Flattens one YAML document into keys and values. Several aliases can refer to the same map,
+    """Converts one YAML document into dicts and lists. Several aliases can refer to the same map,
     so the items of each map are computed only once and then reused.
     """
 
-    def __init__(self, note: Callable[[str], None]) -> None:
-        self._note = note
+    def __init__(self) -> None:
         self._nodes = 0
         self._maps: dict[int, dict[str, yaml.Node]] = {}
+        self._data: dict[yaml.Node, Any] = {}
 
-    def pairs(self, root: yaml.Node) -> Iterator[tuple[str, bytes, int]]:
-        """The key, value and flags of every scalar in the document."""
-        if not isinstance(root, yaml.MappingNode):
-            raise _invalid(root, "expected a map at the top level")
-        for name, value in self.items(root).items():
-            yield from self._below(name, value, 1)
-
-    def _below(self, key: str, node: yaml.Node, depth: int) -> Iterator[tuple[str, bytes, int]]:
+    def data(self, node: yaml.Node, depth: int) -> Any:
+        """The data of a node. All its aliases share one object, so they need no memory."""
         if depth > DEPTH_MAX:
             raise _invalid(node, f"nested more than {DEPTH_MAX} levels deep")
-        self._count(node, 1)
-        if not node.tag.startswith(_STANDARD_TAGS):
-            self._note(f"the tag {node.tag} of {key!r} is ignored")
-        if node.tag == _NULL_TAG:
-            self._note(f"{key!r} is null, so it gets an empty value")
-        if isinstance(node, yaml.SequenceNode) and not node.value:
-            yield key, b"[]", 0
-        elif isinstance(node, yaml.MappingNode) and not self.items(node):
-            yield key, b"{}", 0
-        elif isinstance(node, yaml.MappingNode):
-            for name, value in self.items(node).items():
-                yield from self._below(f"{key}/{name}", value, depth + 1)
-        elif isinstance(node, yaml.SequenceNode):
-            for position, value in enumerate(node.value):
-                yield from self._below(f"{key}/{position}", value, depth + 1)
-        else:
-            yield key, self._scalar(node), 0
+        if node not in self._data:
+            self._data[node] = self._convert(node, depth + 1)
+        return self._data[node]
 
-    def _scalar(self, node: yaml.Node) -> bytes:
-        if node.tag == _NULL_TAG:
-            return b""
-        if node.tag != _BINARY_TAG:
-            return bytes(node.value.encode("utf-8"))
-        try:
-            return b64decode("".join(node.value.split()), validate=True)
-        except (Base64Error, ValueError) as error:
-            raise _invalid(node, "no base64") from error
+    def _convert(self, node: yaml.Node, depth: int) -> Any:
+        match node, node.tag.removeprefix(_TAG):
+            case yaml.MappingNode() as mapping, "map":
+                return {name: self.data(one, depth) for name, one in self.items(mapping).items()}
+            case yaml.SequenceNode(), "seq":
+                return [self.data(one, depth) for one in node.value]
+            case yaml.ScalarNode(), "str" | "merge" | "timestamp":
+                return node.value
+            case yaml.ScalarNode(), "binary":
+                try:
+                    return b64decode("".join(node.value.split()), validate=True)
+                except ValueError as error:
+                    raise _invalid(node, "no base64") from error
+            case yaml.ScalarNode(), kind if node.tag in CORE_SCHEMA:
+                if CORE_SCHEMA[node.tag].match(node.value):
+                    return None if kind == "null" else literal(node.value)
+        raise _invalid(node, f"the tag {node.tag} can't be stored; remove it, or put it in quotes")
 
     def items(self, node: yaml.MappingNode) -> dict[str, yaml.Node]:
         """Return the entries of a map, including all entries that "<<" merges from other maps. If a

@@ -1,0 +1,1 @@
+"""Converts between files and keys. Nothing here needs the command line."""

@@ -1,0 +1,121 @@
+"""Writes keys as a JSON, YAML or TOML document.
+
+A number keeps its spelling where the format allows it, because a text field reads ``1.10`` and
+``1.1`` differently. The usual writers of JSON and TOML can't do this.
+"""
+
+import json
+import re
+from datetime import date, time
+from typing import Any
+
+import yaml
+
+from kvorum.formats import values
+from kvorum.formats.errors import ExportInvalid
+from kvorum.formats.yaml_source import CORE_SCHEMA
+
+_NUMBER = re.compile(rb"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
+
+
+class _Spelled(str):
+    """A number or a boolean that is written as it stands."""
+
+    __slots__ = ()
+
+
+class _Dumper(yaml.SafeDumper):
+    """Quotes all text that has another type in YAML 1.1 or in YAML 1.2."""
+
+    def represent_str(self, data: str) -> yaml.ScalarNode:
+        """Represent a string in YAML, in double quotes if it has unprintable characters. Other
+        quoting styles can't preserve characters such as U+0085.
+        """
+        tag = "tag:yaml.org,2002:str"
+        if isinstance(data, _Spelled):
+            tag = self.resolve(yaml.ScalarNode, data, (True, False))  # type: ignore[no-untyped-call]  # its stub has no types
+        return self.represent_scalar(tag, data, None if data.isprintable() else '"')
+
+
+_Dumper.add_representer(str, _Dumper.represent_str)
+_Dumper.add_representer(_Spelled, _Dumper.represent_str)
+_Dumper.add_representer(time, lambda dumper, data: dumper.represent_str(data.isoformat()))
+for _tag, _pattern in CORE_SCHEMA.items():
+    _Dumper.add_implicit_resolver(_tag, _pattern, None)
+
+
+def render(keys: values.Keys, form: str) -> str:
+    """Write the document that some keys stand for. Empty keys that only stand for a folder are
+    left out.
+
+    :param form: ``json``, ``yaml`` or ``toml``.
+    :raises ExportInvalid: when the format can't represent a key; the text names the key.
+    """
+
+    def spelled(value: bytes) -> Any:
+        if not isinstance(data := values.data_of(value), int | float):
+            return data
+        is_yaml = form == "yaml" and any(one.match(value.decode()) for one in CORE_SCHEMA.values())
+        return _Spelled(value.decode()) if is_yaml or _NUMBER.fullmatch(value) else data
+
+    kept = {key: value for key, value in keys.items() if value or not values.is_ignored(key, value)}
+    try:
+        document = values.to_document(kept, spelled)
+        if form == "yaml":
+            return yaml.dump(document, Dumper=_Dumper, allow_unicode=True, sort_keys=False)
+        return _json(document, ()) + "\n" if form == "json" else _table(document, ()).lstrip()
+    except ValueError as error:
+        raise ExportInvalid(str(error)) from error
+    except RecursionError as error:
+        raise ExportInvalid("a JSON value is nested too deeply; use --format consul") from error
+
+
+def _json(data: Any, path: tuple[str, ...]) -> str:
+    if not (isinstance(data, dict | list) and data):
+        return _scalar(data.isoformat() if isinstance(data, date | time) else data, path)
+    if isinstance(data, dict):
+        lines = [f"{_scalar(name)}: {_json(one, (*path, name))}" for name, one in data.items()]
+    else:
+        lines = [_json(one, (*path, str(place))) for place, one in enumerate(data)]
+    body = ",\n".join(lines).replace("\n", "\n  ")
+    return f"{{\n  {body}\n}}" if isinstance(data, dict) else f"[\n  {body}\n]"
+
+
+def _table(data: dict[str, Any], path: tuple[str, ...]) -> str:
+    """Write a table of TOML, and then the tables in it."""
+    tables = {name: one for name, one in data.items() if isinstance(one, dict)}
+    lines = [f"{_pair(name, data[name], path)}\n" for name in data if name not in tables]
+    if path and (lines or not tables):
+        lines.insert(0, f"\n[{'.'.join(map(_name, path))}]\n")
+    return "".join(lines + [_table(one, (*path, name)) for name, one in tables.items()])
+
+
+def _pair(name: str, data: Any, path: tuple[str, ...]) -> str:
+    return f"{_name(name)} = {_inline(data, (*path, name))}"
+
+
+def _name(name: str) -> str:
+    return name if re.fullmatch(r"[A-Za-z0-9_-]+", name) else _scalar(name)
+
+
+def _inline(data: Any, path: tuple[str, ...]) -> str:
+    if isinstance(data, dict):
+        return "{" + ", ".join(_pair(name, one, path) for name, one in data.items()) + "}"
+    if isinstance(data, list):
+        return "[" + ", ".join(_inline(one, (*path, str(at))) for at, one in enumerate(data)) + "]"
+    if data is None:
+        raise ValueError(f"{'/'.join(path)!r} is null, which TOML lacks; use --format yaml or json")
+    return str(data) if isinstance(data, date | time | float) else _scalar(data, path)
+
+
+def _scalar(data: Any, path: tuple[str, ...] = ()) -> str:
+    """Write a scalar in the spelling that JSON and TOML share."""
+    if isinstance(data, _Spelled):
+        return data
+    try:
+        return json.dumps(data, ensure_ascii=False, allow_nan=False).replace("\x7f", "\\u007f")
+    except (TypeError, ValueError):
+        kind = "text" if isinstance(data, bytes) else "finite"
+        raise ValueError(
+            f"the value of {'/'.join(path)!r} is not {kind}; use --format consul, yaml or dir"
+        ) from None

@@ -1,0 +1,259 @@
+"""The rule between documents and keys (docs/values.md).
+
+Each scalar of a document becomes one key, and keeps its spelling. To get the document back, an
+empty value is null, valid JSON other than a string is that JSON, and everything else is text. A
+folder with the names 0, 1, 2 and so on is a list. Where this would give other data than the file
+had, the key gets a *mark* in its flags. This module needs only the standard library.
+"""
+
+import json
+import math
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from datetime import date, datetime, time
+from typing import Any, NamedTuple
+
+Keys = Mapping[str, bytes]
+"""Values by their keys, which are relative to a prefix. A value may be :class:`Marked`."""
+
+DEPTH_MAX = 100
+MARK = 0x6B766D << 24
+"""The upper 40 bits of a mark. Flags with other upper bits belong to clients, and mean nothing."""
+TEXT, LITERAL, BINARY = MARK | 1, MARK | 2, MARK | 3
+"""The lowest two bits give the type. A literal is any scalar of YAML or TOML other than text."""
+_TYPE_BITS, _FIRST_MAP_BIT, _LOWER_BITS = 3, 4, 2**24 - 1
+"""Each bit above the type says that a folder around the key is a map, from the innermost one on."""
+POSITION = re.compile(r"0|[1-9][0-9]{0,8}")
+_WORDS = {"": None, "true": True, "false": False}
+
+
+class Marked(bytes):
+    """A value with a mark. It equals only a value with the same bytes and the same mark."""
+
+    flags = 0
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, bytes) and super().__eq__(other) and self.flags == flags_of(other)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    __hash__ = bytes.__hash__
+
+
+class Typed(Marked):
+    """A value that is known to come from a document. So its type is certain even without a mark."""
+
+
+def is_mark(flags: int) -> bool:
+    """Whether flags are a mark, and not a number that a client uses, for example for a lock."""
+    return flags & ~_LOWER_BITS == MARK
+
+
+def marked(value: bytes, flags: int, *, typed: bool = False) -> bytes:
+    """Attach the flags of a key to its value, if they are a mark."""
+    if not (typed or is_mark(flags)):
+        return value
+    found = Typed(value) if typed else Marked(value)
+    found.flags = flags if is_mark(flags) else 0
+    return found
+
+
+def flags_of(value: bytes) -> int:
+    """The flags that store the mark of a value; 0 if it has none."""
+    return value.flags if isinstance(value, Marked) else 0
+
+
+def without_type(mark: int) -> int:
+    """The mark of a key after an edit of its value. What it says about folders is still true."""
+    rest = mark & ~_TYPE_BITS
+    return 0 if rest == MARK else rest
+
+
+def literal(spelling: str) -> bytes:
+    """Represent a number or a boolean for :func:`to_keys`, so that ``1.10`` keeps its digits.
+
+    :raises ValueError: when the text is no literal, or has too many digits.
+    """
+    repr(_parse_literal(spelling))  # Python can read longer hexadecimal numbers than it can print
+    return marked(spelling.encode(), LITERAL)
+
+
+def escape(name: str) -> str:
+    """Convert a name into one level of a key. A slash becomes ``~2F``."""
+    return re.sub("~(?=2F|7E)", "~7E", name).replace("/", "~2F")
+
+
+def unescape(level: str) -> str:
+    """Reverse :func:`escape`."""
+    return re.sub("~7E(?=2F|7E)", "~", level.replace("~2F", "/"))
+
+
+def to_keys(content: Any, key: str = "", depth: int = 0) -> Iterator[tuple[str, bytes]]:
+    """Convert a map into keys and their values. A name at the top level is a path.
+
+    :raises ValueError: when keys can't represent the map; the text names the place.
+    """
+    if depth > DEPTH_MAX:
+        raise ValueError(f"{key!r} is nested more than {DEPTH_MAX} levels deep")
+    if depth and not (isinstance(content, dict | list) and content):
+        yield key, _value_of(content, key)
+        return
+    looks_like_list = isinstance(content, dict) and "0" in content
+    for name, part in content.items() if isinstance(content, dict) else enumerate(content):
+        levels = [key, escape(str(name))] if depth else map(escape, str(name).split("/"))
+        for inner, value in to_keys(part, "/".join(levels), depth + 1):
+            bit = _map_bit(inner[len(key) + 1 :] if depth else inner) if looks_like_list else 0
+            if bit > _LOWER_BITS:
+                raise ValueError(f"{inner!r} is too deep below a map with the name 0; rename the 0")
+            yield inner, marked(value, flags_of(value) | MARK | bit) if bit else value
+
+
+def _map_bit(key: str) -> int:
+    """The bit of a mark that describes the folder to which ``key`` is relative."""
+    return _FIRST_MAP_BIT << key.count("/")
+
+
+def _value_of(data: Any, key: str) -> bytes:
+    if isinstance(data, bytes):
+        value = marked(data, flags_of(data) or BINARY)
+    elif isinstance(data, date | time):
+        value = literal(data.isoformat())
+    elif data is None or isinstance(data, int | float | list | dict):
+        value = marked(b"" if data is None else json.dumps(data).encode(), LITERAL)
+    else:
+        try:
+            value = marked(str(data).encode(), TEXT)
+        except UnicodeEncodeError:
+            raise ValueError(f"{key!r} has a surrogate; write the character itself") from None
+    plain = bytes(value)
+    needs_mark = type(data_of(plain)) is not type(data_of(value)) or is_ignored(key, plain)
+    return value if needs_mark else plain
+
+
+def data_of(value: bytes) -> Any:
+    """The data that one value stands for. A value that is not UTF-8 stands for its bytes."""
+    kind = flags_of(value) & (MARK | _TYPE_BITS)
+    try:
+        text = value.decode()
+    except UnicodeDecodeError:
+        return bytes(value)
+    if kind in {TEXT, BINARY}:
+        return text if kind == TEXT else bytes(value)
+    if kind == LITERAL:
+        with suppress(ValueError):
+            return _parse_literal(text)
+    with suppress(ValueError, RecursionError):
+        data = _JSON.decode(text or "null")
+        return text if isinstance(data, str) else data
+    return text
+
+
+def _finite(text: str) -> float:
+    if not math.isfinite(number := float(text)):
+        raise ValueError("not a number of JSON")
+    return number
+
+
+_JSON = json.JSONDecoder(parse_float=_finite, parse_constant=_finite)
+
+
+def _parse_literal(text: str) -> Any:
+    if (lower := text.lower()) in _WORDS:
+        return _WORDS[lower]
+    if re.fullmatch(r"[-+]?[0-9]+|0[xo].+", text):
+        return int(text, 0 if text[1:2].isalpha() else 10)
+    if re.match(r"[0-9]+[-:]", text):
+        return (datetime if "T" in text else time if ":" in text else date).fromisoformat(text)
+    return float(lower.replace(".inf", "inf").replace(".nan", "nan"))
+
+
+def to_document(keys: Keys, convert: Callable[[bytes], Any] = data_of) -> dict[str, Any]:
+    """Reverse :func:`to_keys`.
+
+    :param convert: gives the data for each value.
+    :raises ValueError: when a document can't represent a key; the text names the key.
+    """
+
+    def content(node: Folder) -> Any:
+        if node.own is not None:
+            return convert(node.own)
+        found = {unescape(name): content(child) for name, child in node.children().items()}
+        is_list = node is not root and node.is_list()
+        return [found[str(place)] for place in range(len(found))] if is_list else found
+
+    check_tree(keys)
+    root = Folder(None, dict(keys))
+    return dict(content(root))
+
+
+def check_tree(keys: Mapping[str, object]) -> None:
+    """Raise a ``ValueError`` if the keys are not the leaves of one document."""
+    for key in keys:
+        if key.count("/") >= DEPTH_MAX:
+            raise ValueError(f"{key!r} has more than {DEPTH_MAX} levels; use --format consul")
+        for folder in with_folders([key]):
+            if folder != key and folder in keys:
+                raise ValueError(
+                    f"{folder!r} has both a value and keys below it; only --format consul"
+                    " supports this"
+                )
+
+
+def lists_in(keys: Keys) -> set[str]:
+    """The folders that have the first item of a list, unless a mark says that they are maps."""
+    lists = {key.removesuffix("/0") for key in with_folders(keys) if key.endswith("/0")}
+    return lists - {
+        folder
+        for key, value in keys.items()
+        for folder in (with_folders([key]) if flags_of(value) else ())
+        if _is_in_map(key[len(folder) + 1 :], value)
+    }
+
+
+def _is_in_map(key: str, value: bytes) -> bool:
+    return bool(flags_of(value) & _LOWER_BITS & _map_bit(key))
+
+
+def is_ignored(key: str, value: bytes) -> bool:
+    """Whether a key only stands for a folder. Consul's UI creates such keys."""
+    return not flags_of(value) and (not key or (key.endswith("/") and not value))
+
+
+def with_folders(keys: Iterable[str]) -> Iterator[str]:
+    """Each key, after the folders that contain it: ``a``, ``a/b``, ``a/b/c``."""
+    for key in keys:
+        yield from (key[: slash.start()] for slash in re.finditer("/", key))
+        yield key
+
+
+class Folder(NamedTuple):
+    """A node in the tree of keys. ``own`` is the value stored at the node's path, or None. ``keys``
+    has the values below this path, by relative key.
+    """
+
+    own: bytes | None
+    keys: dict[str, bytes]
+
+    def children(self) -> dict[str, "Folder"]:
+        """Map the name of each direct child of this folder to its own :class:`Folder`."""
+        found: dict[str, Folder] = {}
+        for key, value in self.keys.items():
+            name, slash, rest = key.partition("/")
+            child = found.setdefault(name, Folder(None, {}))
+            if slash:
+                child.keys[rest] = value
+            else:
+                found[name] = child._replace(own=value)
+        return found
+
+    def is_list(self, *, has_gaps: bool = False) -> bool:
+        """Whether the folder stands for a list, and not for a map.
+
+        :param has_gaps: True if the folder has only some of its keys.
+        """
+        names = {key.partition("/")[0] for key in self.keys}
+        if any(_is_in_map(key, value) for key, value in self.keys.items()):
+            return False
+        return all(POSITION.fullmatch(one) and (has_gaps or int(one) < len(names)) for one in names)

@@ -1,0 +1,172 @@
+"""The data of a file reach exports, fields and schemas unchanged."""
+
+import json
+import os
+import tomllib
+from base64 import b64encode
+from datetime import date, time
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kvorum import Client
+from kvorum.formats.values import TEXT, data_of
+from kvorum.live.disk_cache import DiskCache
+from kvorum.live.prefixes import Prefixes
+from kvorum.live.remote import Remote, _after
+from kvorum.live.trials import Receipts
+from kvorum.locks.claim import LOCK_FLAGS
+from service.domain.rollouts import NewValue
+from service.features.rollouts.routes.receipts import _new_key
+from tests.support.api_worker import Worker
+from tests.support.command_line import CommandLine
+
+EXAMPLES = int(os.environ.get("DOCUMENT_EXAMPLES", "15"))
+ODD = "0 1 404 007 1.10 1e3 false no null ~ [] {} [1] / a/b /a a/ . .. ~2F ~7E2F %2F << 2026-01-31"
+TEXTS = st.sampled_from(["", " 5", *ODD.split()]) | st.text(max_size=4)
+SCALARS = {
+    "json": st.none() | st.floats(allow_nan=False, allow_infinity=False),
+    "yaml": st.none() | st.floats(),
+    "toml": st.floats() | st.dates() | st.times() | st.datetimes(),
+}
+PARSERS = {"json": json.loads, "yaml": yaml.safe_load, "toml": tomllib.loads}
+
+
+@pytest.fixture
+def cli(worker: Worker, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CommandLine:
+    """The command line, with an empty store."""
+    return CommandLine(worker, tmp_path, monkeypatch)
+
+
+def exact(data: Any) -> str:
+    """A text in which 1, 1.0, True and "1" differ."""
+    return json.dumps(data, sort_keys=True, default=lambda one: [type(one).__name__, str(one)])
+
+
+def toml(data: Any) -> str:
+    """An inline value of TOML."""
+    if isinstance(data, dict):
+        return "{" + ",".join(f"{toml(name)}={toml(one)}" for name, one in data.items()) + "}"
+    if isinstance(data, list):
+        return "[" + ",".join(map(toml, data)) + "]"
+    if isinstance(data, str):
+        return '"' + "".join(f"\\U{ord(one):08x}" for one in data) + '"'
+    return str(data) if isinstance(data, float | date | time) else json.dumps(data)
+
+
+def written(document: dict[str, Any], form: str) -> str:
+    """A file with these data, written without the product's code."""
+    if form == "toml":
+        return "\n".join(f"{toml(name)}={toml(one)}" for name, one in document.items())
+    return json.dumps(document) if form == "json" else yaml.safe_dump(document, default_style='"')
+
+
+def bind(schema: object, prefix: str = "app/") -> None:
+    """Bind a schema."""
+    with Client() as client:
+        client.set_schema(prefix, schema)
+
+
+@pytest.mark.parametrize("form", PARSERS)
+def test_generated_documents_come_back_unchanged(cli: CommandLine, form: str) -> None:
+    """An export, a field of the type Any and a schema all see the file's data. None is refused."""
+    numbers = count()
+    data = st.recursive(
+        TEXTS | st.booleans() | st.integers() | SCALARS[form],
+        lambda inner: st.lists(inner, max_size=12) | st.dictionaries(TEXTS, inner),
+        max_leaves=15,
+    )
+
+    @settings(max_examples=EXAMPLES, derandomize=True)
+    @given(st.dictionaries(TEXTS.filter(lambda name: "/" not in name), data, max_size=3), data)
+    def check(others: dict[str, Any], value: Any) -> None:
+        document, prefix = {**others, "v": value}, f"app/{next(numbers)}/"
+        if form == "json":
+            bind({"additionalProperties": {"const": document}})
+        assert not cli.apply(written(document, form), prefix, form)
+        assert exact(PARSERS[form](cli.export(prefix, form))) == exact(document)
+        assert exact(cli.field(Any, prefix)) == exact(value)
+
+    check()
+
+
+FIELDS = [
+    (Any, ["[no, 007, 0x10, True, 1e3, 1_0]"], ["no", 7, 16, True, 1000.0, "1_0"]),
+    (list[bool | str], ['[false, "false"]'], [False, "false"]),
+    (list[str], ["[1.10, no, 007]"], ["1.10", "no", "007"]),
+    (list[str | None], ["['', null]"], ["", None]),
+    (list[int], ["['5', 1e23, 9007199254740993.0]\t# tab"], [5, 10**23, 2**53 + 1]),
+    (dict[str, list[int]], ["{10.0.0.0/8: [1]}"], {"10.0.0.0/8": [1]}),
+    (Any, ["{0: a, 1: b}", "{0: c}"], {"0": "c", "1": "b"}),
+    (Any, ["[a, b]", "[c]"], ["c"]),
+    (Any, ["null", "{size: 3}"], {"size": 3}),
+]
+
+
+def test_fields_get_the_values_of_their_files(cli: CommandLine) -> None:
+    """Each file is one prefix, and later ones win."""
+    for row, (hint, texts, expected) in enumerate(FIELDS):
+        files = {f"{row}/{place}/": f"v: {text}" for place, text in enumerate(texts)}
+        assert not any(cli.apply(text, prefix) for prefix, text in files.items())
+        assert exact(cli.field(hint, *files)) == exact(expected)
+    assert cli.export("2/0/") == "v:\n- 1.10\n- 'no'\n- 007\n"
+
+
+VERDICTS = [
+    ({"maximum": 32}, "32", "500"),
+    ({"anyOf": [{"type": "integer"}, {"type": "string", "pattern": "%$"}]}, "5", "'5'"),
+    ({"type": "string"}, "'5'", "5"),
+    ({"type": "boolean"}, "True", "yes"),
+    ({"type": "array"}, "[a]", "{0: a}"),
+    ({"additionalProperties": {"items": {"maximum": 9}}}, "{/a: [9]}", "{/a: [10]}"),
+]
+
+
+def test_a_schema_judges_the_types_of_the_file(cli: CommandLine) -> None:
+    """A put has no file behind it, so its digits also pass as text."""
+    for row, (schema, good, bad) in enumerate(VERDICTS):
+        bind({"properties": {"v": schema}}, f"{row}/")
+        assert "must" in cli.apply(f"v: {bad}", f"{row}/")
+        assert not cli.apply(f"v: {good}", f"{row}/")
+    assert not cli.run("kv", "put", "2/v", "6")
+    assert "must match" in cli.run("kv", "put", "1/v", "6", "--flags", TEXT)
+
+
+def test_a_new_value_loses_the_old_type(cli: CommandLine) -> None:
+    """The map stays a map. The flags of other clients are no marks."""
+    assert not cli.apply("v: {0: 'false'}")
+    Client().apply("app/", {"app/v/0": "true"})
+    assert cli.field(Any) == {"0": True}
+    assert not cli.apply("v: [true]")
+    assert cli.field(Any) == [True]
+    for flags in (1, LOCK_FLAGS, 2**63 + TEXT):
+        assert not cli.run("kv", "put", "app/v/0", "5", "--flags", flags)
+        assert cli.field(Any) == [5]
+
+
+def test_apply_deletes_the_unescaped_key_of_a_name(cli: CommandLine) -> None:
+    """Release 1.1 has written such keys."""
+    cli.worker.put("app/v/text/html")
+    assert not cli.apply("v: {text/html: 1}")
+    assert cli.field(Any) == {"text/html": 1}
+
+
+def test_events_trials_and_the_copy_carry_marks(cli: CommandLine) -> None:
+    """Quotes alone are a change."""
+    assert not cli.apply("v: 5")
+    before = Remote(None, Prefixes("app/")).read()
+    assert not cli.apply("v: '5'")
+    after = _after(before, next(iter(Client().changes("app/"))))
+    assert after.keys != before.keys
+    copy = DiskCache(cli.folder, [], [], ("", ""))
+    copy.store(after)
+    receipts = Receipts(None, 60, lambda: None)
+    key = _new_key("app/", NewValue(b"v", b"5", TEXT)) | {"New": b64encode(b"5")}
+    receipts.receive({"Trial": {"Rollout": "1", "Keys": [key]}}, "")
+    for one in (after, copy.load()[0], receipts.candidate):
+        assert data_of(one.keys["app/v"]) == "5"

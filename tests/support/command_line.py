@@ -1,0 +1,57 @@
+"""The real command line and client against a worker in this process, without sockets."""
+
+import io
+import signal
+from contextlib import redirect_stderr, redirect_stdout
+from dataclasses import make_dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+from requests.adapters import HTTPAdapter
+from urllib3 import HTTPResponse
+
+from kvorum.cli.main import run
+from kvorum.live.models.model import Model
+from kvorum.live.prefixes import Prefixes
+from kvorum.live.remote import Remote
+from tests.support.api_worker import Worker
+
+
+class CommandLine:
+    """Sends every request of the client to one worker."""
+
+    def __init__(self, worker: Worker, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.worker, self.folder = worker, folder
+        worker.raise_level()
+
+        def send(adapter: HTTPAdapter, request: Any, **_options: Any) -> Any:
+            headers = {name.replace("-", "_"): one for name, one in request.headers.items()}
+            reply = worker.call(request.method, request.path_url, request.body, **headers)
+            body = io.BytesIO(reply.body)
+            raw = HTTPResponse(body, reply.headers, reply.status, preload_content=False)
+            return adapter.build_response(request, raw)
+
+        monkeypatch.setattr(HTTPAdapter, "send", send)
+        monkeypatch.setattr(signal, "signal", lambda *_arguments: None)
+
+    def run(self, *arguments: object) -> str:
+        """Run a command. Return its messages if it has failed, and otherwise an empty text."""
+        with redirect_stderr(io.StringIO()) as said, redirect_stdout(said):
+            return said.getvalue() if run(list(map(str, arguments))) else ""
+
+    def apply(self, text: str, prefix: str = "app/", form: str = "yaml") -> str:
+        """Apply a file with this text."""
+        (path := self.folder / f"in.{form}").write_bytes(text.encode())
+        return self.run("apply", path, "--prefix", prefix, "--yes")
+
+    def export(self, prefix: str = "app/", form: str = "yaml") -> str:
+        """The text of an export."""
+        assert not self.run("kv", "export", prefix, "--format", form, "--to", self.folder / "out")
+        return (self.folder / "out").read_bytes().decode()
+
+    def field(self, hint: Any, *prefixes: str) -> Any:
+        """What live settings give to a field ``v`` of some type."""
+        layers = Prefixes(prefixes or "app/")
+        keys = layers.merge(Remote(None, layers).read())
+        return Model(make_dataclass("App", [("v", hint)])).parse(keys).v
