@@ -71,6 +71,12 @@ def without_type(mark: int) -> int:
     return 0 if rest == MARK else rest
 
 
+def describe_flags(flags: int) -> str:
+    """Name the type in a mark, for people. Other flags are shown as a number."""
+    names = "map entry", "text", "literal", "binary"
+    return names[flags & _TYPE_BITS] if is_mark(flags) else str(flags)
+
+
 def literal(spelling: str) -> bytes:
     """Represent a number or a boolean for :func:`to_keys`, so that ``1.10`` keeps its digits.
 

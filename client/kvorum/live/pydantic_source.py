@@ -1,8 +1,10 @@
 """Lets pydantic-settings read values from kvorum. Requires ``kvorum[pydantic]``."""
 
+import logging
 import os
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import closing
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -11,13 +13,14 @@ from pydantic_settings import BaseSettings, PydanticBaseSettingsSource
 from kvorum.client import Client
 from kvorum.live.disk_cache import DiskCache
 from kvorum.live.fixed import fixed_keys
-from kvorum.live.models import fields
 from kvorum.live.models.fields import Keys
 from kvorum.live.models.model import Model, building
 from kvorum.live.prefixes import Prefixes
 from kvorum.live.remote import Remote
+from kvorum.live.reports import UNKNOWN_KEYS_MAX, shortened
 from kvorum.live.start import Start, Timings
 
+_warn_once = lru_cache(logging.getLogger("kvorum").warning)
 _copies: dict[tuple[int, Path], DiskCache] = {}
 """One for each process and file, because a program may create its settings for each request."""
 
@@ -55,7 +58,7 @@ class KvorumSource(PydanticBaseSettingsSource):
         model = Model(self.settings_cls)
 
         def parse(keys: Keys) -> dict[str, Any]:
-            content: dict[str, Any] = fields.read(model.schema, keys).content
+            content: dict[str, Any] = model.read(keys).content
             model.build(_overlaid(content, self.current_state), keys)
             return content
 
@@ -66,6 +69,9 @@ class KvorumSource(PydanticBaseSettingsSource):
             copy = DiskCache(self._copy_dir, remote.node.urls, self._prefixes.names, model.identity)
             copy = _copies.setdefault((os.getpid(), copy.path), copy)
             state, _ = Start(remote, copy, parse, self._timings).run()
+        if unknown := model.unknown(state.keys)[:UNKNOWN_KEYS_MAX]:
+            named = ", ".join(shortened(key) + model.hint(key) for key in unknown)
+            _warn_once(f"no field reads these keys in {self._prefixes}: {named}")
         if state.source != "copy" and not copy.has(state.snapshot):
             copy.store_after(self._timings.copy_seconds, state.snapshot, state.value)
         return state.value

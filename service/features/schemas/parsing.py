@@ -27,7 +27,6 @@ _SAME_VALUE = frozenset(
 _INSTEAD = {
     "$dynamicRef": "$ref",
     "$recursiveRef": "$ref",
-    "additionalItems": "prefixItems and items",
     "dependencies": "dependentRequired or dependentSchemas",
     "unevaluatedItems": "items",
     "unevaluatedProperties": "additionalProperties",
@@ -66,6 +65,7 @@ def parse(text: bytes) -> Parsed:
     root.pop("$id", None)
     parts: list[tuple[str, dict[str, Any]]] = []
     _collect(root, "#", 0, parts)
+    _collect_nested_definitions(root, parts)
     places = {id(part): place for place, part in parts}
     finished: set[int] = set()
     for _, part in parts:
@@ -88,7 +88,7 @@ def mistake(text: bytes, budget: Budget) -> str:
 def _examine(text: bytes, budget: Budget) -> None:
     parsed = parse(text)
     try:
-        Draft202012Validator.check_schema(json.loads(text), FormatChecker(formats=()))
+        Draft202012Validator.check_schema(parsed.root, FormatChecker(formats=()))
     except SchemaError as error:
         place = quote_start("/".join(["#", *map(str, error.absolute_path)]))
         raise Unusable(f"{place} is invalid in draft 2020-12: {error.message[:200]}") from None
@@ -131,6 +131,8 @@ def _collect(part: Any, place: str, depth: int, parts: list[tuple[str, dict[str,
     if depth > DEPTH_MAX or len(parts) == PARTS_MAX:
         raise Unusable(f"it has more than {DEPTH_MAX} levels or {PARTS_MAX} parts")
     _check_keywords(part, place)
+    if isinstance(part.get("items"), list):  # a tuple of draft 7
+        part["prefixItems"], part["items"] = part["items"], part.pop("additionalItems", True)
     parts.append((place, part))
     # With "$schema", the library would change to a validator that has none of our limits.
     part.pop("$schema", None)
@@ -144,11 +146,34 @@ def _collect(part: Any, place: str, depth: int, parts: list[tuple[str, dict[str,
         _collect(container[name], inner[:300], depth + 1, parts)
 
 
+def _collect_nested_definitions(root: Any, parts: list[tuple[str, dict[str, Any]]]) -> None:
+    """Add the targets of references such as ``#/definitions/net/port``, where "net" is a group."""
+    for _, part in parts:  # the list grows
+        reference, target = str(part.get("$ref")), _target(root, part)
+        is_definition = reference.startswith(("#/definitions/", "#/$defs/"))
+        if (
+            is_definition
+            and isinstance(target, dict)
+            and all(target is not one for _, one in parts)
+        ):
+            _collect(target, reference[:300], 1, parts)
+            root.setdefault("$defs", {})[reference] = target  # so that the metaschema checks it
+
+
+def _target(root: dict[str, Any], part: dict[str, Any]) -> Any:
+    """What the ``$ref`` of a part names within the schema; None if there is no such thing."""
+    if f"{part.get('$ref')}/".startswith("#/"):
+        with suppress(LookupError, ValueError):
+            return resolve(root, part["$ref"])
+    return None
+
+
 def _check_keywords(part: dict[str, Any], place: str) -> None:
     for keyword in part.keys() & _INSTEAD:
         raise Unusable(f"{keyword} is not supported; use {_INSTEAD[keyword]}")
-    if "$id" in part:
-        raise Unusable(f"{quote_start(place)} has an $id, which only the whole schema may have")
+    # Any other $id than a fragment changes the meaning of the references below it.
+    if not str(part.pop("$id", "#")).startswith("#") and '"$ref"' in json.dumps(part):
+        raise Unusable(f"{quote_start(place)} has an $id and contains a $ref; remove the $id")
     # The library would compare other items than texts in pairs, which can take minutes.
     needed = part.get("dependentRequired")
     lists = [
@@ -173,11 +198,7 @@ def _follow(
         raise Unusable(f"{place} is behind more than {DEPTH_MAX} references and combinations")
     following = [within[name] for keyword, within, name in _inner(part) if keyword in _SAME_VALUE]
     if "$ref" in part:
-        reference, target = part["$ref"], None
-        if isinstance(reference, str) and (reference == "#" or reference.startswith("#/")):
-            with suppress(LookupError, ValueError):
-                target = resolve(root, reference)
-        if id(target) not in places:
+        if id(target := _target(root, part)) not in places:
             raise Unusable(
                 f"the $ref of {place} must name a part of this schema, like #/$defs/Name"
             )

@@ -16,6 +16,7 @@ import click
 
 from kvorum.cli.console import printable
 from kvorum.cli.history.secrets import is_hidden
+from kvorum.formats.values import describe_flags
 from kvorum.history.records import Attribution, Change, Content, Difference
 
 NAMES, BRIEF, FULL = "names", "brief", "full"
@@ -137,7 +138,8 @@ def difference(
         _styled(text[1:-1] if folder and _PLAIN.fullmatch(text) else text, color)
         for text, color in sides
     )
-    flags = f" (flags {old.flags} -> {new.flags})" if one.new and old.flags != new.flags else ""
+    change = f" (flags {describe_flags(old.flags)} -> {describe_flags(new.flags)})"
+    flags = change if one.new and old.flags != new.flags else ""
     yield f"{first}{' ' if folder else ':'} {values}{flags}"
     if hides:
         return

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import partial
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from pathlib import Path, PurePath, PurePosixPath
 from types import NoneType, UnionType
@@ -17,7 +18,7 @@ from uuid import UUID
 from kvorum.formats.values import TEXT, marked
 from kvorum.live.errors import Invalid, rejection
 from kvorum.live.models import fields
-from kvorum.live.models.fields import Keys, Schema, below
+from kvorum.live.models.fields import Kept, Keys, Schema, below
 
 _AMOUNT = r"(?:([0-9]+(?:\.[0-9]+)?){})?"
 _DURATION = re.compile(f"P(?=.*[0-9]){_AMOUNT * 2}(?:T{_AMOUNT * 3})?".format(*"WDHMS"))
@@ -133,7 +134,9 @@ class DataclassModel:
             if missing := [name for name in required if name not in content]:
                 raise Invalid(below(key, missing[0]), fields.MISSING)
             values = {
-                name: parts[name].build(value, below(key, name), keys)
+                name: value.value
+                if isinstance(value, Kept)
+                else parts[name].build(value, below(key, name), keys)
                 for name, value in content.items()
                 if name in parts
             }
@@ -148,11 +151,14 @@ class DataclassModel:
         hints = _hints(model)
         for one in given:
             parts[one.name] = self._shape(hints[one.name], f"{model.__name__}.{one.name}")
-        properties = {name: part.schema for name, part in parts.items()}
+        properties = {
+            one.name: {**parts[one.name].schema, "default": _default(one)} for one in given
+        }
         self._definitions[title] = {
             "type": "object",
             "properties": properties,
             "required": required,
+            fields.PARTS: partial(_parts, model, list(parts)),
         }
         return shape
 
@@ -185,6 +191,15 @@ class DataclassModel:
             return found
 
         return _Shape({"type": "object", "additionalProperties": values.schema}, build)
+
+
+def _default(field: dataclasses.Field[Any]) -> Callable[[], Any]:
+    return field.default_factory if callable(field.default_factory) else lambda: field.default
+
+
+def _parts(model: type, names: list[str], default: Any) -> dict[tuple[str], Kept]:
+    default = default.value if isinstance(default, Kept) else default
+    return {(name,): Kept(getattr(default, name)) for name in names if isinstance(default, model)}
 
 
 def _hints(model: type) -> dict[str, Any]:

@@ -3,6 +3,7 @@
 from functools import partial
 from typing import Any
 
+from kvorum.live.models.fields import PARTS
 from kvorum.live.models.model import Model
 
 _NAMED = frozenset({"properties", "patternProperties", "$defs"})
@@ -18,7 +19,13 @@ def schema_of(model: type, *, required: bool = False, strict: bool = False) -> d
     :raises TypeError: when live settings can't use the model.
     """
     # A default can be a secret. A set accepts the same item twice.
-    left_out = {"default", "uniqueItems", "discriminator", *(() if required else ["required"])}
+    left_out = {
+        "default",
+        "uniqueItems",
+        "discriminator",
+        PARTS,
+        *(() if required else ["required"]),
+    }
     found: dict[str, Any] = _adapted(Model(model).schema, left_out, strict=strict)
     return found
 

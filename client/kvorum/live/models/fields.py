@@ -33,6 +33,10 @@ KEY_AND_FOLDER = "must be either one key or a folder of keys, not both"
 WRONG_NAME = "has a name of the wrong type"
 HIDDEN = "*"
 """Stands for a name within a JSON value, because such a name is a part of the value."""
+PARTS = "$parts"
+"""In the schema of a model, a function that lists the fields of a default object: for each field,
+its names and its value. The keyword ``default`` of a field is a function that returns this object.
+"""
 FORMATS = {
     "date": "a date such as 2026-01-31",
     "date-time": "a time such as 2026-01-31T14:30:00Z",
@@ -141,6 +145,12 @@ def entry_key(keys: Keys, key: str, name: str) -> str:
     return below(key, HIDDEN)
 
 
+class Kept(NamedTuple):
+    """A part of a field's default that no key replaces. It is an object, and needs no parsing."""
+
+    value: Any
+
+
 @dataclass
 class Result:
     """A parsed value, with its wrong, missing and unknown fields. For a union, the reader chooses
@@ -222,7 +232,7 @@ class Reader:
         self.spend()
         options = self.options(schema)
         if not isinstance(node, Folder):
-            if _allows_anything(options):
+            if isinstance(node, Kept) or _allows_anything(options):
                 return Result(node)
             return self._best(options, node, key) or _wrong(key, expected(options))
         if node.own is None:
@@ -333,15 +343,20 @@ class Reader:
         known, result = schema.get("properties", {}), Result({})
         is_folder = isinstance(node, Folder)
         children = self.children(schema, node) if is_folder else node
+        defaults = _default_parts(schema)
         for level, child in children.items():
             name = unescape(level) if is_folder else level
             inner = below(key, level if is_folder or name in known else HIDDEN)
             if (part := self.part_of(schema, name)) is not None:
+                if names := next((one for one in defaults if name in one), None):
+                    default = defaults.pop(names)
+                    part = {"allOf": [part], "default": lambda default=default: default}
                 result.value[name] = result.merge(self.read(part, child, inner))
             else:
                 result.unknown += [inner] * (not is_folder or child.own is not None)
                 result.unknown += [below(inner, one) for one in child.keys] if is_folder else []
                 self.ignore(result.value, name, child, inner)
+        result.value.update({names[0]: value for names, value in defaults.items()})
         if is_folder:
             self.gathered(result.value, key, list(children))
         for name in schema.get("required", ()) if not is_folder or self.is_complete(key) else ():
@@ -377,6 +392,14 @@ class Reader:
         if others is not None:
             return None if others is False else others
         return None if "properties" in option or patterns else True
+
+
+def _default_parts(option: Schema) -> dict[tuple[str, ...], Any]:
+    """The fields of the object over which the keys of a nested model are laid."""
+    if callable(make := option.get("default")) and PARTS in option and not isinstance(make, type):
+        with suppress(Exception):  # the application's factory may work only without keys
+            return dict(option[PARTS](make()))
+    return {}
 
 
 def _is_typed(folder: Folder) -> bool:

@@ -2,10 +2,12 @@
 
 import dataclasses
 import json
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from difflib import get_close_matches
 from typing import Any, Generic, Protocol, TypeVar, cast
 
+from kvorum.formats.values import with_folders
 from kvorum.live.errors import rejection
 from kvorum.live.models import fields
 from kvorum.live.models.dataclass_models import DataclassModel
@@ -43,14 +45,37 @@ class Model(Generic[T]):
             name = getattr(model, "__name__", f"an object of {type(model).__name__}")
             raise TypeError(f"the model must be a dataclass or a class of pydantic, not {name}")
         self.schema = self._kind.schema
+        self._config = getattr(model, "model_config", {})
         self.identity = model.__qualname__, json.dumps(_outline(self.schema), default=str)
+
+    def read(self, keys: Keys) -> fields.Document:
+        """Convert keys to a document with the types of the fields.
+
+        :raises Invalid: when a value does not have the type of its field.
+        """
+        is_settings = "env_prefix" in self._config
+        return fields.read(self.schema, dict(self._as_variables(keys)) if is_settings else keys)
+
+    def _as_variables(self, keys: Keys) -> Iterator[tuple[str, bytes]]:
+        """Rename each key to the field that ``BaseSettings`` fills from a variable of this name."""
+        fold: Callable[[str], str] = str if self._config["case_sensitive"] else str.lower
+        exact, prefix = fields.field_keys(self.schema), fold(self._config["env_prefix"])
+        known = {fold(start + one): one for start in ("", prefix) for one in exact}
+        delimiter = self._config["env_nested_delimiter"] or "/"
+        known |= {name.replace("/", delimiter): one for name, one in known.items()}
+        for key, value in keys.items():
+            starts = [one for one in with_folders([key]) if fold(one) in known]
+            if starts and starts[-1] not in exact:
+                yield known[fold(starts[-1])] + key.removeprefix(starts[-1]), value
+            else:
+                yield key, value
 
     def parse(self, keys: Keys) -> T:
         """Parse and validate keys, and return an instance of the settings class.
 
         :raises Invalid: when the keys are invalid.
         """
-        return self.build(fields.read(self.schema, keys).content, keys)
+        return self.build(self.read(keys).content, keys)
 
     def build(self, content: Any, keys: Keys) -> T:
         """Create an instance of the settings class from ``content``, the data parsed from ``keys``.
@@ -68,7 +93,7 @@ class Model(Generic[T]):
 
     def unknown(self, keys: Keys) -> list[str]:
         """Return the keys that match no field of the model. ``keys`` must be valid."""
-        return fields.read(self.schema, keys).unknown
+        return self.read(keys).unknown
 
     def hint(self, key: str) -> str:
         """Suggest the field that a misspelled key may mean; empty if no field is similar."""
@@ -79,5 +104,6 @@ class Model(Generic[T]):
 def _outline(schema: Any) -> Any:
     """Copy a JSON Schema without its default values, which can differ between runs of a program."""
     if isinstance(schema, dict):
-        return {name: _outline(part) for name, part in schema.items() if name != "default"}
-    return schema
+        left_out = "default", fields.PARTS
+        return {name: _outline(part) for name, part in schema.items() if name not in left_out}
+    return list(map(_outline, schema)) if isinstance(schema, list) else schema

@@ -4,6 +4,9 @@ This module writes its own validation messages, because pydantic's can reveal se
 """
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from copy import deepcopy
+from functools import partial
 from typing import Any
 
 from pydantic import AliasChoices, TypeAdapter, ValidationError
@@ -68,18 +71,48 @@ class _Generator(GenerateJsonSchema):
     def decimal_schema(self, schema: core_schema.DecimalSchema) -> JsonSchemaValue:  # noqa: ARG002 - as in the base class
         return {"type": ["string", "number"], "format": "decimal"}
 
+    def default_schema(self, schema: core_schema.WithDefaultSchema) -> JsonSchemaValue:
+        default = schema.get("default_factory") or (lambda: deepcopy(schema["default"]))
+        return {**self.generate_inner(schema["schema"]), "default": default}
+
+    def dataclass_schema(self, schema: core_schema.DataclassSchema) -> JsonSchemaValue:
+        found = super().dataclass_schema(schema)
+        names = {one: (one,) for one in schema["fields"] if one in found.get("properties", ())}
+        return {**found, fields.PARTS: partial(_parts, schema["cls"], names)}
+
     def model_schema(self, schema: core_schema.ModelSchema) -> JsonSchemaValue:
         found, config = super().model_schema(schema), schema["cls"].model_config
-        known = found.get("properties", {})
+        known, all_names = found.get("properties", {}), {}
         for name, field in schema["cls"].model_fields.items():
-            alias = field.validation_alias
+            alias = field.validation_alias or name
             choices = alias.choices if isinstance(alias, AliasChoices) else [alias]
             names = [one for one in choices if isinstance(one, str)]
             if config.get("populate_by_name") or config.get("validate_by_name"):
                 names.append(name)
             if names and names[0] in known:
                 known.update(dict.fromkeys(names, known[names[0]]))
-        return found
+                all_names[name] = tuple(names)
+        # The parts of a default would count as keys, and so win over environment variables.
+        for name in _set_by_variables(schema["cls"]):
+            known.get(name, {}).pop("default", None)
+        return {**found, fields.PARTS: partial(_parts, schema["cls"], all_names)}
+
+
+def _parts(model: type, names: dict[str, Any], default: Any) -> dict[tuple[str, ...], Any]:
+    """The fields of a default object. Unset fields are left out, so that no validator sees them."""
+    given = getattr(default, "model_fields_set", names) if type(default) is model else names
+    kept = names.keys() & given if isinstance(default, model) else ()
+    return {names[name]: getattr(default, name) for name in kept}
+
+
+def _set_by_variables(model: Any) -> list[str]:
+    """The fields of a ``BaseSettings`` class for which the environment has a value."""
+    if "env_prefix" in model.model_config:
+        from pydantic_settings import sources  # noqa: PLC0415 - other models don't need it
+
+        with suppress(ValueError):
+            return [*sources.EnvSettingsSource(model)(), *sources.DotEnvSettingsSource(model)()]
+    return []
 
 
 class PydanticModel:

@@ -96,6 +96,13 @@ def test_single_value_is_checked_against_its_schema(
     assert judged(schema, key, value) == reason
 
 
+def test_generated_schemas_of_draft_7_work() -> None:
+    """They have tuples, an $id in each field, and groups of definitions."""
+    pair = {"$id": "#/a", "items": [{"$ref": "#/definitions/net/port"}], "additionalItems": False}
+    schema = field(pair, definitions={"net": {"port": NUMBER}})
+    assert judged(schema, "a", b"[10, 1]") == "a/0 must be at most 9; a/1 is not allowed"
+
+
 def doubling(keyword: str, levels: int = 14) -> dict[str, Any]:
     """A small schema that stands for an enormous one."""
     parts = {f"d{one}": {keyword: [{"$ref": f"#/$defs/d{one + 1}"}] * 9} for one in range(levels)}
