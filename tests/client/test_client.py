@@ -127,7 +127,9 @@ def test_malformed_response_raises_client_error(node: Any, body: bytes) -> None:
         assert caught.value.outcome == "unknown"
 
 
-def test_the_environment_names_node_and_token(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_address_and_token_are_read_from_environment_variables(
+    node: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """KVORUM_HTTP_ADDR wins over CONSUL_HTTP_ADDR, and proxies have no say."""
     monkeypatch.setenv("CONSUL_HTTP_ADDR", "127.0.0.1:1")
     monkeypatch.setenv("HTTP_PROXY", "http://127.0.0.1:1")
@@ -247,7 +249,7 @@ def test_a_redirected_write_is_reported_as_rejected_and_not_retryable(node: Any,
             assert (caught.value.outcome, caught.value.retryable) == ("rejected", False)
 
 
-def test_a_read_in_a_transaction_has_no_unknown_outcome(node: Any) -> None:
+def test_read_only_transaction_is_reported_as_rejected_if_the_connection_breaks(node: Any) -> None:
     """A broken connection leaves no doubt about a read, although the request is a PUT."""
     node.fail(0)
     with Client() as client, pytest.raises(ClientError) as caught:
@@ -283,7 +285,7 @@ def test_put_sends_the_ttl_and_returns_the_deadline(node: Any, ttl: Any, sent: s
         assert client.get("k") == Entry("k", b"v", 0, node.index, node.index, 0, deadline)
 
 
-def test_a_ttl_is_never_ignored_silently(node: Any) -> None:
+def test_put_raises_if_its_ttl_cannot_be_applied(node: Any) -> None:
     """A server without TTLs writes the key and names no deadline. A transaction has no TTL."""
     with Client() as client:
         with pytest.raises(ClientError, match="can't have a TTL"):

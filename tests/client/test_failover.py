@@ -51,7 +51,9 @@ def test_write_is_retried_with_its_idempotency_key(node: Any, other: Any) -> Non
     assert second["X-Change-Reason"] == "Why"
 
 
-def test_idempotency_keys_rise_with_the_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idempotency_keys_are_unique_and_sort_by_creation_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Keys of the same millisecond still differ."""
     keys = []
     for milliseconds in (15, 15, *range(16, 40), 2**44):

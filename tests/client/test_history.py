@@ -113,7 +113,7 @@ def test_reading_an_old_revision_fails_on_a_server_without_history(
     assert "kvorum 1.1" in ran.err or "does not support" in ran.err
 
 
-def test_purge_names_the_members_that_are_down(node: Any, kvorum: Any) -> None:
+def test_purge_warns_about_unreachable_members(node: Any, kvorum: Any) -> None:
     """These members still have the values."""
     node.documents["/v1/history/k"] = {"Index": 5, "Count": 2}
     nodes = [{"name": "n1", "health": "healthy"}, {"name": "n2", "health": "down"}]
@@ -151,7 +151,7 @@ def _noon() -> Iterator[None]:
     ],
 )
 @pytest.mark.usefixtures("_noon")
-def test_times_are_parsed_as_local_without_a_zone(moment: Any, utc: str) -> None:
+def test_time_without_a_time_zone_is_parsed_as_local_time(moment: Any, utc: str) -> None:
     """A time without a zone is local."""
     assert moment_text(moment) == f"2026-{utc}:00.000Z"
 

@@ -166,7 +166,7 @@ def refused(**given: str) -> str:
         ("https://", "0"),
     ],
 )
-def test_scheme_or_variable_enables_tls(
+def test_https_scheme_or_the_ssl_environment_variable_enables_tls(
     world: World, serve: Serve, scheme: str, ssl_wanted: str
 ) -> None:
     """By the scheme or by CONSUL_HTTP_SSL: neither takes back what the other asks for."""
@@ -226,7 +226,9 @@ def test_invalid_server_certificate_gives_a_short_error(
         assert server.requests == []
 
 
-def test_the_name_of_the_server_can_be_given(world: World, serve: Serve) -> None:
+def test_server_certificate_is_checked_against_the_configured_tls_server_name(
+    world: World, serve: Serve
+) -> None:
     """CONSUL_TLS_SERVER_NAME is asked for and must be in the certificate; a port behind it is
     passed over, as by Consul.
     """

@@ -27,7 +27,7 @@ print(sum(isinstance(found, Cycle) for found in gc.get_objects()) < GROWTH + 1_0
 """
 
 
-def test_gc_skips_request_bursts_but_frees_cycles() -> None:
+def test_short_lived_objects_trigger_no_collection_but_cycles_are_still_freed() -> None:
     """Ten thousand containers that come and go cause no search, as with Python's own threshold;
     cycles never pile up beyond the limit.
     """

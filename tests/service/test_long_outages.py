@@ -80,7 +80,9 @@ def test_peer_is_reached_again_after_a_long_outage(
     asyncio.run(scenario())
 
 
-def test_a_worker_reaches_its_agent_again(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_reconnects_to_its_agent_after_a_long_outage(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The socket is missing meanwhile."""
     real, attempts, files = agent_client.connect, count(), open_files()
     monkeypatch.setattr(agent_client, "RECONNECT_SECONDS_MAX", 0)

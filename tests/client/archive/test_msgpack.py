@@ -111,7 +111,7 @@ def test_limits_apply_to_nested_values() -> None:
         taking.value()
 
 
-def test_a_decoder_frees_its_memory_at_once() -> None:
+def test_decoder_is_freed_without_the_garbage_collector() -> None:
     """Without the garbage collector, which runs rarely in a node."""
     gc.disable()
     try:

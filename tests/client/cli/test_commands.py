@@ -114,7 +114,7 @@ def test_status_shows_no_contact_for_a_silent_peer(node: Any, kvorum: Run) -> No
     assert kvorum("status").out.decode().split()[-3:] == ["probe", "-", "-"]
 
 
-def test_status_as_json_is_what_the_node_said(node: Any, kvorum: Run) -> None:
+def test_status_as_json_keeps_every_field_of_the_nodes_response(node: Any, kvorum: Run) -> None:
     """No field is lost or renamed."""
     node.status = STATUS
     verdict = {"state": "healthy", "summary": "All three nodes agree.", "detail": "n1 leads."}
@@ -197,7 +197,7 @@ def test_healthcheck_asks_the_local_node(
     assert kvorum("healthcheck", "--addr", "h:x").code == 2
 
 
-def test_version_names_the_product(kvorum: Run) -> None:
+def test_version_output_contains_the_product_name(kvorum: Run) -> None:
     """One line on standard output."""
     ran = kvorum("version")
     assert ran.code == 0

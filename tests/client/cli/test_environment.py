@@ -27,14 +27,14 @@ def test_keys_become_environment_variables() -> None:
 @pytest.mark.parametrize(
     "key", ["path", "ld/preload", "kvorum.http-addr", "a=b", "1st", "straße", "a\nb", "db_host"]
 )
-def test_invalid_variable_name_is_refused_without_its_value(key: str) -> None:
+def test_error_for_an_invalid_variable_name_does_not_show_the_value(key: str) -> None:
     """The error names the key, and not its value."""
     with pytest.raises(Invalid) as caught:
         Environment("", [], {}).build({"db/host": SECRET, key: SECRET})
     assert (caught.value.key, SECRET.decode() in str(caught.value)) == (key, False)
 
 
-def test_values_that_exec_cannot_pass_are_refused() -> None:
+def test_oversized_values_and_values_with_nul_bytes_are_refused() -> None:
     """The largest environment that is accepted can start a program."""
     rules, longest = Environment("", ["true"], {}), b"x" * (VARIABLE_BYTES_MAX - len("K000="))
     for value in (b"a\0b", longest + b"x"):

@@ -160,7 +160,9 @@ def test_a_program_is_named_after_its_script_and_not_its_interpreter() -> None:
 
 
 @pytest.mark.parametrize("options", [[], ["--pass-token"]])
-def test_credentials_are_inherited_only_on_request(node: TrialNode, options: list[str]) -> None:
+def test_exec_passes_credentials_to_the_program_only_on_request(
+    node: TrialNode, options: list[str]
+) -> None:
     """The fencing token of a surrounding ``kvorum lock`` always reaches the program."""
     names = "KVORUM_HTTP_TOKEN", "CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE", "KVORUM_HTTP_AUTH"
     before = ["env", "KVORUM_LOCK_TOKEN=7", *(f"{name}=hunter2" for name in names)]

@@ -245,7 +245,9 @@ def test_put_accepts_a_value_that_looks_like_an_option(node: Any, kvorum: Run, v
     }
 
 
-def test_literal_option_disables_at_sign_and_dash(node: Any, kvorum: Run) -> None:
+def test_put_with_the_literal_option_stores_a_dash_or_a_leading_at_sign_as_text(
+    node: Any, kvorum: Run
+) -> None:
     """--literal turns off the meaning of "@" and "-". The form KEY -- VALUE works, too."""
     kvorum("kv", "put", "a", "@daily", "--literal")
     kvorum("kv", "put", "b", "-", "--literal")

@@ -39,14 +39,16 @@ def _program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     sys.modules.pop("relay", None)
 
 
-def test_schema_from_reads_a_model_without_contacting_the_cluster(node: Any, kvorum: Run) -> None:
+def test_deriving_a_schema_from_a_model_does_not_contact_the_cluster(
+    node: Any, kvorum: Run
+) -> None:
     """Without --strict, a dataclass lets unknown keys pass."""
     ran = kvorum("schema", "from", "relay:App", "--print")
     assert (ran.code, node.requests) == (0, [])
     assert "additionalProperties" not in json.loads(ran.out)["$defs"]["App0"]
 
 
-def test_schema_from_explains_that_the_program_defines_the_model_too_late(kvorum: Run) -> None:
+def test_deriving_a_schema_gives_a_clear_error_if_the_model_is_not_yet_defined(kvorum: Run) -> None:
     """The error says why the model is missing."""
     assert "is not defined before" in kvorum("schema", "from", "relay:Late", "--print").err
 

@@ -171,7 +171,7 @@ def test_an_alias_bomb_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize(("first", "form"), [("{x: 1}", "{{<<: [{}]}}"), ("[]", "[{}]")])
-def test_an_alias_bomb_without_scalars_is_harmless(
+def test_yaml_alias_bomb_of_empty_lists_or_merges_does_not_expand_without_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first: str, form: str
 ) -> None:
     """Empty lists count as keys. Merging the same few keys again and again costs nothing."""
@@ -201,7 +201,7 @@ def test_expanded_size_of_a_file_is_limited(
         read(tmp_path, name, content.format("x" * 1_000, repeated))
 
 
-def test_duplicate_among_many_names_is_found_quickly(tmp_path: Path) -> None:
+def test_duplicate_key_in_a_huge_json_object_is_detected(tmp_path: Path) -> None:
     """The names of an object are counted once, not once for each of them."""
     names = ",".join(f'"{number}":1' for number in range(200_000))
     with pytest.raises(ImportInvalid, match="'z' appears twice in one object"):
@@ -264,7 +264,7 @@ def test_env_values_support_quotes_and_escapes(tmp_path: Path, written: str, val
     assert read(tmp_path, ".env", f"A{written}\nZ=1") == {"A": value.encode(), "Z": b"1"}
 
 
-def test_directory_import_follows_inner_links_and_reports_skips(tmp_path: Path) -> None:
+def test_directory_import_follows_internal_symlinks_and_lists_skipped_files(tmp_path: Path) -> None:
     """Links inside the directory become keys. Every entry that is left out is named."""
     root = tmp_path / "root"
     for name in ("..d/level", "..d/sub/deep", ".git/config", ".hidden", "../secret"):

@@ -34,7 +34,7 @@ class App(BaseSettings, env_prefix="shop_", env_nested_delimiter="__"):
     labels: dict[str, Any] = Field(default_factory=dict)
 
 
-def test_one_key_leaves_the_rest_of_a_default() -> None:
+def test_setting_one_nested_field_keeps_the_defaults_of_the_other_fields() -> None:
     """This holds at every level, in unions, and for factories."""
     default = Pool(5, True, Pool(1, True))
     for model in (
@@ -44,14 +44,16 @@ def test_one_key_leaves_the_rest_of_a_default() -> None:
         assert Model(model).parse({"v/spare/size": b"2"}).v == Pool(5, True, Pool(2, True))
 
 
-def test_a_variable_wins_over_a_default(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_environment_variable_overrides_a_nested_default_value(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The parts of the default don't count as keys."""
     assert Model(App).parse({"db/port": b"1"}).db.password == SecretStr("default")
     monkeypatch.setenv("SHOP_DB__PASS", "variable")
     assert Model(App).parse({"db/port": b"1"}).db.password == SecretStr("variable")
 
 
-def test_keys_of_an_env_file_match_like_variables() -> None:
+def test_keys_spelled_like_environment_variables_are_matched_to_fields() -> None:
     """The names within a map keep their case."""
     keys = {"DEBUG": b"false", "SHOP_DB__PORT": b"1", "LABELS/Team": b"a", "TYPO": b""}
     found = Model(App).parse(keys)

@@ -76,7 +76,7 @@ def test_a_pending_cache_write_is_postponed_only_if_the_settings_change(
     assert copy.load() == [snapshot(5)]
 
 
-def test_a_bad_file_is_ignored(tmp_path: Path) -> None:
+def test_damaged_or_world_writable_cache_file_is_ignored(tmp_path: Path) -> None:
     """A file that is damaged, or that everybody can write, counts as missing and is replaced."""
     copy = copy_in(tmp_path)
     for damage in (lambda: copy.path.write_text("[1"), lambda: copy.path.chmod(0o666)):

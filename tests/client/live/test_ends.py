@@ -118,7 +118,7 @@ def test_a_forked_child_reports_its_exit_separately_from_its_parent(
     assert (ends(node), ends(node, worker=True) - {"goodbye"}) == ({"goodbye"}, {"exit code 1"})
 
 
-def test_worker_detection_survives_a_garbage_collection_during_the_call() -> None:
+def test_web_worker_detection_does_not_hang_or_crash_during_a_garbage_collection() -> None:
     """Each round moves the collection by one object, so that one falls into the critical call."""
     code = """
 import gc, threading

@@ -182,12 +182,14 @@ def test_dataclass_and_pydantic_parse_values_alike(hint: Any, given: Any, expect
 
 
 @pytest.mark.parametrize(("hint", "given", "reason"), INVALID, ids=lambda one: repr(one)[:30])
-def test_invalid_value_error_names_key_and_rule_only(hint: Any, given: Any, reason: str) -> None:
+def test_error_for_an_invalid_value_shows_the_key_and_rule_but_not_the_value(
+    hint: Any, given: Any, reason: str
+) -> None:
     """Both kinds of models name the same key and rule, and never the value."""
     assert [refusal(model, as_keys(given)) for model in models(hint)] == [reason, reason]
 
 
-def test_unknown_keys_are_named_but_not_rejected() -> None:
+def test_unknown_keys_are_reported_but_do_not_fail_parsing() -> None:
     """A typo leaves the default in force. A name within a JSON value is not shown."""
     keys = as_keys({"x/0/host": "a", "x/0/prot": "1", "x/1": '{"host": "b", "c": 1}', "y/z": ""})
     for model in models(list[Db]):
@@ -370,7 +372,7 @@ def test_an_error_in_a_nested_model_names_the_full_path_of_the_field(
     assert refusal(Model(CheckedRetry), {key: value}) == "attempts is wrong"
 
 
-def test_an_unknown_key_gets_a_hint() -> None:
+def test_similar_field_name_is_suggested_for_a_misspelled_key() -> None:
     """Only a key that resembles a field does."""
     for model in models(Db):
         assert (model.hint("x.host"), model.hint("colour")) == (" (did you mean x/host?)", "")

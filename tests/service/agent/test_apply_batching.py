@@ -120,7 +120,7 @@ def gather(node: Node, batching: ApplyBatching, applied: list[Entry]) -> Backlog
 
 
 @pytest.mark.parametrize("message", [Subscribe(1, on=True), Interest(b"a/b", b"a/c", on=True)])
-def test_a_new_blocking_query_applies_the_batched_entries(
+def test_batched_entries_are_applied_as_soon_as_a_blocking_query_arrives(
     streaming: ApplyBatching, message: Any
 ) -> None:
     """A ``?stale`` blocking query has no barrier that would apply them."""

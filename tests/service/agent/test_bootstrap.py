@@ -140,7 +140,7 @@ def test_wiped_member_neither_rejoins_nor_forms_a_new_cluster(
     )
 
 
-def test_node_missing_from_the_formed_cluster_is_no_member() -> None:
+def test_node_learns_that_it_is_not_a_member_if_the_cluster_formed_without_it() -> None:
     """A node that the cluster was formed without, and one that meets only a node that was added
     later, stand outside.
     """

@@ -57,7 +57,7 @@ def test_cluster_without_tls_needs_no_certificates(tmp_path: Path) -> None:
     assert Certificates(settings(tmp_path, peer_tls="off")).security is None
 
 
-def test_peers_need_certificates() -> None:
+def test_node_with_peers_requires_a_certificate_unless_peer_tls_is_off() -> None:
     """The error contains the command that creates a certificate."""
     members = "n1=http://a:1,n2=http://b:1"
     with pytest.raises(SettingsInvalid, match="kvorum tls node n1"):

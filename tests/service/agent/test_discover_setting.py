@@ -89,7 +89,7 @@ def test_first_node_forms_no_second_cluster_after_losing_its_disk() -> None:
     run(scenario)
 
 
-def test_all_nodes_return_with_new_addresses() -> None:
+def test_cluster_recovers_after_all_nodes_restart_with_new_addresses() -> None:
     """The members find each other when the cache has expired, and an empty one replaces itself."""
 
     async def scenario(cluster: AgentCluster) -> None:

@@ -118,7 +118,7 @@ def test_members_find_each_other_after_all_addresses_change(world: World, seed: 
     assert world.used["c"] == {"a": "new-a:1", "b": "new-b:1"}
 
 
-def test_old_addresses_do_not_delay_the_search(world: World) -> None:
+def test_hanging_requests_to_old_addresses_do_not_delay_peer_discovery(world: World) -> None:
     """While requests to old addresses hang, a node tries its seeds, and the recipient replies."""
     world.hanging = set(world.at)
     world.at.clear()

@@ -379,7 +379,7 @@ def test_invalid_command_gets_no_predicted_result(entry: Entry) -> None:
     page.close()
 
 
-def test_nothing_is_predicted_while_a_restore_is_pending(tmp_path: Path) -> None:
+def test_write_results_are_not_predicted_while_a_restore_is_pending(tmp_path: Path) -> None:
     """A write is not predicted before an earlier restore is applied, even if another leader has
     committed the restore. Afterwards, the prediction has the data index.
     """
@@ -415,7 +415,9 @@ def test_put_refused_by_a_schema_is_not_predicted_to_succeed(log: list[Command],
         leader.close()
 
 
-def test_puts_outside_a_schemas_prefix_are_predicted(tmp_path: Path) -> None:
+def test_result_of_a_put_is_predicted_only_if_no_schema_can_apply_to_its_key(
+    tmp_path: Path,
+) -> None:
     """Once the schema is applied, puts outside its prefix are predicted again."""
     leader, inside, outside = Leader(tmp_path), KvPut(b"a/b", b"1"), KvPut(b"ab", b"1")
     leader.commit([commands.RaiseLevel(FEATURE_LEVEL)])

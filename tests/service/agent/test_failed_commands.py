@@ -99,7 +99,7 @@ def test_leader_compares_all_states_after_a_failed_command(
     }
 
 
-def test_follower_compares_states_only_once_it_leads() -> None:
+def test_follower_defers_the_state_comparison_until_it_becomes_leader() -> None:
     """It looks at its own file only; a new leader does what the one before it may not have done."""
 
     async def changes(node: Node) -> None:

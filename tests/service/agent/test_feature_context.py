@@ -130,13 +130,15 @@ def test_a_task_wakes_when_its_table_changes(leader: Leader) -> None:
     leader.run(scenario, tables=[acl_rows.SWITCH])
 
 
-def test_a_task_can_ask_for_an_earlier_next_step(leader: Leader) -> None:
+def test_background_task_can_ask_to_run_again_sooner(leader: Leader) -> None:
     """It returns the time until its next deadline, which may have passed already."""
     leader.outcomes = [0.001, 0, -5]
     leader.run(lambda: leader.has_made(4))
 
 
-def test_a_failed_step_is_repeated(leader: Leader, caplog: pytest.LogCaptureFixture) -> None:
+def test_background_task_is_retried_after_an_error(
+    leader: Leader, caplog: pytest.LogCaptureFixture
+) -> None:
     """A lasting problem is logged once, and an unexpected error with its traceback."""
     caplog.set_level("INFO", leader_loop.__name__)
     leader.outcomes = [NotLeader(), NotLeader(), KeyError("a bug")]

@@ -129,7 +129,7 @@ def test_failed_fsync_is_never_treated_as_a_full_disk(
     machine.store.close()
 
 
-def test_blocking_queries_are_rechecked_after_reopening(
+def test_blocking_queries_are_rechecked_after_the_store_is_reopened(
     tmp_path: Path, machine: ObservedMachine
 ) -> None:
     """What was applied just before the disk was full may never have been published: everything

@@ -62,7 +62,7 @@ def test_directory_of_another_node_is_refused(log: SqliteLog) -> None:
     assert load_identity(log, "n1") == fresh
 
 
-def test_a_newer_format_is_refused(log: SqliteLog) -> None:
+def test_data_directory_with_a_newer_format_is_refused(log: SqliteLog) -> None:
     """A directory of a newer version is refused with both formats; older fields alone are not
     looked at.
     """

@@ -121,7 +121,7 @@ def test_transfer_without_a_name_picks_the_best_ranked_voter() -> None:
 
 @pytest.mark.parametrize("at_the_leader", [False, True])
 @pytest.mark.parametrize("operation", [ask.Remove, ask.Demote])
-def test_a_leader_that_loses_its_vote_hands_over_first(
+def test_leader_transfers_leadership_before_it_stops_being_a_voter(
     operation: Callable[[str], ask.Operation], at_the_leader: bool
 ) -> None:
     """Its successor makes the change, so nobody waits for an election; whoever asked gets one
@@ -151,7 +151,7 @@ def test_a_leader_that_loses_its_vote_hands_over_first(
 
 
 @pytest.mark.parametrize("at_the_leader", [False, True])
-def test_a_leader_that_is_replaced_hands_over_first(at_the_leader: bool) -> None:
+def test_leader_transfers_leadership_before_it_is_replaced(at_the_leader: bool) -> None:
     """Its successor adds the new member and leads on when that one has taken its place: one change
     of the term, and no election.
     """
@@ -178,7 +178,7 @@ def test_a_leader_that_is_replaced_hands_over_first(at_the_leader: bool) -> None
     run(scenario)
 
 
-def test_refused_replacement_keeps_the_leader() -> None:
+def test_leader_keeps_leading_if_a_request_to_replace_it_is_refused() -> None:
     """A name that another member has is no reason to hand over: the leader leads on in its term."""
 
     async def scenario(cluster: MembershipCluster) -> None:

@@ -134,14 +134,14 @@ def test_feature_level_rises_once_all_members_support_it(leader: Leader) -> None
     assert leader.commands == [encode(RaiseLevel(FEATURE_LEVEL))]
 
 
-def test_level_of_another_server_at_a_members_address_is_ignored(leader: Leader) -> None:
+def test_feature_level_is_ignored_if_reported_by_a_server_with_the_wrong_id(leader: Leader) -> None:
     """Only the incarnation that the configuration names can tell what that member knows."""
     leader.members[1] = Member("old", "n2", "n2")
     assert leader.poll() == FIRST
     assert leader.levels.held_by == ["n2 does not answer: n2 is i2"]
 
 
-def test_level_does_not_rise_before_a_new_member_is_asked(leader: Leader) -> None:
+def test_feature_level_does_not_rise_until_a_new_member_confirms_support(leader: Leader) -> None:
     """The level does not rise on answers to an earlier configuration."""
     leader.joins = [Member("i5", "n5", "n5")]
     assert leader.poll() == FIRST
@@ -151,7 +151,9 @@ def test_level_does_not_rise_before_a_new_member_is_asked(leader: Leader) -> Non
     assert leader.poll() == FEATURE_LEVEL
 
 
-def test_joining_server_must_support_the_pending_level(leader: Leader) -> None:
+def test_joining_server_must_support_a_feature_level_as_soon_as_it_is_proposed(
+    leader: Leader,
+) -> None:
     """From the moment at which the new level is on its way, a server must know it; in another term
     only the state counts.
     """
@@ -167,7 +169,7 @@ def test_joining_server_must_support_the_pending_level(leader: Leader) -> None:
     assert leader.levels.required() == FIRST
 
 
-def test_a_command_of_a_later_level_never_enters_the_log(tmp_path: Path) -> None:
+def test_command_above_the_clusters_feature_level_never_enters_the_log(tmp_path: Path) -> None:
     """A leader refuses a command that its cluster does not know, also one that a follower passes
     on, and a node's own parts can't even send one; the other commands of the cluster go on.
     """

@@ -108,7 +108,7 @@ def test_key_cannot_be_locked_until_its_delay_ends(leader: Leader, delay_ns: int
     assert decode_result(leader.apply(*ends, lock(b"k"))[1]).ok
 
 
-def test_every_locking_command_clears_an_elapsed_delay(leader: Leader) -> None:
+def test_every_command_that_locks_a_key_clears_its_expired_lock_delay(leader: Leader) -> None:
     """Also inside a transaction, under a condition, with an idempotency key and with a permission;
     each key once.
     """

@@ -83,7 +83,9 @@ def test_new_member_replaces_the_existing_members_with_its_name() -> None:
         ("z", "no member has the name or id 'z'"),
     ],
 )
-def test_taken_name_or_unknown_predecessor_is_refused(replaces: str, text: str) -> None:
+def test_adding_a_member_fails_if_its_name_is_taken_or_it_replaces_an_unknown_one(
+    replaces: str, text: str
+) -> None:
     """A name that another member keeps, and a predecessor that nobody knows."""
     with pytest.raises(Refused, match=text):
         addition(Configuration(voters=(A, B)), NEW, wanted(replaces=replaces))
@@ -298,7 +300,7 @@ def test_joining_server_retries_until_it_is_a_member() -> None:
     run(scenario)
 
 
-def test_server_that_cannot_join_by_itself_waits() -> None:
+def test_server_that_must_be_added_manually_waits_and_says_why() -> None:
     """One that waits to be added by hand, and one that comes back to a cluster without its name,
     add nothing and say what they wait for.
     """

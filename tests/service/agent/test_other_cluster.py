@@ -31,7 +31,7 @@ def test_a_node_that_formed_a_second_cluster_says_what_to_do() -> None:
     run(scenario)
 
 
-def test_single_node_stops_but_others_only_warn_if_a_second_cluster_lists_them() -> None:
+def test_node_claimed_by_another_cluster_stops_serving_if_alone_and_warns_otherwise() -> None:
     """Other nodes warn. The problem ends when the other cluster has stopped."""
     now = [0.0]
     alone = OtherCluster("a", "ours", lambda: True, lambda: now[0])

@@ -19,7 +19,9 @@ def sizes(node: Node) -> list[int]:
 
 
 @pytest.mark.parametrize("patience", [60.0, -1.0])
-def test_long_commands_wait_for_earlier_ones(patience: float) -> None:
+def test_large_command_waits_while_too_many_bytes_of_earlier_commands_are_pending(
+    patience: float,
+) -> None:
     """A short command passes. A long one follows after a result, or is rejected if it is late."""
 
     async def scenario(node: Node) -> None:

@@ -60,7 +60,9 @@ def test_raft_events_are_logged_as_sentences(observation: Observation, sentence:
         (OlderCopyNoticed("n2", 2, 52), "ended at entry 2, but n2 remembers entry 52"),
     ],
 )
-def test_a_raft_problem_stays_a_warning_for_ten_minutes(trouble: Observation, words: str) -> None:
+def test_warning_about_a_raft_problem_is_shown_for_ten_minutes(
+    trouble: Observation, words: str
+) -> None:
     """``/readyz`` and ``kvorum status`` name the problem, although another node leads by then."""
     now = [60.0]
     events = RaftEventLog(lambda: now[0])

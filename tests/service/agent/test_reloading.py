@@ -214,7 +214,7 @@ def test_a_stopping_node_reloads_nothing(tmp_path: Path) -> None:
     run(tmp_path / "k.toml", scenario)
 
 
-def test_server_created_before_a_reload_gets_the_new_settings(
+def test_raft_server_attached_after_a_reload_gets_the_reloaded_settings(
     tmp_path: Path,
 ) -> None:
     """A node starts anew within its agent (its disk was full) after a reload: what it was made with

@@ -89,7 +89,7 @@ def names(directory: Path) -> set[str]:
     return {path.name for path in directory.iterdir() if not path.name.startswith("damaged")}
 
 
-def test_the_whole_directory_is_set_aside(directory: Path) -> None:
+def test_repair_of_a_damaged_log_moves_the_nodes_data_to_a_subdirectory(directory: Path) -> None:
     """With a leader's answer everything of the node moves, durably, and a new node can begin; what
     is not the node's stays.
     """

@@ -126,7 +126,9 @@ def test_node_dropped_by_a_resize_cannot_rejoin_after_an_explicit_removal() -> N
     run(scenario)
 
 
-def test_resize_can_be_prepared_withdrawn_or_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_prepared_cluster_resize_can_be_cancelled_and_never_undoes_an_explicit_removal(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A removal by ``member remove`` stays final, even after an interrupted ``member keep``."""
     monkeypatch.setattr(changes, "CONTACT_SECONDS", 0.1)
 

@@ -274,7 +274,9 @@ def test_only_the_leader_proposes_an_expiry(node: Node, monkeypatch: pytest.Monk
     run(node, server, monkeypatch, steps())
 
 
-def test_a_refused_proposal_is_made_again(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refused_session_expiry_is_proposed_again_after_a_pause(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A batch that was refused is proposed again after a pause, not in every round."""
     server = Server(node)
     server.leads = server.refusing = True

@@ -100,7 +100,9 @@ def test_state_check_commands_do_not_change_other_results_of_their_batch(node: N
     assert node.digest(4).keys == 1
 
 
-def test_digest_lookup_tells_unreached_indexes_from_unchecked_ones(node: Node) -> None:
+def test_digest_lookup_says_whether_an_index_is_not_yet_applied_or_has_no_digest(
+    node: Node,
+) -> None:
     """An index not reached is behind, one passed without a check is missed; only the latest digests
     are kept.
     """
@@ -156,7 +158,7 @@ def test_slow_digest_does_not_block_applying(node: Node) -> None:
     assert late.closed.is_set()
 
 
-def test_unreadable_state_fails_only_the_check() -> None:
+def test_unreadable_state_gives_a_failed_digest_instead_of_an_exception() -> None:
     """A state that can't be opened for a digest stops nothing: the check says why."""
 
     def broken() -> Held:

@@ -51,7 +51,7 @@ def run(server: Server, looks: int) -> None:
     asyncio.run(asyncio.wait_for(main(), 60))
 
 
-def test_deletions_are_kept_for_fifteen_intervals() -> None:
+def test_tombstones_are_kept_for_fifteen_cleanup_intervals() -> None:
     """Nothing is forgotten before its time; then, with every interval, what was deleted before the
     oldest note.
     """

@@ -127,7 +127,7 @@ def test_removed_name_can_be_admitted_with_a_new_key(monkeypatch: pytest.MonkeyP
     run(scenario)
 
 
-def test_replaced_members_tls_key_is_revoked_and_learners_refuse_unknown_peers() -> None:
+def test_learner_refuses_messages_from_replaced_members_and_unknown_peers() -> None:
     """A learner has no reason to accept a node that no member knows. If autopilot removes the
     learner, its key stays valid.
     """
@@ -201,7 +201,9 @@ def test_new_node_distrusts_the_machine_that_it_replaces() -> None:
     run(scenario)
 
 
-def test_a_node_knows_revoked_keys_without_its_log(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_revoked_tls_keys_stay_revoked_on_a_node_without_its_raft_log(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A removed member can't allow a repair. A removed node also refuses strangers."""
     monkeypatch.setattr(repair, "PAUSE_SECONDS", 0.05)
     responses: list[str] = []
@@ -235,7 +237,7 @@ def test_a_node_knows_revoked_keys_without_its_log(monkeypatch: pytest.MonkeyPat
     run(scenario)
 
 
-def test_a_node_knows_revoked_keys_while_it_rebuilds_its_state(
+def test_revoked_tls_keys_stay_revoked_while_a_node_rebuilds_its_state(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The node has applied no entry yet, and still accepts the present members."""

@@ -48,7 +48,7 @@ def test_failed_command_does_not_affect_others_in_its_frame() -> None:
     ],
 )
 @pytest.mark.parametrize("at_once", [True, False])
-def test_failures_say_whether_they_had_an_effect(
+def test_worker_is_told_whether_a_failed_write_was_rejected_or_has_an_unknown_outcome(
     error: RaftError, kind: str, at_once: bool
 ) -> None:
     """Whether refused at once or later: the worker learns the kind of failure, which decides
@@ -66,7 +66,7 @@ def test_failures_say_whether_they_had_an_effect(
     run(scenario)
 
 
-def test_barrier_returns_the_read_index_and_generation() -> None:
+def test_read_barrier_returns_the_read_index_and_the_state_file_generation() -> None:
     """A barrier is answered with the index to read at and the generation of the state file, or with
     the lack of a leader.
     """
@@ -87,7 +87,7 @@ def test_barrier_returns_the_read_index_and_generation() -> None:
     run(scenario)
 
 
-def test_cached_reads_rely_only_on_barriers_begun_after_the_last_write() -> None:
+def test_read_barrier_begun_before_a_write_is_not_used_for_cached_reads() -> None:
     """An earlier barrier may lack the write, so a cached read must not rely on it."""
 
     async def scenario(node: Node) -> None:
@@ -375,7 +375,7 @@ def test_worker_gets_the_new_settings_before_the_reload_response(problems: tuple
     run(scenario)
 
 
-def test_status_is_answered_and_unexpected_frames_are_not() -> None:
+def test_agent_answers_a_status_request_and_ignores_a_repeated_handshake() -> None:
     """A question for the status is answered with the report, before the cluster is formed, too; a
     second hello is passed over.
     """
@@ -388,7 +388,7 @@ def test_status_is_answered_and_unexpected_frames_are_not() -> None:
     run(scenario)
 
 
-def test_requests_of_all_workers_reach_a_monitor() -> None:
+def test_log_monitor_at_debug_level_receives_the_request_logs_of_all_workers() -> None:
     """While one worker follows the log at the level debug, the other workers report requests."""
 
     async def scenario(node: Node) -> None:

@@ -64,7 +64,9 @@ def test_a_client_can_not_use_its_certificate_as_a_node(
     assert shake_hands(node, client) == ()
 
 
-def test_authority_is_stored_with_a_private_key_file(authority: Authority, tmp_path: Path) -> None:
+def test_key_file_of_the_authority_is_owner_only_and_never_overwritten(
+    authority: Authority, tmp_path: Path
+) -> None:
     """Another process signs with the same key. Only the owner can read the key."""
     assert Authority.load(tmp_path).trusted == authority.trusted
     assert (tmp_path / KEY).stat().st_mode & 0o777 == 0o600
@@ -120,7 +122,9 @@ def test_renewed_certificate_keeps_its_host_names(authority: Authority, tmp_path
     }
 
 
-def test_the_authority_is_replaced_in_steps(authority: Authority, tmp_path: Path) -> None:
+def test_nodes_trust_each_other_at_every_step_of_replacing_the_authority(
+    authority: Authority, tmp_path: Path
+) -> None:
     """At every moment, a node with new files and a node with old files trust each other."""
 
     def contexts(name: str) -> Contexts:
@@ -171,7 +175,9 @@ def test_node_certificates_are_valid_for_ninety_days(authority: Authority) -> No
 
 
 @pytest.mark.parametrize("content", [b"", b"nonsense"])
-def test_a_damaged_authority_is_named(tmp_path: Path, content: bytes) -> None:
+def test_error_for_a_damaged_authority_key_names_the_directory(
+    tmp_path: Path, content: bytes
+) -> None:
     """The error names the directory."""
     Authority.create(tmp_path)
     (tmp_path / KEY).write_bytes(content)

@@ -110,7 +110,7 @@ def test_unusable_certificate_is_reported_and_replaced(
 
 
 @pytest.mark.parametrize(("spoil", "reason"), NEVER_WORKS)
-def test_a_node_does_not_start_with_a_useless_certificate(
+def test_node_refuses_to_start_with_an_invalid_certificate(
     place: Path, spoil: Spoil, reason: str
 ) -> None:
     """The error names the setting, the file and the cause."""
@@ -141,7 +141,9 @@ def test_node_with_an_expired_certificate_starts_and_waits(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("spoil", "reason"), NEVER_WORKS + WRONG_TIME)
-def test_a_bad_file_never_replaces_a_good_one(place: Path, spoil: Spoil, reason: str) -> None:
+def test_node_keeps_its_loaded_certificate_if_the_file_becomes_invalid(
+    place: Path, spoil: Spoil, reason: str
+) -> None:
     """This holds for connections between nodes and for HTTPS. The warning ends with the repair."""
     good = copytree(place, place.parent / "good")
     agent, worker = Certificates(settings(place)), Certificate(https_files(settings(place)))

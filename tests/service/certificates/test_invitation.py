@@ -40,7 +40,7 @@ def test_damaged_invitation_error_says_what_to_do(text: str) -> None:
         read(text)
 
 
-def test_ticket_is_valid_for_one_name_cluster_and_hour(
+def test_invitation_is_refused_for_another_node_or_cluster_and_after_an_hour(
     authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A ticket is for one name, one cluster and one hour."""

@@ -18,7 +18,7 @@ ON_A_TERMINAL = "import os, pty, sys; sys.exit(os.waitstatus_to_exitcode(pty.spa
 
 
 @pytest.mark.parametrize("arguments", [("--nodes", "0"), ("--port", "80"), ("--nodes", "x")])
-def test_dev_refuses_numbers_out_of_range(
+def test_dev_command_refuses_out_of_range_numeric_options(
     kvorum: Run, tmp_path: Path, arguments: tuple[str, str]
 ) -> None:
     """The value is named and no directory is made."""
@@ -28,7 +28,9 @@ def test_dev_refuses_numbers_out_of_range(
     assert not (tmp_path / "cluster").exists()
 
 
-def test_dev_ignores_variables_for_another_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dev_readiness_check_ignores_client_environment_variables(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The command asks its own nodes whether they are ready: what the environment says about
     another cluster does not count.
     """

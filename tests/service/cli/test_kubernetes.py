@@ -179,7 +179,7 @@ def test_prepare_command_checks_pod_readiness_before_changing_the_cluster(  # no
 
 
 @pytest.mark.usefixtures("objects")
-def test_a_misspelled_setting_fails_the_job(kvorum: Callable[..., Any]) -> None:
+def test_prepare_command_fails_on_a_misspelled_setting(kvorum: Callable[..., Any]) -> None:
     """Otherwise it would stop a node."""
     prepare = "kubernetes", "prepare", "kv", "--replicas=3", "--setting=workers"
     assert kvorum(*prepare, "--setting=redis_url_file").code == 0

@@ -39,7 +39,7 @@ def test_an_expired_certificate_is_shown(kvorum: Kvorum, tmp_path: Path) -> None
     assert "EXPIRED" in kvorum("tls", "show", "--dir", str(tmp_path)).out
 
 
-def test_replacing_the_authority_names_who_still_needs_the_old(
+def test_finishing_an_authority_replacement_lists_holders_of_old_certificates(
     kvorum: Kvorum, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The last step names the nodes and clients that still depend on the old authority."""
@@ -74,7 +74,7 @@ def test_invalid_commands_change_nothing(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_keep_command_creates_and_renews_certificates(
+def test_tls_keep_subcommand_creates_and_renews_certificates(
     kvorum: Kvorum, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It creates the authority, too. Each pass renews the certificates that need it."""

@@ -345,7 +345,9 @@ NESTED = (
         ("read", "b", False),
     ],
 )
-def test_exact_beats_prefix_and_longer_beats_shorter(level: str, name: str, allowed: bool) -> None:
+def test_most_specific_matching_rule_decides_access_to_a_key(
+    level: str, name: str, allowed: bool
+) -> None:
     """The most specific rule about a name decides, and only where there is none the default
     policy.
     """
@@ -409,7 +411,7 @@ def test_rule_syntax_error_gives_its_line_and_column() -> None:
         parse(text)
 
 
-def test_the_acl_is_never_open_by_default() -> None:
+def test_default_allow_policy_does_not_grant_access_to_acl_management() -> None:
     """Whatever the default policy, tokens and snapshots need a rule."""
     nobody = Authorizer([], default_allows=True)
     assert nobody.may("write", "key", "k")

@@ -32,7 +32,7 @@ def test_decoding_a_too_new_entry_fails_with_the_required_feature_level() -> Non
             decode(stamp(data, 1))
 
 
-def test_command_level_includes_its_fields_and_inner_command(
+def test_command_needs_the_highest_feature_level_of_its_fields_and_nested_commands(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A command that a later one wraps, and a later field, raise the level of the entry; a later
@@ -59,7 +59,7 @@ def test_wrapping_a_command_does_not_change_its_feature_level() -> None:
         assert encode(wrapped)[0] == levels.needed(wrapped) == level
 
 
-def test_an_entry_can_not_claim_a_lower_level_than_it_needs(
+def test_entry_marked_with_too_low_a_feature_level_is_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A later command behind the byte of an earlier level is invalid, as it is at an older node."""

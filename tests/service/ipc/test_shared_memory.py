@@ -31,7 +31,7 @@ def commit(page: LeasePage, *notes: tuple[int, bytes | None]) -> None:
     page.publish(FAR, notes[-1][0])
 
 
-def test_lease_expires_without_the_agent(page: LeasePage) -> None:
+def test_lease_expires_at_its_deadline_without_any_action_by_the_agent(page: LeasePage) -> None:
     """The agent need not be there any more to end it."""
     view = LeaseView(page.path)
     page.publish(time.clock_gettime_ns(time.CLOCK_BOOTTIME) - 1, 7)
@@ -74,7 +74,9 @@ def test_reader_gets_no_lease_if_the_page_changes_during_the_read(page: LeasePag
     assert view.index() == 8
 
 
-def test_fences_separate_the_sequence_number_from_the_other_words(page: LeasePage) -> None:
+def test_memory_fences_separate_sequence_number_accesses_from_data_accesses(
+    page: LeasePage,
+) -> None:
     """A processor may reorder the accesses between two fences, so word 0 must be alone there."""
     groups: list[set[int]] = [set()]
 
@@ -95,7 +97,9 @@ def test_fences_separate_the_sequence_number_from_the_other_words(page: LeasePag
     assert groups == [{0}, {1, 2, 3, 4}, {0}, {1, 2}, {0}, {1, 3, A}, {0}]
 
 
-def test_a_fence_on_arm_releases_and_then_acquires(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_memory_fence_on_arm_cpus_releases_a_semaphore_and_then_acquires_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Only this order keeps accesses on their side of the fence."""
     libc = mock.Mock(wraps=fence._libc)
     monkeypatch.setattr(fence, "_libc", libc)
@@ -118,7 +122,7 @@ def test_read_of_a_key_waits_only_for_the_last_write_of_that_key(page: LeasePage
     assert view.index(A) is None
 
 
-def test_all_reads_wait_for_a_log_entry_that_names_no_key(page: LeasePage) -> None:
+def test_log_entry_without_a_specific_key_makes_reads_of_all_keys_wait(page: LeasePage) -> None:
     """An entry without a key is required of every reader, and stays so; what was written to a key
     after it counts for that one alone.
     """
@@ -157,7 +161,7 @@ def test_all_reads_wait_for_committed_entries_whose_keys_are_unknown(page: Lease
     assert (view.index(), view.index(A), view.index(B), view.index(C)) == (4, 3, 2, 4)
 
 
-def test_required_index_is_never_too_low_during_an_update(page: LeasePage) -> None:
+def test_index_that_reads_wait_for_never_decreases_during_an_update(page: LeasePage) -> None:
     """Between a note and what is told next a reader may be asked for more than it needs, and never
     for less than was told before.
     """
@@ -193,7 +197,7 @@ def test_key_slots_are_unreadable_during_an_update(page: LeasePage, place: int |
     assert view.index(place) == 1
 
 
-def test_a_closed_page_tells_of_no_lease() -> None:
+def test_closing_the_shared_memory_ends_the_lease_for_its_readers() -> None:
     """Whoever has it open sees that it ended; nobody new finds it."""
     page = LeasePage()
     page.publish(FAR, 7)

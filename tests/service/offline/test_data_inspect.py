@@ -111,7 +111,7 @@ def test_invalid_range_exits_with_2(
         ("state-1.db", "DELETE FROM meta", ("state-1.db", 0)),
     ],
 )
-def test_damage_is_named_and_exits_with_1(
+def test_inspect_reports_damage_and_exits_with_1(
     directory: Path,
     capsys: pytest.CaptureFixture[str],
     file: str,
@@ -155,7 +155,7 @@ def test_damaged_snapshot_is_reported(directory: Path, capsys: pytest.CaptureFix
     assert (code, found["damages"][0]["index"]) == (1, 2)
 
 
-def test_interrupted_installation_is_no_damage(
+def test_interrupted_snapshot_installation_is_not_reported_as_damage(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A snapshot that is to be installed by the next start is a note: nothing is lost."""

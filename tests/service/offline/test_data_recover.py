@@ -177,7 +177,7 @@ def test_recovery_is_refused_while_a_quorum_answers(
 @pytest.mark.parametrize(
     "cluster", [None, cluster_of(cluster_id="c2")], ids=["empty", "another cluster"]
 )
-def test_empty_or_foreign_nodes_do_not_count_as_a_quorum(
+def test_empty_nodes_and_nodes_of_another_cluster_do_not_block_recovery(
     tmp_path: Path, cluster: Cluster | None
 ) -> None:
     """Who answers at a member's address, but is empty or of another cluster, is no part of a
@@ -190,7 +190,7 @@ def test_empty_or_foreign_nodes_do_not_count_as_a_quorum(
         assert recover(path, "--yes") == 0
 
 
-def test_two_of_five_nodes_are_no_quorum(
+def test_recovery_is_allowed_if_only_two_of_five_nodes_are_left(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Of five, one that answers and this one are no quorum; of a joint change both halves count."""
@@ -285,7 +285,7 @@ def test_recovery_handles_added_and_removed_nodes(
     assert unchanged(before, removed)
 
 
-def test_comparison_picks_the_directory_that_loses_less(
+def test_recovery_recommends_the_data_directory_with_the_more_complete_log(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The directory that loses less is named and the other refused; of two clusters or twice one
@@ -305,7 +305,9 @@ def test_comparison_picks_the_directory_that_loses_less(
     assert "No acknowledged write: a quorum" in capsys.readouterr().err
 
 
-def test_comparison_does_not_rely_on_the_last_term_alone(tmp_path: Path) -> None:
+def test_recovery_prefers_a_log_with_all_committed_entries_to_one_with_a_later_term(
+    tmp_path: Path,
+) -> None:
     """Figure 8 of the paper: the log with the later last term lacks an entry that the other one
     knows to be committed, so the other one is best.
     """

@@ -122,7 +122,9 @@ def test_missing_or_applied_entry_cannot_be_skipped(
     assert contents(directory) == before if code == 2 else unchanged(before, directory)
 
 
-def test_stuck_single_node_can_be_recovered(tmp_path: Path) -> None:
+def test_single_node_cluster_is_recovered_by_skipping_the_entry_that_blocks_it(
+    tmp_path: Path,
+) -> None:
     """A single node is a quorum by itself; it is recovered all the same when an entry stops it."""
     path = data_directory(tmp_path / "n1", cluster=cluster_of(("n1",)))
     append(path, POISON)
@@ -294,7 +296,7 @@ REPAIRED = {"commit", "mark"}
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", NUMBERS)
-def test_huge_number_in_any_file_is_repaired_or_refused(
+def test_recovery_repairs_or_refuses_files_with_numbers_near_the_64_bit_limit(
     directory: Path, capsys: pytest.CaptureFixture[str], name: str
 ) -> None:
     """A number near 2^63 or 2^64 that a file holds is repaired, or refused with a text that says

@@ -113,7 +113,7 @@ def test_repr_shows_lengths_instead_of_secrets(sample: Any) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", marked(*KINDS))
-def test_an_error_quotes_no_command(command: Any) -> None:
+def test_error_for_a_damaged_command_does_not_reveal_its_contents(command: Any) -> None:
     """A command that is cut off, or has another byte anywhere, is refused without a quotation."""
     whole = stamp(encode(command), 1)
     damaged = [whole[:length] for length in range(len(whole))]

@@ -25,7 +25,7 @@ def test_compose_file_passes_the_settings_variables_to_every_node() -> None:
         assert refused == {name for name, value in environment.items() if name not in value}
 
 
-def test_no_start_waits_for_a_health_check() -> None:
+def test_compose_services_start_without_waiting_for_health_checks() -> None:
     """The engine runs the first check only after a whole interval, which would delay the start."""
     for service in yaml.safe_load(COMPOSE_FILE.read_text())["services"].values():
         assert "service_healthy" not in str(service.get("depends_on"))

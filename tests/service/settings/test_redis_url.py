@@ -16,7 +16,7 @@ from tests.service.settings.test_settings import problems_of
         "unix://:S3cret@relative/path",
     ],
 )
-def test_a_redis_url_that_cannot_work_is_refused_without_its_password(url: str) -> None:
+def test_error_for_an_invalid_redis_url_does_not_show_the_password(url: str) -> None:
     """The message has a hint."""
     [problem] = problems_of({"KVORUM_REDIS_URL": url})
     assert "%2F" in problem

@@ -17,7 +17,7 @@ from service.settings.reloadable import ReloadableSettings, Sources, changes, re
 ENVIRON = {"KVORUM_NAME": "n1", "KVORUM_DATA_DIR": "/nowhere"}
 
 
-def test_child_process_finds_the_same_setting_sources(
+def test_child_process_reads_the_same_flags_variables_and_file_as_its_parent(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Flags, variables and file are found again, from whatever directory; variables of clients and

@@ -88,7 +88,7 @@ def test_join_addresses_are_parsed_and_validated() -> None:
         ("KVORUM_TIME_SCALE", "60"),
     ],
 )
-def test_a_bad_value_is_named(variable: str, value: str) -> None:
+def test_error_for_an_invalid_setting_quotes_the_value(variable: str, value: str) -> None:
     """One bad value is one problem (a broken rule may name its partner), with the value in it."""
     problems = problems_of({variable: value})
     assert any(value in problem or repr(value)[1:-1] in problem for problem in problems)
@@ -182,7 +182,7 @@ def test_conflict_between_settings_names_the_file(tmp_path: Path) -> None:
     )
 
 
-def test_a_missing_settings_file_is_named(tmp_path: Path) -> None:
+def test_error_for_a_missing_settings_file_names_the_file(tmp_path: Path) -> None:
     """A file that does not exist is an error, not a silent default."""
     assert "absent.toml" in problems_of({}, file=tmp_path / "absent.toml")[0]
 
@@ -210,7 +210,9 @@ def test_an_unknown_flag_is_an_error() -> None:
         ("n 1=http://a:1", "'n 1'"),
     ],
 )
-def test_bad_initial_members_are_named(members: str, expected: str) -> None:
+def test_error_for_an_invalid_initial_member_list_quotes_the_value(
+    members: str, expected: str
+) -> None:
     """A list of members that can't be used is refused, naming the value."""
     problems = problems_of({"KVORUM_NAME": "n1", "KVORUM_INITIAL_CLUSTER": members})
     assert any(expected in problem for problem in problems), problems
@@ -240,7 +242,7 @@ def test_single_node_bound_to_a_wildcard_address_advertises_its_host_name() -> N
     assert settings.api_advertise.rpartition(":")[0] == settings.peer_advertise.rpartition(":")[0]
 
 
-def test_a_long_directory_moves_the_socket_to_the_temp_directory(tmp_path: Path) -> None:
+def test_socket_is_put_in_the_temp_directory_if_the_data_path_is_too_long(tmp_path: Path) -> None:
     """A Unix socket's path is short; two directories never share one."""
     long = tmp_path / ("d" * 100)
     first, second = load({"KVORUM_DATA_DIR": str(long)}), load({"KVORUM_DATA_DIR": str(long) + "2"})
@@ -249,7 +251,7 @@ def test_a_long_directory_moves_the_socket_to_the_temp_directory(tmp_path: Path)
     assert first.socket_path == load({"KVORUM_DATA_DIR": str(long)}).socket_path
 
 
-def test_environment_carries_every_setting_to_the_children() -> None:
+def test_settings_survive_a_round_trip_through_environment_variables() -> None:
     """What to_environ gives makes the same settings again, whatever they are."""
     environ = {
         "KVORUM_NAME": "n2",
@@ -263,7 +265,7 @@ def test_environment_carries_every_setting_to_the_children() -> None:
     assert load(to_environ(settings)) == settings
 
 
-def test_printed_settings_are_a_settings_file(tmp_path: Path) -> None:
+def test_printed_settings_can_be_loaded_as_a_settings_file(tmp_path: Path) -> None:
     """The output of --print-config can be used as the file of the next start."""
     effective = load_with_origins(
         {

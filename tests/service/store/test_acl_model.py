@@ -306,7 +306,7 @@ def check(directory: Path, model: Model) -> None:
 
 @settings(max_examples=30, deadline=None, derandomize=True, print_blob=True)
 @given(log=logs, cuts=st.sets(st.integers(1, 30)), half=st.integers(0, 30))
-def test_acl_tables_equal_the_model_in_any_batching(
+def test_acl_tables_match_the_reference_model_regardless_of_batch_size(
     log: list[Any], cuts: set[int], half: int
 ) -> None:
     """Results, records and indexes are the model's. A log in one batch, cut anyhow, one by one with

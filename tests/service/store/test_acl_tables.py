@@ -85,7 +85,7 @@ def test_token_and_policy_may_share_an_id(tmp_path: Path) -> None:
     machine.close()
 
 
-def test_expired_tokens_are_forgotten_by_the_leaders_time(tmp_path: Path) -> None:
+def test_token_expiry_is_decided_by_the_timestamp_of_the_log_entry(tmp_path: Path) -> None:
     """A lifetime counts from the entry's time; the entry that reaps decides by its own time
     alone.
     """

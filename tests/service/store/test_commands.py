@@ -93,7 +93,7 @@ def test_large_values_are_stored_whole(node: Node) -> None:
     assert (node.reader.get(b"0").index, node.reader.get(b"1").index) == (1, 10)
 
 
-def test_entries_of_raft_itself_move_the_applied_index_only(node: Node) -> None:
+def test_raft_no_op_entries_change_only_the_applied_index_and_term(node: Node) -> None:
     """A no-op is noted, in a new term too, and no key's index moves."""
     node.apply(KvPut(b"k", b"v"), None)
     node.term = 4

@@ -39,7 +39,7 @@ def calls_of(work: Callable[[], object]) -> int:
     return count
 
 
-def test_a_plain_put_needs_few_calls(tmp_path: Path) -> None:
+def test_plain_put_stays_within_its_budget_of_function_calls(tmp_path: Path) -> None:
     """A put is encoded, admitted, predicted, gathered and applied with no more calls than before.
     What a whole batch needs only once does not count.
     """

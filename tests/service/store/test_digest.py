@@ -69,7 +69,9 @@ def test_digest_covers_the_empty_key_and_tombstones(make_node: Callable[[str], A
     assert len(seen) == 2
 
 
-def test_digest_of_a_held_state_ignores_later_writes(make_node: Callable[[str], Any]) -> None:
+def test_digest_of_a_point_in_time_view_ignores_later_writes(
+    make_node: Callable[[str], Any],
+) -> None:
     """What was held has the digest of its own moment, however much was written since; a digest can
     be broken off.
     """
@@ -84,7 +86,7 @@ def test_digest_of_a_held_state_ignores_later_writes(make_node: Callable[[str], 
     assert node.machine.digest() != expected
 
 
-def test_inspecting_a_file_gives_its_digest_or_its_damage(
+def test_inspecting_a_state_file_returns_its_digest_or_reports_damage(
     make_node: Callable[[str], object], tmp_path: Path
 ) -> None:
     """A still file tells its digest and what it holds; a damaged, foreign or missing one says what
@@ -114,7 +116,7 @@ def test_inspecting_a_file_gives_its_digest_or_its_damage(
 
 
 @pytest.mark.parametrize("count", [digest.ROWS_A_STEP, digest.ROWS_A_STEP + 1, KEYS])
-def test_large_rows_are_read_one_by_one(
+def test_digest_of_large_rows_is_computed_with_little_memory(
     make_node: Callable[[str], Any], monkeypatch: pytest.MonkeyPatch, count: int
 ) -> None:
     """This needs little memory, and gives the same digest as whole steps, which 1.0.0 reads."""

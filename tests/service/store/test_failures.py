@@ -194,7 +194,7 @@ def test_applying_stops_at_a_command_from_a_newer_version(node: Node) -> None:
     ],
     ids=lambda error: type(error).__name__,
 )
-def test_node_local_error_is_raised_and_can_be_retried(
+def test_batch_can_be_applied_again_after_an_error_specific_to_one_node(
     node: Node, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     """An error that another node may not have is raised, and the batch can be applied later."""

@@ -32,7 +32,7 @@ def opened_by_both(directory: Path, match: str) -> None:
         Reader(directory).get(b"k")
 
 
-def test_a_state_at_a_higher_level_is_refused(node: Node) -> None:
+def test_state_file_with_an_unsupported_feature_level_is_refused(node: Node) -> None:
     """A state at a later feature level is named with its level, ours, and what to do; it is not
     touched.
     """
@@ -46,14 +46,14 @@ def test_a_state_at_a_higher_level_is_refused(node: Node) -> None:
     )
 
 
-def test_a_foreign_file_is_refused(node: Node) -> None:
+def test_sqlite_file_of_another_application_is_refused(node: Node) -> None:
     """A database of another program is no state."""
     node.machine._connection.execute("PRAGMA application_id = 5")
     node.close()
     opened_by_both(node.directory, "application id is 0x5")
 
 
-def test_an_unfinished_file_is_refused(node: Node) -> None:
+def test_state_file_without_an_applied_index_or_format_version_is_refused(node: Node) -> None:
     """A file without a version, or without the row that says what it holds, was never completed."""
     node.machine._connection.execute("DELETE FROM meta")
     node.close()
@@ -103,7 +103,7 @@ def test_a_missing_file_is_refused(node: Node) -> None:
         b"x" * 10_000,
     ],
 )
-def test_damaged_current_file_is_refused(node: Node, text: bytes) -> None:
+def test_damaged_pointer_to_the_current_state_file_is_refused(node: Node, text: bytes) -> None:
     """CURRENT must hold the name of one state file and nothing else."""
     node.close()
     (node.directory / "CURRENT").write_bytes(text)
@@ -113,7 +113,7 @@ def test_damaged_current_file_is_refused(node: Node, text: bytes) -> None:
     opened_by_both(node.directory, "CURRENT contains .*, not a name such as state-1.db")
 
 
-def test_state_without_its_current_file_is_refused(node: Node) -> None:
+def test_state_is_refused_if_the_pointer_to_the_current_state_file_is_missing(node: Node) -> None:
     """State with entries but without CURRENT is refused with the way out, and the way out works."""
     node.apply(KvPut(b"k", b"v"))
     node.close()
@@ -190,7 +190,7 @@ def test_pragmas_are_set_on_every_connection(node: Node) -> None:
     capture.close()
 
 
-def test_pragma_without_effect_fails_the_opening(
+def test_opening_the_state_fails_if_sqlite_ignores_a_pragma(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A pragma that reads back as something else stops the opening and is named."""

@@ -71,7 +71,7 @@ def ask(machine: KvMachine, *batch: Once) -> list[OnceResult]:
     return [results.decode_once(answer) for answer in apply(machine, *batch)]
 
 
-def test_keys_are_forgotten_after_enough_log_entries(node: Node) -> None:
+def test_idempotency_key_expires_after_the_given_number_of_log_entries(node: Node) -> None:
     """A key is forgotten by how far its entry lies back. Who says since when it asks gets an error
     then, not a second execution.
     """
@@ -103,7 +103,7 @@ def test_one_token_cannot_evict_the_idempotency_keys_of_another(
     assert verdicts == [Verdict.FORGOTTEN, Verdict.FIRST, Verdict.FIRST]
 
 
-def test_oldest_keys_are_forgotten_at_the_byte_limit(node: Node) -> None:
+def test_oldest_idempotency_keys_are_evicted_at_the_byte_limit(node: Node) -> None:
     """The oldest go when all together are too long; the newest stays however long it is."""
     size = 3 * (idempotency.ROW_BYTES + 40)
     ask(
@@ -126,7 +126,7 @@ def test_oldest_keys_are_forgotten_at_the_byte_limit(node: Node) -> None:
 
 
 @pytest.mark.parametrize("how", ["restart", "snapshot"])
-def test_keys_survive_a_restart_and_a_snapshot(
+def test_idempotency_keys_survive_a_restart_and_a_snapshot(
     node: Node, make_node: Callable[[str], Node], how: str
 ) -> None:
     """A node that was restarted, and one that was given a snapshot, give the first attempt's
@@ -154,7 +154,7 @@ def test_keys_survive_a_restart_and_a_snapshot(
     assert (again.verdict, again.result) == (Verdict.AGAIN, first.result)
 
 
-def test_stored_result_has_the_exact_key_version(node: Node) -> None:
+def test_stored_result_of_a_put_has_the_modify_index_of_its_key_at_that_time(node: Node) -> None:
     """What is remembered of a put is the key's true version, also when the put changed nothing or a
     later one of the batch hides it.
     """
@@ -167,7 +167,7 @@ def test_stored_result_has_the_exact_key_version(node: Node) -> None:
     ]
 
 
-def test_from_level_4_on_only_a_put_with_a_condition_tells_its_version(node: Node) -> None:
+def test_only_conditional_puts_return_a_modify_index_at_feature_level_4(node: Node) -> None:
     """The result of any other put needs no read of the key."""
     apply(node.machine, RaiseLevel(4))
     answers = ask(node.machine, once("a", KvPut(b"k", b"a")), once("b", KvPut(b"k", b"a", cas=2)))
@@ -229,7 +229,9 @@ logs = st.lists(st.one_of(onces, onces, onces, onces, simple, st.none()), min_si
 @pytest.mark.slow
 @settings(max_examples=40, deadline=None, derandomize=True, print_blob=True)
 @given(log=logs, cuts=st.sets(st.integers(1, 29)))
-def test_replicas_agree_in_any_batching(log: list[Command | None], cuts: set[int]) -> None:
+def test_idempotent_writes_give_the_same_results_regardless_of_batch_size(
+    log: list[Command | None], cuts: set[int]
+) -> None:
     """Nodes that apply the same log in other batches remember, forget and answer the same, as a
     list of what is remembered says.
     """

@@ -32,7 +32,9 @@ def restore(name: str, last_index: int, *records: tuple[str, bytes]) -> list[Any
 
 
 @pytest.mark.parametrize("step", [1, 2, 3, 5])
-def test_offset_is_the_same_in_any_batching(make_node: Callable[[str], Any], step: int) -> None:
+def test_index_offset_is_the_same_regardless_of_batch_size(
+    make_node: Callable[[str], Any], step: int
+) -> None:
     """All nodes reach the same state, and readers see the log index as the applied index. A second
     restore of a lower archive does not lower the indexes.
     """
@@ -57,7 +59,9 @@ def _apply(node: Any, batch: list[Any]) -> None:
     node.machine.apply([(index, 1, stamp(encode(one), 1)) for index, one in numbered])
 
 
-def test_a_snapshot_contains_the_offset(make_node: Callable[[str], Any]) -> None:
+def test_installing_a_snapshot_adopts_the_index_offset_of_its_source(
+    make_node: Callable[[str], Any],
+) -> None:
     """A node that installs a snapshot continues with the same indexes as its source."""
     source, target, file = make_node("source"), make_node("target"), io.BytesIO()
     source.apply(*restore("one", 900))

@@ -31,7 +31,7 @@ def test_range_contains_exactly_the_keys_with_the_prefix(prefix: bytes, key: byt
         (b"ab", b"", b"/", b"ab"),
     ],
 )
-def test_fold_cuts_a_key_after_the_first_separator(
+def test_listed_key_is_truncated_after_the_first_separator_following_the_prefix(
     key: bytes, prefix: bytes, separator: bytes, folded: bytes
 ) -> None:
     """A key is cut after the first separator that lies wholly behind the prefix; without one it
@@ -40,7 +40,7 @@ def test_fold_cuts_a_key_after_the_first_separator(
     assert fold(key, prefix, separator) == folded
 
 
-def test_listing_resumes_after_a_whole_folder() -> None:
+def test_key_listing_skips_the_contents_of_a_folder_that_it_has_listed() -> None:
     """Behind a folder nothing of it is visited again; behind a plain key the very next one is."""
     assert after_folded(b"a/b/c", b"a/") == b"a0"
     assert after_folded(b"ab", b"ab") == b"ab\x00"

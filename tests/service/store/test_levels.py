@@ -88,7 +88,7 @@ def test_table_exists_only_from_its_feature_level_on(
         hand_over(early, behind)
 
 
-def test_a_snapshot_above_the_own_level_is_refused(
+def test_snapshot_with_an_unsupported_feature_level_is_refused(
     make_node: Callable[[str], Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A version that does not know the level of a snapshot names both numbers and goes on."""

@@ -264,7 +264,9 @@ def _ok(command: Command | None, answer: bytes) -> bool | None:
 
 @settings(max_examples=50, deadline=None, derandomize=True, print_blob=True)
 @given(log=logs, cuts=st.sets(st.integers(1, 39)))
-def test_store_equals_the_model_in_any_batching(log: list[Command | None], cuts: set[int]) -> None:
+def test_store_matches_the_reference_model_regardless_of_batch_size(
+    log: list[Command | None], cuts: set[int]
+) -> None:
     """Results, rows, indexes and named changes are the model's; one batch, single entries or any
     cut give the same digest.
     """
@@ -337,7 +339,9 @@ def versions(log: list[Command | None]) -> list[int | None]:
 
 @settings(max_examples=60, deadline=None, derandomize=True, print_blob=True)
 @given(log=logs)
-def test_write_returns_the_modify_index_of_the_model(log: list[Command | None]) -> None:
+def test_write_returns_the_same_modify_index_as_the_reference_model(
+    log: list[Command | None],
+) -> None:
     """A write tells its key's ModifyIndex after it, as the model has it; in a batch, where a later
     put may hide it, it tells that or nothing.
     """

@@ -71,7 +71,9 @@ def row(machine: KvMachine, key: bytes) -> Any:
     ).fetchone()
 
 
-def test_permission_is_valid_until_the_acl_changes(machine: KvMachine) -> None:
+def test_authorized_write_is_refused_if_the_acl_changes_before_it_is_applied(
+    machine: KvMachine,
+) -> None:
     """Without any change of the ACL its index is 0; each change makes void what was permitted
     before, and nothing else does.
     """
@@ -92,7 +94,7 @@ def test_permission_is_valid_until_the_acl_changes(machine: KvMachine) -> None:
     assert row(machine, b"a") == (b"1", 1)
 
 
-def test_cas_works_inside_a_permitted_command(machine: KvMachine) -> None:
+def test_cas_condition_is_checked_in_a_write_authorized_by_the_acl(machine: KvMachine) -> None:
     """A condition on a key is looked up for the whole batch, inside what was permitted, too."""
     apply(machine, KvPut(b"a", b"1"))
     failed, done = apply(
@@ -125,7 +127,7 @@ def test_write_refused_after_an_acl_change_leaves_its_idempotency_key_unused(
         results.AclResult(ok=False, index=0, stamp_ms=0),
     ],
 )
-def test_acl_changed_result_is_distinguishable_from_all_other_results(
+def test_only_a_refusal_due_to_an_acl_change_is_recognized_as_one(
     result: results.Result,
 ) -> None:
     """The worker tells it from the bytes alone, whatever was asked."""
@@ -156,7 +158,9 @@ steps = st.lists(
 @pytest.mark.slow
 @settings(max_examples=60, deadline=None, derandomize=True, print_blob=True)
 @given(steps=steps, cuts=st.sets(st.integers(1, 29)))
-def test_replicas_agree_in_any_batching(steps: list[tuple[str, bool, Any]], cuts: set[int]) -> None:
+def test_writes_authorized_by_an_outdated_acl_are_skipped_regardless_of_batch_size(
+    steps: list[tuple[str, bool, Any]], cuts: set[int]
+) -> None:
     """What comes too late is as if it had not been there, in whichever batches the log is
     applied.
     """

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from tests.support.state_node import Node
 
 
-def test_index_is_never_zero(node: Node) -> None:
+def test_reads_of_an_empty_store_return_index_1(node: Node) -> None:
     """Before anything was written every read carries index 1 and applied 0."""
     assert node.reader.get(b"k")[:3] == (None, 1, 0)
     assert node.reader.list(b"k") == ([], 1, 0)

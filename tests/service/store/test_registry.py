@@ -114,7 +114,9 @@ def test_trigger_runs_even_for_a_write_that_changes_nothing(
     assert (marks(machine), machine.take_changes().keys) == ([], [b"k"])
 
 
-def test_a_snapshot_has_the_table_of_a_feature(machine: KvMachine, tmp_path: Path) -> None:
+def test_snapshot_includes_tables_registered_by_features(
+    machine: KvMachine, tmp_path: Path
+) -> None:
     """The receiver accepts the index and the triggers, and computes the same digest."""
     apply(machine, MARK)
     pieces: list[bytes] = []
@@ -143,7 +145,7 @@ def test_restore_skips_records_of_a_missing_feature(machine: KvMachine, tmp_path
         assert reader.tables(export_rows.autopilot)[0] is None
 
 
-def test_a_command_of_a_missing_feature_fails(tmp_path: Path) -> None:
+def test_command_fails_if_its_feature_is_not_registered(tmp_path: Path) -> None:
     """The command changes nothing, and the other commands of its batch are applied."""
     failed: list[results.CommandFailed] = []
     with closing(KvMachine(tmp_path, Registry())) as core:

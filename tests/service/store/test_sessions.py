@@ -86,7 +86,9 @@ def apply(node: Node, entry_of: EntryOf) -> Applying:
     return Applying(node, entry_of)
 
 
-def test_a_session_begins_and_ends(node: Node, apply: Applying) -> None:
+def test_creating_and_destroying_sessions_updates_the_session_list_and_its_index(
+    node: Node, apply: Applying
+) -> None:
     """It is kept with all its fields; the index of the table is that of the last beginning or end,
     whichever session it was.
     """
@@ -193,7 +195,9 @@ def test_ending_a_session_releases_its_keys(node: Node, apply: Applying, ending:
     assert node.reader.get(b"nope").index == 8
 
 
-def test_keys_may_be_deleted_with_their_session(node: Node, apply: Applying) -> None:
+def test_destroying_a_session_with_delete_behavior_deletes_its_locked_keys(
+    node: Node, apply: Applying
+) -> None:
     """With the behaviour delete the keys are gone, and buried; one that was let go before stays."""
     apply(SessionCreate(session(behavior="delete")))
     for key in (b"a", b"b"):
@@ -323,7 +327,7 @@ def test_transaction_can_lock_write_and_unlock(node: Node, apply: Applying) -> N
     assert node.reader.get(b"m").row is None
 
 
-def test_sessions_give_the_same_state_in_any_batching(
+def test_session_commands_give_the_same_state_regardless_of_batch_size(
     make_node: Callable[[str], Node], entry_of: EntryOf
 ) -> None:
     """Sessions, locks, puts and deletions give the same state and the same answers, however the log

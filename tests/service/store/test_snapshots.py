@@ -140,7 +140,7 @@ def test_restore_refuses_a_damaged_or_foreign_snapshot(node: Node, make_node: Ma
     assert other.machine.generation == 1
 
 
-def test_restore_survives_a_source_that_breaks_off(make_node: MakeNode) -> None:
+def test_read_error_during_a_restore_leaves_the_state_unchanged(make_node: MakeNode) -> None:
     """When reading the picture fails the error passes through and nothing has changed."""
     other = make_node("other")
     other.fill(b"old")

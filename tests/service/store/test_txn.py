@@ -40,7 +40,7 @@ def write(
     return TxnOperation(verb, key, value, flags, index)
 
 
-def test_operations_see_those_before_them(node: Node) -> None:
+def test_operation_sees_the_earlier_writes_of_its_transaction(node: Node) -> None:
     """What is read or asked for inside of a transaction is about the state that its own operations
     have made so far.
     """

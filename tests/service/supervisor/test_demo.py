@@ -38,7 +38,9 @@ def is_free(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) != 0
 
 
-def test_demo_writes_the_good_change_and_stops_the_bad_one(port: int, tmp_path: Path) -> None:
+def test_demo_completes_a_healthy_rollout_and_withdraws_an_unhealthy_one(
+    port: int, tmp_path: Path
+) -> None:
     """Typos are refused, the good change is written, and the bad one stops at one instance."""
     with start(port, tmp_path) as demo:
         try:

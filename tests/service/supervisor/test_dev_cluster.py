@@ -192,7 +192,7 @@ def test_port_in_use_fails_before_anything_is_created(tmp_path: Path, port: int)
     ("nodes", "port", "expected"),
     [(0, 8501, "0 nodes"), (10, 8501, "10 nodes"), (3, 80, "port 80"), (3, 65_534, "port 65534")],
 )
-def test_numbers_out_of_range_are_named(
+def test_error_for_an_out_of_range_node_count_or_port_quotes_the_value(
     tmp_path: Path, nodes: int, port: int, expected: str
 ) -> None:
     """How many nodes and which port have limits, and the message names the value."""
@@ -212,7 +212,9 @@ def test_directory_of_a_different_cluster_layout_is_refused(tmp_path: Path, port
         plan_cluster(1, tmp_path, port, {})
 
 
-def test_settings_of_the_environment_hold_for_all_nodes(tmp_path: Path, port: int) -> None:
+def test_nodes_share_environment_settings_but_keep_their_own_names_and_sockets(
+    tmp_path: Path, port: int
+) -> None:
     """Timing is shared; names, addresses, directories and sockets stay each node's own."""
     plan = plan_cluster(
         3,

@@ -49,7 +49,7 @@ def test_early_sighup_is_delivered_once_the_agent_is_ready(
     wait_for(lambda: node.signals() == ["agent SIGUSR1", "agent SIGHUP"], "the agent's signal")
 
 
-def test_a_hangup_while_the_node_stops_changes_nothing(start_node: Start, wait_for: Wait) -> None:
+def test_sighup_during_shutdown_is_ignored(start_node: Start, wait_for: Wait) -> None:
     """It neither reaches the agent nor counts as a second signal to stop; the log says so."""
     node = start_node(STAND_IN_WEB="stubborn")
     node.wait_started()
@@ -108,7 +108,7 @@ def test_a_killed_agent_takes_the_node_down(start_node: Start, alive: Alive) -> 
 @pytest.mark.parametrize(
     ("own", "expected"), [(2, 2), (3, 3), (4, 4), (7, 7), (0, 5), (1, 5), (9, 5)]
 )
-def test_an_agent_that_refuses_to_start_decides_the_exit_code(
+def test_supervisor_derives_its_exit_code_from_an_agent_that_fails_to_start(
     start_node: Start, own: int, expected: int
 ) -> None:
     """Codes that tell the operator what to mend are passed on; every other end of the agent
@@ -177,7 +177,7 @@ def test_no_process_outlives_a_killed_supervisor(
 
 
 @pytest.mark.parametrize("which", ["KVORUM_API_BIND", "KVORUM_PEER_BIND"])
-def test_an_address_in_use_is_told_before_anything_starts(
+def test_address_in_use_is_reported_before_any_child_process_starts(
     start_node: Start, port: int, which: str
 ) -> None:
     """The exit code is 7, the message names the address, and no child was started."""
