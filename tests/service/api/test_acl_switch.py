@@ -117,7 +117,7 @@ def test_request_that_waits_while_the_acl_is_turned_on_leaks_no_data(
         b'{"enabled": true, "default_policy": "x"}',
     ],
 )
-def test_invalid_body_is_refused_with_the_expected_form(worker: Any, body: bytes) -> None:
+def test_invalid_body_is_refused_as_malformed(worker: Any, body: bytes) -> None:
     """The error shows what is expected."""
     reply = worker.call("POST", PATH, body)
     assert (reply.status, json.loads(reply.body)["type"]) == (400, "urn:kvorum:problem:malformed")

@@ -75,7 +75,7 @@ def test_bootstrap_works_only_once(acl: Keeper) -> None:
     assert not file.exists()
 
 
-def test_commands_carry_the_accessor_and_never_the_secret(acl: Keeper) -> None:
+def test_replicated_commands_identify_their_token_by_its_accessor_id(acl: Keeper) -> None:
     """The accessor of whoever asks, never the secret, is replicated with a change."""
     seen: list[Any] = []
     acl.worker.agent.on_command = seen.append
@@ -133,7 +133,7 @@ def test_forbidden_write_fails_the_whole_transaction(acl: Keeper) -> None:
     )
 
 
-def test_lost_permission_ends_a_wait(acl: Keeper) -> None:
+def test_blocking_query_gets_403_when_its_token_is_deleted(acl: Keeper) -> None:
     """Who waits for a key is told when the permission is taken away, and not what became of the key
     later.
     """

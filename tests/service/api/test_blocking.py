@@ -355,7 +355,9 @@ def test_restored_snapshot_wakes_all_queries(worker: Any) -> None:
     assert job.value.headers["X-Consul-Index"] == str(index)
 
 
-def test_batch_without_key_names_rechecks_all_queries(worker: Any) -> None:
+def test_queries_keep_waiting_after_a_global_change_notice_if_their_result_is_the_same(
+    worker: Any,
+) -> None:
     """A batch that names no keys evaluates everything, and wakes only those whose result
     changed.
     """
@@ -401,7 +403,7 @@ def test_only_stale_queries_work_without_a_leader(worker: Any) -> None:
     assert worker.blocking.waiting == 0
 
 
-def test_unreadable_state_fails_the_waiting_queries(worker: Any) -> None:
+def test_blocking_query_gets_500_if_the_state_file_cannot_be_read(worker: Any) -> None:
     """When a change can't be evaluated, those who wait are told; the worker lives on."""
     index = worker.put("a")
     job = wait(worker, f"/v1/kv/a?index={index}&{LONG}")

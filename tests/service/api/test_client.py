@@ -118,7 +118,7 @@ def test_shared_read_barrier_uses_the_lease_only_if_all_its_reads_allow_it(worke
     ]
 
 
-def test_new_read_waits_for_the_next_read_barrier_not_one_in_flight(worker: Any) -> None:
+def test_new_read_does_not_share_a_read_barrier_that_was_already_sent(worker: Any) -> None:
     """Reads that come while barriers are under way share the next one, which is sent when one of
     those was answered, the first or another.
     """
@@ -186,7 +186,7 @@ def test_sent_proposal_has_an_unknown_outcome_if_the_socket_breaks(worker: Any) 
     assert worker.reader.get(b"a").row.modify_index == 4
 
 
-def test_unsent_requests_wait_for_the_agent(apart: Any) -> None:
+def test_requests_made_while_the_agent_is_down_succeed_once_it_starts(apart: Any) -> None:
     """What had not been sent, and reads, wait until the agent is back."""
     assert not apart.client.node_state.leader_known
     proposal = gevent.spawn(apart.client.propose, put("a"))

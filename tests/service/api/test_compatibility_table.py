@@ -12,7 +12,9 @@ NOT_HERE = {404, 405, 501}
 
 
 @pytest.mark.parametrize("endpoint", endpoints(), ids=lambda one: f"{one.methods} {one.path}")
-def test_endpoints_behave_as_the_table_says(worker: Any, endpoint: Endpoint) -> None:
+def test_each_endpoint_is_supported_or_refused_as_the_compatibility_table_says(
+    worker: Any, endpoint: Endpoint
+) -> None:
     """What is absent is unknown, what is refused says so, and everything else is there, for each
     method that is told.
     """

@@ -45,7 +45,7 @@ def is_compressed(body: bytes, **environ: str) -> bool:
     return compression.Compression().apply(GZIP | environ, (body, 200, []))[0] != body
 
 
-def test_short_random_and_acl_bodies_are_not_compressed() -> None:
+def test_compression_skips_short_bodies_random_bytes_and_acl_responses() -> None:
     """Short bodies, random bytes and the ACL stay as they are. A client can refuse gzip."""
     for accepts in ("br, GZip", "gzip, deflate", "gzip;q=0.05", "br;q=0, gzip ; q=1.0"):
         assert is_compressed(TEXT, HTTP_ACCEPT_ENCODING=accepts), accepts

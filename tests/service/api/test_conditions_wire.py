@@ -17,7 +17,7 @@ def call(request: pytest.FixtureRequest, worker: Any) -> Callable[..., Any]:
     return lambda *arguments, **headers: worker.call(*arguments, app=app, **headers)
 
 
-def test_a_write_tells_its_index_and_the_version_of_its_key(call: Any, worker: Any) -> None:
+def test_write_response_has_the_log_index_and_the_etag_of_the_key(call: Any, worker: Any) -> None:
     """The index is that of the log entry; the tag is the key's ModifyIndex, which a write of the
     same value leaves where it was.
     """
@@ -141,7 +141,7 @@ def test_write_applies_only_if_its_etag_condition_holds(
 
 
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
-def test_no_etag_matches_a_missing_key(call: Any, method: str) -> None:
+def test_write_with_if_match_gets_412_if_the_key_is_missing(call: Any, method: str) -> None:
     """No tag matches a key that does not exist, not even ``*``: nothing is deleted or made."""
     for tags in ("*", '"4"'):
         reply = call(method, "/v1/kv/a", b"w", If_Match=tags)

@@ -54,7 +54,7 @@ def test_named_modes_behave_like_consuls_flags(
 @pytest.mark.parametrize(
     "uri", ["/v1/kv/a?raw", "/v1/kv/a?recurse&x", "/v1/session/list?x", "/v1/catalog/nodes?x"]
 )
-def test_available_mode_is_a_default_read_with_a_leader(
+def test_available_mode_reads_like_the_default_mode_while_there_is_a_leader(
     worker: Any, uri: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With a leader ``available`` is a default read, and says so."""

@@ -97,7 +97,7 @@ def test_short_election_does_not_end_blocking_queries(
 @pytest.mark.parametrize(
     ("mode", "consistency"), [("", None), ("consistent", None), ("consistency=available", "stale")]
 )
-def test_leader_headers_are_those_at_the_end_of_the_wait(
+def test_blocking_query_headers_report_a_leader_loss_during_the_wait(
     worker: Any, monkeypatch: pytest.MonkeyPatch, mode: str, consistency: str | None
 ) -> None:
     """A query that ends before the alarm does not claim that a leader has confirmed it."""

@@ -177,7 +177,9 @@ def test_plain_get_and_put_bypass_wsgi(worker: Any) -> None:
         "/v1/kv/a?wait=z",
     ],
 )
-def test_unusual_requests_reach_flask(worker: Any, uri: str) -> None:
+def test_requests_that_the_fast_path_cannot_serve_are_passed_to_flask(
+    worker: Any, uri: str
+) -> None:
     """Everything else is Flask's."""
     seen = []
     flask = worker.fast._app

@@ -77,7 +77,7 @@ def test_repeated_write_gets_the_first_response(
         ("DELETE", "/v1/kv/a", None),
     ],
 )
-def test_key_reused_for_another_request_gets_422(
+def test_idempotency_key_reused_for_another_request_gets_422(
     call: Any, worker: Any, other: tuple[str, str, bytes | None]
 ) -> None:
     """Another request under a key that is taken is a 422 that changes nothing and says so."""
@@ -106,7 +106,9 @@ def test_retry_after_a_lost_response_gets_the_true_result(call: Any, worker: Any
         assert worker.reader.get(key.encode()).row.value == b"mine"
 
 
-def test_retry_with_a_forgotten_key_is_refused(make_worker: Any) -> None:
+def test_retry_with_a_since_header_is_refused_if_its_idempotency_key_was_evicted(
+    make_worker: Any,
+) -> None:
     """Once a key is forgotten, a retry that says since when it asks is refused, and its outcome is
     unknown; others are done again.
     """

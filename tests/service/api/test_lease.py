@@ -100,7 +100,9 @@ def test_read_under_the_lease_needs_no_barrier(worker: Any, page: LeasePage) -> 
 
 
 @pytest.mark.parametrize("uri", ["/v1/kv/a?consistent", "/v1/kv/a?recurse", "/v1/kv/a?keys"])
-def test_consistent_and_costly_reads_need_a_barrier(worker: Any, page: LeasePage, uri: str) -> None:
+def test_consistent_or_expensive_read_uses_a_read_barrier_despite_a_valid_lease(
+    worker: Any, page: LeasePage, uri: str
+) -> None:
     """``?consistent`` relies on no clock; what costs more than the question is not read for
     nothing.
     """
@@ -194,7 +196,7 @@ def test_stale_listing_includes_writes_that_this_node_acknowledged(
     assert waited(worker, behind, "/v1/kv/?keys&stale").body == b'["a","b"]'
 
 
-def test_a_stale_read_does_not_wait_for_long(
+def test_stale_read_returns_the_old_value_if_a_pending_write_is_not_applied_in_time(
     worker: Any, behind: Behind, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """When the machine does not get on it answers what there is, after a short time of its own."""

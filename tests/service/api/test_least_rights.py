@@ -29,7 +29,9 @@ def store(acl: Any, *keys: str) -> None:
 
 
 @pytest.mark.parametrize("uri", ["/v1/kv/{}?recurse", "/v1/kv/{}?keys", "/v1/scan?prefix={}"])
-def test_a_listing_says_whether_the_rules_cover_its_prefix(acl: Any, uri: str) -> None:
+def test_listing_is_marked_as_filtered_unless_the_token_may_read_the_whole_prefix(
+    acl: Any, uri: str
+) -> None:
     """The header depends on the rules alone, so it does not show that hidden keys exist."""
     secret = acl.token(APP)["SecretID"]
 
@@ -46,7 +48,7 @@ def test_a_listing_says_whether_the_rules_cover_its_prefix(acl: Any, uri: str) -
 
 
 @pytest.mark.parametrize("kind", ["keys", "recurse"])
-def test_the_index_of_a_listing_ignores_hidden_keys(acl: Any, kind: str) -> None:
+def test_index_of_a_listing_does_not_reveal_changes_to_forbidden_keys(acl: Any, kind: str) -> None:
     """A prefix with hidden keys or hidden tombstones looks like an empty prefix."""
     secret = acl.token(APP)["SecretID"]
     store(acl, "app/a")
@@ -76,7 +78,9 @@ def test_folder_with_readable_and_forbidden_keys_is_listed_once(acl: Any) -> Non
 
 
 @pytest.mark.parametrize("uri", ["/v1/kv/?recurse", "/v1/kv/?keys&separator=x", "/v1/txn"])
-def test_hidden_keys_cost_no_work(acl: Any, monkeypatch: pytest.MonkeyPatch, uri: str) -> None:
+def test_sqlite_work_of_a_read_does_not_grow_with_the_number_of_forbidden_keys(
+    acl: Any, monkeypatch: pytest.MonkeyPatch, uri: str
+) -> None:
     """SQLite executes as many steps for a read with many hidden keys as with few."""
     secret = acl.token(APP)["SecretID"]
     steps: list[None] = []
@@ -165,7 +169,9 @@ def keys_of(reply: Any) -> list[str]:
 
 
 @pytest.mark.parametrize("upgraded", [False, True])
-def test_forbidden_reads_are_dropped_before_the_proposal(acl: Any, upgraded: bool) -> None:
+def test_forbidden_reads_are_removed_from_a_transaction_before_it_is_replicated(
+    acl: Any, upgraded: bool
+) -> None:
     """The errors of other operations keep their positions. As in Consul, a transaction that only
     reads also reports a forbidden key that is missing.
     """
@@ -212,7 +218,7 @@ def test_written_values_count_towards_the_result_limit(
     assert acl.put("/v1/txn", [write, *[kv(verb, "a")] * 2])[0] == 200
 
 
-def test_writing_transaction_has_a_lower_result_limit(
+def test_transaction_with_writes_has_a_lower_result_size_limit_than_a_read_only_one(
     acl: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The lower limit applies only if the result passes through the agents."""
@@ -291,7 +297,7 @@ def test_write_retried_after_a_cluster_upgrade_is_applied_once(acl: Any) -> None
     assert (again.body, again.headers[REPLAYED]) == (first.body, "true")
 
 
-def test_a_write_is_not_repeated_after_access_control_was_turned_off(acl: Any) -> None:
+def test_write_retried_after_the_acl_is_turned_off_gets_422(acl: Any) -> None:
     """A request without an owner finds the idempotency keys of all tokens."""
     upgrade(acl.worker)
     assert attempt(acl, acl.secret, b"1") == (200, False)

@@ -40,7 +40,9 @@ def test_request_that_needs_a_higher_feature_level_gets_501(
     assert worker.call(method, uri, body).status != 501
 
 
-def test_native_route_reports_a_missing_level_as_problem_json(worker: Any) -> None:
+def test_native_route_returns_501_as_problem_json_if_the_feature_level_is_too_low(
+    worker: Any,
+) -> None:
     """The same under a path that Consul does not have."""
     worker.agent.tell(level=0)
     worker.until(lambda: worker.client.node_state.level == 0)

@@ -253,7 +253,7 @@ def test_json_escapes_in_keys_count_towards_the_transaction_result_limit(
     ],
     ids=["encode", "escapes", "invalid bytes"],
 )
-def test_long_text_needs_no_function_call_per_character(
+def test_converting_long_text_takes_a_bounded_number_of_function_calls(
     convert: Callable[[bytes], object], data: bytes
 ) -> None:
     """A call for each character would occupy the event loop, or the thread for long input."""

@@ -38,7 +38,7 @@ def test_a_long_response_needs_little_memory(worker: Any, uri: str) -> None:
 @pytest.mark.parametrize("query", ["recurse", "keys", "keys&separator=/"])
 @pytest.mark.parametrize("pretty", ["", "&pretty"])
 @pytest.mark.parametrize("prefix", ["k", "%6b"], ids=["fast path", "Flask"])
-def test_listing_sent_from_a_file_is_identical(
+def test_listing_is_the_same_whether_sent_from_a_file_or_from_memory(
     worker: Any, monkeypatch: pytest.MonkeyPatch, query: str, pretty: str, prefix: str
 ) -> None:
     """A listing has the same headers and bytes if it is read in pieces and sent from a file."""
@@ -85,7 +85,7 @@ def test_a_listing_does_not_fill_the_disk(
     assert "Traceback" not in capsys.readouterr().err
 
 
-def test_one_client_does_not_get_all_threads() -> None:
+def test_stuck_reads_of_one_client_do_not_block_the_reads_of_another() -> None:
     """A client's read is served while many reads of another client are stuck."""
     threads, gate = listings.Threads(), get_original("threading", "Event")()
     stuck = [gevent.Greenlet(threads.apply, gate.wait, (60,)) for _ in range(10)]
@@ -126,7 +126,7 @@ def transaction(*verbs: str) -> bytes:
     return json.dumps([{"KV": {"Verb": verb, "Key": "k"}} for verb in verbs]).encode()
 
 
-def test_a_long_transaction_is_sent_from_a_file(
+def test_transaction_response_is_the_same_whether_sent_from_a_file_or_from_memory(
     worker: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The response of a transaction is the same in pieces and from a file."""
@@ -142,7 +142,7 @@ def test_a_long_transaction_is_sent_from_a_file(
     assert b"".join(worker.fast.fast("PUT", "/v1/txn", variables, body).spool) == whole.body
 
 
-def test_one_clients_transactions_with_results_run_one_at_a_time(
+def test_second_concurrent_read_write_transaction_of_a_client_gets_429(
     worker: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """While such a transaction waits for the agent, only another client can send one more."""

@@ -196,7 +196,7 @@ def test_sigterm_answers_blocking_queries(node: Node) -> None:
     assert node.process.wait(PATIENCE_SECONDS) == 0
 
 
-def test_a_client_that_goes_frees_its_blocking_query(node: Node) -> None:
+def test_blocking_query_ends_when_its_client_disconnects(node: Node) -> None:
     """A blocking query is over when its client closes the connection, not when its time is."""
     assert node.send(request("PUT", b"/v1/kv/a", b"1")).endswith(b"true")
     with node.open() as waiting:

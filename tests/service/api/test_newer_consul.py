@@ -63,7 +63,9 @@ NEWER = archive(
 )
 
 
-def test_a_newer_archive_is_restored(acl: Keeper) -> None:
+def test_archive_of_a_newer_consul_is_restored_and_skipped_records_are_reported(
+    acl: Keeper,
+) -> None:
     """The restore counts what it skips. The token may read, and only read."""
     worker = acl.worker
     reply = worker.call("PUT", f"/v1/snapshot?token={acl.secret}", NEWER)
@@ -87,7 +89,9 @@ def test_restored_policy_may_keep_a_slash_in_its_name(acl: Keeper) -> None:
     assert acl.put(uri, {"Name": "a/b"}, READER)[0] == 500
 
 
-def test_inspect_lists_what_is_skipped(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_snapshot_inspect_lists_the_records_that_a_restore_would_skip(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """It accepts the archive, as a restore does."""
     (tmp_path / "a.snap").write_bytes(NEWER)
     assert run(["snapshot", "inspect", str(tmp_path / "a.snap"), "-o", "json"]) == 0

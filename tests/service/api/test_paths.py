@@ -50,7 +50,7 @@ def test_unprintable_characters_are_refused(escape: str) -> None:
 
 
 @pytest.mark.parametrize("raw", ["/v1/kv/%zz", "/v1/kv/a%", "/v1/kv/%4"])
-def test_broken_escape_is_refused(raw: str) -> None:
+def test_path_with_invalid_percent_encoding_gets_400(raw: str) -> None:
     """A broken escape is refused with Go's text."""
     with pytest.raises(RequestRefused) as refused:
         paths.parse(raw)
@@ -73,7 +73,7 @@ def test_broken_escape_is_refused(raw: str) -> None:
         (b"", b"/"),
     ],
 )
-def test_unclean_path_is_cleaned_as_in_go(unclean: bytes, clean: bytes) -> None:
+def test_non_canonical_path_is_normalized_as_in_go(unclean: bytes, clean: bytes) -> None:
     """An unclean path is told from a clean one and made clean as Go's ServeMux does it."""
     assert not paths.is_clean(unclean, SUBTREES)
     assert paths.clean(unclean, SUBTREES) == clean
@@ -83,7 +83,7 @@ def test_unclean_path_is_cleaned_as_in_go(unclean: bytes, clean: bytes) -> None:
 @pytest.mark.parametrize(
     "path", [b"/", b"/v1/kv/", b"/v1/kv/a/", b"/v1/kv/.hidden", b"/v1/kv/a..b/...", b"/v1/kv/a."]
 )
-def test_clean_path_is_left_unchanged(path: bytes) -> None:
+def test_canonical_path_is_left_unchanged(path: bytes) -> None:
     """Dots inside of names and a slash at the end are nothing to clean."""
     assert paths.is_clean(path, SUBTREES)
 

@@ -45,7 +45,7 @@ def test_read_fails_if_the_barrier_index_is_not_applied_in_time(
     assert worker.call("GET", "/v1/kv/a?stale").status == 200
 
 
-def test_read_opens_the_state_file_that_the_barrier_names(worker: Any) -> None:
+def test_read_reopens_the_state_file_if_the_agent_has_replaced_it(worker: Any) -> None:
     """A barrier that names another state file has it opened before the read."""
     worker.put("a", b"1")
     opened: list[int] = []
@@ -57,7 +57,9 @@ def test_read_opens_the_state_file_that_the_barrier_names(worker: Any) -> None:
 
 
 @pytest.mark.parametrize("uri", ["/v1/kv/a", "/v1/kv/?keys", "/v1/kv/?recurse", "/v1/kv/a?index=1"])
-def test_only_a_consistent_read_insists_on_a_quorum(worker: Any, uri: str) -> None:
+def test_default_read_may_use_the_leader_lease_but_consistent_read_may_not(
+    worker: Any, uri: str
+) -> None:
     """The lease will do for a default read; with ``?consistent`` a quorum is asked, whatever is
     read.
     """

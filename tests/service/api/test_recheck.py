@@ -181,7 +181,9 @@ def test_log_stream_ends_when_its_token_is_deleted(acl: Keeper, doomed: Doomed, 
             assert next(pieces, None) is None
 
 
-def test_secret_permission_is_checked_after_the_wait(acl: Keeper) -> None:
+def test_blocking_query_hides_token_secrets_if_acl_write_is_revoked_while_it_waits(
+    acl: Keeper,
+) -> None:
     """The permission to see secrets is read after the wait."""
     token = acl.token('acl = "write"')
     uri = f"/v1/acl/token/{acl.first['AccessorID']}?{FUTURE}"

@@ -71,7 +71,9 @@ def reads(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
     return read
 
 
-def test_metrics_count_hits_keys_and_sessions(worker: Any, reads: list[bytes]) -> None:
+def test_metrics_report_the_number_of_cache_hits_stored_keys_and_sessions(
+    worker: Any, reads: list[bytes]
+) -> None:
     """Each GET that does not read the state is a hit. No metric contains the name of a key."""
     worker.put("hidden")
     worker.call("PUT", "/v1/session/create", b'{"Node": "n1", "Checks": []}')
@@ -276,7 +278,9 @@ def test_revoked_permission_applies_to_cached_responses(acl: Keeper) -> None:
     assert get(acl.worker, "/v1/kv/a?raw", client) == b"ACL not found"
 
 
-def test_permission_revoked_during_a_read_is_not_cached(acl: Keeper) -> None:
+def test_cache_entry_gets_the_index_of_its_permission_check_not_of_the_later_read(
+    acl: Keeper,
+) -> None:
     """An answer is as new as the oldest thing it comes from: a permission that was looked up before
     the value was read.
     """

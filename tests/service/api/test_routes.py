@@ -98,7 +98,7 @@ def test_unknown_path_is_an_empty_404(worker: Any) -> None:
     assert worker.call("GET", "/foo", X_Request_Id="r").headers["X-Request-Id"] == "r"
 
 
-def test_unclean_paths_redirect_and_unprintable_ones_fail(worker: Any) -> None:
+def test_double_slash_in_a_path_is_redirected_and_a_control_character_gets_400(worker: Any) -> None:
     """Unclean paths are redirected and unprintable ones refused before the method is looked at."""
     assert worker.call("PATCH", "/v1/kv//a").headers["Location"] == "/v1/kv/a"
     assert worker.call("GET", "/v1/kv?raw").headers["Location"] == "/v1/kv/?raw"

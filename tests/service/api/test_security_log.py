@@ -43,7 +43,9 @@ def test_log_gives_the_reason_of_a_refusal(
     assert weak not in caplog.text
 
 
-def test_changes_are_logged(acl: Keeper, caplog: pytest.LogCaptureFixture) -> None:
+def test_token_deletion_is_logged_with_the_callers_accessor_and_no_secret(
+    acl: Keeper, caplog: pytest.LogCaptureFixture
+) -> None:
     """Each with the client, but without secrets."""
     caplog.set_level(logging.INFO)
     made = acl.token('key "a" { policy = "read" }')
@@ -90,7 +92,7 @@ def test_refusals_can_not_fill_the_log(
     assert len(caplog.text) < 20_000
 
 
-def test_an_operator_can_not_add_a_member(acl: Keeper) -> None:
+def test_adding_a_member_is_refused_with_only_operator_write_permission(acl: Keeper) -> None:
     """Only a management token can add a member, because a member can read all secrets."""
     operator = acl.token('operator = "write"')["SecretID"]
     assert acl.call("POST", "/v1/cluster/members", {}, operator).status == 403

@@ -183,7 +183,9 @@ def test_short_and_normal_path_answer_malformed_writes_alike(acl: Keeper, seed: 
         "Cache-Control: max-age=x",
     ],
 )
-def test_special_headers_take_the_normal_path(worker: Any, line: str) -> None:
+def test_write_with_headers_that_the_short_path_declines_gets_the_normal_response(
+    worker: Any, line: str
+) -> None:
     """The short path declines such a request."""
     short, normal = both_paths(worker, put("a", b"v", line))
     assert short == normal
@@ -201,7 +203,7 @@ def test_special_headers_take_the_normal_path(worker: Any, line: str) -> None:
         (["Idempotency-Key: a", "X-Kvorum-Since: soon"], False),
     ],
 )
-def test_both_paths_send_the_same_idempotency_key(
+def test_short_and_normal_path_handle_idempotency_keys_alike(
     worker: Any, lines: list[str], *, is_short: bool
 ) -> None:
     """The short path takes each valid key. A repetition is recognized on either path."""
@@ -231,7 +233,9 @@ def test_a_write_is_answered_with_the_agents_result(worker: Any, client: Client)
 
 
 @pytest.mark.parametrize("kind", ["no-leader", "rejected", "unknown", "failed"])
-def test_a_failed_write_names_its_outcome(worker: Any, client: Client, kind: str) -> None:
+def test_failed_write_gets_the_same_error_on_the_short_and_the_normal_path(
+    worker: Any, client: Client, kind: str
+) -> None:
     """The write is not repeated, and the connection stays open."""
     worker.agent.failing = kind
     short = client.ask(put(), short=True)
@@ -296,7 +300,9 @@ def test_a_client_can_disconnect_during_a_write(worker: Any, client: Client) -> 
     watch.close()
 
 
-def test_a_stopping_worker_answers_and_closes(worker: Any, client: Client) -> None:
+def test_stopping_worker_reports_an_unknown_outcome_for_a_pending_write(
+    worker: Any, client: Client
+) -> None:
     """The write was sent, so its outcome is unknown."""
     held(worker, client)
     client.server.last = True

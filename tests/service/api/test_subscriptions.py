@@ -14,7 +14,9 @@ APP = 'key_prefix "app/" { policy = "read" } key_prefix "app/hidden/" { policy =
 @pytest.mark.parametrize(
     ("options", "end"), [(["raw", "stale"], b"a\0"), (["keys", "recurse"], b"b")]
 )
-def test_the_agent_knows_the_watched_keys(worker: Any, options: list[str], end: bytes) -> None:
+def test_worker_tells_the_agent_which_keys_its_blocking_queries_watch(
+    worker: Any, options: list[str], end: bytes
+) -> None:
     """The first query begins an interest, a new connection renews it, and the last ends it."""
 
     def announced() -> list[bool]:
@@ -65,7 +67,7 @@ def test_the_agent_watches_no_hidden_key(acl: Any) -> None:
     gevent.killall(jobs)
 
 
-def test_more_listings_cause_no_more_work_for_hidden_keys(
+def test_cost_of_a_change_to_forbidden_keys_does_not_grow_with_waiting_listings(
     acl: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A changed key is compared with ranges of keys, and not with each waiting query."""
@@ -86,7 +88,9 @@ def test_more_listings_cause_no_more_work_for_hidden_keys(
 
 
 @pytest.mark.parametrize("by_default", [False, True])
-def test_a_listing_waits_for_keys_that_become_readable(acl: Any, by_default: bool) -> None:
+def test_blocking_listing_wakes_for_a_key_that_became_readable_while_it_waited(
+    acl: Any, by_default: bool
+) -> None:
     """The permissions grow while the query waits, and the key is written afterwards."""
     made = acl.token(APP)
     index = acl.call("GET", "/v1/kv/new/?keys").headers["X-Consul-Index"]

@@ -174,7 +174,7 @@ def test_application_error_gives_500_or_closes_the_connection(
     assert caplog.text.count("\nZeroDivisionError\n") == 3
 
 
-def test_second_start_response_needs_an_error_and_nothing_sent() -> None:
+def test_start_response_may_be_called_again_only_with_exc_info_and_before_any_output() -> None:
     """Only with an error, and only before anything was sent; what was sent stays."""
 
     def application(_environ: Any, start_response: Any) -> list[bytes]:

@@ -194,7 +194,7 @@ def test_parsed_headers_count_towards_the_memory_limit(server: Server) -> None:
     assert server.buffers.memory.total > 10 * KIB
 
 
-def test_unread_responses_wait_in_files(server: Server) -> None:
+def test_responses_that_clients_have_not_read_are_buffered_on_disk(server: Server) -> None:
     """Responses that don't fit into the memory still arrive completely."""
     clients = [server.send("a", GET % b"/long") for _ in range(8)]
     assert server.buffers.memory.total <= LIMIT // 2 < server.buffers.disk.total
@@ -202,7 +202,7 @@ def test_unread_responses_wait_in_files(server: Server) -> None:
 
 
 @pytest.mark.parametrize("disk_is_full", [False, True])
-def test_unread_responses_have_a_limit(
+def test_client_loses_connections_if_its_unread_responses_exceed_the_buffer_limits(
     server: Server, monkeypatch: pytest.MonkeyPatch, disk_is_full: bool
 ) -> None:
     """A client that reads no responses loses connections, and other clients get their responses."""

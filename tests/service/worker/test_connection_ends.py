@@ -229,7 +229,9 @@ def test_stopping_worker_sends_connection_close(watched: Watched) -> None:
 
 
 @pytest.mark.parametrize("sent", [LAST, GET])
-def test_unread_input_does_not_reset_the_last_response(watched: Watched, sent: bytes) -> None:
+def test_extra_bytes_after_the_last_request_cause_no_connection_reset(
+    watched: Watched, sent: bytes
+) -> None:
     """What a client has sent behind its last request is read and thrown away, or the system would
     answer it with a reset.
     """

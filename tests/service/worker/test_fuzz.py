@@ -126,7 +126,7 @@ def test_fuzzer_detects_memory_and_file_leaks(monkeypatch: pytest.MonkeyPatch) -
     ).startswith("files from ")
 
 
-def test_a_connection_left_open_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fuzzer_detects_a_connection_left_open(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every connection is closed by the server."""
     monkeypatch.setattr(Wire, "close", lambda _: None)
     with pytest.raises(NotClosed):

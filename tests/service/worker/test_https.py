@@ -102,7 +102,7 @@ def test_a_request_without_tls_gets_a_response(files: Files, take: Any) -> None:
 
 
 @pytest.mark.parametrize(("is_local", "status"), [(True, b"200"), (False, b"403")])
-def test_node_certificate_works_as_a_client_only_locally(
+def test_node_certificate_is_accepted_as_a_client_certificate_only_from_the_same_host(
     server: Any, files: Files, monkeypatch: pytest.MonkeyPatch, is_local: bool, status: bytes
 ) -> None:
     """Otherwise a removed node, or the holder of an invitation, could use the whole API."""

@@ -339,7 +339,7 @@ def test_body_of_any_length_arrives_whole(body: bytes, *, chunked: bool) -> None
         assert len(statuses(answered)) == 2
 
 
-def test_truncated_body_reaches_the_application_as_short() -> None:
+def test_application_receives_the_partial_body_of_a_truncated_request() -> None:
     """A length that is not reached is seen by the application, as a short body; the connection
     ends.
     """

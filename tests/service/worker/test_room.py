@@ -208,7 +208,7 @@ def test_new_connection_is_not_evicted_before_it_can_send_a_request(
     assert all(answers(client) for client in new)
 
 
-def test_without_a_free_place_new_clients_wait(
+def test_new_client_waits_at_the_connection_limit_if_no_connection_can_be_evicted(
     serving: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """When everybody waits for an answer nobody is cut; who comes then is served as soon as there

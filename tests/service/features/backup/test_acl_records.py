@@ -148,7 +148,7 @@ def test_unsupported_tokens_are_skipped(field: tuple[bytes, bytes]) -> None:
         ([SECRET, (b"Hash", msgpack.integer(1))], "Hash is 1, not text"),
     ],
 )
-def test_invalid_token_is_refused_without_its_secret(
+def test_error_for_an_invalid_token_record_does_not_contain_the_secret(
     fields: list[tuple[bytes, bytes]], text: str
 ) -> None:
     """What is wrong is named, and never the secret."""

@@ -120,7 +120,9 @@ class Drawn:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_an_archive_is_restored_or_refused(worker: Any, seed: int) -> None:
+def test_random_archive_is_either_restored_or_refused_without_changing_the_state(
+    worker: Any, seed: int
+) -> None:
     """Whatever it holds, no command of a restore fails, and a refusal changes nothing."""
     drawn = Drawn(Random(seed))
     failed: list[Any] = []

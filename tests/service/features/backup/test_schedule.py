@@ -100,7 +100,7 @@ def test_a_lagging_leader_catches_up_before_it_makes_a_backup(leader: Leader) ->
     assert not leader.tries_after(0)
 
 
-def test_a_restore_starts_a_backup(leader: Leader) -> None:
+def test_new_backup_is_made_right_after_a_restore(leader: Leader) -> None:
     """A backup that was saved before the restore does not count, even if it ends later."""
     leader.outcome = Outcome(Backup(TAG, 1, MONDAY, 0).name)
     assert leader.tries_after(0)
@@ -252,7 +252,7 @@ def test_backup_fails_if_its_process_hangs_or_dies(
     assert failure in asyncio.run(job.run(Job("", "", "", "", True))).failure
 
 
-def test_errors_of_s3_leave_out_the_repeated_request() -> None:
+def test_s3_error_message_omits_the_request_headers_that_s3_echoes() -> None:
     """S3 repeats the headers of a request whose signature is wrong."""
     body = "<Code>SignatureDoesNotMatch</Code><CanonicalRequest>x-amz-security-token:secret"
     assert s3.reason(OSError(f"403: {body}")) == "the store answers SignatureDoesNotMatch"
@@ -261,7 +261,7 @@ def test_errors_of_s3_leave_out_the_repeated_request() -> None:
 @pytest.mark.parametrize(
     ("name", "value"), [("AWS_ENDPOINT_URL", "store:9000"), ("AWS_ACCESS_KEY_ID", "id\n")]
 )
-def test_malformed_variables_are_explained(
+def test_malformed_aws_environment_variable_is_named_in_the_error(
     monkeypatch: pytest.MonkeyPatch, name: str, value: str
 ) -> None:
     """The library itself would panic."""
@@ -287,7 +287,9 @@ def test_invalid_settings_are_refused(name: str, value: str) -> None:
         load({f"KVORUM_BACKUP_{name.upper()}": value})
 
 
-def test_s3_without_its_optional_package_fails_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_startup_fails_if_s3_is_configured_but_its_package_is_missing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A node without it does not start."""
     assert load({"KVORUM_BACKUP_TO": "s3://bucket/a/"}).backup_to
     monkeypatch.setattr(rules, "find_spec", lambda _name: None)

@@ -200,7 +200,9 @@ def test_one_hashed_secret_keeps_the_acl_out_of_the_archive(acl: Keeper) -> None
     assert machine.applied_index > 0
 
 
-def test_hashed_mode_also_omits_older_plain_secrets(make_worker: Callable[..., Any]) -> None:
+def test_archive_omits_existing_plaintext_tokens_once_secret_hashing_is_enabled(
+    make_worker: Callable[..., Any],
+) -> None:
     """With ``acl_secrets=hashed`` no archive holds a secret, those of a time when they were kept
     neither.
     """
@@ -228,7 +230,7 @@ def test_save_and_restore_need_a_management_token(acl: Keeper) -> None:
         assert acl.put(SNAPSHOT, saved, secret) == (403, "Permission denied")
 
 
-def test_archive_without_an_acl_reports_no_omission(worker: Any) -> None:
+def test_saving_a_cluster_without_acl_data_sets_no_left_out_header(worker: Any) -> None:
     """Where there never was an ACL there is nothing to leave out; a restored one lies there until
     the ACL is switched on.
     """
@@ -321,7 +323,7 @@ def role(id_: str = ID, name: str = "r", nodes: tuple[str, ...] = ()) -> bytes:
         ),
     ],
 )
-def test_invalid_acl_record_refuses_the_restore(
+def test_restore_is_refused_if_the_archive_has_an_invalid_acl_record(
     acl: Keeper, packed: list[bytes], text: str
 ) -> None:
     """The answer names the record and what is wrong with it; nothing was proposed, so nothing was

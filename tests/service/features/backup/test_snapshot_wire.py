@@ -277,7 +277,7 @@ def test_large_restore_does_not_block_other_requests(worker: Any) -> None:
     assert turns > 100
 
 
-def test_unpacking_zeros_does_not_block_other_requests(worker: Any) -> None:
+def test_unpacking_a_compression_bomb_does_not_block_other_requests(worker: Any) -> None:
     """An archive of a few kilobytes that unpacks to many megabytes holds up nobody, whatever is
     wrong with it.
     """
@@ -382,7 +382,9 @@ def test_restore_ends_the_sessions_of_nodes_that_are_not_members(worker: Any) ->
     assert {timer.name for timer in worker.agent.machine.timers()} == {b"1", b"2"}
 
 
-def test_idempotency_keys_survive_an_index_jump(worker: Any) -> None:
+def test_idempotency_keys_survive_restoring_an_archive_with_a_much_higher_index(
+    worker: Any,
+) -> None:
     """Skipped indexes do not count towards the age of an idempotency key, or change responses."""
     worker.agent.tell(level=2)
     first = worker.call("PUT", "/v1/kv/a", b"1", Idempotency_Key="k")
@@ -394,7 +396,7 @@ def test_idempotency_keys_survive_an_index_jump(worker: Any) -> None:
     assert worker.call("PUT", "/v1/kv/a", b"2", Idempotency_Key="k").body == refused.body
 
 
-def test_archive_above_the_index_limit_is_refused(worker: Any) -> None:
+def test_restore_is_refused_if_the_raft_index_of_the_archive_exceeds_the_limit(worker: Any) -> None:
     """An archive above the limit is refused, unless the cluster has reached its index."""
     worker.agent.tell(level=2)
     reply = worker.call("PUT", SNAPSHOT, archive(index=2**62 + 1))
@@ -406,7 +408,9 @@ def test_archive_above_the_index_limit_is_refused(worker: Any) -> None:
     assert worker.call("PUT", "/v1/kv/a", b"2", If_Match=f'"{index}"').body == b"true"
 
 
-def test_index_jump_needs_feature_level_2(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restoring_an_archive_with_a_higher_index_gets_501_below_feature_level_2(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """While a member may not support the jump, the restore sends no command."""
     monkeypatch.setattr(restore, "LEVEL_SECONDS_MAX", 0)
     assert worker.call("PUT", SNAPSHOT, archive(index=280)).status == 501

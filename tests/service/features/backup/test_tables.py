@@ -136,7 +136,7 @@ def test_backup_covers_every_table_registered_as_archived() -> None:
     assert {"deadlines", state_bin.HISTORY} <= found
 
 
-def test_a_backup_with_values_above_the_present_limits_is_restored(worker: Any) -> None:
+def test_backup_with_values_larger_than_a_log_entry_can_be_restored(worker: Any) -> None:
     """Neither the current value nor the old one fits into a log entry."""
     cluster, limit = Cluster(worker), worker.settings.raft_proposal_bytes_max
     old, new = (bytes(range(256)) * (size // 256) for size in (9 << 20, 2 * limit))
@@ -203,7 +203,7 @@ def test_restore_sends_each_large_value_in_a_separate_log_entry(cluster: Cluster
     assert max(len(entry) for _, _, entry in cluster.log) < 501_000
 
 
-def test_read_at_a_time_between_backup_and_restore_gets_no_archived_value(cluster: Cluster) -> None:
+def test_history_read_for_a_time_between_backup_and_restore_gets_410(cluster: Cluster) -> None:
     """The keys at such a time were not those of the archive."""
     cluster.apply(commands.KvPut(b"a", b"1"), 1_000)
     cluster.restore(repacked(cluster.save(), lambda _: None, saved_ms=5_000))
@@ -231,7 +231,7 @@ def test_tables_are_restored_into_a_fresh_cluster(cluster: Cluster, other: Clust
 
 
 @pytest.mark.parametrize("ignored", [False, True])
-def test_archive_without_history_keeps_earlier_changes(
+def test_restoring_an_archive_without_history_keeps_the_clusters_own_history(
     cluster: Cluster, other: Cluster, ignored: bool
 ) -> None:
     """Earlier changes keep their values, because the restore is a revision of each changed key."""
@@ -406,7 +406,9 @@ CRAFTED: list[tuple[Callable[[Tables], object], str]] = [
 ]
 
 
-def test_crafted_tables_are_refused(cluster: Cluster, archive: bytes) -> None:
+def test_restore_is_refused_if_the_archive_has_invalid_tables(
+    cluster: Cluster, archive: bytes
+) -> None:
     """The error names the problem, no command is sent, and ``inspect`` finds the same problem."""
     cases = [(repacked(archive, edit), problem) for edit, problem in CRAFTED]
     cases.append((repacked(archive, lambda _: None, level=99), "needs feature level 99"))

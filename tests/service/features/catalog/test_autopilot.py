@@ -194,7 +194,7 @@ def test_new_leader_keeps_a_failed_member_marked_as_failed(cluster: Cluster) -> 
     assert cluster.alive()["n3"]
 
 
-def test_nobody_is_removed_by_default(cluster: Cluster) -> None:
+def test_autopilot_removes_no_server_by_default(cluster: Cluster) -> None:
     """A server that is removed comes back empty only, so that has to be asked for."""
     cluster.silent_ms["i3"] = 100 * DEAD_MS
     cluster.poll()

@@ -82,7 +82,7 @@ def test_cluster_outage_does_not_mark_processes_as_lost(agents: Agents, conditio
     assert agents.states() == {"lost": "lost", "crashes": "lost", "waits": "current"}
 
 
-def test_a_node_that_is_cut_off_lists_but_takes_no_reports(agents: Agents) -> None:
+def test_partitioned_node_lists_its_own_clients_but_refuses_new_reports(agents: Agents) -> None:
     """Each side names the nodes that it could not ask."""
     agents.report("a")
     agents.report("b", node=1)

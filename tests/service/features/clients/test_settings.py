@@ -45,7 +45,9 @@ def test_reads_at_every_revision_agree_with_a_model(agents: Agents, seed: int) -
     assert found == {"Cluster": "c1", "Index": max(moments), "Revision": 0, "Keys": []}
 
 
-def test_keys_from_before_the_history_have_a_revision(worker: Worker) -> None:
+def test_settings_written_before_the_history_began_use_their_write_index_as_revision(
+    worker: Worker,
+) -> None:
     """Before the history has begun, the route says that the cluster is too old."""
     index = worker.put("app/a")
     worker.put("other")
@@ -108,7 +110,9 @@ def test_transaction_across_watched_prefixes_produces_one_event(agents: Agents) 
     assert dict(started[1])["X-Kvorum-Cluster"] == "c1"
 
 
-def test_simultaneous_reads_get_their_own_answers(guarded: Agents, acl: Keeper) -> None:
+def test_concurrent_reads_with_different_queries_or_tokens_do_not_share_a_result(
+    guarded: Agents, acl: Keeper
+) -> None:
     """Requests share a read only if they ask for the same keys with the same rights."""
     allowed, refused = (
         acl.token(f'key_prefix "" {{ policy = "{policy}" }}', policy)["SecretID"]

@@ -179,7 +179,9 @@ def test_filters_use_re2_syntax(worker: Any) -> None:
     assert names(worker) == [f"e{number}" for number in range(6)]
 
 
-def test_event_with_a_legacy_filter_is_still_listed(worker: Any) -> None:
+def test_stored_event_is_listed_even_if_its_filter_syntax_is_no_longer_supported(
+    worker: Any,
+) -> None:
     """Such an event is listed still, by all nodes."""
     worker.agent.apply(_entry(FireEvent(str(uuid.uuid4()), b"old", b"", r"n7\Z")))
     assert names(worker) == ["old"]

@@ -125,7 +125,9 @@ def test_damaged_file_is_not_rewritten(machine: KvMachine, directory: Path) -> N
         rewrite.prepare()
 
 
-def test_erasing_restarts_after_a_new_purge_or_snapshot(directory: Path) -> None:
+def test_erasing_purged_data_from_disk_restarts_after_a_new_purge_or_snapshot(
+    directory: Path,
+) -> None:
     """A node begins again after a later purge, and after any snapshot from another node."""
     store = SimpleNamespace(generation=2)
     state = {rows.read_last_purge: 0}
@@ -181,7 +183,7 @@ def test_a_purge_ends_an_unfinished_restore(machine: KvMachine, directory: Path)
         assert traces(files.rewrite_path(directory)) == []
 
 
-def test_purge_does_not_free_idempotency_keys(worker: Worker) -> None:
+def test_write_retried_after_a_history_purge_is_not_applied_again(worker: Worker) -> None:
     """Only a stored result with an old value of a purged key goes, and no replay is applied."""
     worker.raise_level()
 

@@ -45,7 +45,7 @@ def peak_kib() -> int:
     return int(Path("/proc/self/status").read_text().partition("VmHWM:")[2].split()[0])
 
 
-def test_first_history_trim_measures_usage_without_loading_the_values(tmp_path: Path) -> None:
+def test_first_history_cleanup_measures_the_history_size_in_bounded_memory(tmp_path: Path) -> None:
     """This trim counts the whole history, which can be larger than the node's memory."""
     with closing(Node(tmp_path)) as node:
         node.apply(RaiseLevel(5))

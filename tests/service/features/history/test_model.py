@@ -389,7 +389,9 @@ def revisions_of(changes: Any) -> list[Any]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(int(os.environ.get("KVORUM_TEST_SEEDS", "6"))))
-def test_all_nodes_agree_with_the_model(tmp_path: Path, seed: int) -> None:
+def test_history_on_all_nodes_matches_a_reference_model_after_random_operations(
+    tmp_path: Path, seed: int
+) -> None:
     """Each answer is exact or refused, and it is refused only if something is really gone."""
     random = Random(seed)
     with closing(Replicas(tmp_path, random)) as nodes:

@@ -73,7 +73,9 @@ def node(make_node: Callable[[str], Node]) -> Node:
 
 
 @pytest.mark.parametrize("size", [100, 500])
-def test_trimming_a_busy_key_spares_a_quiet_keys_history(node: Node, size: int) -> None:
+def test_size_limit_drops_revisions_of_a_busy_key_but_not_of_a_rarely_written_one(
+    node: Node, size: int
+) -> None:
     """Only as much is removed as necessary, and the busy key keeps its newest revisions."""
     apply(node, SetRetention(bytes_max=100_000), *(KvPut(b"quiet", b"%d" % n) for n in range(10)))
     for _ in range(5):
@@ -96,7 +98,7 @@ def test_author_of_a_current_value_is_kept_beyond_the_retention_period(node: Nod
     assert query(node, "SELECT key FROM heads UNION ALL SELECT id FROM actors") == [(b"k",)]
 
 
-def test_leader_with_a_wrong_clock_trims_no_history(node: Node) -> None:
+def test_leader_with_a_wrong_clock_deletes_no_history(node: Node) -> None:
     """Neither the leader that proposes the command nor the one that appends it decides alone."""
     apply(node, KvPut(b"k", b"1"), KvPut(b"k", b"2"), days_ago=100)
     lead(node, clock_agrees=False)
@@ -105,7 +107,7 @@ def test_leader_with_a_wrong_clock_trims_no_history(node: Node) -> None:
     assert query(node, "SELECT old FROM revisions") == [(None,), (b"1",)]
 
 
-def test_each_trim_command_removes_a_bounded_amount(
+def test_one_history_cleanup_command_deletes_a_limited_number_of_revisions(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Other writes get their turn between two steps."""
@@ -183,7 +185,9 @@ def test_writer_that_overfills_the_history_evicts_only_its_own_revisions(
     assert size == counted <= 100_000
 
 
-def test_trimming_two_folders_leaves_the_history_of_a_third_complete(node: Node) -> None:
+def test_dropping_old_history_of_two_folders_leaves_a_third_folders_history_complete(
+    node: Node,
+) -> None:
     """The many short keys must not cut the long key to a prefix that covers the neighbour."""
     apply(node, SetRetention(bytes_max=10_000))
     for key in [b"teams/a/k", *(b"a/%d" % n for n in range(700))]:

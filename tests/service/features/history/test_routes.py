@@ -50,7 +50,9 @@ def put_at(node: Worker, stamp_ms: int, value: bytes) -> int:
     return node.agent.machine.applied_index
 
 
-def test_a_change_names_its_origin(guarded: Keeper) -> None:
+def test_change_record_shows_who_made_the_change_even_after_the_token_is_deleted(
+    guarded: Keeper,
+) -> None:
     """The description is the one that the token had at the time, even after it was deleted."""
     token = guarded.token(APP)
     uri = f"/v1/acl/token/{token['AccessorID']}"
@@ -74,7 +76,7 @@ def test_a_change_names_its_origin(guarded: Keeper) -> None:
     assert token["SecretID"] not in text
 
 
-def test_a_rollback_to_the_first_revision_keeps_the_key(node: Worker) -> None:
+def test_rollback_to_the_first_revision_of_a_key_restores_its_first_value(node: Worker) -> None:
     """Scenario 1: the key has its first value, and is not deleted."""
     first = node.put("k", b"1")
     node.put("k", b"2")
@@ -153,7 +155,9 @@ def test_a_bad_rollback_changes_nothing(node: Worker, body: Any) -> None:
     assert node.call("GET", "/v1/kv/app/k").status == 200
 
 
-def test_a_hidden_key_leaves_no_trace(guarded: Keeper) -> None:
+def test_history_routes_reveal_nothing_about_keys_that_the_token_may_not_read(
+    guarded: Keeper,
+) -> None:
     """Scenario 5: no list, count or reason reveals a change of only a hidden key."""
     token = guarded.token(APP)["SecretID"]
     guarded.put("/v1/kv/app/k", b"1")
@@ -190,7 +194,7 @@ def test_a_hidden_key_leaves_no_trace(guarded: Keeper) -> None:
     assert post(guarded, "/v1/revert", {"Index": since, "Force": True}, token=token)[0] == 200
 
 
-def test_a_client_without_rights_starts_no_search(
+def test_request_without_permissions_triggers_no_history_search_by_timestamp(
     guarded: Keeper, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The search for a time may read the whole history."""
@@ -210,7 +214,7 @@ def test_purges_and_limits_need_a_management_token(guarded: Keeper, request_line
     assert guarded.call(method, uri, b"{}").status == 200
 
 
-def test_a_revert_names_the_key_that_has_changed_since(node: Worker) -> None:
+def test_revert_gets_409_and_names_the_key_if_a_later_write_changed_that_key(node: Worker) -> None:
     """Scenario 6. With force, the revert succeeds, and can itself be reverted."""
     node.put("a", b"1")
     operations = [{"KV": {"Verb": "set", "Key": key, "Value": "Mg=="}} for key in "ab"]
@@ -282,7 +286,9 @@ def test_two_prefixes_are_compared_by_relative_keys(node: Worker) -> None:
     ]
 
 
-def test_upgraded_cluster_keeps_no_old_values_at_first(worker: Worker) -> None:
+def test_upgraded_cluster_keeps_old_values_only_after_a_retention_rule_enables_it(
+    worker: Worker,
+) -> None:
     """Before the level has risen, the routes answer 501. Afterwards, who and when are recorded."""
     before = worker.put("k", b"0")
     for uri in ("/v1/changes", "/v1/history/k", "/v1/kv/k?at=1", "/v1/retention"):
@@ -318,7 +324,7 @@ def test_raising_the_feature_level_again_does_not_reset_the_history(node: Worker
         ("10.0.0.0/8", "<script>", "10.0.0.1"),
     ],
 )
-def test_only_trusted_proxies_name_the_address(
+def test_forwarded_client_address_is_recorded_only_if_the_proxy_is_trusted(
     make_worker: Any, monkeypatch: pytest.MonkeyPatch, trusted: str, forwarded: str, address: str
 ) -> None:
     """A client can't forge its address."""
@@ -335,7 +341,9 @@ def apply_at(node: Worker, stamp_ms: int, *commands: Any) -> None:
         node.agent.apply(codec.stamp(codec.encode(command), stamp_ms))
 
 
-def test_a_value_that_was_stable_for_months_can_be_put_back(node: Worker) -> None:
+def test_key_can_be_rolled_back_to_a_previous_value_older_than_the_retention_period(
+    node: Worker,
+) -> None:
     """The history has forgotten a later deletion of another key, but that does not concern it."""
     good = put_at(node, 10**12, b"good")
     apply_at(node, 10**12, KvPut(b"other", b""), KvDelete(b"other"))
@@ -347,7 +355,9 @@ def test_a_value_that_was_stable_for_months_can_be_put_back(node: Worker) -> Non
     assert node.call("GET", "/v1/kv/k?raw").body == b"good"
 
 
-def test_revert_by_the_time_of_a_trimmed_change_is_refused(node: Worker) -> None:
+def test_revert_by_timestamp_gets_410_if_the_change_is_no_longer_in_the_history(
+    node: Worker,
+) -> None:
     """The last change before that time that is still kept is a different one."""
     apply_at(node, 1_000, KvPut(b"quiet", b""))
     for number in range(30):

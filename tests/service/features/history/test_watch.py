@@ -159,7 +159,7 @@ def test_event_equals_the_change_in_the_history_list(server: Server, version: st
     assert protocol.Interest(b"app/", b"app0", on=True) in server.worker.agent.frames
 
 
-def test_stream_starts_at_since_or_the_last_event_id(server: Server) -> None:
+def test_stream_starts_after_the_since_parameter_or_last_event_id_header(server: Server) -> None:
     """``since`` is an index or a time, and the header overrides it."""
     first, second, third = (server.put(key) for key in "abc")
     assert server.watch(f"since={first}").next().id == second
@@ -202,7 +202,9 @@ def test_heartbeat_advances_an_idle_stream_without_reads(server: Server, reads: 
     assert (watcher.next().id, reads) == (index, [events.Cursor(last)])
 
 
-def test_streams_share_one_read(guarded: Server, acl: Keeper, reads: list[Any]) -> None:
+def test_change_is_read_once_for_all_streams_that_watch_the_same_keys(
+    guarded: Server, acl: Keeper, reads: list[Any]
+) -> None:
     """This includes streams with other tokens that may read the same keys."""
     secrets = [acl.token(APP, f"p{number}")["SecretID"] for number in range(3)]
     watchers = [guarded.watch("prefix=app/", X_Consul_Token=one) for one in secrets * 100]
@@ -220,7 +222,7 @@ def test_streams_share_one_read(guarded: Server, acl: Keeper, reads: list[Any]) 
 
 
 @pytest.mark.slow
-def test_resuming_within_a_large_change_repeats_it_whole(server: Server) -> None:
+def test_stream_resumed_within_a_multipart_change_resends_all_parts(server: Server) -> None:
     """Only the last part has the id, so a client that resumes gets the whole change. One
     revert brings all keys back.
     """
@@ -298,7 +300,7 @@ def test_reconnecting_clients_get_each_change_exactly_once(server: Server, seed:
     assert [client.get(timeout=PATIENCE_SECONDS) for client in clients] == [written] * 5
 
 
-def test_stream_ends_if_its_next_changes_were_trimmed(server: Server) -> None:
+def test_stream_ends_if_retention_deletes_changes_it_has_not_sent(server: Server) -> None:
     """A stream never skips trimmed changes. It ends, and can't be resumed."""
     slow, start = server.watch("prefix=busy"), server.put("quiet")
     first = server.put("busy", bytes(100 * KIB))
@@ -313,7 +315,7 @@ def test_stream_ends_if_its_next_changes_were_trimmed(server: Server) -> None:
     assert server.watch(f"prefix=quiet&since={start}").position == start
 
 
-def test_hidden_keys_leave_no_trace(guarded: Server, acl: Keeper, reads: list[Any]) -> None:
+def test_stream_omits_forbidden_keys(guarded: Server, acl: Keeper, reads: list[Any]) -> None:
     """A change of only a hidden key causes no event and no read; other kinds are hidden too."""
     secret = acl.token(APP)["SecretID"]
     assert guarded.watch("prefix=app/").problem()[0] == 403
@@ -332,7 +334,7 @@ def test_hidden_keys_leave_no_trace(guarded: Server, acl: Keeper, reads: list[An
     assert watcher.event().keys == ["app/a"]
 
 
-def test_management_token_also_sees_changes_without_keys(guarded: Server, acl: Keeper) -> None:
+def test_management_token_sees_acl_changes_and_purges(guarded: Server, acl: Keeper) -> None:
     """Changes that touch no key wake the stream too."""
     guarded.put("a")
     watcher = guarded.watch(X_Consul_Token=acl.secret)

@@ -42,7 +42,7 @@ def test_a_password_in_an_error_is_hidden() -> None:
     assert Entries("redis://:S3cret%2Fx@h", "c1").explain(error) == "unknown command AUTH ********"
 
 
-def test_dns_failure_counts_only_after_the_name_once_resolved(
+def test_dns_error_counts_as_a_redis_failure_only_if_the_host_has_resolved_before(
     redis_server: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Compose sets a URL even if it starts no Redis."""

@@ -49,7 +49,9 @@ def get(worker: Any, query: str = "cached", **headers: str) -> tuple[str | None,
     return reply.headers.get("X-Cache"), reply.body
 
 
-def test_a_hit_equals_a_plain_read_and_needs_no_barrier(cached: Any) -> None:
+def test_cache_hit_returns_the_same_body_as_an_uncached_read_without_a_read_barrier(
+    cached: Any,
+) -> None:
     """The metrics count it."""
     plain = cached.call("GET", "/v1/kv/a")
     cached.agent.frames.clear()
@@ -60,7 +62,7 @@ def test_a_hit_equals_a_plain_read_and_needs_no_barrier(cached: Any) -> None:
     assert cached.app.extensions["kvorum"].numbers().numbers["redis_hits_total"] == 1
 
 
-def test_other_reads_and_keys_with_a_ttl_do_not_use_redis(cached: Any) -> None:
+def test_redis_is_bypassed_for_uncached_or_stale_reads_and_for_keys_with_a_ttl(cached: Any) -> None:
     """Their responses have no X-Cache."""
     assert {get(cached, query) for query in ("", "consistent", "cached&stale")} == {(None, b"1")}
     cached.raise_level()
@@ -76,7 +78,9 @@ def test_a_changed_or_deleted_key_is_a_miss_at_once(cached: Any) -> None:
     assert [get(cached), get(cached)] == [("MISS", b""), ("HIT", b"")]
 
 
-def test_old_forged_and_foreign_entries_are_replaced(cached: Any, redis_server: Any) -> None:
+def test_outdated_or_corrupt_redis_entry_is_a_miss_and_is_overwritten(
+    cached: Any, redis_server: Any
+) -> None:
     """Another value with the same index can also be left from before a restore."""
     client = redis_server.client
     old = client.get(NAME)
@@ -138,7 +142,7 @@ def test_value_that_changes_while_being_cached_is_removed_from_redis(
     assert not redis_server.client.exists(NAME)
 
 
-def test_after_1000_failures_worker_and_agent_use_redis_again(
+def test_worker_and_agent_recover_from_1000_redis_failures_without_leaks(
     cached: Any, redis_server: Any, monkeypatch: pytest.MonkeyPatch, caplog: Any
 ) -> None:
     """They hold no more connections or files than before, and the agent has warned once."""

@@ -98,7 +98,7 @@ def test_worker_loads_trial_values_only_for_instances_in_the_trial(
     load.assert_not_called()
 
 
-def test_plan_is_refused_if_conflicting_rollouts_exceed_the_byte_limit(
+def test_dry_run_gets_409_if_the_rollouts_it_conflicts_with_are_too_large_to_load(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A single candidate always fits."""

@@ -65,7 +65,9 @@ def test_rollout_without_a_plan_index_ignores_concurrent_writes(fleet: Fleet) ->
 
 
 @pytest.mark.parametrize("steps", [[], ["1"]])
-def test_a_repeated_request_gets_the_first_rollout(fleet: Fleet, steps: list[str]) -> None:
+def test_request_retried_with_its_idempotency_key_returns_the_original_rollout(
+    fleet: Fleet, steps: list[str]
+) -> None:
     """Its own first attempt must not refuse it."""
     fleet.start("web-1")
     seen = fleet.request(DryRun=True)[1]["Index"]
@@ -112,7 +114,7 @@ def test_active_rollouts_do_not_overlap(fleet: Fleet) -> None:
     ]
 
 
-def test_staged_rollout_requires_kept_old_values(fleet: Fleet) -> None:
+def test_staged_rollout_is_refused_if_the_history_does_not_keep_old_values(fleet: Fleet) -> None:
     """The rule is checked again before the keys are written."""
     fleet.start("web-1")
     id_ = fleet.begin()
@@ -151,7 +153,7 @@ def test_promoting_writes_the_keys_now(fleet: Fleet) -> None:
     assert fleet.call("POST", f"/v1/rollouts/{id_}/promote")[1]["State"] == "done"
 
 
-def test_a_purge_removes_the_values_of_a_withdrawn_candidate(fleet: Fleet) -> None:
+def test_history_purge_removes_the_values_of_a_withdrawn_rollout(fleet: Fleet) -> None:
     """A secret may have been in it."""
     fleet.start("web-1")
     id_ = fleet.begin()

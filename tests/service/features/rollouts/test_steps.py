@@ -21,7 +21,7 @@ def is_untouched(fleet: Fleet, rollout: Any) -> bool:
     return (rollout["State"], rollout["Index"], fleet.value()) == ("withdrawn", 0, b"20")
 
 
-def test_a_good_change_goes_through_its_steps(fleet: Fleet) -> None:
+def test_healthy_rollout_completes_all_steps_and_then_writes_its_keys(fleet: Fleet) -> None:
     """The keys change last, in one change that has the author of the rollout."""
     fleet.start(*NAMES)
     keys: dict[str, bytes | None] = {"app/size": b"2", "app/new": b"x"}
@@ -57,7 +57,9 @@ def test_a_good_change_goes_through_its_steps(fleet: Fleet) -> None:
         (FAILING, "web-1 turned unhealthy after 1 s: the pool is empty"),
     ],
 )
-def test_a_bad_change_stops_at_one_instance(fleet: Fleet, said: Any, reason: str) -> None:
+def test_change_that_fails_on_the_first_instance_reaches_no_other_instance(
+    fleet: Fleet, said: Any, reason: str
+) -> None:
     """The outcome has the name and the reason."""
     fleet.start(*NAMES, on_candidate=said)
     id_ = fleet.begin("1", "25%")
@@ -258,7 +260,7 @@ def test_an_instance_takes_part_in_one_rollout_at_a_time(fleet: Fleet) -> None:
     assert fleet.processes[0].tried == [{"app/db/host": b"h"}]
 
 
-def test_a_new_leader_starts_the_timers_again(fleet: Fleet) -> None:
+def test_bake_time_of_a_rollout_restarts_after_a_leader_change(fleet: Fleet) -> None:
     """The time without a leader does not count."""
     fleet.start("web-1")
     id_ = fleet.begin()
@@ -287,7 +289,7 @@ def test_trial_survives_the_death_of_its_instances_node(fleet: Fleet) -> None:
 @pytest.mark.parametrize(
     ("state", "outcome"), [("trying", "withdrawn"), ("confirming", "unconfirmed")]
 )
-def test_only_a_write_of_its_own_keys_ends_a_rollout(
+def test_concurrent_write_ends_a_rollout_only_if_it_changes_a_key_of_the_rollout(
     fleet: Fleet, state: str, outcome: str
 ) -> None:
     """That write wins. The client of release 1.1 sees an end that it knows, and no success."""
@@ -430,7 +432,7 @@ def test_process_of_another_prefix_cannot_affect_a_rollout(
 
 
 @pytest.mark.parametrize("deep", ["app/", "own/"])
-def test_a_key_with_very_many_folders_costs_little_memory(fleet: Fleet, deep: str) -> None:
+def test_rollout_with_a_deeply_nested_key_uses_bounded_memory(fleet: Fleet, deep: str) -> None:
     """The names of all its folders together would have 100 MB."""
     fleet.start("web-1", prefixes=("app/", "own/"))
     key = deep + "0/" * 10_000

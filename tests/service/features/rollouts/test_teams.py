@@ -109,7 +109,7 @@ def checked_requests(fleet: Fleet, folder: str, value: bytes) -> list[tuple[str,
     ]
 
 
-def test_costly_checks_run_elsewhere_and_block_no_other_token(
+def test_expensive_schema_checks_of_one_token_do_not_block_requests_of_another(
     guarded: Fleet, tokens: Tokens, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On each route, the other team is served while five checks hang."""
@@ -164,7 +164,7 @@ def test_check_is_repeated_only_if_a_relevant_schema_changed(
 
 
 @pytest.mark.slow
-def test_the_leader_neither_runs_a_check_nor_waits_for_it(
+def test_pending_schema_check_of_one_rollout_does_not_delay_other_rollouts(
     guarded: Fleet, tokens: Tokens, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The other team's rollout ends while the check can't begin."""
@@ -199,7 +199,7 @@ def test_cheap_final_schema_check_does_not_wait_for_a_costly_one(
     assert guarded.value("app/a") == b"1"
 
 
-def test_exceeding_the_process_limit_ends_the_rollout_with_most_processes(
+def test_largest_rollout_is_withdrawn_if_the_leader_tracks_too_many_client_processes(
     guarded: Fleet, tokens: Tokens, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The leader does not write them into the log."""
@@ -210,7 +210,9 @@ def test_exceeding_the_process_limit_ends_the_rollout_with_most_processes(
     assert states(guarded) == {"app/": "trying", "blog/": "withdrawn"}
 
 
-def test_a_reader_of_other_keys_cannot_revert_a_change(guarded: Fleet, acl: Keeper) -> None:
+def test_failure_reported_with_a_token_for_other_keys_does_not_revert_a_rollout(
+    guarded: Fleet, acl: Keeper
+) -> None:
     """It reports a failure under the name of the real instance."""
     reader = acl.token('key_prefix "app/public/" { policy = "read" }')["SecretID"]
     guarded.start("web")
@@ -221,7 +223,7 @@ def test_a_reader_of_other_keys_cannot_revert_a_change(guarded: Fleet, acl: Keep
     assert (guarded.until(id_)["State"], guarded.value()) == ("done", b"2")
 
 
-def test_a_large_valid_schema_does_not_wait_for_the_process_of_costly_checks(
+def test_validating_a_large_schema_does_not_queue_behind_expensive_checks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Another team can keep this process busy for ten seconds at a time."""

@@ -73,7 +73,7 @@ def bind(schema: object, prefix: str = "app/") -> None:
 
 
 @pytest.mark.parametrize("form", PARSERS)
-def test_generated_documents_come_back_unchanged(cli: CommandLine, form: str) -> None:
+def test_random_documents_are_unchanged_after_apply_and_export(cli: CommandLine, form: str) -> None:
     """An export, a field of the type Any and a schema all see the file's data. None is refused."""
     numbers = count()
     data = st.recursive(
@@ -127,7 +127,7 @@ VERDICTS = [
 ]
 
 
-def test_a_schema_judges_the_types_of_the_file(cli: CommandLine) -> None:
+def test_apply_checks_the_value_types_of_a_yaml_file_against_the_schema(cli: CommandLine) -> None:
     """A put has no file behind it, so its digits also pass as text."""
     for row, (schema, good, bad) in enumerate(VERDICTS):
         bind({"properties": {"v": schema}}, f"{row}/")
@@ -137,7 +137,7 @@ def test_a_schema_judges_the_types_of_the_file(cli: CommandLine) -> None:
     assert "must match" in cli.run("kv", "put", "1/v", "6", "--flags", TEXT)
 
 
-def test_a_new_value_loses_the_old_type(cli: CommandLine) -> None:
+def test_overwritten_key_does_not_inherit_the_type_of_its_previous_value(cli: CommandLine) -> None:
     """The map stays a map. The flags of other clients are no marks."""
     assert not cli.apply("v: {0: 'false'}")
     Client().apply("app/", {"app/v/0": "true"})
@@ -149,14 +149,18 @@ def test_a_new_value_loses_the_old_type(cli: CommandLine) -> None:
         assert cli.field(Any) == [5]
 
 
-def test_apply_deletes_the_unescaped_key_of_a_name(cli: CommandLine) -> None:
+def test_applying_a_field_name_with_a_slash_deletes_its_legacy_unescaped_key(
+    cli: CommandLine,
+) -> None:
     """Release 1.1 has written such keys."""
     cli.worker.put("app/v/text/html")
     assert not cli.apply("v: {text/html: 1}")
     assert cli.field(Any) == {"text/html": 1}
 
 
-def test_events_trials_and_the_copy_carry_marks(cli: CommandLine) -> None:
+def test_value_type_is_preserved_in_change_events_rollout_trials_and_the_disk_cache(
+    cli: CommandLine,
+) -> None:
     """Quotes alone are a change."""
     assert not cli.apply("v: 5")
     before = Remote(None, Prefixes("app/")).read()

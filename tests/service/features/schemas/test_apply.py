@@ -51,7 +51,7 @@ LOG: list[tuple[Command, bool]] = [
 
 @pytest.mark.parametrize("awaited", [True, False])
 @pytest.mark.parametrize("size", [1, 2, 5, len(LOG)])
-def test_nodes_refuse_unchecked_writes_in_any_batching(
+def test_writes_that_skipped_the_schema_check_are_refused_at_any_batch_size(
     make_node: Callable[[str], Node], size: int, awaited: bool
 ) -> None:
     """Neither the size of the batches nor a restart makes a difference."""

@@ -96,7 +96,7 @@ def test_single_value_is_checked_against_its_schema(
     assert judged(schema, key, value) == reason
 
 
-def test_generated_schemas_of_draft_7_work() -> None:
+def test_draft_7_schema_with_tuples_ids_and_nested_definitions_is_enforced() -> None:
     """They have tuples, an $id in each field, and groups of definitions."""
     pair = {"$id": "#/a", "items": [{"$ref": "#/definitions/net/port"}], "additionalItems": False}
     schema = field(pair, definitions={"net": {"port": NUMBER}})
@@ -137,7 +137,7 @@ def doubling(keyword: str, levels: int = 14) -> dict[str, Any]:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_invalid_schema_is_refused_without_network_access(
+def test_invalid_schema_is_refused_and_validating_it_opens_no_socket(
     schema: object, mistake: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """None of them causes a connection."""
@@ -222,7 +222,9 @@ def state(node: Node, tmp_path: Path) -> State:
     return State(node, tmp_path / "node")
 
 
-def test_check_combines_stored_keys_writes_and_deletions(state: State) -> None:
+def test_schema_check_validates_the_state_that_the_writes_and_deletions_would_produce(
+    state: State,
+) -> None:
     """Stored keys, new keys and deletions count together."""
     state.apply(KvPut(b"app/kind", b"tcp"), KvPut(b"app/port", b"1"))
     state.bind(b"app/", CONDITIONAL)
@@ -233,7 +235,7 @@ def test_check_combines_stored_keys_writes_and_deletions(state: State) -> None:
     assert state.result(b"other/", {b"other/port": b"10"}) == [[], []]
 
 
-def test_keys_outside_the_folder_do_not_count(state: State) -> None:
+def test_schema_check_of_a_folder_ignores_violations_outside_that_folder(state: State) -> None:
     """The caller may not read them."""
     state.apply(KvPut(b"app/dev/a", b"bad"), KvPut(b"app/prod/b", b"1"))
     stage = field(NUMBER, type="object", required=["a"])
@@ -258,7 +260,9 @@ def test_schema_of_a_longer_prefix_wins(state: State, monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize("is_nested", [False, True])
-def test_the_limit_of_errors_hides_no_violation(state: State, is_nested: bool) -> None:
+def test_violation_is_still_reported_after_more_than_100_ignored_errors(
+    state: State, is_nested: bool
+) -> None:
     """The first hundred errors are below a longer prefix, so they don't count."""
     state.apply(*(KvPut(b"app/a/%d-" % number, b"50") for number in range(150)))
     schema = {"properties": {"a": {"type": "object", "additionalProperties": NUMBER}, "b": NUMBER}}
@@ -281,7 +285,7 @@ def test_a_check_that_needs_too_much_memory_is_refused() -> None:
     assert judged(field({"type": "array"}), "a", b"[" + b"[]," * 2_000_000 + b"1]")
 
 
-def test_a_key_with_very_many_folders_costs_little_memory() -> None:
+def test_checking_a_deeply_nested_key_uses_bounded_memory() -> None:
     """Each level would keep its own copy of the rest of the key."""
     key = "a/" * 200_000 + "a"
     assert not judged({"type": "object"}, "a", b"1")

@@ -232,7 +232,9 @@ def test_write_is_rechecked_if_the_schema_changes_meanwhile(node: Any) -> None:
     assert node.reader.get(b"app/a").row is None
 
 
-def test_a_repeated_write_gets_its_first_result(node: Any) -> None:
+def test_retried_write_returns_its_original_result_even_if_a_new_schema_forbids_it(
+    node: Any,
+) -> None:
     """A refusal would say that the write had no effect."""
     assert node.call("PUT", "/v1/kv/app/a", b"50", Idempotency_Key="k").status == 200
     bind(node, "app/", at_most(9))
@@ -241,7 +243,7 @@ def test_a_repeated_write_gets_its_first_result(node: Any) -> None:
     assert node.call("PUT", "/v1/kv/app/a", b"50", Idempotency_Key="l").status == 422
 
 
-def test_schema_never_blocks_an_undo(node: Any) -> None:
+def test_revert_and_rollback_succeed_even_if_the_old_value_violates_the_schema(node: Any) -> None:
     """The dry run names the value."""
     old, new = node.put("app/a", b"50"), node.put("app/a", b"5")
     bind(node, "app/", at_most(9))

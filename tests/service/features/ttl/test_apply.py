@@ -117,7 +117,9 @@ def test_write_without_a_ttl_clears_the_deadline(
 
 
 @pytest.mark.parametrize("behavior", ["delete", "release"])
-def test_session_end_keeps_deadlines_only_of_released_keys(node: Node, behavior: str) -> None:
+def test_ending_a_session_keeps_the_ttl_of_released_keys_but_not_of_deleted_keys(
+    node: Node, behavior: str
+) -> None:
     """A deleted key takes its deadline along. A released key keeps it."""
     start(node, behavior)
     at(node, 0, KvLock(LOCK), EXPIRING, commands.SessionDestroy(SESSION))
@@ -144,7 +146,7 @@ def test_expiry_deletes_the_earliest_keys_in_batches(node: Node) -> None:
     assert node.reader.totals().keys == 0
 
 
-def test_a_restore_leaves_no_deadline(node: Node) -> None:
+def test_restored_key_does_not_inherit_the_ttl_of_the_key_it_replaces(node: Node) -> None:
     """A restored key does not get the deadline of the key that it replaces."""
     start(node)
     at(node, 0, EXPIRING, KvExpiring(KvPut(b"other", b""), 5_000))

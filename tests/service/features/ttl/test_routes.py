@@ -31,7 +31,7 @@ def put(worker: Any, query: str, **headers: str) -> Any:
     return worker.call("PUT", f"/v1/kv/k?{query}", b"v", **headers)
 
 
-def test_a_write_and_its_reads_name_the_deadline(worker: Any) -> None:
+def test_write_and_read_responses_have_the_expiry_time_of_a_key_with_a_ttl(worker: Any) -> None:
     """Below the feature level, the write is refused, and reads work without the table."""
     worker.put("k")
     assert put(worker, "ttl=30s").status == 501

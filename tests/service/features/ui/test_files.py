@@ -25,7 +25,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return static
 
 
-def test_addresses_work_behind_a_proxy(acl: Any) -> None:
+def test_ui_redirects_and_deep_links_work_behind_a_reverse_proxy(acl: Any) -> None:
     """Redirects and deep links lead to the UI's own folder, also without a token."""
     for path in ("/", "/ui"):
         reply = acl.call("GET", path, token="")

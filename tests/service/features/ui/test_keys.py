@@ -57,7 +57,9 @@ def test_the_tree_shows_what_the_token_may_read(acl: Any) -> None:
             assert found[0]["filtered"] == (token is not None)
 
 
-def test_the_search_is_bounded_and_complete(acl: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_key_search_finds_all_readable_matches_with_limited_work_per_page(
+    acl: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Each request examines few names, and ``next`` never reveals a hidden key."""
     monkeypatch.setattr(browsing, "SEARCHED_KEYS_MAX", 5)
     store(acl.worker, KEYS)

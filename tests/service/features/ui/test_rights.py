@@ -33,7 +33,9 @@ def test_each_route_checks_the_token(acl: Any) -> None:
     assert context["token"]["policies"] == ["o"]
 
 
-def test_a_stream_ends_with_its_token(acl: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_overview_stream_ends_when_its_token_is_deleted(
+    acl: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A deleted token gets no further overview."""
     monkeypatch.setattr(overview_routes, "EVENTS_SECONDS", 0)
     token = acl.token('operator = "read"')
@@ -43,7 +45,7 @@ def test_a_stream_ends_with_its_token(acl: Any, monkeypatch: pytest.MonkeyPatch)
         assert list(islice(lines, 1)) == []
 
 
-def test_streams_are_limited(worker: Any) -> None:
+def test_overview_stream_is_refused_while_too_many_are_open(worker: Any) -> None:
     """A closed stream makes room for another one."""
     for _ in range(2):
         with ExitStack() as streams:

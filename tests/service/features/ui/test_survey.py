@@ -117,7 +117,7 @@ def test_outage_seen_by_two_nodes_is_listed_once() -> None:
     ]
 
 
-def test_a_journal_is_bounded() -> None:
+def test_cluster_event_journal_drops_events_beyond_its_count_and_age_limits() -> None:
     """A journal has only the newest events, and none that is older than a day."""
     kept = Journal("a", 0)
     for term in range(1, 1_001):
