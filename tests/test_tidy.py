@@ -156,7 +156,7 @@ def calls(name: str) -> list[tuple[int, str]]:
     return found
 
 
-def test_the_checks_find_the_files_of_the_repository() -> None:
+def test_file_discovery_for_the_style_checks_finds_sources_and_documents() -> None:
     """The rules below are held against something."""
     assert len(python("raft/core/")) > 10
     assert len(python("service/")) > 30
@@ -407,7 +407,7 @@ def test_make_lists_every_target() -> None:
     assert [name for name, rest in targets.items() if "## " not in rest] == []
 
 
-def test_make_depends_on_neither_line_end_conversion_nor_execute_bits() -> None:
+def test_git_keeps_lf_line_endings_and_build_scripts_need_no_execute_permission() -> None:
     """Git converts no line ends, and no script of `make` needs an execute bit."""
     assert "* text=auto eol=lf" in text(".gitattributes").splitlines()
     for name in ("Makefile", "docker/up.sh", "docker/base-image.sh"):

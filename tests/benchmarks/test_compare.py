@@ -104,7 +104,7 @@ def test_the_report_has_one_line_for_each_benchmark(tmp_path: Path) -> None:
     assert json.loads((tmp_path / report.RAW).read_text())["samples"]["real64"]["etcd"] == "broken"
 
 
-def test_only_a_full_comparison_prefills_the_cluster_by_default(tmp_path: Path) -> None:
+def test_prefilling_is_on_by_default_except_for_quick_runs_and_checkouts(tmp_path: Path) -> None:
     """``--quick`` and a checkout start fast."""
     (tmp_path / ".venv/bin").mkdir(parents=True)
     (tmp_path / ".venv/bin/kvorum").touch()

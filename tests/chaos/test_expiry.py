@@ -27,7 +27,7 @@ def test_a_key_that_expires_early_is_a_violation(
 @pytest.mark.parametrize(
     ("second", "etag", "violations"), [(2, '"7"', 0), (2, '"8"', 1), (4, '"8"', 0)]
 )
-def test_recreating_a_key_despite_a_timely_ttl_renewal_is_a_violation(
+def test_a_key_that_expires_despite_a_timely_ttl_renewal_is_a_violation(
     second: float, etag: str, violations: int
 ) -> None:
     """Only a late renewal may create the key again."""

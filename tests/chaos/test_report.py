@@ -72,7 +72,7 @@ def test_the_report_escapes_html_in_all_recorded_texts() -> None:
     assert "<script" not in render(record)
 
 
-def test_the_page_needs_no_other_file() -> None:
+def test_the_html_report_refers_to_no_external_file_or_url() -> None:
     """Each link leads to a place in the page, and the styles of the UI are a part of it."""
     page = render(replace(RECORD, seconds=600, violations=[LOST]))
     targets = set(re.findall(r'(?:href|src)="(?!data:)(.*?)"', page))
@@ -99,13 +99,13 @@ def test_each_minute_of_the_report_lists_the_faults_still_active() -> None:
     ]
 
 
-def test_overlapping_faults_get_rows_of_their_own() -> None:
+def test_overlapping_faults_are_drawn_in_separate_rows_of_the_timeline() -> None:
     """No fault hides another one on the same node."""
     first, second = Strip(RECORD, 0, 185, 185).lanes[1].bars
     assert first.y != second.y
 
 
-def test_a_run_without_requests_gets_a_report_that_claims_nothing() -> None:
+def test_a_run_without_requests_reports_every_guarantee_as_not_checked() -> None:
     """A run that ended before its first request has a report, which claims nothing."""
     page = render(Record(1, []))
     assert page.count("not checked") == len(Promise)

@@ -17,7 +17,7 @@ class Idle:
         raise NothingChecked
 
 
-def test_a_workload_without_results_fails_the_run_but_hides_no_violation() -> None:
+def test_a_workload_that_checked_nothing_raises_unless_a_violation_was_found() -> None:
     """A violation can end a run at once, and its report must not be hidden by a traceback."""
     run = Run({}, seed=1)
     with pytest.raises(NothingChecked), run.working([Idle]):

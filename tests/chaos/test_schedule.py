@@ -36,7 +36,7 @@ def test_all_kinds_of_faults_occur_equally_often_and_hit_every_node(nodes: int) 
     assert {len(episode) for episode in plan(1, nodes)} == {1, 2, 3}
 
 
-def test_only_faults_that_the_design_survives_are_combined() -> None:
+def test_simultaneous_faults_never_exceed_what_the_cluster_must_tolerate() -> None:
     """At most one node loses its vote, and an older copy meets healthy nodes.
 
     See docs/design/consensus.md.

@@ -98,7 +98,7 @@ def test_a_watch_must_get_each_change_once(
     assert broken(run) == (set() if is_right else {Promise.WATCH})
 
 
-def test_a_query_result_that_is_outdated_at_its_own_index_is_a_violation() -> None:
+def test_a_query_that_returns_an_old_value_with_a_newer_index_is_a_violation() -> None:
     """A value is right until the next change of its key."""
     ledger, run = ledger_with()
     ledger.take_history(0, 30, [RED, BLUE], READ)

@@ -69,7 +69,7 @@ def machine(tmp_path: Path) -> Machine:
 
 
 @pytest.mark.parametrize("typed", [b"", b"\n", b"n\n"])
-def test_the_script_installs_and_builds_nothing_without_consent(
+def test_the_script_neither_installs_nor_builds_unless_the_user_agrees(
     machine: Machine, typed: bytes
 ) -> None:
     """The script says what it needs, and installs and builds nothing."""

@@ -75,7 +75,7 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
             remove_all(f"{PROJECT_LABEL}={os.environ['COMPOSE_PROJECT_NAME']}")
 
 
-def test_containers_are_confined(cluster: Cluster) -> None:
+def test_containers_run_unprivileged_on_a_read_only_root_file_system(cluster: Cluster) -> None:
     """Each node runs as an ordinary user, without capabilities, on a root file system that it
     cannot write.
     """
@@ -316,7 +316,9 @@ def test_shop_example_starts_with_imported_settings(
         assert requests.get(f"http://127.0.0.1:{port}/", timeout=60).json()["banner"] == "Sale"
 
 
-def test_down_stops_redis_too(cluster: Cluster) -> None:
+def test_make_down_removes_all_containers_including_redis_and_keeps_the_keys(
+    cluster: Cluster,
+) -> None:
     """`make down` removes Redis and the shop although no profile is set, and the keys stay. The
     nodes end on SIGTERM, so the engine does not have to kill them.
     """

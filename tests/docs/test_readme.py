@@ -52,7 +52,7 @@ def test_the_import_command_loads_the_example_configuration(cluster: Cluster) ->
     assert printed.splitlines()[-1] == block.rpartition("  # ")[2].strip()
 
 
-def test_the_example_application_tries_a_bad_value_and_reverts(
+def test_the_example_app_returns_to_its_old_value_after_a_failed_rollout(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     """The program tries the bad value, and returns to the stored one."""

@@ -29,7 +29,9 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_print_config_stores_the_invitation_of_the_first_node(tmp_path: Path) -> None:
+def test_the_first_node_saves_its_invitation_when_run_with_the_print_config_flag(
+    tmp_path: Path,
+) -> None:
     """``--print-config`` stores the printed invitation. The first node has no member to join."""
     environ = {name: value for name, value in os.environ.items() if not name.startswith("KVORUM_")}
 

@@ -50,7 +50,9 @@ def leader(release: Release) -> str:
     return str(next(one["name"] for one in release.members() if one["leader"]))
 
 
-def test_installed_chart_works_with_tokens_and_https(release: Release, writer: Writer) -> None:
+def test_the_installed_chart_requires_a_token_and_serves_https(
+    release: Release, writer: Writer
+) -> None:
     """The chart's test passes, requests need a token, and HTTPS has the name of the Service."""
     release.run("helm", "test", "kvorum")
     with pytest.raises(ClusterError, match="Forbidden"):

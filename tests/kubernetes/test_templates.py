@@ -85,7 +85,7 @@ def test_changing_replicas_leaves_the_pod_template_unchanged() -> None:
     assert [one["ConfigMap/kvorum"]["data"]["expect"] for one in sizes] == ["1", "3", "5"]
 
 
-def test_null_removes_a_setting() -> None:
+def test_a_setting_with_a_null_value_is_omitted_from_the_manifests() -> None:
     """This is how Helm takes back a value of an earlier upgrade."""
     assert render("settings.workers=null") == render()
 
@@ -113,7 +113,7 @@ def test_nodes_and_jobs_get_minimal_permissions() -> None:
         assert changed == [["kvorum-tls"]]
 
 
-def test_existing_secrets_need_no_secret_permissions() -> None:
+def test_the_chart_grants_no_access_to_secrets_if_the_user_supplies_them() -> None:
     """Nothing may then read or create Secrets."""
     objects = render("token.existingSecret=my-token,tls.existingSecret=my-tls")
     volumes = [one["secret"]["secretName"] for one in pod_of(objects)["volumes"] if "secret" in one]
@@ -123,7 +123,7 @@ def test_existing_secrets_need_no_secret_permissions() -> None:
     assert "secrets" not in json.dumps([objects[key] for key in objects if key.startswith("Role")])
 
 
-def test_https_only_leaves_no_use_of_plain_http() -> None:
+def test_the_https_only_option_removes_plain_http_from_all_manifests() -> None:
     """Only the unused setting ``api_bind`` still names the port. Jobs don't get the nodes' key."""
     objects = render("httpsOnly=true,monitoring.serviceMonitor=true,networkPolicy.enabled=true")
     text = json.dumps(objects).replace("0.0.0.0:8500", "")

@@ -198,7 +198,9 @@ def scenario(name: str, cluster: str) -> dict[str, object]:
 @pytest.mark.slow
 @pytest.mark.skipif(MISSING, reason=REASON)
 @pytest.mark.parametrize("cluster", ['job="kvorum"', 'job="kvorum",namespace="shop"'])
-def test_exactly_the_expected_alerts_fire(cluster: str, tmp_path: Path) -> None:
+def test_each_scenario_fires_its_expected_alerts_and_no_others(
+    cluster: str, tmp_path: Path
+) -> None:
     """The unchanged rules are evaluated for each case."""
     tests = {"rule_files": [str(ALERTS)], "tests": [scenario(name, cluster) for name in CASES]}
     (tmp_path / "tests.yaml").write_text(yaml.dump(tests, Dumper=yaml.CSafeDumper))
@@ -207,7 +209,7 @@ def test_exactly_the_expected_alerts_fire(cluster: str, tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_each_rule_fires_in_some_case() -> None:
+def test_every_alert_rule_has_a_test_scenario_in_which_it_fires() -> None:
     """The healthy cluster is the case in which it does not."""
     fired = {f"Kvorum{alert.split()[0]}" for _, alerts in CASES.values() for alert in alerts}
     assert fired == {rule["alert"] for rule in rules()}

@@ -9,7 +9,7 @@ from service.errors import StateUnreadable
 from service.store.reader import Totals
 
 
-def test_size_metrics_are_cached_in_proportion_to_their_computation_time() -> None:
+def test_size_metrics_are_cached_for_100_times_as_long_as_they_took_to_compute() -> None:
     """Requests during a count, and for a hundred times its duration, start no other count."""
     now, counts = [0.0], []
 

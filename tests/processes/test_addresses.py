@@ -41,7 +41,7 @@ def test_a_node_keeps_its_name_on_a_new_host(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_discover_setting_forms_and_joins_a_cluster(tmp_path: Path) -> None:
+def test_nodes_form_a_cluster_through_dns_discovery(tmp_path: Path) -> None:
     """With the system's resolver, the node behind the name forms a cluster, and the other joins."""
     cluster = Cluster(tmp_path, 2)
     first, second = cluster.nodes

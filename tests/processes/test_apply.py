@@ -72,7 +72,9 @@ def values(client: Client, prefix: str) -> dict[str, bytes]:
     return {one.key.removeprefix(prefix): one.value for one in client.entries(prefix)}
 
 
-def test_applying_a_real_config_is_one_change_without_drift(client: Client, kvorum: Run) -> None:
+def test_applying_config_files_makes_one_change_and_reapplying_makes_none(
+    client: Client, kvorum: Run
+) -> None:
     """Each input replaces the one before it. A neighbor of the prefix stays."""
     client.put("real-dev/kept", "1")
     paths = [ROOT / name for name in ("docker", "pyproject.toml", "examples", "docker-compose.yml")]
@@ -127,7 +129,7 @@ def test_applying_an_export_finds_no_difference(kvorum: Run, apply: Run, form: s
     assert again.code == 0
 
 
-def test_write_after_the_plan_makes_apply_fail(
+def test_the_apply_command_fails_if_a_key_is_written_while_it_awaits_confirmation(
     client: Client, kvorum: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Someone creates another key while the command asks."""
@@ -165,7 +167,7 @@ def test_a_repeated_apply_takes_effect_once(client: Client) -> None:
     assert values(client, "once/") == {"a": b"2"}
 
 
-def test_apply_of_equal_values_still_reports_a_pending_rollout_or_ttl(
+def test_applying_unchanged_values_removes_ttls_and_withdraws_a_pending_rollout(
     client: Client, apply: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A deadline and a candidate are differences. A repeated job gets the outcome of the first."""
@@ -188,7 +190,7 @@ def test_apply_of_equal_values_still_reports_a_pending_rollout_or_ttl(
     assert (again.code, f"rollout {second} is still confirming" in again.err) == (15, True)
 
 
-def test_commands_start_withdraw_and_promote_rollouts(
+def test_rollouts_can_be_started_withdrawn_and_promoted_from_the_cli(
     client: Client, kvorum: Run, apply: Run
 ) -> None:
     """A rejected change is withdrawn. Others are withdrawn and promoted by hand."""

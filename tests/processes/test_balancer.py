@@ -66,7 +66,7 @@ def servers() -> Iterator[list[Server]]:
 
 
 @pytest.mark.parametrize("ready", [2, 0])
-def test_haproxy_prefers_ready_nodes_and_retries(
+def test_haproxy_prefers_ready_nodes_and_retries_reads_but_not_writes(
     servers: list[Server], tmp_path: Path, ready: int
 ) -> None:
     """HAProxy prefers ready nodes, and uses all nodes if none is ready. In both cases, it repeats a

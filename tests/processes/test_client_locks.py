@@ -63,7 +63,9 @@ def test_threads_hold_a_lock_one_at_a_time_with_rising_fencing_tokens(client: Cl
     assert client.call("GET", "/v1/session/list") == before
 
 
-def test_held_lock_and_bad_parameters_raise_distinct_errors(client: Client) -> None:
+def test_acquiring_raises_distinct_errors_for_a_busy_lock_and_invalid_arguments(
+    client: Client,
+) -> None:
     """A held lock, a key with data and wrong parameters each have their own error."""
     with client.lock(KEY, **LONG) as lock:
         for timeout in (0, 0.05):
@@ -83,7 +85,9 @@ def test_held_lock_and_bad_parameters_raise_distinct_errors(client: Client) -> N
 
 
 @pytest.mark.parametrize("deleted", ["key", "session"])
-def test_deleting_the_key_loses_the_lock(client: Client, deleted: str) -> None:
+def test_the_lock_holder_is_notified_when_its_key_or_session_is_deleted(
+    client: Client, deleted: str
+) -> None:
     """The holder learns of it before its next renewal, and the next token is larger."""
     errors: SimpleQueue[LockLost] = SimpleQueue()
     lock = client.lock(KEY, ttl=3600, lock_delay=0.2, on_lost=errors.put)
@@ -101,7 +105,7 @@ def test_deleting_the_key_loses_the_lock(client: Client, deleted: str) -> None:
         assert holder(client)
 
 
-def test_lock_counts_as_lost_once_its_ttl_has_passed(
+def test_a_lock_is_lost_when_its_ttl_passes_without_a_renewal(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The time counts from the sending of a renewal, and no thread has to run for the loss."""
@@ -129,7 +133,7 @@ def test_lock_counts_as_lost_once_its_ttl_has_passed(
 
 
 @pytest.mark.parametrize("cause", ["no renewal", "closed"])
-def test_loss_callback_runs_without_a_reachable_node(
+def test_the_lock_loss_callback_runs_when_the_ttl_expires_or_the_client_closes(
     client: Client, monkeypatch: pytest.MonkeyPatch, cause: str
 ) -> None:
     """A holder that asks nothing is called when its time is over, or when its client is closed."""
@@ -220,7 +224,9 @@ def test_lock_command_forwards_input_signals_and_exit_code(client: Client) -> No
 
 
 @pytest.mark.parametrize("fault", ["lost", "killed"])
-def test_the_program_never_outlives_the_lock(client: Client, fault: str) -> None:
+def test_a_program_run_under_a_lock_ends_if_the_lock_is_lost_or_the_cli_is_killed(
+    client: Client, fault: str
+) -> None:
     """Also a process that the program has started ends, although it ignores SIGTERM."""
     script = 'trap "" TERM; trap "echo got" USR1; sleep 600 & echo $$ $!; wait; wait'
     with started(client.url, "lock", "--stop-timeout=0.1", fault, script=script) as run:

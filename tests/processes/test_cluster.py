@@ -38,7 +38,7 @@ def test_no_elections_under_load(shared: Cluster) -> None:
     assert shared.leader().status()["node"]["term"] == before
 
 
-def test_agent_threads_use_batch_scheduling(shared: Cluster) -> None:
+def test_agent_threads_run_under_the_linux_batch_scheduling_policy(shared: Cluster) -> None:
     """All threads of an agent have the policy that takes the processor from nobody; web workers
     have the usual one.
     """
@@ -118,7 +118,7 @@ def _blocking_queries(node: Node) -> float:
 
 
 @pytest.mark.smoke
-def test_minority_says_no_leader_and_serves_stale_reads(shared: Cluster) -> None:
+def test_a_node_without_a_quorum_reports_no_leader_but_serves_stale_reads(shared: Cluster) -> None:
     """A node without a quorum refuses writes and default reads, says why at /readyz, and still
     answers ?stale.
     """

@@ -152,7 +152,7 @@ def check_everything(cluster: Cluster) -> None:
     assert wait_until(verdict, "a verdict") == "equal"
 
 
-def test_a_node_with_writes_that_the_cluster_lost_keeps_them_and_stops_serving(
+def test_a_node_stops_serving_but_keeps_its_data_if_its_peers_have_lost_writes(
     tmp_path: Path,
 ) -> None:
     """Two nodes continue without writes, because one has an older copy and the other had stopped.

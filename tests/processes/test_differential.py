@@ -183,7 +183,7 @@ def test_comparison_covers_status_headers_body_and_indexes(
     assert all(message.startswith(start) for message, start in zip(found, told, strict=True))
 
 
-def test_indexes_must_have_the_same_order_on_both_servers() -> None:
+def test_the_comparison_reports_indexes_that_kvorum_and_consul_order_differently() -> None:
     """Less, equal and greater must be so on both sides, whatever came between."""
     order = Order()
     assert [order.add(*pair) for pair in ((5, 50), (9, 90), (7, 70), (5, 50), (1, 1))] == [""] * 5
@@ -192,7 +192,7 @@ def test_indexes_must_have_the_same_order_on_both_servers() -> None:
     assert order.add(6, 60, keep=False) == order.add(6, 61) == ""
 
 
-def test_an_index_mismatch_below_a_deleted_prefix_is_an_intended_difference() -> None:
+def test_indexes_may_differ_from_consul_for_listings_inside_a_deleted_prefix() -> None:
     """That is the difference that is meant; elsewhere the same contradiction is another matter."""
     found = []
     for path in ("<P>a", "<P>ab", "<P>b"):

@@ -174,7 +174,7 @@ SHORT_LOG = {"KVORUM_RAFT_SNAPSHOT_THRESHOLD_ENTRIES": "40", "KVORUM_RAFT_TRAILI
 
 @pytest.mark.parametrize("cluster", [SHORT_LOG], indirect=True)
 @pytest.mark.parametrize("full", ["sender", "receiver"])
-def test_follower_gets_its_snapshot_once_space_returns(
+def test_a_lagging_follower_receives_a_snapshot_once_disk_space_is_freed(
     cluster: Cluster, disks: list[Path], full: str
 ) -> None:
     """A follower that is far behind gets its snapshot once there is room, on the leader's disk or

@@ -200,7 +200,7 @@ def test_examples_apply_valid_and_reject_invalid_changes(shop: Shop) -> None:
     shop.await_offer("After", 10)
 
 
-def test_examples_start_during_an_outage_and_catch_up(shop: Shop) -> None:
+def test_example_apps_start_from_cached_settings_in_an_outage_and_update_later(shop: Shop) -> None:
     """Stopped programs say goodbye. Without a cluster, they start from their copies."""
     shop.await_state("current")
     shop.stop()

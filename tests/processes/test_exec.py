@@ -136,7 +136,7 @@ def test_burst_of_changes_is_applied_once(shop: Shop) -> None:
     assert applied == [b"4", b"5"]
 
 
-def test_new_revision_is_reported_only_after_the_restart(shop: Shop) -> None:
+def test_exec_reports_the_old_revision_while_the_old_program_is_still_stopping(shop: Shop) -> None:
     """While the old program stops, its index is listed. A SIGTERM in this time ends the command."""
     script = 'trap "echo stopping; read x; exit 0" TERM; sleep 600 & echo started; wait'
     with shop.run(script, "--stop-timeout=600") as run:
@@ -158,7 +158,7 @@ def test_crashed_program_stays_in_the_client_list(shop: Shop, script: str, code:
     wait_until(lambda: len(shop.clients()) == bool(code), "the list shows only failures")
 
 
-def test_nonfatal_signal_does_not_stop_later_restarts(shop: Shop) -> None:
+def test_key_changes_still_restart_a_program_that_has_survived_a_signal(shop: Shop) -> None:
     """After a SIGQUIT that only causes output, changes still restart, and a crash is listed."""
     script = f"exec {sys.executable} -uc '{DUMPS}'"
     with shop.run(script, "--stop-timeout=0", before=["env", "--default-signal"]) as run:
@@ -202,7 +202,9 @@ def test_revoked_token_does_not_restart_the_program(shop: Shop) -> None:
         assert run.end() == (0, "1\n")
 
 
-def test_program_starts_only_with_valid_keys(shop: Shop) -> None:
+def test_exec_starts_the_program_with_the_last_valid_keys_or_fails_if_none_exist(
+    shop: Shop,
+) -> None:
     """A start finds valid keys in the history. Without any, the program does not run."""
     shop.put("db_pool/size", "2")
     with shop.run("echo $APP_DB_POOL_SIZE", "--env-prefix=APP_") as run:

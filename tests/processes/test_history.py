@@ -38,7 +38,7 @@ def watch(node: Node, since: int, count: int) -> list[Any]:
     return found
 
 
-def test_the_first_write_of_a_cluster_is_recorded(tmp_path: Path) -> None:
+def test_the_history_includes_the_very_first_write_to_a_new_cluster(tmp_path: Path) -> None:
     """A client that is faster than the first election loses neither its change nor old values."""
     with running(tmp_path, 1) as cluster:
         (node,) = cluster.nodes

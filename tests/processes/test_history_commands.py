@@ -128,7 +128,9 @@ def test_a_rollback_fails_if_keys_change_after_its_preview(
     assert list(client.diff("r/", other="none/")) == [Difference("a", Content(b"\0\1", 3), None)]
 
 
-def test_log_and_watch_join_the_parts_of_a_large_change(client: Client) -> None:
+def test_a_change_sent_in_several_parts_appears_as_one_in_history_and_watches(
+    client: Client,
+) -> None:
     """The log and the watch join its parts. All pages of a difference show one moment."""
     names = [f"big/{number:04}\udcff" for number in range(14)]
     for name in names:
@@ -146,7 +148,9 @@ def test_log_and_watch_join_the_parts_of_a_large_change(client: Client) -> None:
     assert [first, *differences] == seen.keys
 
 
-def test_watch_starts_after_an_index_and_ends_on_close(client: Client, kvorum: Run) -> None:
+def test_a_watch_starts_after_the_given_index_and_ends_when_the_client_is_closed(
+    client: Client, kvorum: Run
+) -> None:
     """The command begins after an index. Closing the client ends a waiting watch."""
     client.put("w/a", "1")
     start = client.index
@@ -163,7 +167,7 @@ def test_watch_starts_after_an_index_and_ends_on_close(client: Client, kvorum: R
         assert all(isinstance(one, Heartbeat) for one in rest.result(60))
 
 
-def test_a_lost_response_does_not_write_twice(
+def test_a_write_retried_after_a_lost_response_is_applied_only_once(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each write is carried out, but its first response is lost. The caller gets its result."""

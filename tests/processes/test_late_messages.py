@@ -37,7 +37,9 @@ def leadership(node: Node) -> tuple[int, str]:
     return status["term"], status["leader"]
 
 
-def test_late_leadership_transfer_starts_no_election(cluster: Cluster) -> None:
+def test_a_node_paused_during_a_leadership_transfer_does_not_campaign_on_resuming(
+    cluster: Cluster,
+) -> None:
     """A node that is called to lead while it is paused does not campaign when it goes on.
 
     Neither does one that was removed meanwhile. The term and the leader stay what they were.

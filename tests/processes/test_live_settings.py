@@ -57,7 +57,9 @@ def shop(node: Node, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> Iterat
     assert not any(SECRET in one.getMessage() or one.exc_info for one in caplog.get_records("call"))
 
 
-def test_changes_are_atomic_validated_and_reported(shop: Shop) -> None:
+def test_valid_changes_apply_atomically_and_invalid_ones_are_reported_as_rejected(
+    shop: Shop,
+) -> None:
     """Keys switch together. An invalid change or an emptied prefix leaves the old settings."""
     settings, seen = shop.start(name="web"), []
     settings.on_change(lambda _old, new: seen.append((new, settings.current)))
@@ -78,7 +80,7 @@ def test_changes_are_atomic_validated_and_reported(shop: Shop) -> None:
     wait_until(lambda: shop.clients() == [], "the goodbye has arrived")
 
 
-def test_raising_callback_restores_the_old_settings(shop: Shop) -> None:
+def test_the_old_settings_are_restored_if_a_change_callback_raises(shop: Shop) -> None:
     """The old settings return, also for earlier callbacks. A new connection does not try again."""
     settings, seen = shop.start(), []
     settings.on_change(lambda _old, _new: seen.append(settings.current.pool_size))
@@ -94,7 +96,7 @@ def test_raising_callback_restores_the_old_settings(shop: Shop) -> None:
     assert shop.calls == [(1, 2), (2, 1), (1, 3)]
 
 
-def test_cancelled_callback_rejects_the_change(shop: Shop) -> None:
+def test_a_change_is_rejected_if_its_callback_raises_cancelled_error(shop: Shop) -> None:
     """An error that is no ``Exception`` also rejects the change. Only gevent's kill passes."""
     settings = shop.start()
 
@@ -112,7 +114,7 @@ def test_cancelled_callback_rejects_the_change(shop: Shop) -> None:
         process.pass_on_kill(GreenletExit())
 
 
-def test_a_slow_callback_does_not_stop_the_reports(shop: Shop) -> None:
+def test_a_client_keeps_reporting_its_status_while_a_slow_callback_runs(shop: Shop) -> None:
     """The process goes on reporting the old revision until the callback has returned."""
     settings, release = shop.start(timings=replace(QUICK, report_seconds=0.05)), threading.Event()
     settings.on_change(lambda _old, _new: release.wait(PATIENCE_SECONDS))
@@ -125,7 +127,7 @@ def test_a_slow_callback_does_not_stop_the_reports(shop: Shop) -> None:
     shop.listed(State="current", Index=index)
 
 
-def test_emptying_an_optional_prefix_reloads_once(shop: Shop) -> None:
+def test_settings_reload_only_once_when_an_optional_prefix_becomes_empty(shop: Shop) -> None:
     """The settings reload once, and do not spin (spring-cloud-consul#780)."""
     optional = shop.prefix.replace("/", "-local/")
     shop.admin.put(optional + "pool_size", "2")
@@ -138,7 +140,9 @@ def test_emptying_an_optional_prefix_reloads_once(shop: Shop) -> None:
     assert (shop.calls, shop.count("GET")) == ([(2, 1), (1, 3)], reads)
 
 
-def test_settings_follow_a_replaced_cluster_with_a_lower_index(shop: Shop, tmp_path: Path) -> None:
+def test_settings_load_from_a_replacement_cluster_even_if_its_index_is_lower(
+    shop: Shop, tmp_path: Path
+) -> None:
     """Another cluster's value is taken although its index is lower (spring-cloud-consul#731)."""
     for _ in range(20):
         index = shop.write(pool_size=1, label=uuid4())
@@ -152,7 +156,7 @@ def test_settings_follow_a_replaced_cluster_with_a_lower_index(shop: Shop, tmp_p
         assert shop.start().current.pool_size == 2
 
 
-def test_lagging_node_never_brings_back_older_settings(shop: Shop) -> None:
+def test_a_client_ignores_outdated_settings_from_a_lagging_node(shop: Shop) -> None:
     """Neither running settings nor a start go back to older keys (spring-cloud-alibaba#3600)."""
     old = json.dumps(shop.admin.call("GET", f"/v1/settings?prefix={shop.prefix}")).encode()
 
@@ -219,7 +223,9 @@ def test_a_client_keeps_its_settings_when_its_token_loses_read_access(
         shop.start(token["SecretID"], copy_dir=shop.directory / "empty")
 
 
-def test_start_uses_the_newest_valid_revision(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_client_starts_with_the_last_valid_revision_if_the_newest_is_invalid(
+    shop: Shop, caplog: pytest.LogCaptureFixture
+) -> None:
     """A new container uses the newest valid revision, and says so."""
     good = shop.write(pool_size=2)
     shop.write(pool_size=33)
@@ -236,7 +242,7 @@ def test_start_uses_the_newest_valid_revision(shop: Shop, caplog: pytest.LogCapt
     shop.listed(State="current", Source="cluster", Index=shop.write(pool_size=3))
 
 
-def test_start_without_valid_settings_names_the_cause(shop: Shop) -> None:
+def test_starting_without_valid_settings_raises_an_error_that_names_the_cause(shop: Shop) -> None:
     """The error names the empty prefix, the invalid key, or each node."""
     with pytest.raises(Invalid, match="typo/ has no keys"):
         shop.start(prefix="typo")
@@ -251,7 +257,7 @@ def test_start_without_valid_settings_names_the_cause(shop: Shop) -> None:
         shop.start(address=f"{shop.relay.address},{NOWHERE}", timings=OUTAGE)
 
 
-def test_a_silent_node_does_not_stop_a_start(shop: Shop) -> None:
+def test_settings_load_from_the_next_node_if_the_first_does_not_respond(shop: Shop) -> None:
     """The next address is asked while the first one hangs, and the settings stay with it."""
     shop.relay.silent = True
     assert shop.start(address=f"{shop.relay.address},{shop.node.url}").source == "cluster"

@@ -56,7 +56,7 @@ def test_lock_has_one_holder_at_all_nodes(shared: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_paused_holder_is_fenced_off(shared: Cluster) -> None:
+def test_a_write_with_the_fencing_token_of_an_expired_lock_is_refused(shared: Cluster) -> None:
     """A holder that sleeps beyond its TTL doesn't know that another has its lock: its plain writes
     go through, those that check its lock do not.
     """

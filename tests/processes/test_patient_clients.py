@@ -101,7 +101,7 @@ def test_request_retried_at_another_node_is_no_violation(store: Store) -> None:
     assert client.repeated > 0
 
 
-def test_request_failing_at_two_nodes_is_a_violation(store: Store) -> None:
+def test_the_checker_reports_a_request_that_fails_at_two_nodes_in_a_row(store: Store) -> None:
     """A request that fails at two nodes in a row is a violation."""
     client = run([store.server_port, *free_ports(2)])
     assert any("failed each time" in line for line in client.violations)

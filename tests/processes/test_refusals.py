@@ -40,7 +40,9 @@ def refusal(node: Node) -> tuple[int, str]:
     ],
     ids=["unknown setting", "bad port", "broken rule"],
 )
-def test_invalid_setting_exits_with_2(tmp_path: Path, variable: str, value: str) -> None:
+def test_a_node_exits_with_code_2_if_a_setting_is_invalid(
+    tmp_path: Path, variable: str, value: str
+) -> None:
     """Exit code 2, naming setting and value; no data directory is made."""
     node = lone_node(tmp_path, **{variable: value})
     code, log = refusal(node)
@@ -67,7 +69,9 @@ def test_directory_in_use_is_refused(tmp_path: Path) -> None:
         first.kill()
 
 
-def test_directory_of_a_newer_version_exits_with_3(tmp_path: Path) -> None:
+def test_a_node_exits_with_code_3_if_a_newer_version_wrote_its_data_directory(
+    tmp_path: Path,
+) -> None:
     """Data written by a newer version are left alone: exit code 3."""
     node = lone_node(tmp_path)
     node.start()
@@ -80,7 +84,7 @@ def test_directory_of_a_newer_version_exits_with_3(tmp_path: Path) -> None:
     assert "999" in log
 
 
-def test_full_disk_at_start_exits_with_3(tmp_path: Path) -> None:
+def test_a_node_exits_with_code_3_if_its_disk_is_full_at_startup(tmp_path: Path) -> None:
     """No space left: exit code 3 and a message that says so."""
     place = tmp_path / "small"
     place.mkdir()

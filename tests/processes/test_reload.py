@@ -98,7 +98,9 @@ class Writers:
             thread.join()
 
 
-def test_settings_reload_during_writes(made: tuple[Cluster, Files]) -> None:
+def test_reloading_server_settings_under_load_neither_fails_nor_loses_a_write(
+    made: tuple[Cluster, Files],
+) -> None:
     """Valid files take effect at once, by each of the three ways, invalid ones not at all; no write
     is refused or lost meanwhile.
     """

@@ -144,7 +144,7 @@ def large(number: int) -> bytes:
 
 
 @pytest.mark.slow
-def test_slow_watchers_do_not_hold_up_a_thousand_others(shared: Cluster) -> None:
+def test_all_watchers_get_the_latest_value_even_if_some_read_slowly(shared: Cluster) -> None:
     """A thousand watchers, a tenth of whom do not read: each sees the last value, and a worker's
     memory stays bounded.
     """

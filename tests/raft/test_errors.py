@@ -47,7 +47,9 @@ def test_every_error_class_has_its_own_description() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(CLASSES))
-def test_each_error_has_the_outcome_of_its_base_class(name: str) -> None:
+def test_the_base_class_of_an_error_decides_if_its_outcome_is_rejected_or_unknown(
+    name: str,
+) -> None:
     """What is below Rejected or MessageRefused had no effect; what is below OutcomeUnknown may have
     had one.
     """

@@ -189,7 +189,7 @@ def test_recovery_keeps_a_received_snapshot_that_was_not_yet_installed(
 
 
 @pytest.mark.parametrize("last_term", [2, 2**63 - 1], ids=["a later term", "no later term"])
-def test_recovery_leaves_out_only_the_named_entries(
+def test_recovery_skips_the_log_entries_it_is_told_to_skip_and_keeps_the_rest(
     new_disk: Callable[[], Disk], last_term: int
 ) -> None:
     """An entry that no machine can apply is left out; all others stay, under their own indexes."""
@@ -211,7 +211,7 @@ def test_recovery_leaves_out_only_the_named_entries(
 
 
 @pytest.mark.parametrize("last_term", [2, 2**63 - 1], ids=["a later term", "no later term"])
-def test_recovery_discards_the_acknowledged_positions_of_the_old_cluster(
+def test_recovery_clears_the_stored_log_positions_of_the_former_members(
     new_disk: Callable[[], Disk], last_term: int
 ) -> None:
     """Old positions are later than those of the new cluster: with them, its nodes would seem to
@@ -263,7 +263,7 @@ def test_recovery_keeps_the_data_of_a_log_whose_term_is_out_of_range(
 
 
 @pytest.mark.parametrize("index", [0, 2, 6, 2**63, 2**64, -1])
-def test_recovery_refuses_to_leave_out_a_missing_or_applied_entry(
+def test_recovery_refuses_to_skip_an_entry_that_is_missing_or_already_applied(
     new_disk: Callable[[], Disk], index: int
 ) -> None:
     """An entry that is not in the log, or whose effects the state or a snapshot holds, is refused
@@ -335,7 +335,7 @@ def test_a_restored_cluster_starts_with_the_given_state(new_disk: Callable[[], D
     asyncio.run(scenario())
 
 
-def test_a_restore_refuses_used_stores_and_numbers_out_of_range(
+def test_a_restore_refuses_non_empty_storage_and_an_out_of_range_index_or_term(
     new_disk: Callable[[], Disk],
 ) -> None:
     """Stores that hold something, and numbers out of range, are refused; nothing changes."""

@@ -45,7 +45,9 @@ def test_limited_token_sees_only_what_it_may_read(tab: Tab, api: Api) -> None:
     assert tab.page.evaluate("sessionStorage.length") == 0
 
 
-def test_page_explains_missing_node_links_to_a_limited_token(tab: Tab, api: Api) -> None:
+def test_the_offline_banner_says_that_links_to_other_nodes_need_operator_access(
+    tab: Tab, api: Api
+) -> None:
     """The page says why it has no links to the other nodes."""
     tab.open("")
     tab.sign_in(api.limited_token("offline-team")["SecretID"])

@@ -118,7 +118,9 @@ def test_election_replay_escapes_html_in_node_names(tab: Tab, api: Api) -> None:
     tab.sees("wins the election", ".events")
 
 
-def test_page_shows_an_earlier_outage_and_a_slow_request(tab: Tab, api: Api) -> None:
+def test_the_overview_shows_past_outages_and_its_chart_scale_ignores_outliers(
+    tab: Tab, api: Api
+) -> None:
     """A page tells of an outage from before it was opened. A slow request flattens no line."""
     overview = api.call("GET", "cluster/overview")
     now_ms = overview["at_ms"]
@@ -173,7 +175,9 @@ def test_member_is_added_and_removed_with_a_preview(
         cluster.kill_all()
 
 
-def test_member_is_replaced_and_made_leader(new_tab: Callable[..., Tab], tmp_path: Path) -> None:
+def test_a_user_can_replace_a_member_and_transfer_leadership_to_the_new_one(
+    new_tab: Callable[..., Tab], tmp_path: Path
+) -> None:
     """n3 replaces n2, and then leads. The long timeout prevents any other election."""
     cluster = Cluster(tmp_path, 1, {"KVORUM_RAFT_ELECTION_TIMEOUT_MS": "6000"})
     try:

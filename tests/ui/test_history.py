@@ -77,7 +77,9 @@ def test_a_user_with_a_token_for_one_prefix_can_revert_on_a_phone_screen(
     tab.sees("This change can't be reverted")
 
 
-def test_revert_drops_later_changes_only_after_confirmation(admin: Tab, api: Api) -> None:
+def test_reverting_a_change_overwrites_later_edits_only_if_the_user_confirms(
+    admin: Tab, api: Api
+) -> None:
     """Later changes of other lines stay. Others are dropped only after the user has seen them."""
     admin.open("")
     api.put({"later": b"a\nb\nc\n"})

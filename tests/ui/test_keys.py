@@ -148,7 +148,9 @@ def test_saving_changes_only_what_was_edited(tab: Tab, api: Api, key: str) -> No
     assert after == before | changes
 
 
-def test_saving_removes_the_type_that_a_file_gave(tab: Tab, api: Api) -> None:
+def test_saving_an_edited_value_clears_the_type_marker_in_the_flags_of_the_key(
+    tab: Tab, api: Api
+) -> None:
     """The mark describes the old value."""
     api.put({"marked/debug": b"5"}, Flags=TEXT)
     tab.open("keys/?key=marked/debug&do=edit")
@@ -197,7 +199,7 @@ def test_line_ends_are_shown_and_can_be_changed(tab: Tab, api: Api) -> None:
     assert api.entry("ends.yaml")["Value"] == b"c: 3\nd: 4\n"
 
 
-def test_merging_reproduces_the_edited_text(tab: Tab) -> None:
+def test_merging_and_restoring_line_endings_never_alter_the_text_the_user_entered(tab: Tab) -> None:
     """Merging and restoring line ends reproduce the edited text, for all short texts."""
     tab.open("search")
     assert tab.page.evaluate(BROKEN_PAIRS) == []

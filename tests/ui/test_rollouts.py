@@ -63,7 +63,9 @@ def test_a_bad_rollout_started_in_the_editor_is_withdrawn(
     expect(tab.page.locator(".diff :is(del, ins)")).to_have_text(["20", "2"])
 
 
-def test_page_follows_promotes_and_withdraws_rollouts(tab: Tab, api: Api) -> None:
+def test_the_page_shows_each_new_rollout_and_lets_the_user_promote_or_withdraw_it(
+    tab: Tab, api: Api
+) -> None:
     """One address shows each new rollout. Its buttons write the keys, revert them, and finish."""
     api.put({"good/size": b"1"})
     tab.keep_token(MANAGEMENT)
@@ -96,7 +98,9 @@ def test_page_follows_promotes_and_withdraws_rollouts(tab: Tab, api: Api) -> Non
     expect(tab.page.locator(".changes strong")).to_have_text(["Unconfirmed", "Done", "Withdrawn"])
 
 
-def test_page_shows_many_instances_and_survives_an_outage(tab: Tab, api: Api) -> None:
+def test_the_page_summarizes_10000_instances_and_catches_up_after_an_outage(
+    tab: Tab, api: Api
+) -> None:
     """Bars replace the marks. Without the node, the page says so, and catches up afterwards."""
     api.put({"many/size": b"1"})
     usual = {"State": "current", "Healthy": True, "Rollout": "", "Reason": ""}

@@ -238,7 +238,7 @@ def test_a_removed_server_with_a_complete_log_cannot_depose_the_leader() -> None
     assert (cluster.leaders, cluster["a"].term) == (["a"], 1)
 
 
-def test_a_server_votes_even_if_its_own_configuration_lacks_it() -> None:
+def test_a_server_grants_votes_even_if_it_is_not_in_its_own_member_list() -> None:
     """A server that is not in its own configuration votes for, and takes entries from, candidates
     that it does not know.
     """
@@ -366,7 +366,7 @@ def test_a_configuration_survives_restart_and_compaction() -> None:
     assert cluster["a"].status().configuration == configuration("ab", "z")
 
 
-def test_a_leader_is_reelected_to_finish_its_own_unreplicated_removal() -> None:
+def test_a_leader_cut_off_while_removing_itself_is_removed_after_reconnecting() -> None:
     """A leader that lost its place before anybody else held that change leads again and completes
     it: nobody else could be elected.
     """

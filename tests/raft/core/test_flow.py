@@ -144,7 +144,7 @@ def test_a_leader_refuses_proposals_over_the_limit_of_uncommitted_bytes() -> Non
     assert cluster["a"].status().uncommitted_bytes == 0
 
 
-def test_committing_entries_of_an_earlier_leader_frees_no_proposal_quota() -> None:
+def test_committing_inherited_entries_does_not_lower_the_uncommitted_byte_count() -> None:
     """When a new leader commits a tail that it never counted, its own uncommitted bytes stay
     counted.
     """

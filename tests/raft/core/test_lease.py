@@ -288,7 +288,7 @@ def test_responses_of_non_voters_do_not_count_toward_the_lease() -> None:
     assert cluster["a"].round_for_lease == begun
 
 
-def test_telling_a_transfer_target_to_campaign_ends_the_lease_for_the_term() -> None:
+def test_sending_a_timeout_now_message_ends_the_lease_for_the_rest_of_the_term() -> None:
     """There is no lease before the request to campaign leaves, nor after the transfer is given up:
     the request may still arrive.
     """

@@ -54,7 +54,7 @@ def test_an_empty_log_takes_its_last_index_and_term_from_the_snapshot() -> None:
     assert (log.term_at(7), log.term_at(6), log.term_at(8)) == (3, None, None)
 
 
-def test_a_commit_index_beyond_the_log_is_trimmed() -> None:
+def test_a_stored_commit_index_beyond_the_log_is_lowered_to_the_last_index() -> None:
     """A persisted hint beyond the end is cut to the end, and never lies below what is applied."""
     assert make(1, 1, commit=9).commit == 2
     assert RaftLog(Boundary(2, 1), entries(1, first=3), 0, 3).commit == 3

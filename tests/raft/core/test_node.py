@@ -51,7 +51,7 @@ def test_the_config_of_a_node_can_be_replaced() -> None:
     assert node.config is QUICK
 
 
-def test_node_output_needs_a_disk_write_only_for_hard_state_entries_or_snapshot() -> None:
+def test_messages_and_already_committed_entries_require_no_disk_write() -> None:
     """Messages and committed entries alone need no disk."""
     boundary = Boundary(1, 1)
     assert not Ready(1, messages=(Heartbeat("a", "b", 1, 0, 1),), committed=entries(1)).must_persist

@@ -163,7 +163,7 @@ def test_a_leader_steps_down_without_contact_to_a_quorum() -> None:
         cluster.propose("a", b"x")
 
 
-def test_a_leader_stays_when_only_a_minority_is_unreachable() -> None:
+def test_a_leader_keeps_leading_when_only_a_minority_is_unreachable() -> None:
     """With a majority heard of, a leader leads on."""
     cluster = led("abcde")
     for node in "de":

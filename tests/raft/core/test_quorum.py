@@ -166,7 +166,7 @@ def test_majorities_overlap_if_configurations_differ_by_one_voter() -> None:
         assert majority(count) == min(map(len, naive_majorities(before)))
 
 
-def test_an_empty_set_of_voters_blocks_no_decision() -> None:
+def test_an_empty_voter_set_always_counts_as_having_a_quorum() -> None:
     """Nobody to ask commits at infinity and wins, so a configuration outside a joint change is no
     special case.
     """

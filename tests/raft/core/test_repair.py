@@ -251,7 +251,7 @@ def test_a_snapshot_at_or_below_the_commit_index_is_ignored() -> None:
     assert cluster.sent_since(mark, AppendAccepted) == [AppendAccepted("b", "a", 1, 6)] * 2
 
 
-def test_a_second_snapshot_is_answered_after_the_first_is_installed() -> None:
+def test_a_follower_acknowledges_a_second_snapshot_only_after_installing_the_first() -> None:
     """A second snapshot during the first's installation is answered once the first is in place, and
     the leader goes on from there.
     """

@@ -79,7 +79,7 @@ def test_an_entry_commits_only_when_a_majority_has_synced_it() -> None:
 
 
 @pytest.mark.parametrize("sent", [(), entries(1, first=2)], ids=["nothing", "what it holds"])
-def test_a_follower_acknowledges_only_entries_that_the_append_has_verified(
+def test_a_follower_acknowledges_no_entry_beyond_the_end_of_the_append_request(
     sent: tuple[Entry, ...],
 ) -> None:
     """A follower acknowledges the entries that a message has compared, not those behind them, which

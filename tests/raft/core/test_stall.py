@@ -75,7 +75,7 @@ def test_a_stalled_leader_is_reelected_if_no_other_node_can_lead() -> None:
     assert (leaders(cluster), cluster.commands("c")) == (["a"], [b"large"])
 
 
-def test_a_leader_with_a_slow_disk_hands_over() -> None:
+def test_a_leader_with_a_persistently_slow_disk_transfers_leadership() -> None:
     """No single write reaches the limit, but the slow writes add up. No entry is lost."""
     cluster = led_by_a()
     write_slowly(cluster, 6 * T)
@@ -85,7 +85,7 @@ def test_a_leader_with_a_slow_disk_hands_over() -> None:
     assert cluster.commands("b") == [b"slow"] * 2
 
 
-def test_a_leader_stays_despite_occasional_slow_disk_writes() -> None:
+def test_a_leader_keeps_leading_despite_occasional_slow_disk_writes() -> None:
     """A quick write shows that the disk has recovered."""
     cluster = led_by_a()
     for _ in range(4):
@@ -94,7 +94,7 @@ def test_a_leader_stays_despite_occasional_slow_disk_writes() -> None:
     assert (leaders(cluster), stalls(cluster)) == (["a"], [])
 
 
-def test_a_leader_with_a_long_backlog_stays_while_entries_keep_committing() -> None:
+def test_a_leader_with_a_long_backlog_keeps_leading_as_long_as_entries_commit() -> None:
     """Entries wait much longer than the limit, but the quorum keeps storing some."""
     cluster = led_by_a()
     first = cluster["a"].last_index + 1
@@ -106,7 +106,7 @@ def test_a_leader_with_a_long_backlog_stays_while_entries_keep_committing() -> N
     assert (leaders(cluster), stalls(cluster)) == (["a"], [])
 
 
-def test_a_stalled_leader_stays_if_the_others_cannot_form_a_quorum() -> None:
+def test_a_stalled_leader_keeps_leading_if_the_others_cannot_form_a_quorum() -> None:
     """It reports the stall again and again, and keeps serving reads."""
     cluster = led_by_a()
     cluster.crash("c")
@@ -116,7 +116,7 @@ def test_a_stalled_leader_stays_if_the_others_cannot_form_a_quorum() -> None:
     assert (leaders(cluster), stalls(cluster)) == (["a"], ["quorum"] * 2)
 
 
-def test_a_leader_needed_for_the_quorum_reports_its_own_slow_disk() -> None:
+def test_a_leader_reports_a_disk_stall_if_its_own_slow_disk_blocks_the_quorum() -> None:
     """No quorum stores the entries, but the cause is the leader's disk."""
     cluster = led_by_a()
     cluster.crash("c")
@@ -124,7 +124,7 @@ def test_a_leader_needed_for_the_quorum_reports_its_own_slow_disk() -> None:
     assert (leaders(cluster), stalls(cluster)) == (["a"], ["disk"])
 
 
-def test_a_leader_stays_while_a_needed_follower_receives_a_snapshot() -> None:
+def test_a_leader_keeps_leading_while_commits_wait_for_a_snapshot_transfer() -> None:
     """A new leader would begin the snapshot again, so a long transfer would never end."""
     cluster = led_by_a()
     cluster.drop = is_large

@@ -116,7 +116,7 @@ def test_an_old_disk_copy_of_the_leader_is_detected() -> None:
         cluster.settle()
 
 
-def test_a_disk_that_lacks_a_granted_vote_is_detected() -> None:
+def test_a_node_restored_from_a_backup_older_than_its_last_vote_reports_data_loss() -> None:
     """A disk from before an election has forgotten its vote: the candidate that got it remembers
     the term.
     """
@@ -169,7 +169,7 @@ def test_a_starting_node_waits_two_election_timeouts_for_all_members_to_respond(
 
 
 @pytest.mark.parametrize("ticks", [T, 2 * T])
-def test_a_node_with_an_old_disk_copy_stops_even_if_a_peer_reveals_it_late(ticks: int) -> None:
+def test_a_node_restored_from_an_old_backup_stops_even_if_detection_is_delayed(ticks: int) -> None:
     """The answer counts while the node waits, and also after the node has begun to take part."""
     cluster = restored_beside_a_lagging_node()
     cluster.run(ticks, "b", "c")
@@ -178,7 +178,7 @@ def test_a_node_with_an_old_disk_copy_stops_even_if_a_peer_reveals_it_late(ticks
         cluster.run(T, "b")
 
 
-def test_a_node_stops_if_a_peer_reports_late_that_the_node_has_lost_a_term() -> None:
+def test_a_running_node_stops_if_a_peer_remembers_a_term_that_the_node_forgot() -> None:
     """The forgotten term can lie among the terms that the node has passed since its start, because
     starting nodes skip terms. The node has promised nothing in this term since its start.
     """
@@ -227,7 +227,7 @@ def test_a_node_stores_no_newer_term_before_its_data_loss_check_ends() -> None:
         cluster.settle()
 
 
-def test_a_starting_node_jumps_its_term_only_with_a_silent_voter_and_no_leader() -> None:
+def test_a_starting_node_skips_terms_only_if_a_voter_is_unreachable_and_none_leads() -> None:
     """The silent voter may have seen the next term. A leader shows that the term is the newest."""
     assert with_a_leader_that_lacks_entries()["c"].term > 1 + SKIPPED_TERMS_MIN
     cluster = Cluster("abcde")
@@ -282,7 +282,7 @@ def test_a_running_node_notices_a_leader_that_lacks_committed_entries(message: M
         cluster["a"].step(message)
 
 
-def test_an_old_disk_copy_that_is_detected_too_late_is_reported_once() -> None:
+def test_data_loss_that_is_already_permanent_is_reported_once_and_stops_no_node() -> None:
     """The entries are lost by then, so a stop would only cost the quorum."""
     cluster = with_a_leader_that_lacks_entries()
     start = cluster["b"].state.startup
@@ -348,7 +348,7 @@ def test_the_data_loss_check_ignores_a_response_from_before_the_restart() -> Non
     assert node.state.startup.answered == {"a"}
 
 
-def test_a_higher_index_in_an_earlier_term_is_not_taken_for_data_loss() -> None:
+def test_missing_entries_acknowledged_in_an_earlier_term_do_not_count_as_data_loss() -> None:
     """Entries may have been replaced since: a lower index in a later term is no loss."""
     cluster = with_entries(1)
     cluster.cut("b")
@@ -360,7 +360,7 @@ def test_a_higher_index_in_an_earlier_term_is_not_taken_for_data_loss() -> None:
     assert node.state.startup.answered == {"a"}
 
 
-def test_a_node_with_an_outdated_member_list_checks_for_data_loss_with_the_leader() -> None:
+def test_a_starting_node_that_knows_no_members_asks_the_leader_if_it_has_lost_data() -> None:
     """Every member that the node knows may have been replaced: the answer of the leader that speaks
     to it is enough.
     """
@@ -376,7 +376,7 @@ def test_a_node_with_an_outdated_member_list_checks_for_data_loss_with_the_leade
     assert not node.state.is_starting
 
 
-def test_the_data_loss_check_ends_when_a_leader_that_answered_it_is_heard_again() -> None:
+def test_the_startup_data_loss_check_completes_when_the_leader_is_reachable_again() -> None:
     """An answer of the leader is enough only while it is known as the leader. One that comes during
     its silence ends the start when the leader speaks again.
     """

@@ -75,7 +75,7 @@ def test_a_transfer_is_abandoned_after_an_election_timeout() -> None:
     assert cluster.commands("a") == [b"x", b"y"]
 
 
-def test_the_leader_stays_if_its_request_to_campaign_never_reaches_the_target() -> None:
+def test_the_leader_keeps_leading_if_its_timeout_now_message_is_lost() -> None:
     """When the request to campaign is lost, the leader leads on after an election timeout."""
     cluster = led()
     cluster.drop = lambda message: isinstance(message, TimeoutNow)
@@ -239,7 +239,7 @@ def test_a_request_to_campaign_is_ignored_after_the_transfer_was_abandoned() -> 
     assert (cluster.leaders, cluster.terms) == (["a"], {1})
 
 
-def test_a_target_ignores_a_request_to_campaign_sent_before_its_process_paused() -> None:
+def test_a_transfer_target_does_not_campaign_if_it_was_paused_during_the_transfer() -> None:
     """A process that was paused sees no time pass: the driver tells it, and earlier calls count no
     more.
     """
@@ -251,7 +251,7 @@ def test_a_target_ignores_a_request_to_campaign_sent_before_its_process_paused()
     assert (cluster.leaders, cluster.terms) == (["a"], {1})
 
 
-def test_a_request_to_campaign_in_protocol_version_1_is_obeyed_at_once() -> None:
+def test_a_timeout_now_message_of_protocol_version_1_starts_an_election_at_once() -> None:
     """Its call to campaign is obeyed at once, as before."""
     cluster = led()
     cluster["b"].step(TimeoutNow("a", "b", 1))

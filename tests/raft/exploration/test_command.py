@@ -112,7 +112,7 @@ def test_the_printed_command_replays_a_violation(capsys: pytest.CaptureFixture[s
     assert capsys.readouterr().out.endswith("no rule was broken\n")
 
 
-def test_a_violation_before_the_search_begins_is_reported(
+def test_a_violation_found_while_building_the_initial_states_is_reported(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     """A rule that breaks before a search can begin is reported and replayed like any other."""

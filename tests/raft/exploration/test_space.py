@@ -103,7 +103,7 @@ def chance_run(space: Space, state: Whole, seed: int, steps: int) -> tuple[list[
     return texts, state
 
 
-def test_the_explorer_knows_every_attribute_of_the_core() -> None:
+def test_every_raft_node_attribute_is_classified_as_timing_or_protocol_state() -> None:
     """Each attribute of the core is time, which is set back, or content, which is kept: who adds
     one must say which.
     """
@@ -162,7 +162,7 @@ def test_copying_an_attribute_of_an_unknown_type_fails() -> None:
 
 
 @pytest.mark.parametrize("part", PARTS)
-def test_the_same_moves_give_the_same_fingerprint(part: str) -> None:
+def test_replaying_the_same_events_gives_the_same_state_fingerprint(part: str) -> None:
     """The same moves lead to the same fingerprint in a space that has seen nothing else, and what
     is kept on the way is the sum of the parts.
     """

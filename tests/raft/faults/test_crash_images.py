@@ -124,7 +124,9 @@ def test_a_kill_during_checkpoint_or_compaction_loses_no_entry(
     assert around(library, workspace, LEADER, Compact) == []
 
 
-def test_a_single_node_acknowledges_after_its_sync(library: Path, workspace: Path) -> None:
+def test_a_single_node_acknowledges_a_write_only_after_syncing_it_to_disk(
+    library: Path, workspace: Path
+) -> None:
     """Between the acknowledgements of two writes the log is synced, and the power may go at any
     call of a write.
     """

@@ -65,7 +65,7 @@ def test_a_leader_prefers_the_addresses_in_its_configuration() -> None:
     assert addresses.book("a") == {"b": "b", "x": "apart"}
 
 
-def test_a_verified_peer_address_overrides_supplied_and_configured_ones() -> None:
+def test_a_verified_peer_address_takes_precedence_over_all_other_address_sources() -> None:
     """Even a leader uses them, because it needs a quorum to change the configuration."""
     addresses = Addresses()
     addresses.verified = {"b": "moved"}
@@ -192,7 +192,7 @@ def test_a_joining_server_ignores_outdated_addresses_in_old_entries(run: Run) ->
     run(scenario())
 
 
-def test_a_supplied_leader_address_is_kept_until_that_leader_commits_an_entry(run: Run) -> None:
+def test_a_joining_node_keeps_the_given_leader_address_until_the_leader_commits(run: Run) -> None:
     """A new leader may not know yet that the entry with its address is committed: what was told of
     it counts on until its term has one.
     """

@@ -63,7 +63,7 @@ def test_an_aborted_snapshot_does_not_block_the_next() -> None:
     assert newest(store) == 20
 
 
-def test_a_received_but_never_installed_snapshot_blocks_others_only_for_a_while() -> None:
+def test_a_snapshot_that_is_never_installed_stops_blocking_others_after_a_timeout() -> None:
     """When nobody tells the node of a snapshot the next may come after a while; never while one is
     being installed.
     """
@@ -119,7 +119,7 @@ def test_a_snapshot_that_fails_to_be_stored_does_not_block_the_next() -> None:
     assert newest(store) == 20
 
 
-def test_a_snapshot_older_than_one_from_before_the_restart_is_refused() -> None:
+def test_a_restarted_node_refuses_a_snapshot_older_than_its_stored_one() -> None:
     """A snapshot that arrived before a restart is still the newest: an older one would not be kept,
     and its installation would find the wrong one.
     """

@@ -52,7 +52,7 @@ def test_entries_in_quick_succession_are_applied_together_after_a_delay(run: Run
     run(scenario())
 
 
-def test_delayed_entries_are_applied_at_once_when_a_caller_waits(run: Run) -> None:
+def test_queued_entries_are_applied_at_once_when_a_caller_awaits_a_result(run: Run) -> None:
     """Then all that have gathered go, the older ones first, and no timer is left."""
 
     async def scenario() -> None:
@@ -87,7 +87,7 @@ def test_only_the_leader_asks_its_state_machine_for_results(run: Run) -> None:
     run(scenario())
 
 
-def test_a_full_batch_is_applied_without_delay(run: Run) -> None:
+def test_queued_entries_are_applied_at_once_when_they_reach_the_batch_size_limit(run: Run) -> None:
     """More than a good batch only hold up what comes behind."""
 
     async def scenario() -> None:
@@ -101,7 +101,7 @@ def test_a_full_batch_is_applied_without_delay(run: Run) -> None:
     run(scenario())
 
 
-def test_delayed_applying_blocks_neither_writes_nor_reads(
+def test_reads_and_writes_do_not_wait_for_the_batching_delay_of_the_state_machine(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Where a follower would wait for ever: writes are answered at the leader and through a
@@ -122,7 +122,7 @@ def test_delayed_applying_blocks_neither_writes_nor_reads(
     run(scenario())
 
 
-def test_delayed_entries_are_applied_before_a_snapshot_is_installed(
+def test_queued_entries_are_applied_before_a_snapshot_is_installed(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What was committed before it is applied before it: a machine that went back would stop the
@@ -160,7 +160,7 @@ def test_delayed_entries_are_applied_before_a_snapshot_is_installed(
     run(scenario())
 
 
-def test_delayed_entries_are_applied_early_if_large_or_followed_by_an_urgent_one(run: Run) -> None:
+def test_queued_entries_are_applied_at_the_byte_limit_or_the_earliest_deadline(run: Run) -> None:
     """It ends when too many bytes wait, and when a later entry has a shorter delay."""
 
     async def scenario() -> None:

@@ -87,7 +87,7 @@ def test_refused_membership_changes_have_no_effect(run: Run) -> None:
     run(scenario())
 
 
-def test_a_learner_forgets_a_silent_leader(run: Run) -> None:
+def test_a_learner_reports_no_leader_after_losing_contact_with_the_leader(run: Run) -> None:
     """A learner that hears nothing of its leader for an election timeout does not go on calling it
     that.
     """

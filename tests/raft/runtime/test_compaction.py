@@ -273,7 +273,7 @@ def test_writes_that_arrive_during_a_checkpoint_are_compacted_too(run: Run) -> N
     run(scenario())
 
 
-def test_a_leader_erases_its_log_and_snapshots_even_while_a_follower_is_down(run: Run) -> None:
+def test_a_request_to_erase_log_and_snapshots_succeeds_while_a_follower_is_down(run: Run) -> None:
     """The log and the snapshots go although a follower is down, which then gets a new snapshot."""
 
     async def scenario() -> None:

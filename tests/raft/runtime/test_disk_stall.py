@@ -55,7 +55,7 @@ def test_a_leader_whose_disk_hangs_transfers_leadership(run: Run) -> None:
     run(scenario())
 
 
-def test_a_leader_stays_if_its_disk_is_slow_but_within_the_limit(run: Run) -> None:
+def test_a_leader_keeps_leading_if_each_disk_write_ends_within_the_stall_timeout(run: Run) -> None:
     """A disk that answers every write just before the limit costs nobody the leadership, however
     long that goes on.
     """

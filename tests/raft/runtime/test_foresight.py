@@ -166,7 +166,9 @@ def test_a_read_barrier_waits_until_commands_with_predicted_results_are_applied(
 
 
 @pytest.mark.parametrize("need", ["lease", "quorum", "follower", "result", "election", "stop"])
-def test_delayed_entries_are_applied_when_a_caller_needs_them(run: Run, need: str) -> None:
+def test_queued_entries_are_applied_at_once_for_a_read_a_result_or_an_election(
+    run: Run, need: str
+) -> None:
     """The delay never ends here, so only the need itself can apply the entry."""
 
     async def scenario() -> None:

@@ -321,7 +321,7 @@ def test_a_read_at_a_slow_follower_does_not_wait_for_a_heartbeat(run: Run, lease
     run(scenario())
 
 
-def test_followers_learn_the_first_and_last_commit_of_a_burst_at_once(run: Run) -> None:
+def test_followers_apply_the_first_and_last_write_of_a_burst_without_a_heartbeat(run: Run) -> None:
     """The first and the last write of a stream need neither a read nor a regular heartbeat."""
 
     async def scenario() -> None:

@@ -259,7 +259,9 @@ def asked(
 @pytest.mark.parametrize(
     "operation", ["propose", "barrier", "change", "transfer", "failure", "hand_over", "retire"]
 )
-def test_a_caller_may_be_cancelled_at_any_moment(run: Run, operation: str) -> None:
+def test_cancelling_a_call_at_any_moment_leaves_no_pending_request_behind(
+    run: Run, operation: str
+) -> None:
     """Cancelled after any number of turns of the loop a caller leaves no entry behind, and
     everybody else is served as before.
     """
@@ -308,7 +310,7 @@ def test_a_local_cluster_that_fails_to_start_leaves_no_thread_or_task(run: Run) 
     run(scenario())
 
 
-def test_waiting_for_a_failure_ends_when_the_server_stops(run: Run) -> None:
+def test_a_task_that_awaits_server_failure_gets_an_error_on_a_normal_shutdown(run: Run) -> None:
     """Whoever waits for a failure learns when the server is stopped instead; nobody has to."""
 
     async def scenario() -> None:
@@ -322,7 +324,7 @@ def test_waiting_for_a_failure_ends_when_the_server_stops(run: Run) -> None:
     run(scenario())
 
 
-def test_a_cancelled_wait_for_a_failure_logs_nothing() -> None:
+def test_cancelling_a_task_that_awaits_server_failure_logs_no_error() -> None:
     """Python 3.14 reports the exception of a shielded future, so a normal stop logged an error."""
     reported: list[object] = []
 

@@ -49,7 +49,7 @@ def test_a_violated_invariant_stops_the_node(
     run(scenario())
 
 
-def test_a_message_for_a_snapshot_that_was_replaced_is_dropped(run: Run) -> None:
+def test_a_request_to_install_a_superseded_snapshot_is_ignored(run: Run) -> None:
     """When the node hears of a snapshot so late that another has taken its place it installs
     nothing and goes on; the other is installed.
     """

@@ -77,7 +77,7 @@ def test_changing_a_setting_that_needs_a_restart_is_refused(run: Run) -> None:
     run(scenario())
 
 
-def test_every_reloadable_setting_exists() -> None:
+def test_the_list_of_reloadable_settings_names_only_defined_settings() -> None:
     """What may change is a part of the table."""
     assert {setting.name for setting in SETTINGS} > RELOADABLE
 

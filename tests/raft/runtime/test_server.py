@@ -120,7 +120,9 @@ def test_reported_proposal_outcomes_match_the_applied_commands_across_failovers(
 
 
 @pytest.mark.parametrize("operation", ["propose", "barrier"])
-def test_without_a_leader_operations_are_held_and_then_rejected(run: Run, operation: str) -> None:
+def test_proposals_and_reads_are_rejected_at_their_deadline_if_there_is_no_leader(
+    run: Run, operation: str
+) -> None:
     """With no quorum nothing leaves the node; at its deadline the operation is rejected as having
     had no effect.
     """
@@ -143,7 +145,7 @@ def test_without_a_leader_operations_are_held_and_then_rejected(run: Run, operat
     run(scenario())
 
 
-def test_a_waiting_call_times_out_before_an_earlier_one_with_a_longer_deadline(run: Run) -> None:
+def test_a_queued_proposal_times_out_on_time_even_if_an_earlier_one_still_waits(run: Run) -> None:
     """Held operations end at their own deadlines, whatever waits before them."""
 
     async def scenario() -> None:
@@ -178,7 +180,7 @@ def test_a_proposal_at_an_isolated_leader_has_an_unknown_outcome(run: Run) -> No
     run(scenario())
 
 
-def test_a_lost_forwarded_proposal_is_unknown_and_not_sent_again(run: Run) -> None:
+def test_a_proposal_lost_in_forwarding_has_an_unknown_outcome_and_is_not_resent(run: Run) -> None:
     """When the request, or its answer, is lost the follower's caller learns that nobody knows; it
     takes effect at most once.
     """
@@ -255,7 +257,7 @@ def test_a_server_can_be_stopped_twice_and_before_its_start(run: Run) -> None:
     run(scenario())
 
 
-def test_only_the_leader_runs_the_stamp_callback_and_once_per_command(run: Run) -> None:
+def test_the_callback_that_rewrites_commands_runs_once_per_command_on_the_leader(run: Run) -> None:
     """The leader stamps its own commands and forwarded ones, each once; every machine sees the same
     bytes.
     """
@@ -277,7 +279,7 @@ def test_only_the_leader_runs_the_stamp_callback_and_once_per_command(run: Run) 
     run(scenario())
 
 
-def test_commands_that_a_callback_prepends_are_logged_right_before_the_batch(run: Run) -> None:
+def test_a_callback_can_insert_commands_into_the_log_just_before_a_proposed_batch(run: Run) -> None:
     """What the application wants before a batch lies right in front of it, stamped, at the leader
     and through a follower; the callers get the results of their own commands.
     """

@@ -131,7 +131,7 @@ def test_a_cancelled_proposal_that_was_still_waiting_is_never_sent(run: Run) -> 
     run(scenario())
 
 
-def test_without_forwarding_a_follower_names_the_leader(run: Run) -> None:
+def test_with_forwarding_disabled_a_follower_refuses_calls_and_names_the_leader(run: Run) -> None:
     """With the setting forwarding at 0 proposals and reads at a follower are refused at once, with
     the leader's name; the leader takes them.
     """
@@ -218,7 +218,7 @@ def test_retiring_a_node_under_load_leaves_no_write_with_an_unknown_outcome(
     run(scenario())
 
 
-def test_a_retiring_node_does_not_become_leader(run: Run) -> None:
+def test_a_node_preparing_to_shut_down_does_not_become_leader(run: Run) -> None:
     """A leader that hands over finds another than a node that is about to stop, and such a node
     doesn't stand when the leader falls silent.
     """
@@ -246,7 +246,7 @@ def test_a_retiring_node_does_not_become_leader(run: Run) -> None:
     run(scenario())
 
 
-def test_a_retiring_node_still_votes_if_its_election_timeout_is_the_shortest(run: Run) -> None:
+def test_a_node_preparing_to_shut_down_still_grants_votes(run: Run) -> None:
     """The node skips the tick that would start its election, but must still grant its vote."""
 
     async def scenario() -> None:

@@ -57,7 +57,7 @@ def record(driver: Driver) -> list[list[str]]:
 
 
 @pytest.mark.parametrize(("first", "second"), PAIRS)
-def test_the_driver_runs_dependent_steps_in_the_required_order(
+def test_each_driver_loop_iteration_runs_its_steps_in_dependency_order(
     run: Callable[[Coroutine[Any, Any, None]], None], first: str, second: str
 ) -> None:
     """While a leader writes and reads, the first step always comes before the second one."""

@@ -95,7 +95,7 @@ def test_a_batch_overwritten_in_another_term_has_an_unknown_outcome() -> None:
     assert kept.outcomes == [(b"3",)]
 
 
-def test_a_batch_skipped_by_a_snapshot_has_an_unknown_outcome() -> None:
+def test_a_proposal_has_an_unknown_outcome_if_a_snapshot_replaces_its_entries() -> None:
     """When entries after its place are applied first, its results will never come."""
     proposals, told = Proposals(1.0), Told()
     in_log(proposals, 1, 2, told=told)
@@ -135,7 +135,7 @@ def test_the_response_to_a_forwarded_batch_reaches_its_caller() -> None:
     assert told[4].outcomes == []
 
 
-def test_at_the_deadline_unsent_batches_are_rejected_and_others_are_unknown() -> None:
+def test_on_timeout_unsent_proposals_fail_and_sent_ones_have_an_unknown_outcome() -> None:
     """Held batches are rejected at their deadlines, all others are unknown; a change of leader
     leaves one election timeout more.
     """
@@ -211,7 +211,7 @@ def test_the_timeout_of_an_unsent_batch_names_its_cause() -> None:
         assert told.error is error
 
 
-def test_at_a_stop_unsent_batches_are_rejected_and_others_are_unknown() -> None:
+def test_on_shutdown_unsent_proposals_fail_and_sent_ones_have_an_unknown_outcome() -> None:
     """What was held had no effect; of the rest nobody knows."""
     proposals = Proposals(1.0)
     held, sent, handed, logged = Told(), Told(), Told(), Told()
@@ -324,7 +324,7 @@ def test_merged_disk_writes_have_the_same_effect_as_separate_ones() -> None:
     ).entries == entries(2, 2, first=8)
 
 
-def test_read_retries_wait_longer_so_that_a_slow_leader_can_respond() -> None:
+def test_a_retried_read_gets_a_longer_timeout_than_its_first_attempt() -> None:
     """Each response needs longer than the first attempt waits, so a later attempt waits longer."""
     reads, told = Reads(1.0), Told()
     reads.add(Read(told, deadline=10.0))

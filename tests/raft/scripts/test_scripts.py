@@ -82,7 +82,7 @@ def test_an_invalid_command_is_reported_with_file_and_line(commands: str, text: 
         run(f"> {commands}\n")
 
 
-def test_changed_output_is_shown_and_written_only_with_update(
+def test_changed_script_output_fails_with_a_diff_unless_the_update_flag_is_given(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Without the flag the tool shows the difference, fails and touches nothing; with it, it writes
@@ -102,7 +102,7 @@ def test_changed_output_is_shown_and_written_only_with_update(
     assert capsys.readouterr().out == ""
 
 
-def test_update_leaves_a_script_with_an_error_unchanged(
+def test_the_update_flag_does_not_rewrite_a_script_with_an_invalid_command(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A script with an error stays as it is, even with the flag; so does one that is not there, and

@@ -118,7 +118,7 @@ def test_a_damaged_store_refuses_further_writes(directory: Path) -> None:
     store.close()
 
 
-def test_a_damaged_structure_is_detected(directory: Path) -> None:
+def test_a_damaged_sqlite_page_header_raises_a_corruption_error(directory: Path) -> None:
     """A page that SQLite itself can't follow is reported as damage, never as an empty log."""
     path = directory / "log.db"
     content = bytearray(path.read_bytes())

@@ -102,7 +102,9 @@ def test_a_flipped_bit_in_the_log_is_detected_or_harmless(
         assert outcomes["harmless"] == FLIPS, "the witness alone condemns nobody"
 
 
-def test_a_torn_last_write_is_damage_only_if_it_was_acknowledged(tmp_path: Path) -> None:
+def test_a_torn_last_write_is_reported_as_corruption_only_if_it_was_acknowledged(
+    tmp_path: Path,
+) -> None:
     """Without its last bytes a log goes on from the write before, unless that last write was
     acknowledged: then they are missed.
     """

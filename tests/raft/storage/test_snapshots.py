@@ -107,7 +107,7 @@ def test_a_new_snapshot_removes_the_older_ones(store: FileSnapshots, tmp_path: P
     assert len(list(tmp_path.iterdir())) == 2
 
 
-def test_a_snapshot_is_verified_only_at_its_first_use(
+def test_a_snapshot_file_is_verified_only_the_first_time_it_is_opened(
     store: FileSnapshots, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first use reads the whole file, later ones do not."""

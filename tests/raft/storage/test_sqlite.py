@@ -35,7 +35,7 @@ def store(tmp_path: Path) -> Iterator[SqliteLog]:
     log.close()
 
 
-def test_pragmas_hold_on_every_connection(tmp_path: Path) -> None:
+def test_every_new_connection_has_the_required_sqlite_pragmas(tmp_path: Path) -> None:
     """Each connection that the pool opens has every pragma, also one that replaces another."""
     SqliteLog(tmp_path).close()
     engine = open_engine(tmp_path / "log.db")
@@ -88,7 +88,9 @@ def test_a_pragma_that_cannot_be_set_is_an_error(tmp_path: Path) -> None:
     assert "PRAGMA auto_vacuum is 0" in str(error)
 
 
-def test_a_second_connection_is_impossible(store: SqliteLog, tmp_path: Path) -> None:
+def test_a_second_connection_to_an_open_log_database_is_refused(
+    store: SqliteLog, tmp_path: Path
+) -> None:
     """The pool has one connection, and SQLite refuses that of anybody else."""
     with pytest.raises(Exception, match="QueuePool limit"):
         store._engine.connect()

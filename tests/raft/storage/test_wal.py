@@ -64,7 +64,7 @@ def check(tmp_path: Path) -> Check:
     return checked
 
 
-def test_one_frame_header_in_64_spans_two_sectors() -> None:
+def test_every_64th_frame_header_crosses_a_disk_sector_boundary() -> None:
     """One of 64: the others have the word and the salts in one sector."""
     across = [
         number
@@ -99,7 +99,7 @@ def test_a_stale_commit_frame_left_by_a_torn_write_does_not_count_as_damage(chec
 
 @pytest.mark.parametrize("damaged", [0, 17, 38, 39, STRADDLING - 1, STRADDLING, 43])
 @pytest.mark.parametrize("at", [0, 5, 20, 24, 2000])
-def test_a_flipped_bit_before_the_last_transactions_is_damage(
+def test_a_flipped_bit_in_an_already_synced_frame_raises_a_corruption_error(
     check: Check, damaged: int, at: int
 ) -> None:
     """Whatever it hits of a frame: later transactions were written, so this one had been synced."""

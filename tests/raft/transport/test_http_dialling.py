@@ -74,7 +74,9 @@ def test_an_unanswered_dial_times_out_and_leaks_nothing(
     "address",
     ["no-such-host.invalid:8300", "a..b:8300", "nonsense", "127.0.0.1:99999", "x" * 300 + ":1"],
 )
-def test_bad_addresses_are_reported(address: str, single: Any) -> None:
+def test_a_message_to_an_invalid_or_unresolvable_address_is_reported_as_lost(
+    address: str, single: Any
+) -> None:
     """An address that can't be resolved or isn't one is a lost message, no exception."""
 
     async def scenario() -> None:
@@ -90,7 +92,9 @@ def test_bad_addresses_are_reported(address: str, single: Any) -> None:
     asyncio.run(scenario(), debug=True)
 
 
-def test_a_connection_that_ends_with_its_handshake_is_not_used(single: Any) -> None:
+def test_a_connection_that_the_peer_closes_right_after_the_handshake_is_not_used(
+    single: Any,
+) -> None:
     """Otherwise proposals would be forwarded into it until a time limit has passed."""
 
     async def greet_and_close(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

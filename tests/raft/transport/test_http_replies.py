@@ -282,7 +282,7 @@ def test_a_large_reply_is_sent_as_a_separate_request(open_http_world: OpenWorld)
     ],
     ids=["another route", "not HTTP"],
 )
-def test_an_unrelated_request_flushes_http_responses_waiting_for_raft_replies(
+def test_held_http_responses_are_sent_as_soon_as_an_unrelated_request_arrives(
     open_http_world: OpenWorld, run: Run, behind: bytes, status: bytes
 ) -> None:
     """Another request on the connection is answered at once, and so is what was held back before

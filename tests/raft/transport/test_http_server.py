@@ -169,7 +169,7 @@ def test_oversized_body_is_refused_before_it_is_read(run: Run) -> None:
     run(scenario())
 
 
-def test_body_at_the_limit_is_taken(run: Run) -> None:
+def test_a_request_body_of_exactly_the_maximum_size_is_accepted(run: Run) -> None:
     """Exactly ``body_bytes_max`` bytes are no offence, announced or in chunks."""
 
     async def scenario() -> None:
@@ -314,7 +314,7 @@ def test_a_new_connection_gets_503_if_all_others_are_busy(run: Run) -> None:
     run(scenario())
 
 
-def test_server_answers_before_the_node_has_an_identity(run: Run) -> None:
+def test_raft_routes_return_503_but_others_work_before_the_node_joins_a_cluster(run: Run) -> None:
     """Routes work at once; messages and snapshots get 503 until a transport is attached, and again
     after it has stopped.
     """

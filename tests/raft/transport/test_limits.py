@@ -58,7 +58,7 @@ def test_the_largest_allowed_messages_fit_into_a_body() -> None:
         assert decode(encode("c" * 36, [message]), "c" * 36, "b", limit) == (message,)
 
 
-def test_large_appends_fit_into_the_queue() -> None:
+def test_the_send_queue_has_room_for_two_appends_of_the_maximum_size() -> None:
     """The queue of a lane holds several of the largest appends."""
     config = replace(RaftConfig(), append_bytes_max=64 * MIB, inflight_bytes_max=64 * MIB)
     limits = HttpLimits.for_config(config)

@@ -92,7 +92,9 @@ def test_an_old_node_gets_only_the_messages_and_fields_of_its_version(
     asyncio.run(scenario(), debug=True)
 
 
-def test_a_position_request_to_an_old_node_is_answered_locally(open_mixed_world: OpenWorld) -> None:
+def test_the_transport_answers_log_position_requests_for_peers_too_old_to_do_so(
+    open_mixed_world: OpenWorld,
+) -> None:
     """The transport answers a question for a position in the name of a peer that can't know it.
 
     The peer gets no body without messages either: it would refuse that.
