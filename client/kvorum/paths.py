@@ -26,3 +26,10 @@ def key_path(key: str, route: str = "/v1/kv/") -> str | None:
     if _REDIRECTED.search(path) or not raw.decode("utf-8", "replace").isprintable():
         return None
     return None if len(path) > PATH_CHARACTERS_MAX and is_utf8(key) else path
+
+
+def prefix_path(prefix: str, route: str) -> str:
+    """Append a prefix to a route. Raise ``ClientError`` if it does not fit into a URL."""
+    if (path := key_path(prefix, route)) is None:
+        raise ClientError(f"the prefix {prefix!r} does not fit into a URL")
+    return path

@@ -4,7 +4,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from kvorum.connection import Request
-from kvorum.errors import ClientError
 from kvorum.operations.base import Base
 from kvorum.paths import key_bytes
 
@@ -71,18 +70,12 @@ class Clients(Base):
         :raises PermissionDenied: unless the token may read every key with the prefix.
         """
         request = Request("GET", "/v1/clients", {"prefix": key_bytes(prefix)})
-        response = self._node.send(request)
-        if response.status_code == 404:
-            problem = f"{self.url} does not list its clients; that needs kvorum 1.1 or newer"
-            raise ClientError(problem, status=404)
-        if response.status_code != 200:
-            raise self._node.refused(request, response)
-        found = self._node.json(response, dict)
-        try:
-            clients = list(map(_instance, found["Clients"]))
-            return Instances(found["Index"], found["Summary"], found["Unreachable"], clients)
-        except (KeyError, TypeError) as error:
-            raise ClientError("the node sent a list of clients that can't be read") from error
+        return self._ask(request, _instances, "list of clients")
+
+
+def _instances(found: Any) -> Instances:
+    clients = list(map(_instance, found["Clients"]))
+    return Instances(found["Index"], found["Summary"], found["Unreachable"], clients)
 
 
 def _instance(row: Any) -> Instance:

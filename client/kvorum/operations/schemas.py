@@ -5,15 +5,15 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from kvorum import answers
 from kvorum.connection import Request
-from kvorum.errors import REJECTED, UNKNOWN, ClientError
+from kvorum.errors import ClientError
 from kvorum.history import records
 from kvorum.history.records import Violation
 from kvorum.operations.base import Base
-from kvorum.paths import key_bytes, key_path
+from kvorum.paths import key_bytes, prefix_path
 
 _Result = TypeVar("_Result")
+_PATH = "/v1/schema/"
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ class Schemas(Base):
         """
         headers = self._node.write_headers(None, author, reason)
         body = json.dumps(schema, separators=(",", ":")).encode()
-        request = Request("PUT", _path(prefix), {"mode": mode}, body, headers)
+        request = Request("PUT", prefix_path(prefix, _PATH), {"mode": mode}, body, headers)
         return self._of_schemas(request, _binding)
 
     def schema(self, prefix: str) -> Binding | None:
@@ -64,7 +64,7 @@ class Schemas(Base):
 
         :raises PermissionDenied: unless the token may read every key with the prefix.
         """
-        return self._of_schemas(Request("GET", _path(prefix)), _binding, None)
+        return self._of_schemas(Request("GET", prefix_path(prefix, _PATH)), _binding, None)
 
     def schemas(self, prefix: str = "") -> list[Binding]:
         """List the prefixes that have a schema, begin with ``prefix``, and the token may read."""
@@ -77,7 +77,9 @@ class Schemas(Base):
         :raises PermissionDenied: unless the token may write every key with the prefix.
         """
         headers = self._node.write_headers(None, author, reason)
-        return self._of_schemas(Request("DELETE", _path(prefix), headers=headers), bool, False)
+        return self._of_schemas(
+            Request("DELETE", prefix_path(prefix, _PATH), headers=headers), bool, False
+        )
 
     def _of_schemas(
         self, request: Request, decode: Callable[[Any], _Result], *missing: _Result
@@ -85,22 +87,12 @@ class Schemas(Base):
         """Send a request to the schema API, and decode the response. If no schema is bound, return
         ``missing`` if it is given, and raise a :class:`ClientError` otherwise.
         """
-        response = self._node.send(request)
-        if response.status_code in {404, 405} and not answers.problem(response):
-            problem = f"{self.url} has no schemas; that needs kvorum 1.1 or newer"
-            raise ClientError(problem, status=404)
-        if response.status_code == 404 and missing:
-            return missing[0]
-        if response.status_code != 200:
-            raise self._node.refused(request, response)
-        with records.decoding(UNKNOWN if request.writes else REJECTED):
-            return decode(response.json())
-
-
-def _path(prefix: str) -> str:
-    if (path := key_path(prefix, "/v1/schema/")) is None:
-        raise ClientError(f"the prefix {prefix!r} does not fit into a URL")
-    return path
+        try:
+            return self._ask(request, decode, "schemas")
+        except ClientError as error:
+            if error.status == 404 and error.problem and missing:
+                return missing[0]
+            raise
 
 
 def _binding(row: Any) -> Binding:
