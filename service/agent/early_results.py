@@ -76,7 +76,8 @@ class EarlyResults:
                 self._page.record(index, None)
                 results.append(None)
                 continue
-            found = effects(command.command if type(command) is Permitted else command)
+            write = command.command if type(command) is Permitted else command
+            found = effects(write)
             if found.changes_acl:
                 self._acl_unknown_until = index
             if found.changes_checks:
@@ -88,6 +89,7 @@ class EarlyResults:
             )
             certain = found.always_succeeds and permitted and applied >= self._unknown_until
             certain = certain and not (checks.prefixes and checks.stops(command))
+            certain = certain and (not checks.protected or checks.protected_name(write) is None)
             results.append(encode(WriteResult(ok=True, index=index + offset)) if certain else None)
         return results
 

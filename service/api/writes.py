@@ -41,7 +41,16 @@ from service.domain.commands import (
 from service.domain.effects import NO_CHECKS, Checks, checked_names
 from service.domain.origin import Origin
 from service.domain.quoting import quote
-from service.domain.results import UNCHECKED, OnceResult, Verdict, acl_moved, decode_once
+from service.domain.results import (
+    PROTECTED,
+    UNCHECKED,
+    OnceResult,
+    Protected,
+    Verdict,
+    acl_moved,
+    decode_once,
+)
+from service.domain.rollouts import StartRollout
 from service.errors import RequestRejected
 from service.ipc.client import AgentClient
 from service.settings.reloadable import ReloadableSettings
@@ -109,12 +118,19 @@ class Writes:
         it.
     :ivar checks: the prefixes that need validation, as last seen. An outdated copy is safe, because
         the nodes refuse to apply a value that has missed its validation.
+    :ivar complete: adds the steps and times of a protected prefix to a rollout; None for another
+        prefix. The feature for protected prefixes sets this function and the next two.
+    :ivar admit: raises the error with which the nodes would refuse an apply or an undo.
+    :ivar explain: creates the error for such a refusal.
     """
 
     def __init__(self, backend: AgentClient, reads: StateReads, live: ReloadableSettings) -> None:
         self.check: Check = lambda _command, _freshness: Passed(NO_CHECKS, [])
         self.review: Review = lambda _connection, _values: []
         self.checks = NO_CHECKS
+        self.complete: Callable[[StartRollout], StartRollout | None] = lambda _command: None
+        self.admit: Callable[[Connection, Any], None] = lambda _connection, _command: None
+        self.explain: Callable[[Protected], Problem] = lambda found: Problem(409, found.kind)
         self._backend = backend
         self._reads = reads
         self._live = live
@@ -153,7 +169,7 @@ class Writes:
         once = self.once(command, environ, memo, requested)
         if check is None and not self.checks.stops(command):
             if (result := self._send(once or command, seen_index)) != UNCHECKED:
-                return unwrap(once, result, memo, [])
+                return self._accepted(unwrap(once, result, memo, []))
             check = self.check
         for _ in range(CHECKS_MAX):
             try:
@@ -164,12 +180,12 @@ class Writes:
                     continue
                 if once is None or (earlier := self._earlier(once)) is None:
                     raise
-                return earlier
+                return self._accepted(earlier)
             self.checks, final = passed.checks, passed.command or command
             whole = final if once is None else msgspec.structs.replace(once, command=final)
             version = passed.checks.version_for(checked_names(final))
             if (result := self._send(Checked(version, whole), seen_index)) != UNCHECKED:
-                return unwrap(once, result, memo, passed.headers)
+                return self._accepted(unwrap(once, result, memo, passed.headers))
             check = check or self.check
         raise RequestRejected(f"the schemas have changed {CHECKS_MAX} times during this request")
 
@@ -191,6 +207,12 @@ class Writes:
         settings = self._live.now
         limits = settings.idempotency_entries, settings.idempotency_bytes
         return Once(key, _digest(requested or command), command, memo, since, *limits)
+
+    def _accepted(self, done: Done) -> Done:
+        """Return a result, or raise its error if a protected prefix has refused the write."""
+        if done.result.startswith(PROTECTED):
+            raise self.explain(msgspec.msgpack.decode(done.result, type=Protected))
+        return done
 
     def _earlier(self, once: Once) -> Done | None:
         """Return the stored result of this request if it was already applied; otherwise None.

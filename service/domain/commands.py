@@ -19,7 +19,7 @@ from service.domain.entries import Row, Session
 from service.domain.history import Purge, Revert, Rollback, SetRetention, TrimHistory
 from service.domain.origin import NOBODY, Origin
 from service.domain.redaction import Redacted
-from service.domain.rollouts import PromoteRollout, RolloutCommand, StartRollout
+from service.domain.rollouts import PromoteRollout, RolloutCommand, SetProtection, StartRollout
 from service.domain.servers import ServerRecord
 
 
@@ -390,6 +390,7 @@ class SetSchema(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=77):
     schema: bytes | None
     enforce: bool = True
     origin: Origin = NOBODY
+    by_operator: bool = False  # whether the token may change the schemas of protected keys
 
 
 AclCommand = AclChange | ReapTokens | SwitchAcl
@@ -408,6 +409,7 @@ KeyCommand = (
     | StartRollout
     | PromoteRollout
     | SetSchema
+    | SetProtection
 )
 SessionCommand = SessionCreate | SessionDestroy | SessionRenew | SessionExpire | EndLockDelay
 

@@ -14,8 +14,10 @@ import msgspec
 
 from service.domain import commands, history, rollouts
 from service.domain.commands import Command, TxnOperation
+from service.domain.keys import Prefixes
 from service.domain.redaction import Redacted
 from service.domain.rollouts import StartRollout
+from service.domain.txn import WRITING
 
 
 class Effects(Redacted, msgspec.Struct, frozen=True, gc=False):
@@ -79,7 +81,7 @@ def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a ca
             return Effects(None)
         case commands.RestoreCommit():
             return Effects(None, changes_acl=True, changes_checks=True)
-        case commands.SetSchema():
+        case commands.SetSchema() | rollouts.SetProtection():
             return Effects((), changes_checks=True)
         case commands.AclChange() | commands.ReapTokens() | commands.SwitchAcl():
             return Effects((), changes_acl=True)
@@ -120,7 +122,7 @@ def _of_operations(operations: Sequence[TxnOperation]) -> Effects:
 
 
 class Checks(NamedTuple):
-    """The prefixes that have a schema, and the versions of these schemas.
+    """The prefixes below which the nodes can refuse any write: by a schema, or by a protection.
 
     A worker validates values before they enter the log. Validating them while they are applied
     would be too late, because the leader may already have acknowledged the write
@@ -131,12 +133,14 @@ class Checks(NamedTuple):
     :param indexes: for each prefix, the index at which its rules were set.
     :param has_digests: whether all nodes support versions that are a hash of only the schemas that
         apply to a write; see :meth:`version_for`.
+    :param protected: the prefixes that change only by a rollout; None if there are none.
     """
 
     version: int = 0
     prefixes: tuple[bytes, ...] = ()
     indexes: tuple[int, ...] = ()
     has_digests: bool = False
+    protected: Prefixes | None = None
 
     def version_for(self, names: list[bytes]) -> int:
         """Return a version number for the schemas that apply to these keys and folders. With
@@ -165,6 +169,28 @@ class Checks(NamedTuple):
         if not self.prefixes:
             return False
         return any(key.startswith(self.prefixes) for key, _, _ in unchecked_values(command))
+
+    def protected_name(self, command: Command) -> bytes | None:  # noqa: PLR0911 - one for each write
+        """Return the first key or deleted prefix by which a put, a deletion, a lock or a
+        transaction touches a protected prefix. Otherwise, and for other commands, return None.
+        """
+        if (protected := self.protected) is None:
+            return None
+        match command:
+            case commands.KvPut() | commands.KvDelete() | commands.KvConditional():
+                return command.key if protected.cover(command.key) else None
+            case commands.KvDeleteTree():
+                return command.prefix if protected.overlap(command.prefix) else None
+            case commands.KvExpiring():
+                return self.protected_name(command.command)
+            case commands.KvLock() if protected.cover(command.operation.key):
+                return command.operation.key
+            case commands.Txn():
+                for one in command.operations:
+                    touches = protected.overlap if one.verb == "delete-tree" else protected.cover
+                    if one.verb in WRITING and touches(one.key):
+                        return one.key
+        return None
 
 
 NO_CHECKS = Checks()

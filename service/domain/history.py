@@ -17,11 +17,13 @@ class Revert(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=72):
 
     :param change: the index of the change.
     :param force: do so even if a key has changed since.
+    :param emergency: change protected keys without a trial.
     """
 
     change: Natural
     force: bool = False
     origin: Origin = NOBODY
+    emergency: bool = False
 
 
 class Rollback(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=73):
@@ -29,6 +31,7 @@ class Rollback(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=73):
     restore all keys that begin with ``name``.
 
     :param seen: change nothing if one of these keys has changed after this index.
+    :param emergency: change protected keys without a trial.
     """
 
     name: bytes
@@ -36,6 +39,7 @@ class Rollback(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=73):
     to: Natural
     seen: Natural | None = None
     origin: Origin = NOBODY
+    emergency: bool = False
 
 
 class Purge(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=74):

@@ -47,6 +47,9 @@ COMMANDS = {
     "Standing": 5,
     "GroupRecord": 5,
     "GroupState": 5,
+    "SetProtection": 5,
+    "Trial": 5,
+    "Protected": 5,
 }
 """Maps the name of a command's class, or of a class that is used in commands or results, to the
 level that added the class.
@@ -61,6 +64,7 @@ FIELDS = {
     "StartRollout.confirm_ms": 5,
     "StartRollout.first": 5,
     "StartRollout.withdraws": 5,
+    "StartRollout.is_unused": 5,
     "EndRollout.confirms": 5,
 }
 """Maps a field that was added to an existing class, as ``Class.field``, to the level that added it.
@@ -69,7 +73,15 @@ A command in which the field has its default value does not need this level, bec
 support for the field behaves in the same way.
 """
 
-IGNORED_FIELDS = {"Origin.author": 4, "Origin.address": 4, "SwitchAcl.origin": 4}
+IGNORED_FIELDS = {
+    "Origin.author": 4,
+    "Origin.address": 4,
+    "SwitchAcl.origin": 4,
+    "StartRollout.emergency": 5,
+    "Revert.emergency": 5,
+    "Rollback.emergency": 5,
+    "SetSchema.by_operator": 5,
+}
 """Like :data:`FIELDS`, for fields that have no effect on the state below their level. Earlier
 versions skip such a field, so a command can contain it at any level.
 """

@@ -6,6 +6,7 @@ import msgspec
 
 from service.domain.entries import Row, Session
 from service.domain.redaction import Redacted
+from service.domain.rollouts import Trial
 
 
 class WriteResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
@@ -135,6 +136,19 @@ class Unchecked(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=0):
     """
 
 
+class Protected(Redacted, msgspec.Struct, array_like=True, frozen=True, tag="protected"):
+    """The result of any command that the rules of protected prefixes refuse. Nothing has changed.
+
+    :param kind: selects the message, which can name the other fields.
+    :param name: the refused key, without the prefix.
+    """
+
+    kind: str
+    prefix: bytes
+    name: bytes = b""
+    trial: Trial | None = None
+
+
 class CommandFailed(msgspec.Struct, frozen=True):
     """The result of a command that fails in the same way on every node. Such a command changes
     nothing.
@@ -159,6 +173,7 @@ Result = (
     | AclResult
     | AclMoved
     | Unchecked
+    | Protected
     | HistoryResult
 )
 
@@ -183,6 +198,8 @@ def encode(result: Result | CommandFailed) -> bytes:
 
 _ACL_MOVED = _encoder.encode(AclMoved())
 UNCHECKED = _encoder.encode(Unchecked())
+PROTECTED = b"\x95" + _encoder.encode("protected")
+"""The first bytes of a :class:`Protected`: the length of its array, and its tag."""
 
 
 def acl_moved(data: bytes) -> bool:

@@ -4,12 +4,21 @@ it.
 """
 
 import enum
+from typing import Annotated
 
 import msgspec
 
 from service.domain.history import Natural
 from service.domain.origin import NOBODY, Origin
 from service.domain.redaction import Redacted
+
+STEP = r"^(?:[1-9][0-9]{0,5}|(?:100|[1-9][0-9]?)%)\Z"
+STEPS_MAX = 10
+BAKE_MS_MIN, BAKE_MS_MAX = 1_000, 24 * 3_600_000
+_Step = Annotated[str, msgspec.Meta(pattern=STEP)]
+_DurationMs = Annotated[int, msgspec.Meta(ge=BAKE_MS_MIN, le=BAKE_MS_MAX)]
+_GateName = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9_.-]{0,63}\Z")]
+GateNames = Annotated[list[_GateName], msgspec.Meta(max_length=10)]
 
 
 class NewValue(Redacted, msgspec.Struct, array_like=True, frozen=True):
@@ -140,6 +149,8 @@ class StartRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=7
     :param first: the instance that tries the new values first; used from feature level 5 on.
     :param withdraws: the ids of running rollouts to cancel, because their new values conflict with
         this change.
+    :param emergency: change protected keys without a trial.
+    :param is_unused: the worker has found that the protected prefix has no instances.
     """
 
     prefix: bytes
@@ -153,6 +164,8 @@ class StartRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=7
     confirm_ms: Natural = 0
     first: WitnessRecord | None = None
     withdraws: list[Natural] = []
+    emergency: bool = False
+    is_unused: bool = False
 
 
 class UpdateRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=84):
@@ -227,6 +240,29 @@ class EndRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=83)
     expected: tuple[str, Natural] | None = None
     origin: Origin = NOBODY
     confirms: bool = True
+
+
+class Trial(Redacted, msgspec.Struct, array_like=True, frozen=True):
+    """The steps, the shortest times and the gates that a protected prefix requires of a rollout."""
+
+    steps: Annotated[list[_Step], msgspec.Meta(min_length=1, max_length=STEPS_MAX)]
+    bake_ms: _DurationMs
+    confirm_ms: _DurationMs
+    gates: GateNames = []
+
+    @property
+    def options(self) -> str:
+        """The same as options of the command line. The history stores this text."""
+        times = f"--bake {self.bake_ms / 1000:g}s --confirm {self.confirm_ms / 1000:g}s"
+        return " --gate ".join([f"--steps {','.join(self.steps)} {times}", *self.gates])
+
+
+class SetProtection(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=86):
+    """Require a trial for each change below a prefix; None removes this rule."""
+
+    prefix: bytes
+    trial: Trial | None
+    origin: Origin = NOBODY
 
 
 RolloutCommand = UpdateRollout | AdvanceRollout | WriteRollout | PromoteRollout | EndRollout

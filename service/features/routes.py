@@ -9,6 +9,7 @@ from service.features.catalog import routes as catalog
 from service.features.clients import routes as clients
 from service.features.events import routes as events
 from service.features.history import routes as history
+from service.features.protection import routes as protection
 from service.features.redis_cache import routes as redis_cache
 from service.features.rollouts import routes as rollouts
 from service.features.schemas import routes as schemas
@@ -21,6 +22,7 @@ BLUEPRINTS = (
     clients.blueprint,
     events.blueprint,
     history.blueprint,
+    protection.blueprint,
     rollouts.blueprint,
     schemas.blueprint,
     ttl.blueprint,

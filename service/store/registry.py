@@ -12,7 +12,7 @@ from typing import Any
 
 from service.domain import commands
 from service.domain.commands import Command
-from service.domain.effects import NO_CHECKS, Checks, checked_names
+from service.domain.effects import Checks, checked_names
 from service.domain.results import Result, Unchecked, WriteResult
 from service.errors import CommandInvalid
 from service.store import tables
@@ -27,6 +27,11 @@ Apply = Callable[[Transaction, int, int, Any], bool | Result]
 whether the command has succeeded. It must do the same on every node, so it uses no clock, no random
 numbers and no settings.
 """
+Guard = Callable[[Transaction, int, int, Command, Apply], bool | Result]
+"""Runs instead of a command's function, which is its last argument, while any prefix is protected.
+It runs inside the wrappers, so the retry of an earlier write still gets its stored result.
+"""
+_WRAPPERS = frozenset({commands.Permitted, commands.Checked, commands.Once})
 Entries = Sequence[tuple[int, int, Command]]
 """The data index, the leader's time in milliseconds since 1970, and the command of some entries."""
 Observer = Callable[[Transaction, Entries], AbstractContextManager[None]]
@@ -45,8 +50,9 @@ class StatePart:
         tombstones are removed.
     :param observer: returns a context manager that is entered while any commands are applied, so
         that a feature can follow the commands of all other features.
-    :param checks: reads which key prefixes have a schema for their values. Only one feature may set
-        it, and it must work at every feature level.
+    :param checks: reads the prefixes below which the feature can refuse writes. It must work at
+        every feature level.
+    :param guard: can refuse any command; see :data:`Guard`. Only one feature may set it.
     """
 
     tables: Sequence[StateTable] = ()
@@ -54,6 +60,7 @@ class StatePart:
     clean_up: Callable[[Transaction, int], None] | None = None
     observer: Observer | None = None
     checks: Callable[[Connection], Checks] | None = None
+    guard: Guard | None = None
 
 
 class Registry:
@@ -78,11 +85,13 @@ class Registry:
         self.commands = {kind: one for part in parts for kind, one in part.commands.items()}
         self.observers = [part.observer for part in parts if part.observer]
         self._clean_ups = [part.clean_up for part in parts if part.clean_up]
-        self._checks = next((part.checks for part in parts if part.checks), None)
+        self._checks = [part.checks for part in parts if part.checks]
+        self._guard = next((part.guard for part in parts if part.guard), None)
 
     def checks(self, connection: Connection) -> Checks:
-        """Read the prefixes that have a schema, and the versions of these schemas."""
-        return NO_CHECKS if self._checks is None else self._checks(connection)
+        """Read the prefixes that have a schema or a protection."""
+        parts = (read(connection)._asdict() for read in self._checks)
+        return Checks(**{name: value for part in parts for name, value in part.items() if value})
 
     def apply(
         self, transaction: Transaction, index: int, stamp_ms: int, command: Command
@@ -99,7 +108,10 @@ class Registry:
         kind = type(command)
         if kind not in self.commands:
             raise CommandInvalid(f"this build of kvorum lacks the feature of {kind.__name__}")
-        done = self.commands[kind](transaction, index, stamp_ms, command)
+        if transaction.checks.protected and self._guard and kind not in _WRAPPERS:
+            done = self._guard(transaction, index, stamp_ms, command, self.commands[kind])
+        else:
+            done = self.commands[kind](transaction, index, stamp_ms, command)
         return WriteResult(done, index) if isinstance(done, bool) else done
 
     def _core(self) -> StatePart:

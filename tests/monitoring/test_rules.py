@@ -148,6 +148,7 @@ CASES: dict[str, tuple[Series, list[str]]] = {
     "a rollout is withdrawn": (each(WITHDRAWN, "0x4 290x35"), ["RolloutWithdrawn"]),
     "a start after an old withdrawal": (each(WITHDRAWN, "_x20 0 60x20"), []),
     "a rollout is unconfirmed": (each(UNCONFIRMED, "0x4 290x35"), ["RolloutUnconfirmed"]),
+    "an emergency": (each("last_emergency_timestamp_seconds", "0x4 290x35"), ["EmergencyChange"]),
     "a process stays unhealthy": (
         {"n2 client_processes_unhealthy": "1x40"},
         ["InstancesUnhealthy"],

@@ -9,6 +9,7 @@ from itertools import count
 from pathlib import Path
 
 import pytest
+import requests
 
 from kvorum import Client, SchemaViolated
 from kvorum.cli.main import run
@@ -141,3 +142,30 @@ def test_writes_that_race_with_schema_changes_are_always_validated(
         writer.result()
     assert sorted(judged(client, start, letters)) == sorted(written)
     assert refused
+
+
+def test_no_write_follows_a_protection_even_at_a_lagging_follower(shared: Cluster) -> None:
+    """Each node has a writer. All acknowledged keys exist, and the rule is the last change."""
+    leader, lagging = shared.leader(), shared.followers()[0]
+
+    def write_until_refused(number: int) -> set[str]:
+        written = set[str]()
+        for serial in range(10_000):
+            key = f"guarded/{number}/{serial}"
+            if (status := shared.nodes[number].put(key, b"v").status_code) == 409:
+                return written
+            if status == 200:  # the pause can make an outcome unknown
+                written.add(key)
+        raise AssertionError("no write was refused")
+
+    with ThreadPoolExecutor(3) as pool:
+        writers = pool.map(write_until_refused, range(3))
+        wait_until(lambda: all(leader.get(f"guarded/{n}/3").ok for n in range(3)), "writes")
+        with lagging.paused():
+            url = f"{leader.url}/v1/protection/guarded/"
+            assert requests.put(url, json={"Steps": [1]}, timeout=30).ok
+        assert lagging.put("guarded/late", b"v").status_code == 409
+        acknowledged = set().union(*writers)
+    with Client(leader.url) as client:
+        assert set(client.keys("guarded/")) >= acknowledged
+        assert next(client.changes("guarded/")).kind == "protection"

@@ -28,7 +28,7 @@ from service.api.writes import IDEMPOTENCY_KEY, SINCE, unwrap
 from service.domain.acl.rules import WRITE
 from service.domain.codec import encode
 from service.domain.commands import KvPut, Once, Permitted
-from service.domain.results import UNCHECKED, WriteResult, acl_moved, decode
+from service.domain.results import PROTECTED, UNCHECKED, WriteResult, acl_moved, decode
 from service.errors import BackendError
 from service.worker import parser
 from service.worker.response import EncodedResponse
@@ -145,7 +145,8 @@ class PlainWrites:
     ) -> EncodedResponse | None:
         if isinstance(outcome, BackendError):
             return self._response(caller, backend_failure(outcome, "PUT"))
-        if acl_moved(outcome) or outcome == UNCHECKED:
+        # With an idempotency key, the refusal of a protected prefix is inside another result.
+        if acl_moved(outcome) or outcome == UNCHECKED or PROTECTED in outcome:
             return None  # nothing was written; the normal path checks the write again
         headers: Headers = []
         if once is not None:

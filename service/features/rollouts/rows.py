@@ -192,12 +192,20 @@ def failed_since(connection: Connection, prefix: bytes, since_ms: int) -> list[R
 
 
 def numbers(connection: Connection) -> tuple[int, ...]:
-    """The number of active rollouts, and when the last withdrawn and unconfirmed ones ended."""
+    """Count the active rollouts. Also return the times of the last withdrawal, unconfirmed end and
+    emergency, in milliseconds since 1970.
+    """
     if engine.level(connection) < LEVEL:
-        return 0, 0, 0
+        return 0, 0, 0, 0
     last = "(SELECT coalesce(max(ended_ms), 0) FROM rollouts WHERE state = ?)"
-    query = f"SELECT (SELECT count(*) FROM rollouts WHERE {_ACTIVE}), {last}, {last}"
+    skip = "SELECT coalesce(max(modify_index), 0) FROM table_indexes WHERE name = 'emergency-ms'"
+    query = f"SELECT (SELECT count(*) FROM rollouts WHERE {_ACTIVE}), {last}, {last}, ({skip})"
     return tuple(connection.execute(query, (WITHDRAWN, UNCONFIRMED)).fetchone())
+
+
+def store_emergency(connection: Connection, stamp_ms: int) -> None:
+    """Record the time of an emergency outside the history, so that no trim can end the alert."""
+    connection.execute("REPLACE INTO table_indexes VALUES ('emergency-ms', ?)", (stamp_ms,))
 
 
 def fleet(connection: Connection, rollout: Rollout) -> dict[bytes, FleetRecord]:

@@ -76,11 +76,12 @@ async def _look_and_pause(driver: "Driver") -> float | None:
 
 def _numbers(context: FeatureContext) -> dict[str, float]:
     with suppress(StateUnreadable, TimeoutError):
-        active, withdrawn_ms, unconfirmed_ms = context.read(rows.numbers)
+        active, withdrawn_ms, unconfirmed_ms, emergency_ms = context.read(rows.numbers)
         return {
             "rollouts_active": active,
             "rollout_last_withdrawn_timestamp_seconds": withdrawn_ms / 1000,
             "rollout_last_unconfirmed_timestamp_seconds": unconfirmed_ms / 1000,
+            "last_emergency_timestamp_seconds": emergency_ms / 1000,
         }
     return {}
 

@@ -11,7 +11,7 @@ import msgspec
 
 from service.domain.commands import Command, KvPut, Once, origin_of
 from service.domain.effects import effects
-from service.domain.results import OnceResult, Result, Verdict, WriteResult, encode
+from service.domain.results import OnceResult, Protected, Result, Verdict, WriteResult, encode
 from service.store.rows import idempotency
 from service.store.transaction import Transaction
 
@@ -49,6 +49,8 @@ def _settled(view: Transaction, index: int, command: Once, result: Result) -> Re
     so it must be the same on every node. Without this correction, the result would depend on how a
     node has divided the log into batches.
     """
+    if type(result) is Protected:
+        return result
     inner = command.command
     if type(inner) is KvPut and inner.cas is None and view.level >= BLIND_PUTS_LEVEL:
         return WriteResult(ok=True, index=index)

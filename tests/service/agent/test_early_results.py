@@ -40,6 +40,7 @@ from service.domain.conditions import Condition
 from service.domain.effects import effects
 from service.domain.entries import Row, Session
 from service.domain.levels import FEATURE_LEVEL
+from service.domain.rollouts import SetProtection, Trial
 from service.errors import CommandInvalid
 from service.features.state import REGISTRY
 from service.ipc.shared_memory import LeasePage, LeaseView, place_of
@@ -413,6 +414,23 @@ def test_put_refused_by_a_schema_is_not_predicted_to_succeed(log: list[Command],
             for told, answer in leader.commit(log[begin : begin + step]):
                 assert told is None or answer != results.UNCHECKED
         leader.close()
+
+
+def test_writes_of_protected_keys_are_never_predicted(tmp_path: Path) -> None:
+    """The rule holds from the next entry of its batch on. Other writes are soon predicted again."""
+    leader, put = Leader(tmp_path), KvPut(b"a/b", b"1")
+    inside = [
+        put,
+        commands.KvDelete(b"a/b"),
+        commands.KvDeleteTree(b""),
+        commands.Permitted(0, put),
+    ]
+    leader.commit([commands.RaiseLevel(FEATURE_LEVEL)])
+    pairs = leader.commit([put, SetProtection(b"a/", Trial(["1"], 1000, 1000)), *inside])[2:]
+    for told, answer in pairs + leader.commit(inside):
+        assert (told, answer.startswith(results.PROTECTED)) == (None, True)
+    assert leader.commit([KvPut(b"ab", b"1")])[0][0] is not None
+    leader.close()
 
 
 def test_result_of_a_put_is_predicted_only_if_no_schema_can_apply_to_its_key(

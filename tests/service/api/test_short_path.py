@@ -146,6 +146,7 @@ def test_short_write_path_accounts_for_every_step_of_the_normal_path(acl: Keeper
         "stops",
         "once",
         "unwrap",
+        "_accepted",
         "decode",
         "written",
     }

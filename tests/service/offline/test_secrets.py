@@ -31,7 +31,7 @@ VALUE, SECRET = "VALUE-of-a-key", "SECRET-of-a-token"
 KINDS = get_args(Command)
 OTHERS = tuple(map(get_args, (results.Result, protocol.FromWorker, protocol.FromAgent)))
 HARMLESS = """
-    failure place
+    failure place gates
     accessor actor address author behavior body cluster_id datacenter datacenters deletes
     description error failures id key kind logger members message name namespace node node_checks
     node_filter node_name path policies problems reason records redundancy_zone_tag refusal
@@ -40,7 +40,7 @@ HARMLESS = """
 """
 """Fields whose text may be shown. A new field of text belongs here or into `SECRETS`."""
 
-FORMS = ("00000000-0000-0000-0000-000000000000", "a:1")
+FORMS = ("00000000-0000-0000-0000-000000000000", "a:1", "25%")
 """Texts for fields that must have a certain form."""
 
 

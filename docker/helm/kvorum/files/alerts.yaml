@@ -142,6 +142,15 @@ groups:
           summary: A rollout in {{ $labels.job }} has written its keys, but is unconfirmed.
           runbook_url: docs/operations/troubleshooting.md#an-unconfirmed-rollout
 
+      - alert: KvorumEmergencyChange
+        expr: |
+          time() - max by (namespace, job) (kvorum_last_emergency_timestamp_seconds > 0) < 15 * 60
+        labels:
+          severity: warning
+        annotations:
+          summary: A change of protected keys in {{ $labels.job }} has skipped its trial.
+          runbook_url: docs/operations/troubleshooting.md#an-emergency-change
+
       - alert: KvorumReloadRefused
         expr: |
           kvorum_config_last_reload_successful == 0

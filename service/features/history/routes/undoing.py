@@ -47,11 +47,13 @@ class RevertRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, ren
     """The change to undo.
 
     :param Force: undo the change even if one of its keys has changed since.
+    :param Emergency: change protected keys without a trial. This needs X-Change-Reason.
     """
 
     index: int | str
     force: bool = False
     dry_run: bool = False
+    emergency: bool = False
 
 
 class RollbackRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="pascal"):
@@ -59,6 +61,7 @@ class RollbackRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, r
 
     :param To: an index, or an RFC 3339 time.
     :param Seen: the Index of a dry run. Nothing is written if one of the keys has changed since.
+    :param Emergency: change protected keys without a trial. This needs X-Change-Reason.
     """
 
     to: int | str
@@ -67,6 +70,7 @@ class RollbackRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, r
     seen: int | str | None = None
     force: bool = False
     dry_run: bool = False
+    emergency: bool = False
 
 
 class SchemaWarning(TypedDict):
@@ -105,7 +109,7 @@ def revert(
         if moment.is_time and index < (trimmed := rows.read_ledger(connection).trimmed):
             raise Refused(errors.TRIMMED, index=trimmed + 1)  # it may stand for a later change
         _check_change(who, connection, index)
-        return Revert(index, body.force)
+        return Revert(index, body.force, emergency=body.emergency)
 
     return _dry_run(prepare, exact_keys) if body.dry_run else _execute(prepare, exact_keys)
 
@@ -127,7 +131,7 @@ def rollback(
         if not (who.may_on_all(WRITE, name) if tree else who.may(WRITE, "key", name)):
             raise denied(WRITE, "key_prefix" if tree else "key", name)
         guard = None if seen is None or body.force else seen.resolve(connection)
-        return Rollback(name, tree, to.resolve(connection), guard)
+        return Rollback(name, tree, to.resolve(connection), guard, emergency=body.emergency)
 
     return _dry_run(prepare, exact_keys) if body.dry_run else _execute(prepare, exact_keys)
 
@@ -174,7 +178,7 @@ def _check_size(who: Authorizer, connection: Connection, command: Revert | Rollb
 
 
 def _dry_run(prepare: Prepare, exact: bool) -> JsonResponse[Undone]:
-    review = services().access.writes.review
+    writes = services().access.writes
 
     def query(who: Authorizer, connection: Connection) -> JsonResponse[Undone]:
         command = prepare(who, connection)
@@ -183,6 +187,7 @@ def _dry_run(prepare: Prepare, exact: bool) -> JsonResponse[Undone]:
             steps = undo.plan(connection, command)
         except Refused as refused:
             raise undo.explained(connection, command, refused) from None
+        writes.admit(connection, command)
         found = (
             Difference(step.key, _current(connection, step.key), undo.wanted(connection, step))
             for step in steps
@@ -190,7 +195,7 @@ def _dry_run(prepare: Prepare, exact: bool) -> JsonResponse[Undone]:
         shown = _first(found)
         document = _document(past.now(connection), len(steps), shown, exact)
         values = [(key, marked(new.value or b"", new.flags)) for key, _, new in shown if new]
-        if broken := review(connection, values):
+        if broken := writes.review(connection, values):
             document["Warnings"] = [
                 SchemaWarning(Key=key.decode(errors="replace"), Rule=rule) for key, rule in broken
             ]

@@ -50,11 +50,19 @@ class KeyDifference(TypedDict):
 class ChangePart(Attribution):
     """A change, or a part of a large change."""
 
-    Kind: Annotated[str, one_of("keys", "schema", "rollout", "acl", "members", "restore", "purge")]
-    Prefix: NotRequired[Annotated[str, note("The folder of a schema or of a rollout.")]]
+    Kind: Annotated[
+        str, one_of("keys", "schema", "rollout", "protection", "acl", "members", "restore", "purge")
+    ]
+    Prefix: NotRequired[Annotated[str, note("The folder of a schema, rollout or protection.")]]
     Keys: list[KeyDifference]
     More: NotRequired[Annotated[bool, note("Present if another part with this Index follows.")]]
     Trimmed: NotRequired[Annotated[bool, note("Present if some of its keys are no longer kept.")]]
+
+
+class Removal(TypedDict):
+    """The change that has removed a schema or a protection."""
+
+    Index: int
 
 
 class KeyRevision(Attribution):

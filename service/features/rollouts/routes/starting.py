@@ -15,6 +15,7 @@ from kvorum.formats.values import is_mark, without_type
 from service.api import shares
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
+from service.api.go.numbers import format_duration
 from service.api.http.errors import RequestRefused
 from service.api.native.problems import Problem
 from service.api.native.requests import Body, Flag
@@ -23,7 +24,7 @@ from service.api.openapi.annotations import note
 from service.api.reads.consistency import Freshness
 from service.api.services import request_origin, services
 from service.api.writes import IDEMPOTENCY_KEY, Passed, Write
-from service.domain.acl.authorizer import Authorizer, Range
+from service.domain.acl.authorizer import EVERYTHING, Authorizer, Range
 from service.domain.acl.rules import READ, WRITE
 from service.domain.codec import encode
 from service.domain.effects import Checks
@@ -55,6 +56,7 @@ from service.features.schemas.documents import BrokenRule, broken_rules, refused
 from service.store.disk import engine
 
 ATTEMPTS = 5
+BAKE_MS_DEFAULT = 120_000
 WRAPPERS_BYTES = 4096
 """The room in a log entry for the idempotency key, the guards and the first instance."""
 
@@ -72,7 +74,9 @@ class RolloutPlan(TypedDict):
     Warnings: list[BrokenRule]
     Deadlines: Annotated[list[str], note("Keys that keep their values, but no longer expire.")]
     Withdraws: Annotated[list[str], note("Rollouts whose candidates are Old in some of Keys.")]
-    Active: Annotated[list[str], note("The other active rollouts below the prefix.")]
+    Active: Annotated[list[str], note("The other active rollouts of keys below the prefix.")]
+    Steps: NotRequired[Annotated[list[str], note("Only for a protected prefix, like Bake.")]]
+    Bake: NotRequired[str]
     Instances: NotRequired[Annotated[int, note("With steps: how many use the changed keys.")]]
     Unchecked: NotRequired[Annotated[int, note("How many of these have no health check.")]]
     Groups: NotRequired[Annotated[int, note("How many groups they form.")]]
@@ -155,12 +159,13 @@ class _Planned(NamedTuple):
 class _Planner:
     """Plans a requested rollout: finds the keys that change, and the first instance to try them.
 
-    :ivar last: the planned command from the most recent call of :meth:`check`.
+    :ivar last: the command with its defaults; after :meth:`check`, also with its plan.
     """
 
     def __init__(self, command: StartRollout, *, prune: bool, dry_run: bool, typed: bool) -> None:
         self.command = self.last = command
         self.prune, self._dry_run, self._typed = prune, dry_run, typed
+        self._writes, self._who, self._is_protected = services().access.writes, EVERYTHING, False
         self._entry_bytes_max = services().settings.raft_proposal_bytes_max
         self._view, self._cluster = ClusterReports([]), services().backend.node_state.cluster_id
 
@@ -193,14 +198,20 @@ class _Planner:
 
         def permitted(who: Authorizer, connection: Connection) -> Found:
             self.check_permission(who)
+            self._who = who
             try:
-                if self.command.steps:
-                    _check_share(who, connection, self.command.prefix)
                 return query(connection)
             except Refused as error:
-                raise refusals.problem_of(error) from None
+                is_stuck = self._is_protected and error.kind == plan.NO_INSTANCES
+                advice = "The prefix is protected; only --emergency writes without a trial"
+                raise refusals.problem_of(error, advice if is_stuck else "") from None
 
-        if self.command.steps:
+        completed = self._writes.complete(self.command)
+        command, self._is_protected = completed or self.command, completed is not None
+        if command.confirm_ms and not (command.steps or completed):
+            raise Problem(400, "Confirm needs Steps; without steps, no instance is watched")
+        self.last = replace(command, bake_ms=command.bake_ms or BAKE_MS_DEFAULT)
+        if command.steps:
             self._view = current_view()
         return queries.read_fresh(permitted)
 
@@ -208,6 +219,13 @@ class _Planner:
         command, keys, _, warnings, expiring, reversals, members, untried = self._plan(connection)
         prefix, active = command.prefix, rows.active(connection)
         dated = [prefix + one.name for one in expiring]
+
+        def is_listed(other: rows.Rollout) -> bool:
+            if prefix.startswith(other.prefix) and self._who.may_on_all(READ, other.prefix):
+                tried = rows.candidate(connection, other.id) or []
+                return any((other.prefix + one.name).startswith(prefix) for one in tried)
+            return other.prefix.startswith(prefix)
+
         found = RolloutPlan(
             Index=past.now(connection),
             Count=len(keys) + len({*dated, *(one.key for one in reversals)}),
@@ -215,12 +233,10 @@ class _Planner:
             Warnings=broken_rules(warnings),
             Deadlines=[key.decode(errors="replace") for key in dated],
             Withdraws=list(map(str, command.withdraws)),
-            Active=[
-                str(one.id)
-                for one in active
-                if one.prefix.startswith(prefix) and one.id not in command.withdraws
-            ],
+            Active=[str(x.id) for x in active if x.id not in command.withdraws and is_listed(x)],
         )
+        if self._is_protected:
+            found["Steps"], found["Bake"] = command.steps, format_duration(command.bake_ms * 10**6)
         if command.steps:
             found["Instances"], found["Untried"] = len(members), untried
             found["Unchecked"] = sum(not one.is_checked for one in members)
@@ -228,7 +244,7 @@ class _Planner:
         return found
 
     def _plan(self, connection: Connection) -> _Planned:
-        command, checks, now = self.command, schema_rows.checks(connection), past.now(connection)
+        command, checks, now = self.last, schema_rows.checks(connection), past.now(connection)
         prefix, members, untried = command.prefix, list[Witness](), 0
         if command.seen is not None:
             queries.Moment("Seen", command.seen).resolve(connection)
@@ -244,11 +260,13 @@ class _Planner:
             seen = now if command.seen is None else command.seen
             command = replace(command, keys=keys + expiring, seen=seen, withdraws=[*contradicted])
         self._check_size(command)
+        self._writes.admit(connection, command)
         changes = checking.changes_of(prefix, wanted if self._typed else keys, typed=self._typed)
         verdict = checking.check_result(connection, prefix, changes)
         if verdict.refusals:
             raise refused(verdict.refusals)
         if command.steps and keys:
+            _check_share(self._who, connection, prefix)
             users = audience.Audience(connection, audience.by_prefixes(self._view), prefix, keys)
             members, untried = self._members(connection, users), users.count_untried(self._view)
             command = _with_first_instance(connection, command, members)
@@ -275,7 +293,7 @@ class _Planner:
     def _members(self, connection: Connection, users: audience.Audience) -> list[Witness]:
         """Return the running application instances that use the changed keys."""
         now_ms = time.time_ns() // 10**6
-        rollout = plan.started(self.command, past.now(connection) + 1, now_ms, 1)
+        rollout = plan.started(self.last, past.now(connection) + 1, now_ms, 1)
         fleet = Fleet(audience.background(connection, rollout, self._cluster, 0, now_ms), (), 0)
         fleet.observe(rollout, FleetSnapshot(0, users.processes))
         return [one for one in fleet.witnesses.values() if one.is_present]

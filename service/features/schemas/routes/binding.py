@@ -26,7 +26,7 @@ from service.domain.commands import SetSchema
 from service.domain.quoting import quote_start
 from service.domain.results import HistoryResult
 from service.errors import BackendError
-from service.features.history.web import queries
+from service.features.history.web import documents, queries
 from service.features.schemas import checking, rows
 from service.features.schemas.checking import Violation
 from service.features.schemas.documents import BrokenRule, broken_rules
@@ -64,12 +64,6 @@ class SchemaList(TypedDict):
     """The schemas of the prefixes that the token may read."""
 
     Schemas: list[BoundPrefix]
-
-
-class SchemaRemoved(TypedDict):
-    """The change that has removed a schema."""
-
-    Index: int
 
 
 blueprint = NativeBlueprint(__name__)
@@ -134,13 +128,13 @@ def bind_schema(
 
 @blueprint.delete(_PATH)
 @permission(_MAY_WRITE)
-def remove_schema(prefix: bytes) -> JsonResponse[SchemaRemoved]:
+def remove_schema(prefix: bytes) -> JsonResponse[documents.Removal]:
     """Remove the schema of a prefix. The keys stay."""
     folder = folder_of("the prefix", prefix)
     result, headers = _propose(SetSchema(folder, None))
     if not result.count:
         raise _missing(folder)
-    return JsonResponse(SchemaRemoved(Index=result.index), headers)
+    return JsonResponse(documents.Removal(Index=result.index), headers)
 
 
 def _propose(command: SetSchema) -> tuple[HistoryResult, Headers]:
@@ -154,7 +148,8 @@ def _propose(command: SetSchema) -> tuple[HistoryResult, Headers]:
             raise denied(WRITE, "key_prefix", command.prefix)
         if command.schema is not None:
             _admit(who, command.prefix, command.schema)
-        signed = msgspec.structs.replace(command, origin=request_origin(who.accessor))
+        origin, by_operator = request_origin(who.accessor), who.may(WRITE, "operator")
+        signed = msgspec.structs.replace(command, origin=origin, by_operator=by_operator)
         done = access.writes.propose(signed, environ, seen_index=seen_index)
         return msgspec.msgpack.decode(done.result, type=HistoryResult), done.headers
 

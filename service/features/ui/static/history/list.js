@@ -14,8 +14,8 @@ import { rolloutOf, rolloutsHref } from "../rollouts/record.js";
 import { changes as changedLines, splitLines } from "../values/diff.js";
 import { followed } from "./follow.js";
 import {
-  changeHref, changeLink, isSecret, keyLink, revertHref, revertedIndex, summaryOf, textIn,
-  untrusted, valuesOffNotice, when, who,
+  changeHref, changeLink, isEmergency, isSecret, keyLink, revertHref, revertedIndex, summaryOf,
+  textIn, untrusted, valuesOffNotice, when, who,
 } from "./parts.js";
 import { differenceOf, filterOf, readChanges } from "./record.js";
 
@@ -106,7 +106,8 @@ function row(change, revert) {
       h("p", Kind === "keys" ? [who(change), " ", effect(change)] : event(change)),
       Boolean(Reason) && h("p.reason", "“", untrusted(Reason), "”"),
       Kind === "keys" && Summary
-        && h("p.reason", !rolloutOf(change) && "This ", summaryOf(change), "."),
+        && h("p.reason", !rolloutOf(change) && "This ", isEmergency(change) && "was an ",
+          summaryOf(change), "."),
       revert && h("p.reason", h("strong", "Reverted"), " by ", changeLink(revert), ".")),
     h("div.actions",
       h("a", { href: changeHref(Index) }, name),

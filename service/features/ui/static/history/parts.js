@@ -22,10 +22,13 @@ export const changeLink = (index) => h("a", { href: changeHref(index) }, `change
 
 /** The index of the change that a change has reverted, or null. Only the node writes a summary. */
 export const revertedIndex = ({ Summary }) =>
-  Number(Summary?.match(/^(?:rollout \d+ was withdrawn, and )?reverted change (\d+)$/)?.[1]) || null;
+  Number(Summary?.match(/^(?:rollout \d+ was withdrawn, and |emergency.*; )?reverted change (\d+)$/)?.[1]) || null;
+
+export const isEmergency = ({ Summary }) => Boolean(Summary?.startsWith("emergency"));
 
 /** The summary of a change, with a link to the change or the rollout that it names. */
 export function summaryOf(change) {
+  if (isEmergency(change)) return h("strong", change.Summary);
   const [id, reverted] = [rolloutOf(change), revertedIndex(change)];
   if (!id) return reverted ? ["reverted ", changeLink(reverted)] : untrusted(change.Summary);
   const name = `Rollout ${id}`;
@@ -52,6 +55,7 @@ export function who({ Actor, Author, Address }) {
 }
 
 export function why({ Reason, Summary }) {
+  if (Reason && isEmergency({ Summary })) return [h("strong", "Emergency: "), untrusted(Reason)];
   const summary = Summary && untrusted(Summary[0].toUpperCase() + Summary.slice(1));
   return Reason ? untrusted(Reason) : summary ?? quiet("No reason given");
 }

@@ -97,7 +97,7 @@ function revertForm(change, plan, isForced) {
       const done = await revert(change.Index, isForced, reason);
       return done.Count > 0 ? done.Index : null;
     } catch (error) {
-      if (error.status === 409) return null;
+      if (error.status === 409 && !error.problem?.type.endsWith("protected")) return null;
       throw error;
     }
   });

@@ -127,7 +127,7 @@ async function transact(path, operations, options = {}, query = "") {
   try {
     return await request("PUT", `txn${query}`, { ...options, body });
   } catch (error) {
-    if (error.status === 409 && !error.denied && !error.uncertain) return null;
+    if (error.status === 409 && !error.denied && !error.uncertain && !error.problem) return null;
     throw error;
   }
 }

@@ -13,7 +13,12 @@ const BAKE = "2m";
 /** A quarter of fewer instances is one, so a second step would add none. */
 const SECOND_STEP_FROM = 5;
 
-const planOf = ({ path }, value) => proposeRollout(path, value, { Steps: ["1"], DryRun: true });
+/** A protected prefix refuses all steps but its own, which a plan without steps then names. */
+const planOf = ({ path }, value) =>
+  proposeRollout(path, value, { Steps: ["1"], DryRun: true }).catch((error) => {
+    if (!error.problem?.type.endsWith("protected")) throw error;
+    return proposeRollout(path, value, { DryRun: true });
+  });
 
 function obstacleOf({ path, deadline }) {
   if (!parentOf(path)) return "the key is in no folder";
@@ -32,8 +37,11 @@ export function rolloutOffer(entry, value, choose) {
   async function explain() {
     const obstacle = obstacleOf(entry);
     if (obstacle) throw new Error(obstacle);
-    plan = await planOf(entry, value);
+    const found = await planOf(entry, value);
+    if (found.Steps?.length === 0) throw new Error("kvorum apply must write the first keys");
+    plan = found;
     control.ariaDisabled = null;
+    if (plan.Steps) return "This key is protected, so only a rollout can change it.";
     return "Saving gives the change to everyone at once. "
       + `${counted(plan.Instances, "instance")} could try it first in a rollout.`;
   }
@@ -52,8 +60,9 @@ export function rolloutOffer(entry, value, choose) {
  *     `failed(error)` gets an error after which no rollout has started.
  */
 export function rolloutForm({ entry, value, plan, reason }, exits, ...content) {
-  const steps = input({ required: true, value: plan.Instances < SECOND_STEP_FROM ? "1" : "1, 25%" });
-  const bake = input({ required: true, value: BAKE });
+  const usual = plan.Instances < SECOND_STEP_FROM ? "1" : "1, 25%";
+  const steps = input({ required: true, value: plan.Steps?.join(", ") ?? usual });
+  const bake = input({ required: true, value: plan.Bake ?? BAKE });
 
   async function start() {
     // The node refuses the rollout after any write since `Seen`. So the key is read after the plan.

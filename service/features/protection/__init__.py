@@ -1,0 +1,1 @@
+"""Protected prefixes, whose keys change only by a rollout."""

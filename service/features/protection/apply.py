@@ -1,0 +1,118 @@
+"""Sets and removes rules, and guards each command that could change a protected key.
+
+The ends of sessions and TTLs need no guard, because a protected key has neither a lock nor a TTL.
+"""
+
+from sqlite3 import Connection
+
+import msgspec
+
+from service.domain.acl.authorizer import Range
+from service.domain.commands import Command, KvPut, SetSchema, origin_of
+from service.domain.results import HistoryResult, Protected, Result
+from service.domain.rollouts import PromoteRollout, SetProtection, Trial, WriteRollout
+from service.errors import CommandInvalid
+from service.features.history.rows import KEYS
+from service.features.protection import policy, rows
+from service.features.protection.tables import TABLES
+from service.features.rollouts import rows as rollout_rows
+from service.store.changes import Notice
+from service.store.registry import Apply, StatePart
+from service.store.transaction import Transaction
+
+_TEMPORARY_KEY = """
+    SELECT 1 FROM kv LEFT JOIN deadlines USING (key)
+    WHERE key >= ? AND key < ? AND (session IS NOT NULL OR at_ms IS NOT NULL) LIMIT 1
+"""
+
+
+def set_protection(
+    transaction: Transaction, index: int, _stamp_ms: int, command: SetProtection
+) -> Result:
+    """Set or remove a rule. If nothing changes, the count of the result is 0."""
+    if transaction.level < rows.LEVEL or not command.prefix.endswith(b"/"):
+        raise CommandInvalid(f"a protection needs a folder, and feature level {rows.LEVEL}")
+    connection, prefix, trial = transaction.open(), command.prefix, command.trial
+    others = {one.prefix: one.trial for one in rows.overlapping(connection)}
+    if trial == others.pop(prefix, None):
+        return HistoryResult(index, 0)
+    if trial is None:
+        connection.execute("DELETE FROM protections WHERE prefix = ?", (prefix,))
+        summary = "removed the protection"
+    elif obstacle := _obstacle(connection, prefix, trial, others):
+        return obstacle
+    else:
+        row = prefix, index, msgspec.msgpack.encode(trial)
+        connection.execute("REPLACE INTO protections VALUES (?, ?, ?)", row)
+        summary = f"protected the prefix: {trial.options}"
+    transaction.notices.append(Notice(index, "protection", summary, prefix))
+    return HistoryResult(index, 1)
+
+
+def _obstacle(
+    connection: Connection, prefix: bytes, trial: Trial, others: dict[bytes, Trial]
+) -> Protected | None:
+    """Return why a prefix can't get a rule now; None if it can."""
+    if len(others) >= rows.RULES_MAX:
+        return Protected("too-many", prefix)
+    for other, its in others.items():
+        outer, inner = (its.steps, trial.steps) if other < prefix else (trial.steps, its.steps)
+        if rollout_rows.overlap(other, prefix) and inner[: len(outer)] != outer:
+            return Protected("nested", other, trial=its)
+    for rollout in rollout_rows.active(connection):
+        if not rollout.written and rollout_rows.overlap(rollout.prefix, prefix):
+            return Protected("trying", prefix)
+    if connection.execute(_TEMPORARY_KEY, Range.below(prefix)).fetchall():
+        return Protected("temporary", prefix)
+    return None
+
+
+def guard(
+    transaction: Transaction, index: int, stamp_ms: int, command: Command, apply: Apply
+) -> bool | Result:
+    """Refuse a command that breaks a rule. Apply any other one, and mark it if it skips a trial."""
+    if (name := transaction.checks.protected_name(command)) is not None:
+        return _refuse_write(transaction.open(), command, name)
+    skipped: list[rows.Rule] = []
+    if isinstance(command, SetSchema) and not command.by_operator:
+        if rows.overlapping(transaction.open(), command.prefix):
+            return Protected("schema", command.prefix)
+    elif isinstance(command, policy.Change):
+        rules = policy.rules_of(transaction.open(), command)
+        if refusal := policy.refusal(transaction.open(), command, rules):
+            return refusal
+        skipped = rules if command.emergency else []
+    elif isinstance(command, PromoteRollout | WriteRollout):
+        skipped = _skipped_by_promotion(transaction.open(), command)
+    if not skipped:
+        return apply(transaction, index, stamp_ms, command)
+    if not isinstance(command, WriteRollout) and not origin_of(command).reason.strip():
+        return Protected("reason", skipped[-1].prefix)
+    known, result = len(transaction.notices), apply(transaction, index, stamp_ms, command)
+    if isinstance(command, PromoteRollout) or (isinstance(result, HistoryResult) and result.count):
+        # The mark comes first, because the history cuts off a long summary.
+        first = next(iter(transaction.notices[known:]), Notice(index, KEYS, ""))
+        transaction.notices.insert(known, first._replace(summary="emergency: skipped the trial"))
+        rollout_rows.store_emergency(transaction.open(), stamp_ms)
+    return result
+
+
+def _refuse_write(connection: Connection, command: Command, name: bytes) -> Protected:
+    rules = [one.prefix for one in rows.overlapping(connection, name)]
+    prefix = max(filter(name.startswith, rules), default=rules[0])
+    kind = "put" if isinstance(command, KvPut) else "write"
+    return Protected(kind, prefix, name.removeprefix(prefix)[:200])
+
+
+def _skipped_by_promotion(
+    connection: Connection, command: PromoteRollout | WriteRollout
+) -> list[rows.Rule]:
+    """Return a rollout's rules for its first promotion, and for the write that follows it."""
+    rollout = rollout_rows.find(connection, command.id)
+    if rollout is None or rollout.state != rollout_rows.TRYING:
+        return []
+    is_skip = rollout.promoted if isinstance(command, WriteRollout) else not rollout.promoted
+    return rows.covering(connection, rollout.prefix) if is_skip else []
+
+
+STATE = StatePart(TABLES, {SetProtection: set_protection}, checks=rows.checks, guard=guard)

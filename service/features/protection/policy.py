@@ -1,0 +1,87 @@
+"""Decides whether the rules of protected prefixes allow an apply or an undo.
+
+The nodes decide when they apply the entry. Workers ask the same questions for a dry run.
+"""
+
+from contextlib import suppress
+from sqlite3 import Connection
+
+from service.domain.acl.authorizer import Range
+from service.domain.history import Revert, Rollback
+from service.domain.keys import range_of
+from service.domain.results import Protected
+from service.domain.rollouts import StartRollout, Trial
+from service.features.history import changes, past, undo
+from service.features.history.errors import Refused
+from service.features.protection import rows
+from service.features.protection.rows import Rule
+from service.features.rollouts import plan
+
+Change = StartRollout | Revert | Rollback
+
+
+def rules_of(connection: Connection, command: Change) -> list[Rule]:
+    """Return the rules that protect any key which a command would change now."""
+    keys: list[bytes] = []
+    if isinstance(command, StartRollout):
+        if rules := rows.overlapping(connection, command.prefix):
+            keys = sorted(x.key for x in plan.differences(connection, command.prefix, command.keys))
+    elif rules := rows.overlapping(connection):
+        with suppress(Refused):  # the command will fail for the same reason
+            keys = [step.key for step in undo.plan(connection, command)]
+    return [one for one in rules if range(*range_of(keys, one.prefix))]
+
+
+def refusal(connection: Connection, command: Change, rules: list[Rule]) -> Protected | None:
+    """Return why a command breaks one of the rules of its keys; None if it breaks none."""
+    for rule in () if command.emergency else reversed(rules):
+        if not isinstance(command, StartRollout):
+            if not (isinstance(command, Revert) and _is_latest(connection, rule, command.change)):
+                return Protected("undo", rule.prefix)
+        elif not command.prefix.startswith(rule.prefix):
+            return Protected("write", rule.prefix)
+        elif command.steps:
+            if not _follows(command, required := strictest(rules)):
+                return Protected("trial", rule.prefix, trial=required)
+        elif not (command.is_unused and is_new(connection, rule)):
+            return Protected("write", rule.prefix)
+    return None
+
+
+def strictest(rules: list[Rule]) -> Trial:
+    """Combine the rules of nested prefixes. The steps of the last one include all other steps."""
+    return Trial(
+        rules[-1].trial.steps,
+        max(one.trial.bake_ms for one in rules),
+        max(one.trial.confirm_ms for one in rules),
+        sorted({gate for one in rules for gate in one.trial.gates}),
+    )
+
+
+def is_new(connection: Connection, rule: Rule) -> bool:
+    """Whether a protected prefix has had no key since its rule was set."""
+    query = "SELECT 1 FROM kv WHERE key >= ? AND key < ? LIMIT 1"
+    has_keys = connection.execute(query, Range.below(rule.prefix)).fetchall()
+    return not has_keys and _is_unchanged(connection, rule, rule.at)
+
+
+def _follows(command: StartRollout, required: Trial) -> bool:
+    return (
+        command.steps == required.steps
+        and command.bake_ms >= required.bake_ms
+        and (command.confirm_ms or command.bake_ms) >= required.confirm_ms
+    )
+
+
+def _is_latest(connection: Connection, rule: Rule, index: int) -> bool:
+    """Whether a change of keys is the latest one below a prefix, and is not itself an undo."""
+    change = changes.find(connection, index)
+    # Only the nodes write the summary of a change of keys, and it contains no text of a client.
+    is_undo = change is None or "reverted" in change.summary or "rolled back" in change.summary
+    return not is_undo and _is_unchanged(connection, rule, index)
+
+
+def _is_unchanged(connection: Connection, rule: Rule, since: int) -> bool:
+    keys = [Range.below(rule.prefix)]
+    is_known = past.is_readable(connection, keys, since)  # a trim can forget a deletion
+    return is_known and not undo.changed_since(connection, keys, since)

@@ -1,0 +1,138 @@
+"""``/v1/protection/PREFIX`` and ``/v1/protections``: set, show and remove rules."""
+
+from sqlite3 import Connection
+from typing import Annotated, NotRequired, TypedDict
+
+import msgspec
+from flask import request
+
+from service.api.acl.guard import may_write, permission, view_checks
+from service.api.acl.resolver import denied
+from service.api.go.numbers import format_duration
+from service.api.http.params import Params
+from service.api.native.problems import Problem
+from service.api.native.requests import folder_of
+from service.api.native.views import JsonResponse, NativeBlueprint
+from service.api.openapi.annotations import note
+from service.api.services import Services, on_start, request_origin, services
+from service.domain.acl.authorizer import Authorizer
+from service.domain.acl.rules import READ, WRITE
+from service.domain.quoting import quote_start
+from service.domain.results import HistoryResult
+from service.domain.rollouts import GateNames, SetProtection, Trial
+from service.features.history.web import documents, queries
+from service.features.protection import rows, writes
+from service.features.rollouts.options import duration_ms, steps_of
+
+_PATH = "/v1/protection/<bytes:prefix>"
+_MAY_SEE = view_checks("A rule needs operator:read, or the right to read its whole prefix.")
+
+blueprint = NativeBlueprint(__name__)
+
+
+class ProtectionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="pascal"):
+    """What each rollout of the prefix needs. The fields are those of POST /v1/rollouts."""
+
+    steps: Annotated[list[str | int], msgspec.Meta(min_length=1)]
+    bake: str = "2m"
+    confirm: str | None = None
+    gates: GateNames = []
+
+
+class Protection(TypedDict):
+    """A protected prefix and its rule."""
+
+    Prefix: str
+    Steps: list[str]
+    Bake: str
+    Confirm: str
+    Gates: list[str]
+    Unprotected: NotRequired[Annotated[list[str], note("After a PUT: what instances also read.")]]
+
+
+class Protections(TypedDict):
+    """The rules that the token may see."""
+
+    Protections: list[Protection]
+
+
+@on_start(blueprint)
+def _set_up(shared: Services) -> None:
+    hooks = shared.access.writes
+    hooks.complete, hooks.admit, hooks.explain = writes.complete, writes.admit, writes.explain
+
+
+@blueprint.get("/v1/protections")
+@permission(_MAY_SEE)
+def list_protections(params: Params, *, prefix: bytes = b"") -> JsonResponse[Protections]:
+    """List the protected prefixes.
+
+    :param prefix: only the rules that protect keys with this prefix.
+    """
+
+    def query(who: Authorizer, connection: Connection) -> Protections:
+        found = (one for one in rows.overlapping(connection, prefix) if _may_see(who, one.prefix))
+        return {"Protections": [_shown(one.prefix, one.trial) for one in found]}
+
+    return queries.show(params, [prefix], query)
+
+
+@blueprint.get(_PATH)
+@permission(_MAY_SEE)
+def show_protection(prefix: bytes, params: Params) -> JsonResponse[Protection]:
+    """Show the rule of exactly this prefix."""
+    folder = folder_of("the prefix", prefix)
+
+    def query(who: Authorizer, connection: Connection) -> Protection:
+        if not _may_see(who, folder):
+            raise denied(READ, "key_prefix", folder)
+        if not (rules := rows.covering(connection, folder)) or rules[-1].prefix != folder:
+            raise Problem(404, f"{quote_start(folder)} has no rule")
+        return _shown(folder, rules[-1].trial)
+
+    return queries.show(params, (), query)
+
+
+@blueprint.put(_PATH)
+@permission(may_write("operator"))
+def protect(prefix: bytes, body: ProtectionRequest) -> Protection:
+    """Let only rollouts with these steps change the keys of a prefix."""
+    folder, bake_ms = folder_of("the prefix", prefix), duration_ms("Bake", body.bake)
+    confirm_ms = duration_ms("Confirm", body.confirm) or bake_ms
+    trial = Trial(steps_of(body.steps), bake_ms, confirm_ms, sorted(set(body.gates)))
+    used = sorted(writes.prefixes_of_clients(folder))
+
+    def unprotected(who: Authorizer, connection: Connection) -> list[str]:
+        protected = folder, *(one.prefix for one in rows.overlapping(connection))
+        return [x.decode() for x in used if not x.startswith(protected) and who.may_on_all(READ, x)]
+
+    document = _shown(folder, trial)
+    document["Unprotected"] = queries.read_fresh(unprotected)
+    _propose(folder, trial)
+    return document
+
+
+@blueprint.delete(_PATH)
+@permission(may_write("operator"))
+def remove_protection(prefix: bytes) -> documents.Removal:
+    """Remove the rule of a prefix."""
+    folder = folder_of("the prefix", prefix)
+    if not (result := _propose(folder, None)).count:
+        raise Problem(404, f"{quote_start(folder)} has no rule")
+    return {"Index": result.index}
+
+
+def _propose(prefix: bytes, trial: Trial | None) -> HistoryResult:
+    who = services().permissions.require(request.environ, WRITE, "operator")
+    command = SetProtection(prefix, trial, request_origin(who.accessor))
+    return queries.outcome(services().access.writes.propose(command, request.environ).result)
+
+
+def _may_see(who: Authorizer, prefix: bytes) -> bool:
+    return who.may(READ, "operator") or who.may_on_all(READ, prefix)
+
+
+def _shown(prefix: bytes, trial: Trial) -> Protection:
+    bake, confirm = (format_duration(ms * 10**6) for ms in (trial.bake_ms, trial.confirm_ms))
+    name = prefix.decode(errors="replace")
+    return Protection(Prefix=name, Steps=trial.steps, Bake=bake, Confirm=confirm, Gates=trial.gates)

@@ -1,0 +1,37 @@
+"""Declares the table of protected prefixes."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from sqlite3 import Connection
+
+from sqlalchemy import Column, Integer, LargeBinary
+
+from service.domain.acl.authorizer import Range
+from service.features.protection import rows
+from service.store.tables import Archived, OnRestore, Restore, StateTable, strict_table
+
+
+@contextmanager
+def _around_restore(connection: Connection, _restore: Restore) -> Iterator[None]:
+    """Remove the archive's locks and TTLs from protected keys, because their end deletes keys."""
+    yield
+    for rule in rows.overlapping(connection):
+        keys = Range.below(rule.prefix)
+        connection.execute("DELETE FROM deadlines WHERE key >= ? AND key < ?", keys)
+        connection.execute("UPDATE kv SET session = NULL WHERE key >= ? AND key < ?", keys)
+
+
+PROTECTIONS = StateTable(
+    strict_table(
+        "protections",
+        Column("prefix", LargeBinary, primary_key=True),
+        Column("at", Integer, nullable=False),
+        Column("trial", LargeBinary, nullable=False),  # a Trial
+    ),
+    level=rows.LEVEL,
+    on_restore=OnRestore.KEEP,
+    archived=Archived(("at",), decodes=rows.is_rule),
+    around_restore=_around_restore,
+)
+
+TABLES = [PROTECTIONS]

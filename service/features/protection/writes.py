@@ -1,0 +1,77 @@
+"""A worker's part in protected writes: the defaults of a rollout, and the words of a refusal."""
+
+import shlex
+from sqlite3 import Connection
+
+from msgspec.structs import replace
+
+from service.api.native.problems import Problem, type_of_status
+from service.domain.acl.authorizer import Authorizer, Range
+from service.domain.results import Protected
+from service.domain.rollouts import StartRollout
+from service.features.clients.queries import current_view
+from service.features.history.web import queries
+from service.features.protection import policy, rows
+from service.features.rollouts.rows import overlap
+
+_ONLY_BY_ROLLOUT = "{prefix} is protected, and changes only by a rollout. Run: kvorum apply"
+_TEXTS = {
+    "put": _ONLY_BY_ROLLOUT + " --prefix {prefix} --set {name}=VALUE",
+    "write": _ONLY_BY_ROLLOUT + " FILE --prefix {prefix}",
+    "trial": "{prefix} is protected, and needs these steps and at least these times: {options}",
+    "undo": "{prefix} is protected, so only its latest change can be reverted, unless that is an"
+    " undo. Roll out the old values with kvorum apply, or add --emergency and --reason",
+    "reason": "{prefix} is protected, so skipping the trial needs a reason. Use --reason on the"
+    " command line, or the header X-Change-Reason",
+    "schema": "{prefix} has protected keys, so a change of its schema needs operator:write",
+    "too-many": f"at most {rows.RULES_MAX} prefixes can be protected",
+    "nested": "a longer prefix must begin with the steps of a shorter one; {prefix} has {options}",
+    "trying": "a rollout is trying a change of {prefix}; wait for its write, or withdraw it",
+    "temporary": "{prefix} can't be protected while one of its keys is locked or has a TTL",
+}
+_STATUSES = {"reason": 400, "schema": 403}
+
+
+def explain(refusal: Protected) -> Problem:
+    """Put a refusal into words."""
+    prefix, name = (one.decode(errors="replace") for one in (refusal.prefix, refusal.name))
+    words = {"prefix": shlex.quote(prefix), "name": shlex.quote(name)}
+    text = _TEXTS[refusal.kind].format(**words, options=refusal.trial and refusal.trial.options)
+    kind = type_of_status(_STATUSES.get(refusal.kind, 409), "protected")
+    # Consul's clients look for the reason of a refused transaction in Errors.
+    return Problem(kind, text, prefix=prefix, Errors=[{"OpIndex": 0, "What": text}])
+
+
+def admit(connection: Connection, command: policy.Change) -> None:
+    """Raise a ``Problem`` if the nodes would refuse a command."""
+    if refusal := policy.refusal(connection, command, policy.rules_of(connection, command)):
+        raise explain(refusal)
+
+
+def complete(command: StartRollout) -> StartRollout | None:
+    """Fill in what a request leaves open from the rules of its prefix; None if it has no rules."""
+
+    def read(_who: Authorizer, connection: Connection) -> tuple[list[rows.Rule], bool]:
+        rules = rows.covering(connection, command.prefix)
+        return rules, all(policy.is_new(connection, one) for one in rules)
+
+    rules, is_new = queries.read_fresh(read)
+    if not rules or command.emergency:
+        return None
+    if is_new and not prefixes_of_clients(rules[0].prefix):
+        return replace(command, steps=[], is_unused=True)
+    trial = policy.strictest(rules)
+    steps, bake_ms = command.steps or trial.steps, command.bake_ms or trial.bake_ms
+    confirm_ms = command.confirm_ms or trial.confirm_ms
+    return replace(command, steps=steps, bake_ms=bake_ms, confirm_ms=confirm_ms)
+
+
+def prefixes_of_clients(prefix: bytes) -> set[bytes]:
+    """Return all prefixes that the running clients of one prefix read; empty if none runs."""
+    view, keys = current_view(), Range.below(prefix)
+    found = {prefix for one in view.fetchers if any(map(keys.shared_with, one.ranges))}
+    reports = (one.process.report for one in view.processes.values())
+    for prefixes in {one.prefixes for one in reports if not one.goodbye}:
+        if any(overlap(one.encode(), prefix) for one in prefixes):
+            found.update(one.encode() for one in prefixes)
+    return found

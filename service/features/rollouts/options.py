@@ -1,0 +1,32 @@
+"""Parses the steps and the times of a rollout in a request."""
+
+import re
+from contextlib import suppress
+
+from service.api.go.numbers import parse_duration
+from service.api.native.problems import Problem
+from service.domain.quoting import quote_start
+from service.domain.rollouts import BAKE_MS_MAX, BAKE_MS_MIN, STEP, STEPS_MAX
+
+
+def steps_of(given: list[str | int]) -> list[str]:
+    """Return the steps as texts. Raise a ``Problem`` if they are invalid."""
+    steps = list(map(str, given))
+    if len(steps) > STEPS_MAX:
+        raise Problem(400, f"there are {len(steps)} steps; the limit is {STEPS_MAX}")
+    for step in steps:
+        if not re.match(STEP, step):
+            expected = "expected a number of instances from 1, or a percentage from 1% to 100%"
+            raise Problem(400, f"a step is {quote_start(step)}; {expected}")
+    return steps
+
+
+def duration_ms(name: str, text: str | None) -> int:
+    """Parse the field ``name``; 0 if it is absent. Raise a ``Problem`` if it is invalid."""
+    if text is None:
+        return 0
+    with suppress(ValueError):
+        if len(text) < 100 and BAKE_MS_MIN <= (ms := parse_duration(text) // 10**6) <= BAKE_MS_MAX:
+            return ms
+    expected = "expected a duration from 1s to 24h, such as 30s or 2m"
+    raise Problem(400, f"{name} is {quote_start(text)}; {expected}")

@@ -1,0 +1,262 @@
+"""Below a protected prefix, only a rollout or a marked emergency changes keys."""
+
+import re
+from contextlib import ExitStack
+from typing import Any, get_args
+
+import pytest
+
+from service.api.acl.guard import requirements_of
+from service.domain.commands import Command
+from service.domain.rollouts import SetProtection, Trial
+from service.domain.txn import WRITING
+from service.features.rollouts import rows
+from service.features.rollouts.routes import control
+from tests.service.api import test_short_path
+from tests.support.acl_keeper import Keeper
+from tests.support.api_worker import Worker
+from tests.support.simulated_fleet import Fleet
+
+MARK = "emergency: skipped the trial"
+KEY, SESSION = "/v1/kv/app/size", "11111111-2222-3333-4444-555555555555"
+COMMANDS = {
+    "refused": "KvPut KvDelete KvDeleteTree KvLock KvConditional KvExpiring Txn BoundedTxn",
+    "judged by the rule": "StartRollout PromoteRollout WriteRollout Revert Rollback",
+    "for operators": "SetProtection SetSchema",
+    "the way out": "EndRollout RestoreCommit",
+    "finds no lock or TTL": "SessionDestroy SessionExpire ExpireKeys",
+    "wraps another": "Once Checked Permitted",
+    "changes no key": """AclChange ReapTokens SwitchAcl SessionCreate SessionRenew EndLockDelay
+        ReapTombstones CheckState KeepNote RaiseLevel FireEvent RecordServers SetAutopilot Purge
+        SetRetention TrimHistory AdvanceRollout UpdateRollout RestoreBegin RestorePart
+        RestoreAbandon RecordBackup""",
+}
+ROUTES = {
+    "tested below": """kv/* txn rollouts rollouts/*/promote rollouts/*/withdraw revert rollback
+        protection/* schema/* snapshot session/destroy/*""",
+    "the way out": "rollouts/withdraw",
+    "changes no key": """
+        acl/auth-method acl/auth-method/* acl/binding-rule acl/binding-rule/* acl/bootstrap
+        acl/clone/* acl/create acl/destroy/* acl/login acl/logout acl/policy acl/policy/*
+        acl/role acl/role/* acl/rules/translate acl/token acl/token/* acl/update
+        agent/check/deregister/* agent/check/fail/* agent/check/pass/* agent/check/register
+        agent/check/update/* agent/check/warn/* agent/force-leave/* agent/join/* agent/leave
+        agent/maintenance agent/reload agent/service/deregister/* agent/service/maintenance/*
+        agent/service/register catalog/deregister catalog/register clients/* cluster/acl
+        cluster/check cluster/members cluster/members/* cluster/members/*/demote
+        cluster/members/*/promote cluster/members/keep cluster/transfer coordinate/update
+        event/fire/* history/* internal/acl/authorize operator/autopilot/configuration
+        operator/raft/peer operator/raft/transfer-leader retention schemas/check session/create
+        session/renew/* ui/validate""",
+}
+
+
+def protect(fleet: Fleet, prefix: str = "app/", **fields: Any) -> int:
+    """Set a rule, and return the status."""
+    rule = {"Steps": ["1"], "Bake": "3s", **fields}
+    return fleet.call("PUT", f"/v1/protection/{prefix}", rule)[0]
+
+
+def latest(fleet: Fleet) -> Any:
+    """The newest change in the history."""
+    return fleet.call("GET", "/v1/changes")[1]["changes"][0]
+
+
+def is_refused(response: tuple[int, Any], status: int = 409) -> bool:
+    """Whether a protection has refused a request."""
+    return response[0] == status and response[1]["type"].endswith("protected")
+
+
+def test_every_command_and_writing_route_has_a_verdict(worker: Worker) -> None:
+    """A new command or route fails here. If it can change a key, guard it and test it below."""
+    assert {kind.__name__ for kind in get_args(Command)} == set(" ".join(COMMANDS.values()).split())
+    routes = {
+        re.sub("<.*?>", "*", rule.rule).removeprefix("/v1/")
+        for rule in worker.app.url_map.iter_rules()
+        if requirements_of(worker.app.view_functions[rule.endpoint])
+        and {"PUT", "POST", "DELETE", "PATCH"} & (rule.methods or set())
+    }
+    assert routes == set(" ".join(ROUTES.values()).split())
+
+
+@pytest.mark.parametrize("variant", ["plain", "idempotent", "conditional", "schema", "flask"])
+def test_every_direct_write_is_refused(guarded: Fleet, variant: str) -> None:
+    """Not even a management token writes, and a refused transaction writes no other key."""
+    if variant == "schema":
+        assert guarded.call("PUT", "/v1/schema/app/", {})[0] == 200
+    assert protect(guarded) == 200
+    queries = "", "cas=0", "flags=1", "ttl=1s", f"acquire={SESSION}", f"release={SESSION}"
+    writes: list[Any] = [("PUT", f"{KEY}?{query}", b"2") for query in queries]
+    writes += [("DELETE", KEY), ("DELETE", f"{KEY}?cas=5"), ("PUT", "/v1/kv/app%2Fnew", b"2")]
+    if variant != "conditional":
+        writes += [("DELETE", f"/v1/kv/{tree}?recurse") for tree in ("", "ap", "app/", "app/s")]
+        for verb, key in [*((verb, "app/size") for verb in WRITING), ("delete-tree", "a")]:
+            for other in ("set", "get-tree"):
+                operations = {"Verb": other, "Key": "b"}, {"Verb": verb, "Key": key}
+                writes.append(("PUT", "/v1/txn", [{"KV": one} for one in operations]))
+    for number, write in enumerate(writes):
+        options: dict[str, dict[str, Any]] = {
+            "idempotent": {"Idempotency_Key": str(number)},
+            "conditional": {} if "cas" in write[1] else {"If_Match": "*"},
+            "flask": {"app": guarded.worker.app},
+        }
+        assert is_refused(guarded.call(*write, **options.get(variant, {}))), write
+    assert latest(guarded)["Kind"] == "protection"
+    reading = [{"KV": {"Verb": "get", "Key": "app/size"}}, {"KV": {"Verb": "set", "Key": "app"}}]
+    assert guarded.call("PUT", "/v1/txn", reading)[0] == 200
+
+
+def test_short_path_refuses_new_writes_but_replays_an_earlier_one(fleet: Fleet) -> None:
+    """The rule comes from another node, so the worker has never heard of it."""
+    with ExitStack() as stack:
+        client = test_short_path.Client(fleet.worker, stack)
+        earlier = test_short_path.put("app/size", b"1", "Idempotency-Key: a")
+        client.warm(earlier)
+        fleet.apply(SetProtection(b"app/", Trial(["1"], 1000, 1000)))
+        assert client.ask(earlier).endswith(b"true")
+        for headers in ([], ["Idempotency-Key: b"], ["Idempotency-Key: b"]):
+            assert b" 409 " in client.ask(test_short_path.put("app/size", b"2", *headers))
+    assert fleet.value() == b"1"
+
+
+def test_rollout_takes_the_rule_and_can_only_lengthen_it(fleet: Fleet) -> None:
+    """A withdrawal after the write reverts the keys, and this undo can't be reverted."""
+    fleet.start("web-1")
+    assert protect(fleet, Confirm="9s") == 200
+    for weaker in ({"Steps": ["100%"]}, {"Bake": "2s"}, {"Confirm": "8s"}):
+        assert is_refused(fleet.request(**weaker))
+    found = fleet.request(Bake=None, Confirm="1m")[1]
+    assert (found["Steps"], found["Bake"], found["Confirm"]) == (["1"], "3s", "1m0s")
+    fleet.until(found["ID"], "confirming")
+    assert (fleet.value(), MARK in latest(fleet)["Summary"]) == (b"2", False)
+    assert fleet.request(Steps=["7"])[1]["State"] == "done"  # no difference
+    assert fleet.call("POST", f"/v1/rollouts/{found['ID']}/withdraw")[0] == 200
+    assert is_refused(fleet.call("POST", "/v1/revert", {"Index": latest(fleet)["Index"]}))
+    assert fleet.value() == b"20"
+
+
+@pytest.mark.parametrize("steps", [[], ["2"]])
+def test_nodes_refuse_an_apply_planned_before_the_rule(fleet: Fleet, steps: list[str]) -> None:
+    """The rule enters the log between the worker's plan and its command."""
+    fleet.start("web-1", prefixes=("new/",))
+    rule = SetProtection(b"new/", Trial(["1"], 1000, 1000))
+    fleet.worker.agent.on_command = lambda _: fleet.apply(rule)
+    assert is_refused(fleet.request({"new/a": b"1"}, Prefix="new/", Steps=steps))
+
+
+def test_shorter_and_longer_prefixes_do_not_weaken_a_rule(fleet: Fleet) -> None:
+    """This holds for the prefix of a rollout, and for that of another rule."""
+    fleet.start("web-1")
+    assert protect(fleet, "app/db/") == 200
+    assert is_refused(fleet.request({"app/db/x/a": b"1"}, Steps=["1"]))
+    assert fleet.request({"app/size": b"3", "app/db/absent": None})[1]["State"] == "done"
+    assert protect(fleet, "app/db/x/", Steps=["100%", "1"]) == protect(fleet, Steps=["2"]) == 409
+    assert protect(fleet, "app/db/x/", Steps=["1", "50%"], Bake="1s") == 200
+    found = fleet.request({"app/db/x/y/z/a": b"1"}, Prefix="app/db/x/y/", Bake=None)[1]
+    assert (found["Steps"], found["Bake"]) == (["1", "50%"], "3s")
+    assert fleet.request({}, Prefix="app/db/x/y/z/", DryRun=True)[1]["Active"] == [found["ID"]]
+
+
+def test_only_the_first_apply_needs_no_instance(fleet: Fleet) -> None:
+    """Neither an empty subfolder nor a revert of the first apply gives a second chance."""
+    assert protect(fleet, "new/") == 200
+    first = fleet.request({"new/a": b"1"}, Prefix="new/")[1]["Index"]
+    assert "--emergency" in fleet.request({"new/b/c": b"1"}, Prefix="new/b/")[1]["detail"]
+    assert fleet.call("POST", "/v1/revert", {"Index": first})[0] == 200
+    assert "--emergency" in fleet.request({"new/a": b"2"}, Prefix="new/")[1]["detail"]
+
+
+@pytest.mark.parametrize("route", ["rollouts", "revert", "rollback"])
+def test_emergency_needs_a_reason_and_is_marked(fleet: Fleet, route: str) -> None:
+    """The mark outlasts a purge, and the metric has the time."""
+    older = fleet.put("app/size", b"21")
+    fleet.put("app/other")
+    protect(fleet)
+    body = {
+        "rollouts": {"Prefix": "app/", "Keys": [{"Key": "app/size", "New": "MjA="}]},
+        "revert": {"Index": older},
+        "rollback": {"Key": "app/size", "To": older - 1, "Force": True},
+    }[route]
+    for dry_run in (True, False):
+        assert fleet.call("POST", f"/v1/{route}", body | {"DryRun": dry_run})[0] == 409
+    urgent = "POST", f"/v1/{route}", body | {"Emergency": True}
+    assert is_refused(fleet.call(*urgent, X_Change_Reason=" "), 400)
+    assert (fleet.value(), fleet.read(rows.numbers)[-1]) == (b"21", 0)
+    index = fleet.call(*urgent, X_Change_Reason="fire")[1]["Index"]
+    undone = fleet.call("POST", "/v1/revert", {"Index": index, "DryRun": True})
+    assert is_refused(undone) == (route != "rollouts")
+    assert fleet.call("DELETE", "/v1/history/app/size")[0] == 200
+    assert fleet.call("GET", "/v1/changes?prefix=app/")[1]["changes"][0]["Summary"].startswith(MARK)
+    assert (fleet.value(), fleet.read(rows.numbers)[-1] > 0) == (b"20", True)
+
+
+def test_promotion_is_an_emergency_only_before_the_write(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Both the promotion and the write of the keys are marked."""
+    monkeypatch.setattr(control, "PROMOTION_SECONDS", 0)
+    fleet.start("web-1")
+    protect(fleet)
+    path = f"/v1/rollouts/{(id_ := fleet.begin())}/promote"
+    assert is_refused(fleet.call("POST", path), 400)
+    assert fleet.call("POST", path, X_Change_Reason="fire")[0] == 200
+    assert latest(fleet)["Summary"] == f"{MARK}; rollout {id_} was promoted"
+    fleet.until(id_, "confirming")
+    assert latest(fleet)["Summary"] == f"{MARK}; rollout {id_} wrote its keys"
+    assert fleet.call("POST", path)[1]["State"] == "done"
+    assert MARK not in latest(fleet)["Summary"]
+
+
+def test_rule_is_refused_during_a_trial(fleet: Fleet) -> None:
+    """Otherwise a rollout with weaker steps would write protected keys."""
+    fleet.start("web-1", prefixes=("common/", "app/"))
+    id_ = fleet.begin(Bake="1s")
+    assert protect(fleet) == protect(fleet, "app/db/") == 409
+    fleet.until(id_, "confirming")
+    assert fleet.call("PUT", "/v1/protection/app", {"Steps": [1]})[1]["Unprotected"] == ["common/"]
+
+
+@pytest.mark.parametrize("query", ["ttl=1h", "acquire={}"])
+def test_protected_key_never_has_a_lock_or_a_ttl(fleet: Fleet, query: str) -> None:
+    """Such a key refuses the rule, and an archive without rules can't bring it back."""
+    session = fleet.call("PUT", "/v1/session/create", {"Behavior": "delete", "Checks": []})[1]["ID"]
+    assert fleet.call("PUT", f"{KEY}?{query.format(session)}", b"1") == (200, True)
+    assert protect(fleet) == 409
+    archive = fleet.worker.call("GET", "/v1/snapshot").body
+    fleet.call("DELETE", KEY)
+    assert protect(fleet) == 200
+    assert fleet.worker.call("PUT", "/v1/snapshot", archive).status == 200
+    assert is_refused(fleet.call("DELETE", KEY))
+    fleet.call("PUT", f"/v1/session/destroy/{session}")
+    assert fleet.read(lambda state: state.execute("SELECT * FROM deadlines").fetchall()) == []
+    assert fleet.value() == b"1"
+
+
+def test_backup_brings_a_removed_rule_back(fleet: Fleet) -> None:
+    """The restored rule is enforced at once."""
+    protect(fleet, Gates=["errors"])
+    archive = fleet.worker.call("GET", "/v1/snapshot?format=kvorum").body
+    assert [fleet.call("DELETE", "/v1/protection/app/")[0] for _ in range(2)] == [200, 404]
+    fleet.put("app/size")
+    assert fleet.worker.call("PUT", "/v1/snapshot", archive).status == 200
+    assert fleet.call("GET", "/v1/protection/app/")[1]["Gates"] == ["errors"]
+    assert is_refused(fleet.call("DELETE", KEY))
+
+
+def test_pipeline_changes_neither_the_rule_nor_the_schema(guarded: Fleet, acl: Keeper) -> None:
+    """It sees only the rules of its own keys."""
+    assert protect(guarded, "app/db/") == protect(guarded, "other/") == 200
+    assert guarded.call("PUT", "/v1/schema/app/db/", {})[0] == 200
+    guarded.token = acl.token('key_prefix "app/" { policy = "write" }')["SecretID"]
+    for path in ("protection/app/db/", "schema/app/", "schema/app/db/", "schema/app/db/x/"):
+        assert [guarded.call(verb, f"/v1/{path}", {})[0] for verb in ("PUT", "DELETE")] == [403] * 2
+    assert guarded.call("PUT", "/v1/schema/app/web/", {})[0] == 200
+    assert guarded.call("GET", "/v1/protection/other/")[0] == 403
+    assert len(guarded.call("GET", "/v1/protections")[1]["Protections"]) == 1
+
+
+def test_invalid_rule_is_refused(fleet: Fleet) -> None:
+    """No such rule reaches the log."""
+    for fields in ({"Steps": []}, {"Steps": ["1\n"]}, {"Bake": "0s"}, {"Gates": [""]}, {"X": 1}):
+        assert protect(fleet, **fields) == 400
+    assert protect(fleet, "") == 400
