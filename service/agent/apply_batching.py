@@ -34,7 +34,7 @@ of them would cost more than gathering saves.
 
 @dataclass(slots=True)
 class _Watched:
-    """What the blocking queries of one worker wait for."""
+    """The keys and key ranges that the blocking queries of one web worker are watching."""
 
     keys: set[bytes] = field(default_factory=set)
     ranges: set[Range] = field(default_factory=set)
@@ -92,7 +92,7 @@ class ApplyBatching:
             self._backlog.flush()  # the new query may wait for an entry that is already gathered
 
     def forget(self, worker: Hashable) -> None:
-        """Forget a worker that has disconnected."""
+        """Forget which keys a web worker was watching, after it has disconnected."""
         self._subscribed.discard(worker)
         self._watched.pop(worker, None)
 

@@ -59,7 +59,7 @@ class Certificates:
         self._report()
 
     async def watch(self) -> None:
-        """Call :meth:`poll` regularly, until the task is cancelled."""
+        """Check regularly for changed certificate files, until the task is cancelled."""
         while True:
             await asyncio.sleep(POLL_SECONDS)
             self.poll()

@@ -1,4 +1,4 @@
-"""What a feature can do in the agent.
+"""The interface through which features add tasks, request handlers and metrics to the agent.
 
 The file ``tasks.py`` of a feature has a function ``register(context)``, which is listed in
 ``service/features/tasks.py``. The agent calls this function once, before the node takes part in a
@@ -48,7 +48,7 @@ class Registrations:
     reports: list[Callable[[], dict[str, Any]]] = field(default_factory=list)
 
     def numbers(self) -> dict[str, float]:
-        """The values of all features for ``/metrics``."""
+        """Collect the metrics that the features have registered, as a map from name to value."""
         return {name: value for read in self.metrics for name, value in read().items()}
 
     def report(self) -> dict[str, Any]:
@@ -155,7 +155,7 @@ class FeatureContext:
 
     @property
     def settings(self) -> Settings:
-        """The current settings."""
+        """The node's settings, as of the last successful reload."""
         return self._reloading.settings
 
     @property

@@ -62,9 +62,7 @@ def translate_errors(
 
 
 class _WatchedCapture:
-    """A snapshot of the store. :func:`translate_errors` converts the errors that occur while the
-    snapshot is written.
-    """
+    """Wraps a state snapshot, to report a full disk or damage as errors of the Raft library."""
 
     def __init__(self, capture: Capture, data_dir: Path) -> None:
         self.index, self.term = capture.index, capture.term

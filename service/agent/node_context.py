@@ -1,4 +1,4 @@
-"""What the parts of the agent know about their node."""
+"""Gives the agent's components shared access to the node's status and its Raft server."""
 
 import time
 from collections.abc import AsyncIterator, Callable

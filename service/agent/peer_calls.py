@@ -64,7 +64,7 @@ class PeerRoute(Generic[Request, Response]):
         return self.decode(body)
 
     def decode(self, body: bytes) -> Response:
-        """Decode a response, or raise ValueError."""
+        """Decode the body of a peer's response. Raise ValueError if it is invalid."""
         return _decode(self.codec, body, self.response, self.response_bytes_max)
 
     def handler(

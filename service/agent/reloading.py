@@ -59,7 +59,7 @@ class Reloading:
 
     @property
     def settings(self) -> Settings:
-        """The current settings."""
+        """The node's settings, as of the last successful reload."""
         return self._live.now
 
     @property
@@ -69,8 +69,9 @@ class Reloading:
 
     @property
     def numbers(self) -> dict[str, float]:
-        """Values for ``/metrics``. Before the first reload, the start of the node counts as the
-        last successful reload.
+        """Metrics about settings reloads: counts, the last outcome, and the last success time.
+
+        Before the first reload, the start of the node counts as the last successful reload.
         """
         return {
             "config_reloads_total": float(self._done),

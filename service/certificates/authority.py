@@ -72,7 +72,7 @@ class AuthorityUnusable(KvorumError):
 
 
 class Issued(NamedTuple):
-    """A certificate and its private key, both as PEM."""
+    """A newly issued TLS certificate and its private key, both PEM-encoded."""
 
     certificate: bytes
     key: bytes
@@ -199,7 +199,7 @@ class Authority:
         return has_signed(self._certificate, certificate)
 
     def sign(self, data: bytes) -> bytes:
-        """Sign data that :func:`signed_by` can verify."""
+        """Sign data with the CA's private key. :func:`signed_by` verifies the signature."""
         return self._key.sign(data, ec.ECDSA(hashes.SHA256()))
 
     def for_node(
@@ -254,7 +254,7 @@ class Authority:
 
 
 def period_of(path: Path, certificate: x509.Certificate, *, is_authority: bool) -> Period:
-    """The time in which a certificate from the file ``path`` is valid."""
+    """The validity period of a certificate that was read from the file ``path``."""
     begin, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     return Period(path, begin.timestamp(), end.timestamp(), is_authority)
 
@@ -305,7 +305,7 @@ def _age_seconds(path: Path) -> float:
 
 
 def _distribute(trusted: bytes, directory: Path) -> None:
-    """Replace the copies of the authority's certificate in the directories of the nodes."""
+    """Write the trusted CA certificates into each node's subdirectory of ``directory``."""
     for copy in directory.glob(f"*/{CERTIFICATE}"):
         write(copy, trusted)
 
@@ -328,7 +328,7 @@ def _read(path: Path) -> tuple[x509.Certificate, _Key]:
 
 
 def now() -> datetime:
-    """The present time."""
+    """The current time, for setting and checking the validity dates of certificates."""
     return datetime.fromtimestamp(time.time(), UTC)
 
 

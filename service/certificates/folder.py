@@ -88,7 +88,7 @@ def forget(directory: Path) -> None:
 
 
 def settings_of(directory: Path) -> dict[str, str]:
-    """The settings of a node that uses the certificate in this directory."""
+    """Map each TLS file setting of a node to the path of its file in ``directory``."""
     return {name: str(directory / file) for name, file in SETTINGS.items()}
 
 
@@ -118,7 +118,7 @@ def _is_fresh(certificate: x509.Certificate) -> bool:
 
 
 def certificate_in(directory: Path) -> x509.Certificate | None:
-    """The certificate of the node; None if there is none."""
+    """Load the node certificate from a directory; None if there is none."""
     try:
         return x509.load_pem_x509_certificate(_content(directory / CERTIFICATE))
     except ValueError:

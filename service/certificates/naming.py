@@ -36,8 +36,9 @@ class Shared:
     names: frozenset[str]
 
     def __call__(self, certificate: Certificate) -> tuple[str, ...]:
-        """Return ``(ANY_NODE,)`` if a certificate has the same names as this node's; otherwise
-        ``()``.
+        """Check whether a peer's certificate has the same names as the shared one of the cluster.
+
+        If so, return ``(ANY_NODE,)``, which matches every node name. Otherwise return ``()``.
         """
         return (ANY_NODE,) if frozenset(names_of(certificate)) == self.names else ()
 
@@ -64,7 +65,7 @@ class Separate:
         return cls(node, "" if node in names else max(longer, key=len, default=""))
 
     def __call__(self, certificate: Certificate) -> tuple[str, ...]:
-        """A tuple with the node name in a certificate; empty if it has no such name, or several."""
+        """Return ``(node_name,)`` if a certificate names exactly one node; otherwise ``()``."""
         found = self.candidates(certificate)
         return found if len(found) == 1 else ()
 

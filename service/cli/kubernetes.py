@@ -194,7 +194,7 @@ def _is_ready(pod: Object | None) -> bool:
 
 
 def _in_the_way(ready: dict[str, bool]) -> list[str]:
-    """The unready pods because of which a rolling update would lose the quorum.
+    """List the unready pods that must recover before a rolling update can keep the quorum.
 
     Kubernetes restarts the pods from the highest number to the lowest, and waits only for those
     that it has already restarted. So it may stop a ready pod while pods with lower numbers are

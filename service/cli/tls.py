@@ -260,7 +260,7 @@ def _problem(path: Path, certificate: x509.Certificate) -> str:
 
 
 def _outdated(directory: Path, pattern: str) -> str:
-    """The names of the nodes or clients whose certificates are not from the present authority."""
+    """The names of the nodes or clients whose certificates the current CA has not signed."""
     authority = Authority.load(directory)
     return " ".join(
         path.parent.name

@@ -12,7 +12,7 @@ _TITLE_COLUMNS = 11
 
 
 def explained(plan: RecoveryPlan) -> str:
-    """Describe which data are kept, which data are lost, and which data may be lost."""
+    """Describe which data a planned recovery keeps, which it loses, and which it may lose."""
     return "\n".join(
         textwrap.fill(
             text,

@@ -68,14 +68,15 @@ class RecoveryPlan:
 
     @property
     def old_term(self) -> int:
-        """The current term of the node."""
+        """The node's Raft term before the recovery."""
         state = self.inspection.log.hard_state
         return max(state.term if state is not None else 0, self.inspection.end[1])
 
     @property
     def repairs(self) -> bool:
-        """Whether the recovery repairs a problem that would stop the old cluster even if all its
-        nodes ran.
+        """Whether the recovery removes log entries, or fixes a Raft term that is too high.
+
+        With such a problem, the old cluster can't continue even if all its nodes run.
         """
         return bool(self.left_out) or self.old_term > TERM_MAX
 

@@ -18,8 +18,9 @@ UNREAD = "can't be read"
 
 
 def as_json(found: Inspection) -> dict[str, Any]:
-    """The complete result for ``--output json``. The field names are stable, so scripts can rely on
-    them.
+    """Format the inspection of a data directory for ``--output json``.
+
+    The field names are stable, so scripts can rely on them.
     """
     log = found.log
     boundary, hard = log.boundary, log.hard_state

@@ -54,8 +54,9 @@ def best(inspections: Sequence[Inspection]) -> Inspection:
 
 
 def lacks(one: Inspection, others: Sequence[Inspection]) -> list[str]:
-    """Describe the entries that this directory lacks, although another directory proves that they
-    are committed.
+    """Describe the committed log entries that the data directory ``one`` is missing.
+
+    An entry counts as committed if one of the directories in ``others`` proves this.
     """
     return [
         f"{_name(other)} proves that entry {index} of term {term} is committed, but {_name(one)}"

@@ -7,7 +7,7 @@ Version = tuple[int, int, int] | None
 
 
 def versions(paths: Iterable[Path]) -> tuple[Version, ...]:
-    """For each file, three numbers that change when the file changes; None if there is no file."""
+    """Return a fingerprint of each file's metadata, to detect changes; None for a missing file."""
     return tuple(_version(path) for path in paths)
 
 

@@ -234,7 +234,7 @@ class JsonLines(logging.Formatter):
         self._node = node
 
     def format(self, record: logging.LogRecord) -> str:
-        """Format a record."""
+        """Format a log record as one line of JSON."""
         line: dict[str, object] = {
             "ts": _time(record),
             "level": record.levelname.lower(),

@@ -41,7 +41,7 @@ def remember_name(data_dir: Path, name: str) -> None:
 
 
 def _stored_name(data_dir: Path) -> str:
-    """The stored name; empty if the file is missing or incomplete."""
+    """Read the node's name from the data directory; empty if its file is missing or incomplete."""
     try:
         content = (data_dir / FILE_NAME).read_bytes()
     except (OSError, ValueError):

@@ -23,7 +23,7 @@ _API_CERTIFICATE = ("api_tls_cert", "api_tls_key")
 
 
 def member_problems(settings: Settings) -> list[str]:
-    """The problems in the list of initial members."""
+    """Validate the setting ``initial_cluster``, and return a message for each error."""
     if not settings.initial_cluster:
         return []
     return [
@@ -33,7 +33,7 @@ def member_problems(settings: Settings) -> list[str]:
 
 
 def derive(settings: Settings) -> Settings:
-    """Compute the addresses and paths that the user has not set."""
+    """Fill in the defaults of address and path settings that depend on other settings."""
     data_dir = settings.data_dir.absolute()
     socket_path = (
         settings.socket_path.absolute()
@@ -78,8 +78,9 @@ def derive(settings: Settings) -> Settings:
 
 
 def seeds(s: Settings) -> tuple[str, ...]:
-    """The addresses in the settings at which other nodes may run: ``host:port``, or an API's
-    URL.
+    """The addresses of other nodes from ``discover``, ``join`` or ``initial_cluster``.
+
+    Each is ``host:port`` or the URL of an HTTP API.
     """
     if s.discover:
         return (s.discover,)
@@ -87,7 +88,7 @@ def seeds(s: Settings) -> tuple[str, ...]:
 
 
 def peer_files(s: Settings) -> Files | None:
-    """The certificate for connections between nodes; None if the node uses none."""
+    """The paths of the TLS files for connections between nodes; None if the node uses none."""
     if s.peer_tls == "off" or s.peer_tls_cert == Path():
         return None
     return Files(s.peer_tls_cert, s.peer_tls_key, None, s.peer_tls_ca, s.name, s.peer_tls_shared)

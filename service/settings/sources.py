@@ -34,7 +34,7 @@ Known = Mapping[str, bool]
 
 
 class Given(NamedTuple):
-    """A value as the user has written it, and its source."""
+    """The unparsed value of a setting, and the flag, variable or file that it came from."""
 
     value: object
     origin: str

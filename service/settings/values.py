@@ -47,7 +47,7 @@ class Setting(NamedTuple):
 
     @property
     def allowed(self) -> str:
-        """Describe the allowed values."""
+        """Describe in words which values this setting accepts."""
         if self.kind is bool:
             return "true or false"
         if self.kind in (int, float):

@@ -19,7 +19,7 @@ BYTES_MAX = 16 * 1024 * 1024
 
 
 class TimerKind(Enum):
-    """What ends when a timer expires."""
+    """What a timer measures: the TTL of a session, or the lock delay of a key."""
 
     SESSION = auto()
     LOCK_DELAY = auto()
@@ -100,7 +100,7 @@ class ChangeLog:
     def add(
         self, keys: Iterable[bytes], prefixes: Iterable[bytes], tables: Iterable[str] = ()
     ) -> None:
-        """Add changed keys, prefixes and tables. Duplicates are stored only once."""
+        """Record that these keys, key prefixes and tables have changed. Duplicates are ignored."""
         if self._everything:
             return
         self._tables.update(dict.fromkeys(tables))
@@ -110,7 +110,7 @@ class ChangeLog:
             self.add_everything()
 
     def add_sessions(self, sessions: Iterable[str], timers: Iterable[Timer]) -> None:
-        """Add changed sessions and timers."""
+        """Record the ids of created or destroyed sessions, and the timers that began or ended."""
         self._timers += timers
         if not self._everything:
             self._sessions.update(dict.fromkeys(sessions))

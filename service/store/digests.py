@@ -96,7 +96,7 @@ class Digests:
         self._keep(index, StateDigest(Stage.COMPUTING))
 
     def read(self, index: int, applied: int) -> StateDigest:
-        """The digest at an index, or the reason why there is none.
+        """Return the hash of the state at a log index, or the reason why it is not available.
 
         :param applied: the index of the last entry that was applied to the state. The caller must
             read this index before the call.

@@ -1,4 +1,4 @@
-"""The versions of the state file, and how it stores numbers."""
+"""Defines the state file's format versions, and converts unsigned integers for SQLite."""
 
 from service.domain.levels import FEATURE_LEVEL, FIRST
 from service.errors import StateUnreadable
@@ -32,7 +32,7 @@ def to_unsigned(number: int) -> int:
 
 
 def format_of(level: int) -> int:
-    """The format number of a state file at a feature level."""
+    """The file format version that a state file has at the given feature level."""
     return FORMAT_VERSION + level - FIRST
 
 

@@ -187,8 +187,10 @@ class KvMachine(StateMachine):
         *,
         awaited: bool,
     ) -> tuple[list[Result | None], Mapping[int, int]]:
-        """Apply the commands in one transaction. Return their results, and a map from the index of
-        each put that changed nothing to the ModifyIndex that its key has kept.
+        """Apply the commands in one SQLite transaction.
+
+        Return their results, and a map for the puts that changed nothing: from the put's index to
+        the key's unchanged ModifyIndex.
         """
         transaction = Transaction(
             self._connection,

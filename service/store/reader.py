@@ -65,7 +65,10 @@ class Found(NamedTuple):
 
 
 class Listing(NamedTuple):
-    """All keys with a given prefix, in byte order. For the other fields, see :class:`Found`."""
+    """The result of reading all keys with a prefix, sorted by key.
+
+    For ``index`` and ``applied``, see :class:`Found`.
+    """
 
     rows: Any
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
@@ -73,7 +76,10 @@ class Listing(NamedTuple):
 
 
 class Keys(NamedTuple):
-    """The names of keys and folders. For the other fields, see :class:`Found`."""
+    """The result of a ``?keys`` listing: names of keys and folders, without values.
+
+    For ``index`` and ``applied``, see :class:`Found`.
+    """
 
     keys: Any
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
@@ -264,8 +270,9 @@ class Reader:
         return self.tables(lambda _connection: None)[1]
 
     def generation(self) -> int:
-        """Return the generation of the open state file. If no state file is open, first open the
-        file whose name is in the file ``CURRENT``.
+        """Return the generation of the open state file: the N in ``state-N.db``.
+
+        If no state file is open, first open the one that the file ``CURRENT`` names.
         """
         connections = self._connections
         return (connections or self._replace(None)).generation
@@ -473,7 +480,7 @@ def _position(opened: _Connections, connection: Connection) -> tuple[int, int]:
 def _highest(
     connection: Connection, statement: Callable[[bool], str], parts: Sequence[Range]
 ) -> int:
-    """Return the highest index that a statement finds in any of the ranges; 0 if it finds none."""
+    """Run a query for an index on each key range in ``parts``. Return the highest result, or 0."""
     found = (connection.execute(statement(one.bounded), one.bounds).fetchone()[0] for one in parts)
     return max((index or 0 for index in found), default=0)
 

@@ -171,7 +171,7 @@ class StateTable:
 
 
 def creation(item: Table | Index) -> str:
-    """The statement that creates a table or an index."""
+    """Return the SQL ``CREATE`` statement for a table or an index."""
     statement = CreateTable(item) if isinstance(item, Table) else CreateIndex(item)
     return str(statement.compile(dialect=sqlite.dialect()))
 

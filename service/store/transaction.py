@@ -190,7 +190,10 @@ class Transaction:
         self._parameters += (key, to_signed(flags), index, index, value)
 
     def rewrite(self, key: bytes) -> None:
-        """Run the features' triggers for a successful write that leaves a key unchanged."""
+        """Run the SQL triggers of a write to ``key``, without changing the key.
+
+        This lets features notice a successful write that stores the same value again.
+        """
         connection = self.open()
         before = connection.total_changes
         connection.execute(statements.REWRITE, (key,))
@@ -228,7 +231,7 @@ class Transaction:
         self._known.clear()
 
     def session(self, id_: str) -> Session | None:
-        """Read a session."""
+        """Read the session with this id; None if it does not exist."""
         return session_rows.find(self._connection, id_)
 
     def is_delayed(self, key: bytes) -> bool:
@@ -236,7 +239,7 @@ class Transaction:
         return session_rows.is_delayed(self._connection, key)
 
     def held_keys(self, id_: str) -> list[bytes]:
-        """The keys that a session holds, in byte order."""
+        """The sorted keys that a session has locked."""
         self._flush()
         return session_rows.held_keys(self._connection, id_)
 
@@ -258,7 +261,7 @@ class Transaction:
         self._time(TimerKind.SESSION, session.id.encode(), index, session.ttl_ns)
 
     def renew_session(self, index: int, session: Session) -> None:
-        """Renew a session."""
+        """Record that a session was renewed at ``index``, which restarts its TTL."""
         if session.ttl_ns:
             self._flush()
             session_rows.renew(self._connection, index, session.id)
@@ -277,7 +280,7 @@ class Transaction:
         self.timers.append(Timer(TimerKind.SESSION, id_.encode(), index, 0))
 
     def delay_lock(self, index: int, key: bytes, duration_ns: int) -> None:
-        """Begin a key's lock delay."""
+        """Start a key's lock delay: the time in which no session may lock the key."""
         session_rows.delay(self._connection, index, key, duration_ns)
         self._time(TimerKind.LOCK_DELAY, key, index, duration_ns)
 

@@ -56,7 +56,7 @@ class Child:
 
     @property
     def pid(self) -> int:
-        """The process id."""
+        """The process id of the child process."""
         return self._process.pid
 
     def ended(self) -> int | None:

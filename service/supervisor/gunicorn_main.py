@@ -43,7 +43,7 @@ class Application(WSGIApplication, _Runner):  # type: ignore[misc]  # gunicorn h
     """gunicorn's application, except that it does not add the current directory to ``sys.path``."""
 
     def chdir(self) -> None:
-        """Keep the current directory and the module path as they are."""
+        """Do nothing, so that gunicorn changes neither the working directory nor ``sys.path``."""
 
 
 if __name__ == "__main__":

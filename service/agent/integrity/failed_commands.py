@@ -42,7 +42,7 @@ class FailedCommands:
 
     @property
     def numbers(self) -> dict[str, float]:
-        """The values for ``/metrics``."""
+        """Metrics: the count and last index of failed commands, and how often states differed."""
         return {
             "commands_failed_total": float(self._count),
             "commands_failed_last_index": float(self._last_index),

@@ -81,7 +81,7 @@ def set_aside(data_dir: Path, kind: Kind) -> Path:
 
 
 def finish(data_dir: Path) -> None:
-    """Complete a move that a crash has interrupted.
+    """Finish moving files into quarantine, if a crash has interrupted the move.
 
     :raises StorageError: when a disk operation fails.
     """

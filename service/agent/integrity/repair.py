@@ -59,8 +59,9 @@ class RepairRefused(StorageCorrupt):
 
 
 class _Known(NamedTuple):
-    """The data that can still be read from the damaged log. ``identity`` and ``cluster`` are None
-    if they are missing or damaged.
+    """What a damaged log still reveals: the node's identity, its cluster, and its removal.
+
+    ``identity`` and ``cluster`` are None if they are missing or damaged.
     """
 
     identity: Identity | None

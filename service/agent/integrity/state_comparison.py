@@ -46,7 +46,7 @@ class StateComparison:
 
     @ROUTE.handler
     def handle_peer(self, question: Question, _origin: Origin) -> StateDigest:
-        """Handle a peer's request for this node's digest."""
+        """Answer a peer's request for the hash of this node's state at a log index."""
         if question.cluster_id != self._node.cluster_id:
             raise ErrorResponse(409, f"this node belongs to cluster {self._node.cluster_id}")
         return self._own_digest(question.index)

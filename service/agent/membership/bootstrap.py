@@ -376,7 +376,7 @@ class Bootstrap:
 
 
 def _founders_among(hellos: dict[str, Hello], name: str) -> dict[str, FormedMember]:
-    """The nodes behind a DNS name that want to form a cluster, by their names."""
+    """Select the discovered nodes that want to form a new cluster, keyed by node name."""
     founders: dict[str, FormedMember] = {}
     for address, hello in hellos.items():
         if hello.discover != name or hello.cluster is not None:

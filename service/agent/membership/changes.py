@@ -226,7 +226,7 @@ class MemberChanges:
         raise Refused(ask.NO_LEADER, "none of the remaining voters has taken over the leadership")
 
     async def _until_settled(self) -> None:
-        """Wait until the configuration is committed and not joint."""
+        """Wait until the current membership change is committed and has left joint consensus."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + PATIENCE_SECONDS
         while (status := self._server.status()).configuration.is_joint or (

@@ -54,7 +54,10 @@ class News:
         self._said: dict[str, float] = {}
 
     def is_new(self, text: str) -> bool:
-        """Whether to log a text now. Texts that differ only in a duration count as equal."""
+        """Whether a message should be logged, because it was not logged in the last minute.
+
+        Messages that differ only in a number of milliseconds count as equal.
+        """
         now, key = time.monotonic(), re.sub(r"\d+ ms", "", text)
         self._said = {one: at for one, at in self._said.items() if now - at < REPEAT_SECONDS}
         is_new = key not in self._said
@@ -93,7 +96,7 @@ class Clocks:
         return at_boot is not None and abs(at_boot + _uptime_seconds() - now) <= CLOCK_SECONDS_MAX
 
     def warning(self, member: Member) -> str:
-        """A sentence about the clock of a member; empty if the clocks agree."""
+        """A warning that a member's clock differs from this node's; empty if the clocks agree."""
         ahead = self._ahead_seconds.get(member.id)
         if ahead is None:
             return ""

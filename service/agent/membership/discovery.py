@@ -252,7 +252,7 @@ class Discovery:
         return [one for one in members if one.id != self._own.id]
 
     def _candidates(self, member: Member, announced: Announcement | None) -> list[str]:
-        """The addresses that a member may have. The most recent address comes first."""
+        """The addresses at which to look for a member, the most recent one first."""
         addresses = (announced and announced.address, self._reached.get(member.id), member.address)
         return [address for address in addresses if address]
 
@@ -348,7 +348,7 @@ class Discovery:
         await self._announce(addresses - tried)
 
     async def _resolve(self, address: str) -> list[str]:
-        """One address for each IP address of a host; empty if the host name is unknown."""
+        """Resolve ``host:port`` to one address per IP of the host; empty if the host is unknown."""
         try:
             return await addresses_of(self._resolver, address, ASK_SECONDS)
         except OSError:

@@ -56,7 +56,7 @@ class Cluster(msgspec.Struct, frozen=True):
         return next((member for member in self.members if member.incarnation == incarnation), None)
 
     def configuration(self) -> Configuration:
-        """The first configuration of the cluster."""
+        """The Raft configuration with which the cluster started: its initial members."""
         return Configuration(
             voters=tuple(
                 Member(member.incarnation, member.name, member.address) for member in self.members
@@ -149,7 +149,5 @@ def keep_divergence(log: SqliteLog, cause: str) -> None:
 
 
 def divergence(log: SqliteLog) -> str:
-    """The stored explanation of why this node has writes that the cluster has lost; usually
-    empty.
-    """
+    """Read the stored reason why this node's log conflicts with the leader's; empty if none."""
     return (log.get(DIVERGED_RECORD) or b"").decode()

@@ -55,9 +55,7 @@ class Invitations(Admission):
         self._trust = trust
 
     def describe(self) -> dict[str, Any]:
-        """This node's :class:`TrustView` (the members and their TLS keys), as an extra JSON field
-        for the response when another member asks for the list of members.
-        """
+        """Return the known members and their TLS keys, as a JSON field for the member list."""
         return self._trust.describe()
 
     async def meet(self, _call: Call, address: str) -> tuple[Hello, Credential | None]:

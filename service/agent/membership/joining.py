@@ -39,7 +39,7 @@ Begin = Callable[[str, str, str], Awaitable[bool]]
 
 
 class Joined(NamedTuple):
-    """The data that a new member needs to start.
+    """The result of a successful join: the cluster's id and the addresses of its members.
 
     :param addresses: maps each member's id to its address.
     """

@@ -59,7 +59,7 @@ class Envelope(msgspec.Struct, frozen=True):
 
 
 def wrap(operation: ask.Operation) -> Envelope:
-    """Put an operation into an :class:`Envelope` that is not marked as forwarded."""
+    """Encode a membership operation as a request that can be sent to another node."""
     return Envelope(msgspec.Raw(ask.encode(operation)))
 
 

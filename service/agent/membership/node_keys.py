@@ -73,7 +73,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     released: bool = False
 
     def fits(self, peer: Credential) -> bool:
-        """Whether a node has the secret or the certificate that this record requires."""
+        """Whether a peer has the signing key or certificate that is recorded for this node name."""
         if self.secret:
             return peer.proven == self.secret
         facts = facts_of(peer.certificate)
@@ -92,7 +92,7 @@ class History(NamedTuple):
     is_kept: bool
 
     def newest(self) -> dict[str, Record]:
-        """Maps each node's name to its newest record. Only this record is in effect."""
+        """Map each node name to the newest record of its TLS key. Older records have no effect."""
         return {record.name: record for record in self.records}
 
     def extended(self, record: Record) -> KeepNote:
@@ -103,7 +103,7 @@ class History(NamedTuple):
 
 
 def read(connection: Connection) -> History:
-    """Read all records of node keys from the state. Records that can't be decoded are skipped."""
+    """Read which TLS keys are or were accepted for each node. Skip undecodable records."""
     notes, records = note_rows.numbered(note_rows.NODE_KEY, connection), []
     for value in notes.values():
         with suppress(ValueError, RecursionError):

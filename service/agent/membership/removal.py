@@ -37,8 +37,9 @@ class MemberView(msgspec.Struct, frozen=True):
 
 
 class MembershipView(msgspec.Struct, frozen=True):
-    """The list of members, with only the fields that this module needs. See
-    :func:`service.agent.membership.members.document`.
+    """The leader's list of members, decoded to check whether this node was removed.
+
+    See :func:`service.agent.membership.members.document`.
     """
 
     cluster_id: str

@@ -1,4 +1,4 @@
-"""Lets many requests share one costly response."""
+"""Lets concurrent requests share the result of one expensive call."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -22,7 +22,7 @@ class SharedReply:
         self._reply: Reply = (0, {})
 
     async def get(self) -> Reply:
-        """Wait for a call of ``fetch`` that begins after this moment, and return its result."""
+        """Wait for the next call of ``fetch``, shared by all callers, and return its result."""
         earlier = self._begun
         async with self._turn:
             if self._finished <= earlier:

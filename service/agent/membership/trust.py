@@ -68,8 +68,9 @@ class TrustView(msgspec.Struct, frozen=True):
     is_kept: bool = False
 
     def revokes(self, name: str, peer: Credential) -> bool:
-        """Whether a peer may not use a node's name, because this member was removed or was admitted
-        with another key.
+        """Whether a peer is barred from acting as the member ``name``.
+
+        It is barred if this member was removed, or if the peer lacks the member's recorded key.
         """
         record = self.records.get(name)
         return record is not None and (
@@ -155,7 +156,7 @@ class Trust(Guard):
     # --- called by the transport
 
     def accepted(self, peer: Credential) -> tuple[str, ...]:
-        """The names under which a peer counts as a member; empty for a non-member."""
+        """The member names that a peer's TLS credential may use; empty if it is not a member."""
         node = self._node
         if node is None or node.configuration is not self._configuration:
             self.refresh()
@@ -210,7 +211,7 @@ class Trust(Guard):
         return partial(http_client.call, security=self._security, check=check)
 
     def objection(self, peer: Credential) -> str:
-        """The reason why a node is not a member; empty if it is one."""
+        """The reason for refusing a peer that is not a cluster member; empty for a member."""
         return "" if self.accepted(peer) else self.refuse(peer)
 
     def is_released(self) -> bool:
@@ -222,9 +223,7 @@ class Trust(Guard):
         )
 
     def describe(self) -> dict[str, Any]:
-        """This node's :class:`TrustView` (the members and their TLS keys), as an extra JSON field
-        for the response when another member asks for the list of members.
-        """
+        """Return the known members and their TLS keys, as a JSON field for the member list."""
         self.refresh()
         return {"view": self._own}
 
@@ -307,7 +306,7 @@ class Trust(Guard):
         self._use(own.merged(heard[1]) if heard and self._accepted_names(own, heard[0]) else own)
 
     def history(self) -> History:
-        """Read all records of node keys from this node's state.
+        """Read from this node's state which TLS keys are or were accepted for each node.
 
         :raises StateUnreadable: when the state can't be read.
         """
@@ -385,9 +384,7 @@ class Trust(Guard):
         self._stored = stored
 
     def _accepted_names(self, view: TrustView, peer: Credential) -> tuple[str, ...]:
-        """The names in a peer's certificate that belong to members in ``view``, and that the peer's
-        key or secret allows it to use.
-        """
+        """Return the member names in a peer's certificate for which ``view`` accepts its key."""
         if ANY_NODE in peer.names:
             return peer.names
         names = [name for name in peer.names if name in view.members.values()]

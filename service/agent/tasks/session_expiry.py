@@ -79,11 +79,11 @@ class Deadlines:
             self.record(timer, now)
 
     def put_back(self, timer: Timer, deadline: float) -> None:
-        """Set the deadline of a timer."""
+        """Schedule a session timer to expire at ``deadline``, for example to retry its expiry."""
         heapq.heappush(self._heap, (deadline, next(self._numbers), timer))
 
     def earliest(self) -> float:
-        """The next deadline; infinite if there is no timer."""
+        """The time at which the next session expires; infinite if no session has a TTL."""
         while self._heap:
             deadline, _, timer = self._heap[0]
             if self._current.get(timer.name) == timer.index:

@@ -72,7 +72,7 @@ def renew(view: Transaction, index: int, _stamp_ms: int, command: SessionRenew) 
 
 
 def end_lock_delay(view: Transaction, index: int, _stamp_ms: int, command: EndLockDelay) -> bool:
-    """End a lock delay."""
+    """End a key's lock delay, so that sessions can lock the key again."""
     view.end_delay(index, command.key, command.since_index)
     return True
 

@@ -27,8 +27,9 @@ _TREES = frozenset({"get-tree", "delete-tree"})
 
 
 class Found:
-    """The state on which the operations of a transaction are evaluated. Implements
-    :class:`service.domain.txn.Base`.
+    """Gives the operations of a KV transaction read access to the keys and sessions.
+
+    Implements :class:`service.domain.txn.Base`.
     """
 
     def __init__(self, view: Transaction, operations: Sequence[TxnOperation]) -> None:

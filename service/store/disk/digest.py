@@ -33,7 +33,7 @@ memory. The digest does not depend on this number.
 
 
 class Digest(NamedTuple):
-    """A digest of the state.
+    """A hash of the whole replicated state, used to check that nodes have the same data.
 
     :param index: the index of the last entry in the state.
     :param term: the term of that entry.
@@ -83,7 +83,7 @@ class Held:
             raise engine.failure("the state can't be read", error) from error
 
     def close(self) -> None:
-        """End the transaction. Idempotent."""
+        """End the read transaction on the state file. A second call does nothing."""
         self._connection.close()
 
 

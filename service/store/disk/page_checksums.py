@@ -132,7 +132,7 @@ class PageSums:
         return self._position == 0
 
     def start_over(self) -> None:
-        """Let the next :meth:`check_some` begin at the first page."""
+        """Restart the incremental checksum verification at the first page of the state file."""
         self._position = 0
 
     def salts(self) -> bytes:

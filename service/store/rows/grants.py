@@ -12,9 +12,7 @@ Parse = Callable[[str], tuple[Rule, ...]]
 
 
 class TokenRecords(NamedTuple):
-    """A token, its policies and its roles. When these records were read, the last change of the ACL
-    had the index ``index``.
-    """
+    """An ACL token with its policies and roles. ``index`` is that of the ACL's last change."""
 
     token: Token | None
     roles: list[Role]
@@ -53,7 +51,7 @@ def policies_in(datacenter: str, found: TokenRecords) -> list[Policy]:
 
 
 def rules_of(policy: Policy, parse: Parse = read) -> tuple[Rule, ...]:
-    """The rules of a policy."""
+    """Return the parsed rules of an ACL policy."""
     try:
         return parse(policy.rules)
     except RulesRefused:  # this version never stores invalid rules; they grant nothing
@@ -70,7 +68,10 @@ def all_rules(datacenter: str, found: TokenRecords, parse: Parse = read) -> list
 
 
 def _identity_rules(datacenter: str, holder: Token | Role) -> Iterator[Rule]:
-    """The rules that Consul derives from service identities and node identities."""
+    """Yield the ACL rules that a token or role gets from its service and node identities.
+
+    The rules are the same as in Consul.
+    """
     for service in holder.service_identities:
         if datacenter in (service.datacenters or [datacenter]):
             for name in (service.service_name, f"{service.service_name}-sidecar-proxy"):

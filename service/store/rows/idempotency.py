@@ -179,7 +179,7 @@ class Requests:
         return found[0] if found else 0
 
     def remember(self, key: str, owner: str, request: Remembered) -> None:
-        """Store a request with a new idempotency key."""
+        """Store a request's result under its idempotency key, so that a retry can return it."""
         id_, start = _id(key, owner), self._find_newest().end_bytes
         end = start + ROW_BYTES + len(id_) + len(request.result) + len(request.memo)
         self._new.discard(key)

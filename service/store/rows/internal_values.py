@@ -13,7 +13,7 @@ NODE_KEY = "node-key/"
 
 
 def find(name: str, connection: Connection) -> bytes | None:
-    """The value with this name; None if it does not exist."""
+    """Read a replicated value that is hidden from clients; None if ``name`` does not exist."""
     if engine.level(connection) < LEVEL:
         return None
     row = connection.execute("SELECT value FROM notes WHERE name = ?", (name,)).fetchone()
@@ -21,7 +21,7 @@ def find(name: str, connection: Connection) -> bytes | None:
 
 
 def numbered(prefix: str, connection: Connection) -> dict[int, bytes]:
-    """The values whose names consist of a prefix and twelve digits, in the order of the numbers."""
+    """Read the internal values named ``<prefix><12 digits>``, keyed and sorted by this number."""
     if engine.level(connection) < LEVEL:
         return {}
     rows = connection.execute(

@@ -22,8 +22,10 @@ _columns = msgspec.json.Decoder(list[tuple[int, int, int, str | None, int, int]]
 
 
 def compared(connection: Connection, wanted: Mapping[bytes, bytes | None]) -> dict[bytes, Row]:
-    """Read the rows of the keys in ``wanted`` that exist, without loading their values. A row gets
-    the value from ``wanted`` if the stored value equals it, and otherwise a different placeholder.
+    """Read the rows of several keys, and let SQLite compare their values instead of loading them.
+
+    ``wanted`` maps each key to an expected value. A returned row contains this value if it is the
+    stored one, and a placeholder otherwise. Missing keys are left out.
     """
     found: dict[bytes, Row] = {}
     keys = list(wanted)
@@ -63,7 +65,7 @@ def tree(connection: Connection, prefix: bytes, bytes_max: int) -> list[Row] | N
 
 
 def without_values(connection: Connection, operations: Sequence[TxnOperation]) -> list[Row]:
-    """Read the keys of the operations, without their values."""
+    """Read the metadata, but not the values, of the keys that transaction operations name."""
     rows: list[Row] = []
     for start in range(0, len(operations), LOOKUPS_MAX):
         keys = [operation.key for operation in operations[start : start + LOOKUPS_MAX]]

@@ -26,7 +26,7 @@ _decoder = msgspec.msgpack.Decoder(_Checks)
 
 
 def find(connection: Connection, id_: str) -> Session | None:
-    """Read a session."""
+    """Read the session with this id; None if it does not exist."""
     found = connection.execute(f"SELECT {_COLUMNS} FROM sessions WHERE id = ?", (id_,)).fetchone()  # noqa: S608  # no user input
     return _session(found) if found else None
 
@@ -87,7 +87,7 @@ def delete(connection: Connection, index: int, id_: str) -> None:
 
 
 def held_keys(connection: Connection, id_: str) -> list[bytes]:
-    """The keys that a session holds, in byte order."""
+    """The sorted keys that a session has locked."""
     select = f"SELECT key FROM kv WHERE {_HOLDS} ORDER BY key"  # noqa: S608  # no user input
     return [key for (key,) in connection.execute(select, (id_,)).fetchall()]
 
@@ -101,7 +101,7 @@ def release(connection: Connection, index: int, id_: str) -> None:
 
 
 def delay(connection: Connection, index: int, key: bytes, duration_ns: int) -> None:
-    """Begin a key's lock delay."""
+    """Start a key's lock delay: the time in which no session may lock the key."""
     connection.execute(
         "INSERT OR REPLACE INTO lock_delays (key, since_index, duration_ns) VALUES (?, ?, ?)",
         (key, index, duration_ns),

@@ -50,7 +50,7 @@ class Moment:
         self._bytes_max = min(ANSWER_BYTES_MAX, WRITING_BYTES_MAX) if writes else ANSWER_BYTES_MAX
 
     def row(self, key: bytes) -> Row | None:
-        """Read a key."""
+        """Read a key with its value and metadata; None if it does not exist."""
         found = self._connection.execute(statements.ROW, (key,)).fetchone()
         return _row(found) if found else None
 
