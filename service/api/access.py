@@ -1,6 +1,6 @@
-"""Code that all endpoints share. Each worker has one :class:`Access`. Through this object, the
-worker's endpoints check permissions, read the state with the requested consistency, and send
-writes.
+"""Gives the HTTP endpoints access to the replicated state. Each worker has one :class:`Access`.
+Through this object, the worker's endpoints check permissions, read the state with the requested
+consistency, and send writes.
 """
 
 from dataclasses import replace
@@ -31,7 +31,7 @@ _LEADER_HEADERS: Headers = [("X-Consul-Knownleader", "true"), ("X-Consul-Lastcon
 
 
 class Access:
-    """A worker's access to the state, for all endpoints.
+    """Bundles the objects with which endpoints check permissions, and read and write the state.
 
     :ivar permissions: checks what a request may do.
     :ivar resolver: finds the rules of tokens.
@@ -99,7 +99,9 @@ class Access:
         return self.reads.read(query, **freshness._asdict())
 
     def headers(self, result: Result, params: Params) -> Headers:
-        """The headers of the response to a query."""
+        """Return a read's response headers: its index, the last contact with the leader, and
+        whether the ACL has filtered the result.
+        """
         if result.local is None:
             lost = bool(params.index) and has_lost_contact(self._backend, params)
             headers = self.index_headers(result.index, params.stale or lost)

@@ -169,8 +169,8 @@ class PathGuard:
     """Checks the origin and the path of each request before Flask's router runs, and counts the
     responses. Static files are served directly, without Flask.
 
-    A request for an unclean path, such as ``/v1//kv/a``, is redirected to the clean path. A path
-    with unprintable characters is refused.
+    A request for a path such as ``/v1//kv/a`` is redirected to its normalized form. A path with
+    unprintable characters is refused.
     """
 
     def __init__(self, app: Application) -> None:

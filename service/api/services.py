@@ -72,7 +72,7 @@ class Services:
 
     @property
     def settings(self) -> Settings:
-        """The settings in effect."""
+        """The node's current settings, including changes from reloads."""
         return self.live.now
 
     def instance(self, create: Callable[["Services"], Shared]) -> Shared:
@@ -89,7 +89,7 @@ class Services:
         return read(self.backend.status())
 
     def numbers(self) -> WorkerNumbers:
-        """The present metrics of this worker."""
+        """Return this worker's request metrics, number of blocking queries and feature counters."""
         return of_this_worker(self.requests, self.access.blocking.waiting, self.counters)
 
     def _share_numbers(self) -> None:

@@ -34,7 +34,7 @@ DEFAULT = AutopilotConfiguration(
 
 
 class Stored(NamedTuple):
-    """The configuration in effect, with the indexes of its first and its last change."""
+    """The stored autopilot configuration, with the indexes of its creation and its last change."""
 
     configuration: AutopilotConfiguration
     create_index: int

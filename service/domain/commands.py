@@ -153,7 +153,7 @@ class SetAutopilot(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=2
 
 
 class KvLock(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=7):
-    """Set a key, and lock or unlock this key.
+    """Set a key's value, and acquire or release a session's lock on the key.
 
     :param operation: an operation with the verb ``lock`` or ``unlock``.
     """
@@ -177,7 +177,7 @@ class SessionDestroy(Redacted, msgspec.Struct, array_like=True, frozen=True, tag
 
 
 class SessionRenew(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=10):
-    """Renew a session."""
+    """Restart the TTL of a session, so that the session expires later."""
 
     id: str
 
@@ -266,7 +266,7 @@ class KvConditional(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=
 
     @property
     def key(self) -> bytes:
-        """The key of the command."""
+        """The name of the key that the wrapped command sets, deletes, locks or unlocks."""
         return self.command.operation.key if isinstance(self.command, KvLock) else self.command.key
 
 
@@ -274,7 +274,7 @@ TTL_MS_MIN, TTL_MS_MAX = 1_000, 365 * 24 * 3_600_000
 
 
 class KvExpiring(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=70):
-    """Apply a put. If it succeeds, the key expires ``ttl_ms`` after the time stamp of the entry."""
+    """Set a key with a TTL. The key expires ``ttl_ms`` after the time stamp of the log entry."""
 
     command: KvPut | KvConditional
     ttl_ms: Annotated[int, msgspec.Meta(ge=TTL_MS_MIN, le=TTL_MS_MAX)]
@@ -285,7 +285,7 @@ class KvExpiring(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=70)
 
 
 class ExpireKeys(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=71):
-    """Delete some of the keys whose deadlines have passed. Only the leader proposes this command.
+    """Delete a batch of keys whose TTL has expired. Only the leader proposes this command.
 
     :param until_ms: the time on a clock that agreed with the majority, in milliseconds since 1970.
         The time stamp of the entry is not enough, because another leader may append the entry.
@@ -485,7 +485,7 @@ Command = KeyCommand | SessionCommand | Once | Permitted | _OTHERS | RestoreComm
 
 
 def origin_of(command: Command) -> Origin:
-    """Return the origin of a command, even if other commands wrap it."""
+    """Return who sent a command and why. For a wrapper, return this for the wrapped command."""
     while isinstance(command, _WRAPPERS):
         command = command.command
     return getattr(command, "origin", NOBODY)

@@ -1,4 +1,4 @@
-"""Says what a command can do, before the command is applied.
+"""Predicts what a command may change and whether it can fail, before the command is applied.
 
 A node uses :func:`effects` to decide whether it may acknowledge a write before applying it, and
 which entries it may delay and process as a batch (docs/design/consensus.md). A wrong answer can
@@ -21,7 +21,7 @@ from service.domain.txn import WRITING
 
 
 class Effects(Redacted, msgspec.Struct, frozen=True, gc=False):
-    """What a command can do.
+    """The changes that a command may make to the state, as far as known before it is applied.
 
     :param keys: all keys that the command can change; None if they depend on the state.
     :param changes_acl: whether the command can change the index of the ACL's last change.
@@ -48,7 +48,9 @@ class Effects(Redacted, msgspec.Struct, frozen=True, gc=False):
 
 
 def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a case for each command
-    """Return what a command can do. mypy reports a command that has no case here."""
+    """Predict what a command may change, without reading the state. mypy reports any command class
+    that this function does not handle.
+    """
     match command:
         case commands.KvPut() if command.cas is None:
             return Effects((command.key,), always_succeeds=True, plain_put=True)
@@ -149,8 +151,8 @@ class Checks(NamedTuple):
         return self._digest(names) if self.has_digests else self.version
 
     def is_current(self, version: int, names: list[bytes]) -> bool:
-        """Whether the schemas of ``names`` are unchanged since :meth:`version_for` returned
-        ``version``.
+        """Whether ``version`` (from :meth:`version_for`) still matches the schemas that apply to
+        the keys and folders in ``names``.
         """
         return version == self.version or version == self._digest(names)
 

@@ -13,10 +13,10 @@ Natural = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class Revert(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=72):
-    """Give each key of a change the value that it had before that change.
+    """Undo one change: restore the previous value of each key that the change affected.
 
     :param change: the index of the change.
-    :param force: do so even if a key has changed since.
+    :param force: undo the change even if one of its keys was changed again later.
     :param emergency: change protected keys without a trial.
     """
 
@@ -43,7 +43,8 @@ class Rollback(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=73):
 
 
 class Purge(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=74):
-    """Remove the old values of the key ``name``, or with ``tree`` of all keys with this prefix.
+    """Erase the old values of the key ``name`` from the history. If ``tree`` is true, do this for
+    all keys that begin with ``name``.
 
     :param revision: remove only the value that was written at this index.
     """
@@ -55,7 +56,7 @@ class Purge(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=74):
 
 
 class SetRetention(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=75):
-    """Change what the history keeps. A limit that is None stays as it is.
+    """Set the history's limits of age and size. A limit that is None stays unchanged.
 
     :param rules: maps a prefix to whether its replaced values are kept; None removes the rule.
     """

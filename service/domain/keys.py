@@ -73,8 +73,8 @@ class Prefixes:
         return self.meet(prefix, upper_bound(prefix))
 
     def meet(self, first: bytes, end: bytes | None) -> bool:
-        """Whether a key from ``first`` up to before ``end`` can begin with a prefix in the set. If
-        ``end`` is None, the range has no upper limit.
+        """Whether any possible key in the range [``first``, ``end``) begins with a prefix in the
+        set. If ``end`` is None, the range has no upper limit.
         """
         at = bisect_left(self._sorted, first)
         inside = at < len(self._sorted) and (end is None or self._sorted[at] < end)

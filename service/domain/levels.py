@@ -118,7 +118,7 @@ def may_need_more(kind: Any) -> bool:
 
 
 class _Rules(NamedTuple):
-    """What :func:`needed` must check in the objects of one class.
+    """The facts about a struct class from which :func:`needed` computes an object's feature level.
 
     :param level: the level of the class itself.
     :param later_fields: the name, the default value and the level of each field in :data:`FIELDS`.

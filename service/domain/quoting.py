@@ -32,8 +32,8 @@ def quote_key(key: bytes) -> str:
 
 
 def quote_start(text: str | bytes) -> str:
-    """Quote a text or a key, but only its start if it is long. A quoted text can need 24 times as
-    much memory as the text in the request.
+    """Quote a text or a key, truncated to a length of :data:`SHOWN_MAX`. The limit is needed
+    because quoting can make a text use 24 times as much memory.
     """
     start = text[:SHOWN_MAX]
     quoted = quote(start) if isinstance(start, str) else quote_key(start)

@@ -53,7 +53,7 @@ def fields(value: object, *, values: bool = False) -> Iterator[str]:
 
 
 def _fields(value: Any) -> Iterator[tuple[str, object, object]]:
-    """The name, value and default of each field."""
+    """Yield the name, value and default of each field of a struct or named tuple."""
     if isinstance(value, msgspec.Struct):
         for field in msgspec.structs.fields(value):
             has_factory = field.default_factory is not msgspec.NODEFAULT

@@ -1,6 +1,6 @@
 """The replicated commands of rollouts. A rollout tries new values on a few application instances
-before it writes the keys for all. Its id is the index of its :class:`StartRollout`, as clients see
-it.
+before it writes them to the keys that all clients read. Its id is the index of its
+:class:`StartRollout`, as clients see it.
 """
 
 import enum
@@ -45,8 +45,8 @@ class Instance(Redacted, msgspec.Struct, array_like=True, frozen=True):
 
 
 class TrialRole(enum.IntEnum):
-    """Whether an application instance was chosen to try a rollout's new values, and if so, whether
-    it tries them first among the instances that are configured alike.
+    """An application instance's role in a rollout: not chosen, chosen to try the new values, or
+    chosen to try them first in its group.
     """
 
     NONE = 0
@@ -89,8 +89,7 @@ class WitnessRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=
 
 
 class GroupState(enum.IntEnum):
-    """A rollout first tests its change on one instance from each group of similar application
-    instances. This is the state of that test for one group.
+    """The state of a rollout's canary test in one group of similar application instances.
 
     ``EMPTY``, ``UNHEALTHY``, ``SHORT_LIVED`` and ``LATE`` are reasons why the group was skipped.
     """

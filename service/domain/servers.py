@@ -10,7 +10,7 @@ from service.domain.redaction import Redacted
 
 
 class Server(NamedTuple):
-    """A member.
+    """A cluster member as it is recorded in the replicated state for the catalog API.
 
     :ivar id: the id of the member's data directory. A member with a new data directory has a new
         id.

@@ -25,13 +25,13 @@ GETTING = frozenset({"get", "get-or-empty", "get-tree"})
 
 
 class Base(Protocol):
-    """Reads the state as it was before the transaction."""
+    """The read-only interface to the state as it was before the transaction began."""
 
     def row(self, key: bytes) -> Row | None:
         """Return a key's row; None if the key does not exist.
 
-        The row's value can be a placeholder, so call :meth:`value` to read it. The value is always
-        real if the transaction's first write to this key sets the same value again.
+        The row's value can be a placeholder, so call :meth:`value` to read it. A placeholder is
+        never used if the transaction's first write to this key leaves the value unchanged.
         """
         ...
 

@@ -185,9 +185,9 @@ class AgentClient:
         self._work.set()
 
     def lease_index(self, place: int | None = None) -> int | None:
-        """To see all acknowledged writes, a read that begins now must wait until the local state
-        has reached a certain log index. Return this index, or None if this node does not hold the
-        leader's lease. Without the lease, call :meth:`barrier` instead.
+        """Return the log index that the local state must reach before a linearizable read. Return
+        None if this node does not hold the leader's lease; the caller must then use
+        :meth:`barrier`.
 
         :param place: for a read of a single key: the place of this key in the shared memory
             (:func:`service.ipc.shared_memory.place_of`).
@@ -201,8 +201,8 @@ class AgentClient:
         return 0 if self._lease is None else self._lease.answered(place)
 
     def settled_index(self) -> int:
-        """An applied log index that includes all writes that this node has acknowledged; 0 if
-        unknown.
+        """Return a log index by which all writes that this node has acknowledged were applied; 0 if
+        no such index is known.
         """
         return 0 if self._lease is None else self._lease.settled()
 
@@ -310,7 +310,9 @@ class AgentClient:
         )
 
     def ask(self, make: Callable[[int], protocol.FromWorker], timeout: float) -> Any:
-        """Send the message ``make(id)``, and wait up to ``timeout`` seconds for the response."""
+        """Send a request to the agent, and wait up to ``timeout`` seconds for the response.
+        ``make`` creates the request's message from a new request number.
+        """
         if not self.connected:
             raise NoLeader
         number = next(self._numbers)

@@ -23,17 +23,19 @@ def wrap(request: msgspec.Struct, id_: int = NO_RESPONSE) -> AskFeature:
 
 
 class Handlers:
-    """The handler of each kind of request."""
+    """Maps each class of feature request to the function that handles it in the agent."""
 
     def __init__(self) -> None:
         self._known: dict[str, tuple[type[msgspec.Struct], Handler]] = {}
 
     def add(self, kind: type[msgspec.Struct], handler: Handler) -> None:
-        """Set the handler of a kind of request."""
+        """Register the function that handles requests of the class ``kind``."""
         self._known[_name(kind)] = kind, handler
 
     def find(self, kind: type[msgspec.Struct]) -> Handler | None:
-        """The handler of a kind of request; None if no feature handles it."""
+        """Return the function that handles requests of the class ``kind``; None if there is
+        none.
+        """
         found = self._known.get(_name(kind))
         return None if found is None else found[1]
 

@@ -13,7 +13,7 @@ _libc.sem_init(_semaphore, 0, 0)
 
 
 def fence() -> None:
-    """Order earlier loads before later loads, and earlier stores before later stores.
+    """Keep the processor from reordering two memory reads, or two memory writes, across this call.
 
     x86-64 always keeps this order. On arm64, ``sem_post`` is a store-release, which stays behind
     all earlier accesses. ``sem_trywait`` is a load-acquire, which stays ahead of all later ones.

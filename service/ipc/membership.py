@@ -134,12 +134,12 @@ _additions = msgspec.json.Decoder(Add)
 
 
 def encode(value: Operation | dict[str, Any]) -> bytes:
-    """Encode an operation, or the JSON object of a result."""
+    """Encode a membership request, or the body of its response."""
     return _encoder.encode(value)
 
 
 def decode(data: bytes) -> Operation:
-    """Decode an operation.
+    """Decode and validate a membership request, such as :class:`Add` or :class:`Remove`.
 
     :raises ValueError: when the operation is invalid; the text names the invalid part.
     """
@@ -167,7 +167,7 @@ def decode_keeping(data: bytes) -> Keep:
 
 
 def problem(kind: ProblemType, detail: str, outcome: str = REJECTED) -> Reply:
-    """Create the result of an operation that failed.
+    """Create the HTTP status and the error body (RFC 9457) for a failed membership request.
 
     :param kind: one of the constants at the top of this module.
     """
@@ -175,7 +175,9 @@ def problem(kind: ProblemType, detail: str, outcome: str = REJECTED) -> Reply:
 
 
 def kind_of(result: dict[str, Any]) -> ProblemType:
-    """Return the type of the problem in a result. Its name is empty if there is no problem."""
+    """Return the error type in the response to a membership request. If the request has succeeded,
+    the type has an empty name.
+    """
     name = str(result.get("type", "")).removeprefix(TYPE_PREFIX)
     return ProblemType(name, result.get("status", 500), result.get("title", ""))
 

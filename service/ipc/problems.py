@@ -8,7 +8,9 @@ TYPE_PREFIX = "urn:kvorum:problem:"
 
 @dataclass(frozen=True)
 class ProblemType:
-    """A kind of error. Only its name identifies it, because a title can differ between versions."""
+    """A type of API error (RFC 9457), with its HTTP status and title. Types are compared only by
+    name, because a title can differ between versions.
+    """
 
     name: str
     status: int = field(compare=False)

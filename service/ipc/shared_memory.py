@@ -64,7 +64,7 @@ def memfd_create(name: bytes) -> int:
 
 
 def place_of(key: bytes) -> int:
-    """The place in the shared memory where the index of a key's last write is stored."""
+    """Hash a key to the slot in shared memory that stores the log index of its last write."""
     return _HEAD_WORDS + crc32(key) % PLACES
 
 
@@ -98,8 +98,8 @@ class LeasePage:
         words[_LAST] = index
 
     def settle(self, index: int) -> None:
-        """Publish an applied log index that includes all writes that this node has acknowledged. 0
-        means that no such index is known.
+        """Tell the workers that all writes that this node has acknowledged were applied by the log
+        index ``index``. 0 means that no such index is known.
         """
         if not self._memory.closed:
             self._words[_SETTLED] = index
@@ -126,7 +126,7 @@ class LeasePage:
         words[0] += 1
 
     def close(self) -> None:
-        """Remove the lease from the memory, and close the memory. Further calls have no effect."""
+        """Withdraw the published lease, and unmap the shared memory. Further calls do nothing."""
         if self._memory.closed:
             return
         self.publish(0, 0)
@@ -151,9 +151,8 @@ class LeaseView:
         self._words = memoryview(self._memory).cast("Q")
 
     def index(self, place: int | None = None) -> int | None:
-        """A read that begins now must wait until the local state has reached a certain log index.
-        Return this index, or None if the node holds no lease. Without a lease, the worker must ask
-        the agent.
+        """Return the log index that the local state must reach before a linearizable read. Return
+        None if this node does not hold the leader's lease; the worker must then ask the agent.
 
         :param place: for a read of a single key: the key's place in this memory (:func:`place_of`).
             The read then does not have to wait for entries that change only keys in other places.
@@ -180,10 +179,12 @@ class LeaseView:
         return words[_LAST] if place is None else max(words[_FLOOR], words[place])
 
     def settled(self) -> int:
-        """An applied index that includes all writes that this node acknowledged; 0 if unknown."""
+        """Return a log index by which all writes that this node has acknowledged were applied; 0 if
+        no such index is known.
+        """
         return self._words[_SETTLED]
 
     def close(self) -> None:
-        """Close the memory."""
+        """Unmap the shared memory from this worker."""
         self._words.release()
         self._memory.close()

@@ -216,7 +216,7 @@ class Barriers:
         self._under_way = {number: questions for number, questions in kept.items() if questions}
 
     def abandon(self, error: BackendError) -> None:
-        """Fail all reads."""
+        """Pass ``error`` to all reads that are waiting for a barrier."""
         self.lost()
         for question in self._gathering:
             question.done(error)

@@ -53,7 +53,7 @@ class NoRoom(BodyBroken):
 
 
 class Decoder(Protocol):
-    """Finds the end of a body.
+    """Extracts a request body from the bytes of a connection, and detects where the body ends.
 
     :ivar done: whether the end was found.
     :ivar rest: the data after the end.
@@ -183,7 +183,7 @@ class ChunkedDecoder:
 
 
 def decoder(fields: Fields) -> Decoder:
-    """The decoder for a request's body."""
+    """Return a decoder for a chunked or a fixed-length request body, as the headers require."""
     return ChunkedDecoder() if fields.chunked else LengthDecoder(fields.length or 0)
 
 
@@ -222,7 +222,7 @@ class Body(io.RawIOBase):
         return _Stream(self)
 
     def readable(self) -> bool:
-        """Always True."""
+        """Return True, to tell :mod:`io` that this stream supports reading."""
         return True
 
     def readinto(self, target: memoryview) -> int:  # type: ignore[override]  # io passes any writable buffer

@@ -55,7 +55,7 @@ class Holder(Protocol):
 
     @property
     def stalled_since(self) -> float:
-        """When the client last sent or received data; infinite while it waits for the worker."""
+        """The time of the client's last activity; infinity while the worker handles its request."""
 
     def drop(self) -> None:
         """Free the data buffered for the client soon, usually by disconnecting. Never blocks."""

@@ -38,7 +38,7 @@ _READ, _WRITE = 1, 2
 
 
 class State(IntEnum):
-    """The state of a connection."""
+    """What a connection is doing, such as idling, reading a request or sending a response."""
 
     IDLE = 0
     HEAD = 1
@@ -105,7 +105,7 @@ class Channel:
         sock.setblocking(False)
 
     def fileno(self) -> int:
-        """The file descriptor."""
+        """Return the file descriptor of the client's socket."""
         number: int = self._sock.fileno()
         return number
 
@@ -116,7 +116,7 @@ class Channel:
 
     @property
     def stalled_since(self) -> float:
-        """When the client last sent or received data; infinite while it waits for the worker."""
+        """The time of the client's last activity; infinity while the worker handles its request."""
         return math.inf if self.state is ANSWERING else self.since
 
     def drop(self) -> None:

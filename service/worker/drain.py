@@ -66,7 +66,7 @@ _SO_DETACH_FILTER = 27
 
 
 class _Instruction(ctypes.Structure):
-    """``struct sock_filter`` (linux/filter.h)."""
+    """One BPF instruction of a socket filter: ``struct sock_filter`` in linux/filter.h."""
 
     _fields_ = (
         ("code", ctypes.c_uint16),
@@ -77,7 +77,7 @@ class _Instruction(ctypes.Structure):
 
 
 class _Program(ctypes.Structure):
-    """``struct sock_fprog`` (linux/filter.h)."""
+    """The BPF program of a socket filter: ``struct sock_fprog`` in linux/filter.h."""
 
     _fields_ = (("length", ctypes.c_ushort), ("instructions", ctypes.POINTER(_Instruction)))
 

@@ -1,4 +1,4 @@
-"""HTTPS connections of clients."""
+"""Adapts TLS sockets to the web server's non-blocking I/O, for clients that use HTTPS."""
 
 import logging
 import socket
@@ -59,12 +59,12 @@ class TlsSocket:
         self._is_checked = False
 
     def fileno(self) -> int:
-        """The file descriptor."""
+        """Return the file descriptor of the underlying socket."""
         number: int = self._sock.fileno()
         return number
 
     def setblocking(self, flag: bool) -> None:
-        """See ``socket.setblocking``."""
+        """Put the underlying socket into blocking or non-blocking mode."""
         self._sock.setblocking(flag)
 
     def recv(self, size: int, flags: int = 0) -> bytes:

@@ -62,7 +62,7 @@ class Date:
         self._lines = b""
 
     def lines(self) -> bytes:
-        """The encoded header lines."""
+        """Return the ``Server`` and ``Date`` header lines for the current second, as bytes."""
         second = int(time.time())
         if second != self._second:
             self._second = second

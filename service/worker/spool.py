@@ -40,7 +40,9 @@ class Spool:
         self._file.flush()
 
     def read(self, offset: int) -> bytes:
-        """Return the piece that begins at ``offset``; empty at the end."""
+        """Read up to :data:`PIECE_BYTES` from the file at ``offset``; empty at the end of the
+        file.
+        """
         return os.pread(self._file.fileno(), PIECE_BYTES, offset)
 
     def __len__(self) -> int:

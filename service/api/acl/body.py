@@ -30,7 +30,8 @@ Fields = dict[str, Any]
 
 
 def policy(body: bytes) -> Fields:
-    """Decode a policy. The result contains only the fields that the body contains.
+    """Decode the JSON body of a request that creates or changes a policy. Fields that the body
+    omits are also missing from the result.
 
     :raises RequestRefused: with Consul's error text.
     """
@@ -38,13 +39,13 @@ def policy(body: bytes) -> Fields:
 
 
 def role(body: bytes) -> Fields:
-    """Decode a role."""
+    """Decode the JSON body of a request that creates or changes a role."""
     return _read(body, "Role", _PLAIN_STRUCT, _ROLE)
 
 
 def token(body: bytes) -> Fields:
-    """Decode a token. In the result, ``ExpirationTTL`` is a duration in nanoseconds, and
-    ``ExpirationTime`` is the number of nanoseconds since 1970.
+    """Decode the JSON body of a request that writes a token. In the result, ``ExpirationTTL`` is a
+    duration in nanoseconds, and ``ExpirationTime`` is the number of nanoseconds since 1970.
     """
     return _read(body, "Token", _TOKEN_STRUCT, _TOKEN)
 

@@ -66,8 +66,8 @@ def read_params() -> Params:
 
 
 def read_records(kind: str, view: Callable[[Everything, Params], Any]) -> ResponseTuple:
-    """Respond with the part of the ACL that ``view`` returns. ``view`` returns None if the
-    requested record does not exist.
+    """Respond to a request that reads tokens, policies or roles. ``view`` selects the data for the
+    response from all ACL records, or returns None if the requested record does not exist.
     """
     params = read_params()
     try:
@@ -98,7 +98,7 @@ def delete_record(actor: str, kind: str, id_: str) -> ResponseTuple:
 
 
 def as_stored(record: Any, old: Any, done: AclResult | None) -> Any:
-    """Add to a token, policy or role the indexes and times that it got when it was stored.
+    """Return a copy of a token, policy or role with the indexes and times that its write assigned.
 
     :param old: the previous version of the record; None for a new record.
     :param done: the result of the write; None if nothing was written.

@@ -61,7 +61,7 @@ def replication() -> ResponseTuple:
 @blueprint.get("/v1/acl/binding-rules")
 @permission(READS)
 def list_auth_methods() -> ResponseTuple:
-    """Return an empty list."""
+    """Respond with an empty list, because kvorum has no auth methods or binding rules."""
     params = request_params()
     if not services().permissions.for_read(request.environ).may(READ, "acl"):
         raise RequestRefused(FORBIDDEN, DENIED, NO_INDEX)

@@ -71,7 +71,7 @@ def listed(names: Sequence[str]) -> str:
 
 
 def outages(down: Sequence[str], left: Margin, start_command: str) -> list[Problem]:
-    """The problems of a cluster in which members don't respond, worst first.
+    """Return one problem for each unreachable member. If the quorum is lost, list that first.
 
     :param down: the names of these members.
     :param left: the size of the quorum, and how many more voters may fail.

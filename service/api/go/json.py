@@ -32,7 +32,7 @@ class JsonRefused(Exception):
 
 
 class Number(str):
-    """A number, stored as the text from the body."""
+    """A JSON number that is kept as its original text."""
 
     __slots__ = ()
 
@@ -54,7 +54,7 @@ def decode(data: bytes, values_max: int = VALUES_MAX) -> Any:
 
 
 def kind(value: Any) -> str:
-    """Go's name for the type of a value."""
+    """Return the name of a JSON value's type as in Go's error messages, such as ``object``."""
     if isinstance(value, bool):
         return "bool"
     if isinstance(value, Number):
@@ -65,7 +65,7 @@ def kind(value: Any) -> str:
 
 
 def misfit(value: Any, place: str, wanted: str) -> JsonRefused:
-    """Go's error for a value of the wrong type.
+    """Create the error for a JSON value of the wrong type, with the same text as in Go.
 
     :param place: how the message names the target: ``Go value`` or ``Go struct field X.Y``.
     :param wanted: the name of the expected Go type.

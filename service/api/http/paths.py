@@ -88,7 +88,9 @@ def is_clean(path: bytes, subtrees: Container[bytes]) -> bool:
 
 
 def clean(path: bytes, subtrees: Container[bytes]) -> bytes:
-    """Return the path to which kvorum redirects a request for an unclean path."""
+    """Normalize a URL path for a redirect: resolve ``//``, ``/./`` and ``/../``, and add the final
+    slash if the path is one of ``subtrees``.
+    """
     result = posixpath.normpath(b"/" + path.lstrip(b"/"))
     if result + b"/" in subtrees:
         return result + b"/"

@@ -56,7 +56,9 @@ class _Entry(msgspec.Struct, rename="pascal", gc=False):
 
 
 def stream_headers(media: str) -> Headers:
-    """The headers of every stream. They tell proxies not to store, compress or delay its pieces."""
+    """Return the headers of a streaming response with the content type ``media``. They tell proxies
+    not to cache, compress or buffer the stream.
+    """
     return [
         ("Content-Type", media),
         ("Cache-Control", "no-store, no-transform"),
@@ -73,7 +75,7 @@ def entries(rows: Sequence[Row], *, exact: bool = False) -> bytes:
 
 
 def each_entry(rows: Sequence[Row]) -> Iterable[bytes]:
-    """Convert keys to JSON objects."""
+    """Encode each key with its value and metadata as a separate JSON object."""
     return map(_ENCODER.encode, _entries(rows, exact=False))
 
 
@@ -150,7 +152,7 @@ def text(data: bytes, *, exact: bool = False) -> bytes:
 
 
 def json(value: Any) -> bytes:
-    """Any value as compact JSON, with Go's escapes."""
+    """Encode a value as compact JSON, and escape ``<``, ``>`` and ``&`` as Go does."""
     data = _ENCODER.encode(value)
     # These bytes can only occur in strings.
     for character, escape in (
@@ -181,7 +183,7 @@ def json_response(data: bytes, *, indent: bool) -> ResponseTuple:
 def respond(
     environ: Mapping[str, Any], start_response: StartResponse, response: LongResponse
 ) -> Iterable[bytes]:
-    """Return a response through WSGI."""
+    """Pass the status and the headers to WSGI's ``start_response``, and return the body."""
     status, headers, body = complete(environ, response)
     start_response(status, headers)
     return [body] if isinstance(body, bytes) else _from_file(environ, body)
@@ -190,7 +192,7 @@ def respond(
 def for_flask(
     environ: Mapping[str, Any], response: LongResponse
 ) -> tuple[bytes | Iterator[bytes], int, Headers]:
-    """Convert a response whose body may be in a file, so that a view can return it."""
+    """Convert a response to a form that Flask accepts: a body in a file becomes an iterator."""
     body, status, headers = response
     if isinstance(body, bytes):
         return body, status, headers

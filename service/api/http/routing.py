@@ -26,7 +26,7 @@ class BytesConverter(BaseConverter):
     weight = 200
 
     def to_python(self, value: str) -> Any:
-        """Return the bytes that the router has read as Latin-1."""
+        """Convert a path variable from the router's Latin-1 text back to its original bytes."""
         return value.encode("latin-1")
 
 
@@ -34,7 +34,9 @@ class TextConverter(BytesConverter):
     """``<text:name>``: the rest of the path as text. Bytes that are not UTF-8 are replaced."""
 
     def to_python(self, value: str) -> str:
-        """Decode the bytes that the router has read as Latin-1."""
+        """Convert a path variable from the router's Latin-1 text to bytes, and decode these as
+        UTF-8.
+        """
         return value.encode("latin-1").decode("utf-8", "replace")
 
 

@@ -25,7 +25,7 @@ Format = Callable[[Logged], str]
 
 
 class Follower:
-    """A request that follows the log.
+    """The queue of log lines for one client that streams the agent's log.
 
     :param level: the lowest level of log lines that the request receives, as a number from
         :mod:`logging`.
@@ -105,13 +105,13 @@ class Monitoring:
 
 
 def as_text(line: Logged) -> str:
-    """A line in Consul's format."""
+    """Format a log line as Consul does: time, level, logger name and message."""
     name = f"[{_name(line.level)}]"
     return f"{_time(line)} {name:<7} {line.logger}: {line.message}"
 
 
 def as_json(line: Logged) -> str:
-    """A line in the format that Consul uses with ``-log-json``."""
+    """Format a log line as JSON, as Consul does with ``-log-json``."""
     fields = {
         "@level": _name(line.level).lower(),
         "@message": line.message,

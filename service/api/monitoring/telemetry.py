@@ -56,7 +56,9 @@ def metrics() -> ResponseTuple:
 
 
 def _for_prometheus(name: str, value: float) -> str:
-    """The lines of one metric. Prometheus expects names in lower case, and times in seconds."""
+    """Format one metric as its HELP, TYPE and value lines. Prometheus expects names in lower case,
+    and times in seconds.
+    """
     text, kind = _HELP.get(name, name), COUNTER if name.endswith("_total") else GAUGE
     if name == _LAST_CONTACT:
         name, value = "consul.raft.leader.last_contact_seconds", value / 1000
@@ -65,7 +67,7 @@ def _for_prometheus(name: str, value: float) -> str:
 
 
 def _gauges(report: NodeReport) -> dict[str, float]:
-    """The metrics, sorted by their names."""
+    """Return the Raft and kvorum metrics in a node's report, sorted by name."""
     numbers: dict[str, float] = {
         "consul.raft.applied_index": report.applied,
         "consul.raft.commit_index": report.commit,

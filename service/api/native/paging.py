@@ -21,7 +21,9 @@ Next = Annotated[str | None, note("The start of the next page, already percent-e
 def page(
     items: Iterable[Item], limit: int, size: Callable[[Item], int], size_max: int = PAGE_BYTES
 ) -> tuple[list[Item], Item | None]:
-    """Return the items of a page, and the first item of the next page."""
+    """Take items until there are ``limit`` of them or their total size reaches ``size_max``. Return
+    these items, and the first item of the next page (None on the last page).
+    """
     found: list[Item] = []
     total = 0
     for item in items:

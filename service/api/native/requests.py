@@ -111,13 +111,14 @@ ExactKeys = Annotated[Flag, note("If present, keys that are not UTF-8 keep their
 
 
 class Body(NamedTuple):
-    """How to read a JSON body, as an argument of ``Annotated``.
+    """Options for reading a view's JSON request body. Use it as an argument of ``Annotated``.
 
     :param bytes_max: the limit of its length, or a function that returns the present limit.
     :param decode: replaces msgspec. It raises ``ValueError`` for an invalid body.
     :param status: replaces the HTTP status for a body that is too long or can't be read.
-    :param turn: the kind of :func:`service.api.shares.turn` in which the view runs. The request
-        waits before its body is decoded, because the worker's limit counts only the raw bytes.
+    :param turn: the name of a per-token lock to hold while the view runs
+        (:func:`service.api.shares.turn`). The request waits before its body is decoded, because the
+        worker's limit counts only the raw bytes.
     """
 
     bytes_max: int | Callable[[], int] = 256 * 1024
@@ -128,7 +129,7 @@ class Body(NamedTuple):
     def read(self, environ: Environ, kind: Any, held: ExitStack | None = None) -> Any:
         """Read the body of a request, and refuse it unless it has the type ``kind``.
 
-        :param held: keeps the turn until the view has ended.
+        :param held: holds the per-token lock named by :attr:`turn` until the view returns.
         """
         limit = self.bytes_max() if callable(self.bytes_max) else self.bytes_max
         try:

@@ -51,7 +51,7 @@ class JsonResponse(Generic[Document_co]):
         return made
 
     def response(self, *, indent: bool = False) -> ResponseTuple:
-        """Create the response."""
+        """Return the JSON body, the status 200 and the headers as a tuple for Flask."""
         return pretty(self._body) if indent else self._body, OK, [JSON, *self._headers]
 
 
@@ -70,7 +70,9 @@ PlainText = Annotated[ResponseTuple, Media("text/plain")]
 
 
 def marker_of(annotation: object, default: Marker) -> Marker:
-    """Return the argument of an ``Annotated`` type that has the same class as ``default``."""
+    """Search the metadata of an ``Annotated`` type for an object of the same class as ``default``.
+    Return this object, or ``default`` if there is none.
+    """
     markers = getattr(annotation, "__metadata__", ())
     return next((one for one in markers if isinstance(one, type(default))), default)
 

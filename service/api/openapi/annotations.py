@@ -6,12 +6,12 @@ import msgspec
 
 
 def note(text: str) -> msgspec.Meta:
-    """Describe a field, as an argument of ``Annotated``."""
+    """Return ``Annotated`` metadata that gives a field a description in the OpenAPI document."""
     return msgspec.Meta(description=text)
 
 
 def one_of(*values: str) -> msgspec.Meta:
-    """List the values of a field whose type is ``str``."""
+    """Return ``Annotated`` metadata that lists a field's allowed values in the OpenAPI document."""
     return msgspec.Meta(extra_json_schema={"enum": list(values)})
 
 

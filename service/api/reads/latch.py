@@ -30,7 +30,7 @@ class Latch(Generic[Value]):
         self._hub: Any = gevent.get_hub()
 
     def set(self, value: Value | None) -> None:
-        """End the wait. Never blocks."""
+        """Store a value, and wake the greenlet that waits for it. Never blocks."""
         self.ready, self.value = True, value
         self._hub.loop.run_callback(self._resume)
 
@@ -40,7 +40,7 @@ class Latch(Generic[Value]):
         self.set(None)
 
     def interrupt(self) -> None:
-        """End the current wait without making the latch ready. Never blocks."""
+        """Wake the waiting greenlet without giving it a value or an error. Never blocks."""
         self._hub.loop.run_callback(self._resume)
 
     def wait(self, seconds: float) -> None:

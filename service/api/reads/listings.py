@@ -147,7 +147,8 @@ def array(
 
 
 def gather(pieces: Iterator[bytes], directory: Path) -> bytes | Spool:
-    """Join pieces: in memory if the result is short, and otherwise in a file in ``directory``.
+    """Join the chunks of a response body: in memory if the body is short, and otherwise in a
+    temporary file in ``directory``.
 
     :raises RequestRejected: when the file can't be written.
     """

@@ -66,7 +66,8 @@ class Source:
 
 
 class Query(NamedTuple):
-    """A query. Equal queries have equal results.
+    """Describes what a request reads from the state. Requests with equal queries can share a
+    result.
 
     :ivar key: what to read, such as a key, a prefix, an id or a name.
     :ivar separator: the separator of ``?keys``.
@@ -89,8 +90,8 @@ class Query(NamedTuple):
         return summary(self)
 
     def is_news(self, found: int, known: int) -> bool:
-        """Whether a blocking query ends. ``known`` is the index in the request, and ``found`` is
-        the index of the current result.
+        """Whether a result is new to the client, so that its blocking query can return. ``found``
+        is the result's index, and ``known`` is the index that the client sent.
         """
         return found > known if self.source.ordered else found != known
 
@@ -135,7 +136,7 @@ class _Outcome(NamedTuple, Generic[Read]):
 
 
 class _Applied(Protocol):
-    """Any result that contains the applied index of the state that was read."""
+    """A read result whose attribute ``applied`` is the index of the last log entry it includes."""
 
     @property
     def applied(self) -> int: ...

@@ -178,7 +178,7 @@ class ResponseCache:
         return self._reuse(entry, required, began) or CacheDependencies(head, epoch, required)
 
     def _reuse(self, entry: Entry, required: int, began: float) -> EncodedResponse | None:
-        """Return the cached response; None if it is outdated."""
+        """Return the response in ``entry``; None if it is older than the log index ``required``."""
         if required > entry.as_of:
             return None
         self._requests.cache_hits += 1

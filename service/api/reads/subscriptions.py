@@ -1,4 +1,4 @@
-"""Knows the keys that the blocking queries and the streams of this worker wait for.
+"""Tracks the keys that the blocking queries and the streams of this worker wait for.
 
 A query waits only for the keys that its token may read. So a change of any other (hidden) key
 causes no work for this query, and has no effect on the time of any response.
@@ -49,8 +49,8 @@ class Feed(Protocol):
 
 @dataclass(slots=True, eq=False)
 class _Scope:
-    """A set of blocking queries with the same token and the same key or prefix, or a single source
-    of watch streams (:class:`Feed`).
+    """The key ranges that a group of watchers waits for. The group is either one :class:`Feed`, or
+    all blocking queries with the same token and the same key or prefix.
 
     :ivar may: the permissions of the token.
     :ivar ranges: the watched key ranges, limited to the keys that the token may read.
@@ -87,7 +87,7 @@ class Subscriptions:
             self._move(scope, frozenset(_readable(query, may)))
 
     def add(self, feed: Feed) -> None:
-        """Register a source of watch streams, so that changes in ``feed.ranges`` wake it."""
+        """Register a feed, so that it is woken when a key in ``feed.ranges`` changes."""
         self._scopes[feed] = _Scope({feed})
         self._move(self._scopes[feed], frozenset(feed.ranges))
 

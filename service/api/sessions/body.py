@@ -39,7 +39,7 @@ _FIELDS = (
 
 
 class _Body:
-    """The fields of the body, with Consul's default values."""
+    """The fields of a request that creates a session, with Consul's default values."""
 
     def __init__(self, node: str) -> None:
         self.name = ""

@@ -119,7 +119,7 @@ def renew(name: bytes) -> ResponseTuple:
 
 
 def _read(params: Params, make_query: Callable[[], Query]) -> ResponseTuple:
-    """Return the sessions that the client may read."""
+    """Respond with the sessions that match a query and that the client may read."""
     access = services().access
     try:
         access.check_datacenter(params)
@@ -209,7 +209,9 @@ def _few_options() -> Params:
 
 
 def _required(name: bytes, missing: str) -> str:
-    """Decode the id or name in the path. ``missing`` is the error text if there is none."""
+    """Decode a session id or node name from the URL path. If it is empty, refuse the request with
+    the error text ``missing``.
+    """
     if not name:
         raise RequestRefused(400, missing)
     return name.decode("utf-8", "surrogateescape")

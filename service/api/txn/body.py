@@ -136,7 +136,9 @@ def _item(value: Any) -> TxnOperation | None:
 
 
 class _Field(NamedTuple):
-    """The name of a field, and the function that decodes it."""
+    """How to decode one JSON field of a transaction's operation: the attribute that stores the
+    value, and the function that converts it.
+    """
 
     attribute: str
     read: Callable[[Any, str], Any]

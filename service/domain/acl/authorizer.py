@@ -105,13 +105,13 @@ class _Table:
         return None
 
     def below(self, prefix: bytes) -> Iterable[str]:
-        """Return the levels of all rules for names or prefixes that begin with ``prefix``."""
+        """Yield the access level of each rule whose name or prefix begins with ``prefix``."""
         for table in (self.exact, self.prefixes):
             yield from (policy for name, policy in table.items() if name.startswith(prefix))
 
     def borders(self) -> Iterator[bytes | None]:
-        """Return all names at which a different rule can begin to apply. The names are not sorted.
-        The result contains None if a rule applies up to the last possible name.
+        """Yield the start and the end of the range of names that each rule covers, unsorted. The
+        end is None for a range without an upper limit.
         """
         for name in self.exact:
             yield from (name, name + b"\0")

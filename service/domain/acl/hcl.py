@@ -67,7 +67,7 @@ class Item(NamedTuple):
 
 
 class _End(Exception):
-    """The text has ended, so there is no further item."""
+    """Raised when the parser reaches the end of the text while it looks for the next item."""
 
 
 def parse(text: str) -> list[Item]:
