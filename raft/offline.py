@@ -163,8 +163,9 @@ def _begin(
     write: Write,
     records: Records,
 ) -> None:
-    """Store the bytes from ``write`` as a snapshot at ``boundary``, and begin an empty
-    log there.
+    """Store a new cluster's initial snapshot, and start an empty log after it.
+
+    ``write`` produces the snapshot's bytes. ``boundary`` is its index, term and membership.
     """
     sink = snapshot_store.create(boundary)
     try:

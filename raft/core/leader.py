@@ -135,7 +135,7 @@ def on_propose(state: State, message: ProposeRequest) -> None:
 
 
 def on_read_index(state: State, message: ReadIndexRequest) -> None:
-    """Handle a follower's request for a read index."""
+    """Queue a follower's linearizable read until a quorum confirms that this node still leads."""
     state.reads.add(PendingRead(message.sender, message.context))
 
 

@@ -135,7 +135,7 @@ class RaftLog:
         return tuple(self._entries[begin:position])
 
     def append(self, entries: tuple[Entry, ...]) -> None:
-        """Add entries at the end."""
+        """Add entries at the end of the log in memory."""
         if entries and entries[0].index != self.last_index + 1:
             raise InvariantViolation(
                 f"entry {entries[0].index} can't follow entry {self.last_index}, the end of the log"

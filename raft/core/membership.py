@@ -328,7 +328,7 @@ class ConfigurationTrail:
 
     @property
     def current(self) -> Configuration:
-        """The configuration in force."""
+        """The cluster's current membership: the newest configuration, committed or not."""
         return self._trail[-1][1]
 
     @property

@@ -100,7 +100,7 @@ class RaftNode:
 
     @property
     def config(self) -> RaftConfig:
-        """The settings in force."""
+        """The Raft settings that this node currently uses, such as timeouts and size limits."""
         return self.state.config
 
     @config.setter
@@ -361,7 +361,10 @@ class RaftNode:
         )
 
     def advance(self, number: int) -> None:
-        """Record that all results of :meth:`ready` up to sequence number ``number`` are on disk."""
+        """Tell the core that its disk writes are durable, up to the Ready with this ``number``.
+
+        A Ready is a batch of work that :meth:`ready` has returned.
+        """
         state = self.state
         if (
             state.installing is not None

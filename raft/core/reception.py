@@ -220,7 +220,10 @@ def _dispatch_to_leader(state: State, message: Message) -> None:
 
 
 def hear_leader(state: State, sender: NodeId) -> None:
-    """Follow the leader of the current term. A candidate becomes a follower."""
+    """Accept ``sender`` as the leader of the current term, and restart the election timer.
+
+    If this node is a candidate, it becomes a follower.
+    """
     if state.role is Role.LEADER:
         raise InvariantViolation(f"{sender} and this node are both leaders in term {state.term}")
     if state.role is not Role.FOLLOWER:

@@ -95,7 +95,10 @@ def flush(state: State) -> None:
 
 
 def broadcast_heartbeat(state: State) -> None:
-    """Begin a round of heartbeats. The responses will confirm the waiting reads."""
+    """Send a heartbeat to every follower.
+
+    Responses from a quorum prove that this node still leads, which linearizable reads require.
+    """
     round_ = state.reads.begin_round(state.log.commit, take_reads=state.has_committed_in_term)
     for progress in state.progress.values():
         commit = min(progress.match, state.log.commit)

@@ -66,7 +66,7 @@ def tick(state: State) -> None:
 
 
 def take(state: State, message: PositionNotice | PositionRequest | PositionResponse) -> None:
-    """Handle a request, response or notice about how much of the log members have acknowledged."""
+    """Dispatch a message of the check that detects data loss on a restarted node."""
     if isinstance(message, PositionNotice):
         on_notice(state, message)
     elif isinstance(message, PositionRequest):
@@ -172,13 +172,14 @@ def _ask(state: State, start: Startup) -> None:
 
 
 def _held(state: State, start: Startup, term: int) -> tuple[int, int]:
-    """Return this node's (term, last log index), for the check whether its disk has lost data.
+    """Return this node's term and last log index, for detecting data loss after a restart.
 
-    Another member remembers an acknowledgement of this node in ``term``. If that acknowledgement is
-    higher than the result, this node has lost data. The result describes the disk at the start, or
-    the current state if the node has voted or followed a leader in ``term`` since its start.
+    The caller compares the result with what this node acknowledged in ``term``, according to
+    another member. A lower result means that data were lost. Terms are compared first, because the
+    leader of a later term may rightly shorten the log.
 
-    Terms are compared first, because the leader of a later term may rightly shorten the log.
+    Normally, the values are those loaded from disk at the restart. If the node has voted or
+    followed a leader in ``term`` since then, they are the current values.
     """
     if term in start.active_terms:  # the position may stem from the time since the start
         return state.term, state.log.last_index

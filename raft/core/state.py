@@ -97,7 +97,7 @@ class Outbox:
 
     @property
     def is_empty(self) -> bool:
-        """Whether the outbox is empty."""
+        """Whether no messages, results or events wait to be fetched from the Raft core."""
         return not (
             self.messages
             or self.messages_after_persist
@@ -171,7 +171,7 @@ class State:
 
     @property
     def configuration(self) -> Configuration:
-        """The configuration in force."""
+        """The cluster's current membership: the newest configuration, committed or not."""
         return self.trail.current
 
     @property
@@ -249,7 +249,10 @@ class State:
         self.election_deadline = self._draw_deadline()
 
     def promise_silence(self) -> None:
-        """Ignore candidates for one base election timeout from now on; see :attr:`is_silent`."""
+        """Ignore vote requests for the next base election timeout, to protect the leader's lease.
+
+        See :attr:`is_silent`.
+        """
         self.silent_until = self.tick_count + self.config.election_ticks
 
     def adopt_term(self, term: int) -> None:
@@ -265,8 +268,9 @@ class State:
             self.rounds_heard.clear()  # each term counts its rounds from 1
 
     def enter(self, role: Role, reason: str) -> None:
-        """Change the role if :data:`~raft.core.roles.TRANSITIONS` allows it, and clear the data of
-        the old role.
+        """Switch this node to ``role``, such as leader, and clear the data of its old role.
+
+        :raises InvariantViolation: when :data:`~raft.core.roles.TRANSITIONS` forbids the change.
         """
         if role not in TRANSITIONS[self.role]:
             raise InvariantViolation(f"a {self.role} can't become a {role} ({reason})")
@@ -305,16 +309,17 @@ class State:
             self.forwarded_reads.clear()
 
     def hear_round(self, round_: int) -> None:
-        """On a follower: remember for one election timeout when the leader's heartbeat with the
-        sequence number ``round_`` arrived.
+        """On a follower: record the arrival time of the leader's heartbeat number ``round_``.
+
+        The record is kept for one election timeout.
         """
         if not self.rounds_heard or self.rounds_heard[-1][0] != self.tick_count:
             self.rounds_heard.append((self.tick_count, round_))
         self._forget_rounds()
 
     def has_heard_lately(self, round_: int) -> bool:
-        """Whether this node received the given round of heartbeats at most one election timeout
-        ago, according to its own ticks.
+        """Whether the leader's heartbeat number ``round_`` arrived within the last election
+        timeout.
         """
         self._forget_rounds()
         return bool(self.rounds_heard) and round_ >= self.rounds_heard[0][1]
@@ -361,7 +366,7 @@ class State:
             self.track_members()
 
     def track_members(self) -> None:
-        """On the leader: keep one :class:`Progress` for each other member."""
+        """On the leader: start tracking replication for new members, and stop for removed ones."""
         members = {member.id for member in self.configuration.members} - {self.node_id}
         self.progress = {
             peer: progress for peer, progress in self.progress.items() if peer in members
@@ -370,7 +375,10 @@ class State:
             self.progress[peer] = Progress(peer, self.log.last_index + 1, self.tick_count)
 
     def serve(self, progress: Progress, state: ProgressState) -> None:
-        """On the leader: change the replication state of a follower, and report the change."""
+        """On the leader: switch a follower to the replication mode ``state``, and emit an event.
+
+        The modes are probe, replicate and snapshot; see :mod:`raft.core.progress`.
+        """
         self.observe(PeerContact(progress.peer, state.value))
         match state:
             case ProgressState.PROBE:
@@ -381,7 +389,10 @@ class State:
                 progress.become_snapshot()
 
     def agreed(self, value: Callable[[NodeId], int]) -> int:
-        """The highest ``n`` for which a quorum of the voters has ``value(voter) >= n``."""
+        """Return the highest number, such as a log index, that a quorum of voters has reached.
+
+        :param value: returns the number that one voter has reached.
+        """
         return jointly_agreed(self.configuration.voter_ids, self.configuration.outgoing_ids, value)
 
     def _refuse_reads(self) -> None:

@@ -65,9 +65,7 @@ class Arrivals:
             return True
 
     def settle(self) -> None:
-        """Let new snapshots arrive again, after the one reserved by :meth:`claim` was installed or
-        rejected.
-        """
+        """Accept incoming snapshots again, because the previous one was installed or rejected."""
         with self._lock:
             self._arrived, self._busy = None, False
 
@@ -146,8 +144,9 @@ def _newest(store: SnapshotStore) -> int:
 
 
 class _Sink(SnapshotSink):
-    """Passes the bytes of a snapshot to the store's sink. ``commit`` stores the snapshot only if
-    :meth:`Arrivals.accept` allows it.
+    """Writes a snapshot that arrives from the leader to the snapshot store.
+
+    The snapshot is kept only if it passes the checks of :meth:`Arrivals.accept`.
     """
 
     def __init__(self, arrivals: Arrivals, sink: SnapshotSink, boundary: Boundary) -> None:

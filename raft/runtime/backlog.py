@@ -37,7 +37,10 @@ class Apply(Protocol):
     """
 
     def __call__(self, entries: tuple[Entry, ...], /, *, awaited: bool) -> None:
-        """Apply the entries."""
+        """Pass committed entries to the state machine.
+
+        :param awaited: whether a caller waits for their results.
+        """
         ...
 
 

@@ -10,7 +10,7 @@ from raft.core.ready import Observation
 
 
 def ignore(_value: object) -> None:
-    """The default callback. It does nothing."""
+    """Do nothing. This is the default for optional callbacks of the application."""
 
 
 def call(callback: Callable[[Any], None], value: object) -> None:

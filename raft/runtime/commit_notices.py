@@ -23,7 +23,7 @@ class CommitNotices:
         self._paused = False
 
     def tick(self) -> None:
-        """Notice whether anything was committed since the previous tick."""
+        """Record whether writes have paused: the commit index is the same as at the last tick."""
         commit = self._node.commit_index
         self._paused, self._at_tick = commit == self._at_tick, commit
 

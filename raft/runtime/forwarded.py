@@ -53,8 +53,10 @@ class Forwarded:
         )
 
     def answering(self, origin: NodeId, context: int, seconds: float) -> Batch:
-        """Create a :class:`Batch` for commands that a follower has forwarded. The batch sends the
-        results of these commands back to the follower.
+        """Create the :class:`Batch` that sends a forwarded proposal's results to its follower.
+
+        ``origin`` is the follower, ``context`` is the proposal's id, and ``seconds`` is the time
+        limit.
         """
 
         def settle(outcome: Sequence[bytes] | RaftError) -> None:

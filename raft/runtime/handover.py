@@ -13,7 +13,7 @@ from raft.runtime.reach import Contact
 
 
 class Server(Protocol):
-    """The methods of :class:`raft.runtime.server.RaftServer` that this module uses."""
+    """The part of a ``RaftServer`` that is needed to transfer leadership and prepare a stop."""
 
     @property
     def leads(self) -> bool:

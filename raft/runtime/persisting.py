@@ -85,7 +85,7 @@ class Persisting:
         self.disk.call(lambda: self._stable_store.put(POSITIONS_RECORD, data), lambda: None)
 
     def _in_place(self, ready: Ready) -> None:
-        """Report that the snapshot of ``ready`` is installed, and resume the paused log writes."""
+        """Report that a snapshot is installed, and resume the log writes that waited for it."""
         waiting, self._held_back = self._held_back or deque(), None
         if ready.snapshot is not None:
             self._installed(ready.snapshot.index)

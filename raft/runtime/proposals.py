@@ -153,7 +153,7 @@ class Proposals:
 
     @property
     def waiting(self) -> int:
-        """The number of all batches that have no results yet."""
+        """The number of proposed batches of commands that still wait for their results."""
         return len(self._held) + len(self._submitted) + len(self._forwarded) + len(self._in_log)
 
     def hold(self, batch: Batch, *, first: bool = False) -> None:
@@ -179,30 +179,32 @@ class Proposals:
         return batch
 
     def may_forward(self, size: int, bytes_max: int) -> bool:
-        """Whether a batch of ``size`` bytes may be forwarded now. If no other forwarded batch waits
-        for a response, a batch of any size may be forwarded.
+        """Whether this follower may forward ``size`` more bytes of commands to the leader.
+
+        Unanswered batches are limited in number, and to ``bytes_max`` in total. If there are none,
+        a batch of any size is allowed.
         """
         return not self._forwarded or (
             len(self._forwarded) < FORWARDED_MAX and self._forwarded_bytes + size <= bytes_max
         )
 
     def submitted(self, batch: Batch) -> None:
-        """Add a batch that this node has accepted as the leader. The log indexes of the batch are
-        not known until :meth:`appended` is called.
+        """Start tracking a batch of commands that this node has accepted as the leader.
+
+        The log indexes of the batch are not known until :meth:`appended` is called.
         """
         self._submitted[batch.context] = batch
 
     def forwarded(self, batch: Batch, leader: NodeId) -> None:
-        """Add a batch that the core has forwarded to the leader."""
+        """Record that a batch of commands was forwarded to ``leader`` and awaits its response."""
         self._forwarded[batch.context] = (leader, batch)
         self._forwarded_bytes += batch.size
 
     def appended(self, appended: Appended, batch: Batch | None = None) -> None:
-        """Store the log indexes of a batch.
+        """Record the log indexes of a batch of commands, to match it with its results later.
 
-        :param batch: if a follower has forwarded the commands, the batch that sends the results to
-            this follower. None if the commands come from this node, because :meth:`submitted` has
-            already added their batch.
+        :param batch: given only for commands that a follower has forwarded. This node's own batches
+            are already known from :meth:`submitted`.
         """
         batch = batch or self._submitted.pop(appended.context, None)
         # Batches at these indexes are from an earlier term, and their entries were replaced.

@@ -38,7 +38,7 @@ class Addresses:
         self._told: dict[NodeId, str] = {}
 
     def configure(self, configuration: Configuration) -> None:
-        """Store the addresses of a new configuration that is now in force."""
+        """Store the members' network addresses after the cluster's membership has changed."""
         self._configured = {member.id: member.address for member in configuration.members}
         self._seen |= self._configured
 
@@ -74,7 +74,7 @@ class Addresses:
         return changed
 
     def book(self, me: NodeId) -> dict[NodeId, str]:
-        """The addresses of all other nodes."""
+        """Return a map from node id to ``host:port`` for all known nodes except ``me``."""
         addresses = {**self._seen, **self._configured, **self._told, **self.verified}
         addresses.pop(me, None)
         return addresses
@@ -130,15 +130,18 @@ class Links:
         self._connect()
 
     def elected(self) -> None:
-        """Use the addresses in this node's configuration, because this node was elected, and a
-        leader has the newest configuration.
+        """Switch to the peer addresses in this node's log, because it has become the leader.
+
+        A leader's log has the cluster's newest configuration.
         """
         if self.addresses.caught_up(self._node.configuration):
             self._connect()
 
     def appended(self, message: AppendRequest) -> None:
-        """After an append from the leader: if this node now has all committed entries, prefer the
-        addresses in its configuration to those that the application has supplied.
+        """Switch to the peer addresses in this node's log once it has caught up with the leader.
+
+        Until then, addresses from the application have priority. Call this after each append
+        request.
         """
         if holds_all_of(message, self._node) and self.addresses.caught_up(self._node.configuration):
             self._connect()

@@ -59,7 +59,7 @@ class Reads:
 
     @property
     def waiting(self) -> int:
-        """The number of waiting reads."""
+        """The number of linearizable reads whose callers have no answer yet."""
         return (
             len(self._new)
             + len(self._held)
@@ -80,7 +80,7 @@ class Reads:
         return bool(self._new)
 
     def add(self, read: Read) -> None:
-        """Add a read. The next request to the leader includes it."""
+        """Queue a linearizable read, so that the leader is asked to confirm it."""
         self._new.append(read)
 
     def ask(self, ask: Callable[[int], None], context: int, now: float) -> None:
@@ -102,15 +102,13 @@ class Reads:
         self._new = []
 
     def refuse(self, error: RaftError) -> None:
-        """Fail with ``error`` all reads for which the leader has not been asked for an
-        index yet.
-        """
+        """Fail with ``error`` the queued reads that were not yet sent to the leader."""
         refused, self._new = self._new, []
         for read in refused:
             read.settle(error)
 
     def take_held(self) -> None:
-        """Include the reads that were waiting for a leader in the next request for a read index."""
+        """Queue for another attempt the reads that were waiting for a leader."""
         self._new.extend(self._held)
         self._held.clear()
 
@@ -141,9 +139,7 @@ class Reads:
             heappop(self._confirmed)[2].settle(index)
 
     def expire(self, now: float) -> None:
-        """Repeat the requests that have no response yet, and refuse reads whose deadline has
-        passed.
-        """
+        """Fail reads whose deadline has passed, and retry those that the leader left unanswered."""
         for context, (asked, reads) in tuple(self._asked.items()):
             if now - asked >= self._retry_after * max((one.attempts for one in reads), default=1):
                 del self._asked[context]

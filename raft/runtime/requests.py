@@ -116,7 +116,10 @@ class Requests:
     def propose(
         self, commands: Sequence[bytes], settle: Settle, timeout: float | None = None
     ) -> Batch | None:
-        """Propose a batch; ``settle`` gets the results, or a :class:`RaftError`."""
+        """Submit a batch of commands for replication.
+
+        The callback ``settle`` gets their results, or a :class:`RaftError`.
+        """
         if self._turned_away(settle):
             return None
         try:
@@ -216,8 +219,9 @@ class Requests:
         return False
 
     def _refused(self, error: RaftError, settle: Callable[[RaftError], None]) -> None:
-        """Pass an error to the caller. Any error other than :class:`Rejected` shows a bug, so the
-        node stops.
+        """Pass a request's error to its callback ``settle``.
+
+        Any error other than :class:`Rejected` indicates a bug, and also stops the node.
         """
         settle(error)
         if not isinstance(error, Rejected):

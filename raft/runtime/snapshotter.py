@@ -49,7 +49,7 @@ logger = logging.getLogger(__name__)
 
 
 class Host(Protocol):
-    """The parts of the driver that the snapshotter uses."""
+    """The interface through which the snapshotter reaches the Raft core, log and state machine."""
 
     node: RaftNode
     disk: Disk
@@ -369,8 +369,9 @@ class Snapshotter:
             return await self._take_snapshot()
 
     async def _source(self) -> SnapshotSource:
-        """Return the stored snapshot if the log still has all entries after this snapshot.
-        Otherwise take a new snapshot.
+        """Return a snapshot to send to a follower.
+
+        Reuse the stored snapshot if the log still has all later entries. Otherwise take a new one.
         """
         async with self._capture_lock:
             stored = await self._in_thread(self._store.latest)

@@ -1,4 +1,4 @@
-"""Notices a disk that does not respond."""
+"""Detects that a write to the Raft log hangs for longer than ``disk_stall_ms``."""
 
 from raft.config import RaftConfig
 from raft.runtime.disk import Disk

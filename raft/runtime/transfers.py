@@ -38,7 +38,7 @@ class Transfers:
 
     @property
     def waiting(self) -> int:
-        """The number of waiting callers."""
+        """The number of callers that wait for a transfer of leadership to finish."""
         return len(self._under_way)
 
     def add(self, transfer: Transfer) -> None:

@@ -72,7 +72,7 @@ def hear_position(server: RaftServer, leader: NodeId, term: int) -> None:
 
 
 class Gate:
-    """A point at which a test can hold a thread."""
+    """A barrier that a test shuts to block threads, for example to simulate a slow disk."""
 
     def __init__(self) -> None:
         self._open = threading.Event()
@@ -84,11 +84,11 @@ class Gate:
         self._open.clear()
 
     def open(self) -> None:
-        """Let all threads pass."""
+        """Open the gate, which releases the threads that are blocked in :meth:`pass_through`."""
         self._open.set()
 
     def pass_through(self) -> None:
-        """Wait until the gate is open."""
+        """Block the calling thread while the test keeps this gate shut."""
         self.waiting += 1
         try:
             if not self._open.wait(PATIENCE_SECONDS):
@@ -222,7 +222,7 @@ class ListMachine:
 
 
 class ListCapture:
-    """A snapshot of the commands, with one line for each."""
+    """A snapshot of the commands that a :class:`ListMachine` has applied, one per line."""
 
     def __init__(self, machine: ListMachine) -> None:
         (self.index, self.term), self._commands = machine.position, list(machine.commands)

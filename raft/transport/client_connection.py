@@ -113,7 +113,7 @@ class ClientConnection(asyncio.Protocol):
         self._lost(self._fault or error)
 
     def data_received(self, data: bytes) -> None:
-        """Parse responses."""
+        """Feed bytes from the server to the HTTP parser. Disconnect if they are invalid."""
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
@@ -140,7 +140,7 @@ class ClientConnection(asyncio.Protocol):
             self._body.append(body)
 
     def on_message_complete(self) -> None:
-        """Pass a complete response to the caller."""
+        """Called by the HTTP parser at the end of a response: pass it to the requester."""
         status = self._parser.get_status_code()
         if status < OK or self._aborted:
             return

@@ -130,7 +130,7 @@ class SnapshotPiece(Struct, frozen=True):
 
     @property
     def is_last(self) -> bool:
-        """Whether this is the last piece."""
+        """Whether this piece contains the end of the snapshot."""
         return self.offset + len(self.data) == self.size
 
 

@@ -85,7 +85,7 @@ class Host(Protocol):
         ...
 
     def forget(self, connection: "ServerConnection") -> None:
-        """Remove a connection that has ended."""
+        """Remove a closed connection from the server's set of open connections."""
         ...
 
     async def run_route(
@@ -177,7 +177,7 @@ class ServerConnection(asyncio.Protocol):
         self._server.forget(self)
 
     def data_received(self, data: bytes) -> None:
-        """Parse requests, handle them and respond."""
+        """Parse bytes from the client as HTTP requests, and respond to the complete ones."""
         self._received_bytes += len(data)
         if self._received_bytes > self._limits.stranger_bytes_max and self._refuse_non_member():
             self._write_answers()
@@ -223,9 +223,10 @@ class ServerConnection(asyncio.Protocol):
         self._url += url
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """Read four headers: the length of the body, the id of the sender, whether the client waits
-        for permission to send the body (``Expect``), and the types of data that the client accepts
-        in a response.
+        """Called by the HTTP parser for each request header.
+
+        Only ``Content-Length``, ``Raft-Node`` (the sender's id), ``Expect`` and ``Accept`` are
+        used.
         """
         lower = name.lower()
         if lower == b"content-length":
@@ -260,7 +261,7 @@ class ServerConnection(asyncio.Protocol):
             self._answers.append(_CONTINUE)
 
     def on_body(self, body: bytes) -> None:
-        """Store a part of the body."""
+        """Buffer a chunk of the request body. Refuse the request if the body is too large."""
         self._body_bytes += len(body)
         if self._body_bytes > self._limits.body_bytes_max:
             self._refuse_body(self._body_bytes)
@@ -268,7 +269,7 @@ class ServerConnection(asyncio.Protocol):
             self._body.append(body)
 
     def on_message_complete(self) -> None:
-        """Handle a complete request."""
+        """Called by the HTTP parser at the end of a request: dispatch it to its handler."""
         self._in_request = False
         self._request_since = None
         if self._parser.should_upgrade():
@@ -292,11 +293,11 @@ class ServerConnection(asyncio.Protocol):
 
     @property
     def waits(self) -> tuple[int, float] | None:
-        """The (rank, waiting since) by which a server with too many connections picks one to close,
-        lowest first. The rank is -1 if the client is not a cluster member, 0 between requests, and
-        1 in the middle of a request. The time is in seconds of the event loop's clock.
+        """The sort key for evicting connections: a full server closes the lowest one first.
 
-        None while the client waits for a response, or when the connection is about to end.
+        The key is (rank, start of the wait in event loop seconds). The rank is -1 for a client that
+        is not a cluster member, 0 between requests, and 1 during a request. The key is None if the
+        connection is closing, or if a member waits for a response.
         """
         if self._transport is None or self._transport.is_closing():
             return None
@@ -386,9 +387,7 @@ class ServerConnection(asyncio.Protocol):
         return self._guard.prove(ours)
 
     def _queue_response(self, response: ResponseTuple | Pending, keep_alive: bool) -> None:
-        """Queue the response of a synchronous route, or the :class:`Pending` for a delayed
-        response.
-        """
+        """Queue a request handler's HTTP response, or a placeholder if the response comes later."""
         if isinstance(response, tuple):
             self._respond(*response, keep_alive)
             return
@@ -397,15 +396,16 @@ class ServerConnection(asyncio.Protocol):
         self._collect()
 
     def _collect(self) -> None:
-        """Move postponed responses that are now available to the output, in request order."""
+        """Move completed HTTP responses to the send buffer, in the order of their requests."""
         while self._pending and (response := self._pending[0].response) is not None:
             self._pending.popleft()
             self._answers.append(_response(*response, keep_alive=True))
             self._idle_since = self._loop.time()
 
     def _give_pending(self) -> None:
-        """Answer all requests whose responses were postponed with 204 No Content. The oldest one,
-        which blocks the others, is released last, so that all are sent in one write.
+        """Send 204 No Content for every request whose response was postponed.
+
+        The oldest response blocks the others. It is released last, so that all go out in one write.
         """
         for pending in tuple(reversed(self._pending)):
             pending.settle(*NO_CONTENT)

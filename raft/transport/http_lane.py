@@ -366,7 +366,7 @@ class Lane:
             self._report_drop()
 
     def _record_trouble(self, trouble: str) -> None:
-        """Log a problem, unless the previous problem had the same description."""
+        """Log why sending to the peer failed, unless the reason is the same as last time."""
         if trouble != self._trouble:
             level = logging.DEBUG if self._trouble else logging.WARNING
             logger.log(
@@ -467,8 +467,10 @@ class Peer:
         ).hold(version, messages)
 
     def sweep(self, now: float) -> None:
-        """Check the timeouts of the two connections to the peer. If the peer is silent on both, it
-        has probably failed, so close the connection for large messages before its longer timeout.
+        """Close the connections to the peer that are idle or have timed out.
+
+        If the peer is silent on both connections, it has probably failed. The connection for large
+        messages is then closed early.
         """
         self._control_replies.sweep(now)
         self._bulk_replies.sweep(now)

@@ -137,7 +137,7 @@ class Replies:
         return True
 
     def sweep(self, now: float) -> None:
-        """Send, without content, the HTTP responses that have waited too long for a Raft reply."""
+        """Send 204 No Content for the requests that have waited too long for a Raft reply."""
         while self._held and now - self._held[0][0] > self._held_seconds:
             self._held.popleft()[-1].settle(*NO_CONTENT)
 
@@ -169,8 +169,6 @@ class Replies:
         first.settle(*((OK, body) if body else NO_CONTENT))
 
     def _forget_given(self) -> None:
-        """Remove responses from the front of the queue if they were already sent or are no longer
-        needed.
-        """
+        """Drop the oldest delayed HTTP responses if their connection no longer waits for them."""
         while self._held and not self._held[0][-1].is_open:
             self._held.popleft()

@@ -35,7 +35,7 @@ class Pending:
         self._settled = settled
 
     def settle(self, status: int, body: bytes) -> None:
-        """Provide the response. Further calls have no effect."""
+        """Set the status and body of this delayed HTTP response. Only the first call counts."""
         if self.response is None:
             self.response = (status, body)
             if self._settled is not None:

@@ -32,7 +32,7 @@ def _tell_versions(_body: bytes, _origin: Origin) -> ResponseTuple:
 
 
 def not_attached(_body: bytes, _origin: Origin | None = None) -> ResponseTuple:
-    """The response to Raft messages and snapshots while the node does not belong to a cluster."""
+    """Return HTTP status 503, which tells a peer that this node has not joined a cluster yet."""
     return HTTPStatus.SERVICE_UNAVAILABLE, b"this node does not belong to a cluster yet"
 
 
@@ -167,7 +167,7 @@ class HttpServer:
         return True
 
     def forget(self, connection: ServerConnection) -> None:
-        """Remove a connection that has ended."""
+        """Remove a closed connection from the server's set of open connections."""
         self.connections.discard(connection)
         if not self.connections:
             self._all_gone.set()

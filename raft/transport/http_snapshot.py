@@ -66,7 +66,7 @@ class SnapshotSender:
             raise ConnectionAbortedError("the transport has stopped") from None
 
     async def stop(self) -> None:
-        """Stop all transfers."""
+        """Cancel all outgoing snapshot transfers, and wait until they have ended."""
         self._stopped = True
         for task in tuple(self._tasks):
             task.cancel()

@@ -113,7 +113,7 @@ class MemoryNetwork:
             raise OSError(f"the address {address} is already in use")
 
     def leave(self, address: str, transport: "MemoryTransport") -> None:
-        """Stop delivering messages for the address to this transport."""
+        """Unregister ``transport`` from ``address``, so that it receives no more messages."""
         if self._listening.get(address) is transport:
             del self._listening[address]
 
@@ -174,11 +174,11 @@ class MemoryTransport:
         self._executor = ThreadPoolExecutor(1, "snapshot-receiver")
 
     def connect(self, addresses: Mapping[NodeId, str]) -> None:
-        """Replace the address book."""
+        """Replace the map from node ids to the addresses to which their messages are sent."""
         self._addresses = dict(addresses)
 
     def send(self, messages: tuple[Message, ...]) -> None:
-        """Send messages."""
+        """Pass Raft messages to the in-memory network, and report unreachable recipients."""
         if self._loop is None:
             return
         for message in messages:
@@ -221,9 +221,9 @@ class MemoryTransport:
         return self._incoming[1]
 
     async def step(self, sink: SnapshotSink, work: Callable[..., None], *arguments: object) -> None:
-        """Called by a peer that sends a snapshot: run ``work``, a method of the snapshot's
-        ``sink``, in this node's worker thread. These calls never overlap. A failure discards the
-        snapshot.
+        """Run ``work``, a write or commit of an incoming snapshot, in this node's worker thread.
+
+        The sending peer calls this method. Calls never overlap. A failure discards the snapshot.
         """
         if self._executor is None or self._incoming is None or self._incoming[1] is not sink:
             raise ConnectionError(f"the snapshot for {self.node_id} was discarded")

@@ -154,7 +154,7 @@ class Security:
         return self._contexts.client
 
     def replace(self, contexts: Contexts) -> None:
-        """Use other certificates for new connections."""
+        """Replace this node's TLS certificates. Open connections are unaffected."""
         self._contexts = contexts
 
     def may_send(self, names: tuple[str, ...], node: NodeId) -> bool:

@@ -61,7 +61,7 @@ class StateMachineContract:
         return snapshot_of(machine)
 
     def test_a_fresh_machine_has_applied_nothing(self) -> None:
-        """Index and term of the last entry are 0 at the beginning."""
+        """A new state machine reports index 0 and term 0 as its last applied entry."""
         assert tuple(self.make().applied()) == (0, 0)
 
     def test_two_machines_agree(self) -> None:
@@ -133,7 +133,7 @@ class StateMachineContract:
         assert self.state_of(heir) == self.state_of(still)
 
     def test_a_checkpoint_does_not_promise_too_much(self) -> None:
-        """A checkpoint never reports an index above the applied one."""
+        """``checkpoint()`` never returns an index beyond the last applied entry."""
         machine = self.make()
         machine.apply(self._entries(1))
         assert 0 <= machine.checkpoint() <= machine.applied()[0]

@@ -74,7 +74,7 @@ class LogStoreContract:
         store.close()
 
     def test_what_was_written_is_found(self) -> None:
-        """Every field of every kind of entry and of the hard state survives, byte for byte."""
+        """Log entries, term, vote and commit index are unchanged after the store is reopened."""
         store = self.make()
         entries = (
             Entry(1, 1, EntryKind.NOOP, b""),

@@ -99,7 +99,7 @@ class TransportContract:
         self.run(whole())
 
     def test_messages_arrive_unchanged(self) -> None:
-        """What is received equals what was sent, in the thread of the loop."""
+        """Messages arrive unchanged, and are delivered on the event loop's thread."""
 
         async def scenario(world: TransportWorld) -> None:
             sent = (
@@ -316,9 +316,7 @@ class TransportContract:
         self.check(scenario)
 
     def test_snapshot_goes_on_where_a_failed_attempt_stopped(self) -> None:
-        """A second attempt to send the same snapshot continues where the first one failed, in the
-        same sink.
-        """
+        """Sending the same snapshot again resumes at the offset where the first attempt failed."""
 
         async def scenario(world: TransportWorld) -> None:
             message, content = (
@@ -342,7 +340,7 @@ class TransportContract:
         self.check(scenario)
 
     def test_another_snapshot_begins_anew(self) -> None:
-        """A partly received snapshot is not reused for one with another index or other bytes."""
+        """After an interrupted transfer, a different snapshot is sent from its first byte."""
 
         async def scenario(world: TransportWorld) -> None:
             half = snapshot_message("a", "b")

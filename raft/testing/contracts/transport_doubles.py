@@ -72,7 +72,7 @@ class MemorySource:
 
     @property
     def size(self) -> int:
-        """Length in bytes."""
+        """The size of the snapshot in bytes."""
         return len(self.data)
 
     def read_at(self, offset: int, length: int) -> bytes:
@@ -98,7 +98,7 @@ class RecordingSink:
 
     @property
     def size(self) -> int:
-        """Bytes written so far."""
+        """The number of bytes of the snapshot that were written so far."""
         return len(self.data)
 
     def write(self, piece: bytes) -> None:
@@ -119,7 +119,7 @@ class RecordingSink:
         self.committed = True
 
     def abort(self) -> None:
-        """Discard the bytes, unless they are committed."""
+        """Mark the snapshot as aborted, unless it is already committed."""
         self.aborted = not self.committed
 
 
@@ -140,7 +140,7 @@ class Recorder:
         self.threads: set[int] = set()
 
     def receive(self, messages: tuple[Message, ...]) -> None:
-        """Record the messages."""
+        """Record the received messages and the calling thread, for tests to inspect."""
         self.threads.add(threading.get_ident())
         self.messages.extend(messages)
 

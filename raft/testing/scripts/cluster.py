@@ -41,7 +41,7 @@ QUICK = RaftConfig(tick_ms=10, heartbeat_ms=20, election_timeout_ms=100)
 
 
 def member(node: NodeId) -> Member:
-    """A member whose name and address follow from its id."""
+    """Return a :class:`Member` with the name ``name-<node>`` and the address ``<node>:1``."""
     return Member(node, f"name-{node}", f"{node}:1")
 
 
@@ -158,7 +158,11 @@ class Cluster:
     # Events that a test causes
 
     def add_server(self, node: NodeId, *, first: Boundary | None = None, jitter: int = 0) -> None:
-        """Start a server. By default it has no configuration, and waits to be added."""
+        """Create and start a server with an empty log.
+
+        ``first`` provides its initial membership. Without it, the server waits until a leader adds
+        it.
+        """
         server = Server(node, MemoryLog(), jitter=min(jitter, self.config.election_ticks - 1))
         server.log.reset(first or Boundary(), HardState())
         self.servers[node] = server
@@ -181,9 +185,9 @@ class Cluster:
             self.settle()
 
     def elect(self, node: NodeId, *, frozen: Iterable[NodeId] = ()) -> None:
-        """Advance time until ``node`` leads. The others postpone their campaigns, and the clocks of
-        ``frozen`` stand still.
+        """Make ``node`` the leader, by advancing time while no other node's election timer expires.
 
+        :param frozen: nodes whose clocks do not advance.
         :raises RuntimeError: if the node is not elected.
         """
         stopped = set(frozen)
@@ -231,12 +235,12 @@ class Cluster:
         self.settle()
 
     def add_learner(self, leader: NodeId, node: NodeId) -> None:
-        """Add a learner at the leader, and let it catch up when it is reachable."""
+        """Ask ``leader`` to add ``node`` as a learner, and run for two heartbeat intervals."""
         self.change(leader, AddLearner(member(node)))
         self.run(2 * self.config.heartbeat_ticks)
 
     def add_voter(self, leader: NodeId, node: NodeId) -> None:
-        """Add a member at the leader: first as a learner, then as a voter."""
+        """Ask ``leader`` to add ``node`` as a learner, and then to promote it to a voter."""
         self.add_learner(leader, node)
         self.change(leader, AddVoter(member(node)))
 
@@ -358,7 +362,7 @@ class Cluster:
         self.check()
 
     def deliver(self, position: int = 0) -> None:
-        """Deliver one of the waiting messages."""
+        """Deliver the message at ``position`` in the network's queue; by default, the oldest."""
         message = self.wire[position]
         del self.wire[position]
         self.hand_over(message)

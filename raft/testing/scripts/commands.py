@@ -93,7 +93,7 @@ class PrintingCluster(Cluster):
         self[node].change(change, self._context)
 
     def check(self) -> None:
-        """Check the invariants, and print the new events."""
+        """Check Raft's invariants on all nodes, and print the events that are not printed yet."""
         super().check()
         self.print_events()
 

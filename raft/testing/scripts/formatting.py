@@ -49,7 +49,10 @@ def message_line(message: Message) -> str:
 
 
 def entry_text(entry: Entry) -> str:
-    """Format an entry as ``index/term``, followed by its content unless that is the same text."""
+    """Format a log entry as ``index/term content``, for example ``3/1 no-op``.
+
+    Content that only repeats ``index/term`` is left out.
+    """
     place = f"{entry.index}/{entry.term}"
     match entry.kind:
         case EntryKind.NOOP:

@@ -123,10 +123,12 @@ class AimedFaults:
             raise Violation("older copy", "the nodes that lost the entries have stopped, too")
 
     def _restore(self) -> tuple[Node, list[Node], list[Node]]:
-        """Make a node lose committed entries: stop a minority, let the majority commit entries, and
-        reset the disk of one node of the majority to a copy from before these entries.
+        """Make one node lose committed entries by restoring an old backup of its disk.
 
-        :returns: the stopped node with the older copy, the minority, and the remaining nodes.
+        A minority of the nodes is stopped first, so that it never receives these entries.
+
+        :returns: the restored node (stopped), the stopped minority, and the nodes that have the
+            entries.
         """
         _cluster, half = self._cluster, len(self._nodes) // 2
         behind, restored, witnesses = self._nodes[:half], self._nodes[half], self._nodes[half + 1 :]

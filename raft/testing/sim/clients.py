@@ -54,7 +54,7 @@ class Clients:
             self._cluster.repeat(mean_ms, action)
 
     def propose_somewhere(self) -> None:
-        """Propose a batch at any node that is up."""
+        """Propose a random number of commands at a random running node."""
         node = self._cluster.any_reachable()
         if node is not None and self._cluster.now >= self.quiet_until_ms:
             rng = self._cluster.rng
@@ -111,7 +111,7 @@ class Clients:
             self._cluster.counts["proposals without an answer"] += 1
 
     def read_somewhere(self) -> None:
-        """Read at a running node; often at one that believes that it leads."""
+        """Send a linearizable read to a random running node, with a bias toward leaders."""
         node = self._cluster.any_reachable()
         if self._cluster.rng.random() < 0.4:
             node = next(
@@ -156,7 +156,7 @@ class Clients:
             )
 
     def read_refused(self, context: int) -> None:
-        """Forget a read that the node could not confirm."""
+        """Count the read with the id ``context`` as refused, and stop waiting for its answer."""
         if self.reads.pop(context, None) is not None:
             self._cluster.counts["reads refused"] += 1
 
@@ -181,7 +181,7 @@ class Clients:
             self._cluster.counts["reads without an answer"] += 1
 
     def insist(self, node: Node) -> None:
-        """Propose and read at a node, and retry until both have succeeded."""
+        """Send one write and one read to ``node``, and retry until both have succeeded."""
         self.insisting += 1
         self._insist(node, self.propose(node, 1), self.read(node))
 

@@ -25,7 +25,7 @@ class Copy(NamedTuple):
 
     @property
     def position(self) -> tuple[int, int]:
-        """The term and the last index that a node reports when it starts from this copy."""
+        """The current term and the last log index, as stored in this backup of a disk."""
         last_term = self.entries[-1].term if self.entries else self.boundary.term
         return max(self.hard_state.term, last_term), self.boundary.index + len(self.entries)
 

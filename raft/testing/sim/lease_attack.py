@@ -174,7 +174,7 @@ class LeaseAttack:
         self._read_at_old_leader(leader, begun_ms + lasting_ms)
 
     def _hand_over(self, leader: Node) -> None:
-        """Begin a transfer of leadership, and disconnect the leader once it has sent TimeoutNow."""
+        """Begin a leadership transfer; disconnect the leader once it asks its successor to lead."""
         self._transfer(leader)
         life, end_ms = leader.life, self._cluster.now + self._timeout_ms
 
@@ -241,7 +241,7 @@ class LeaseAttack:
         return max(others, key=rank)
 
     def _hurry(self, node: Node, until_ms: int) -> None:
-        """Make the node campaign as early as it may, as if it always drew the shortest timeout.
+        """Make the node start elections as early as Raft allows, for the next ``until_ms``.
 
         A node that has recently heard from its leader still waits for the minimal election timeout.
         """
@@ -257,8 +257,9 @@ class LeaseAttack:
             state.election_elapsed = state.election_deadline
 
     def _read_at_old_leader(self, leader: Node, from_ms: int) -> None:
-        """For two election timeouts, read under the old leader's lease, and write at the new
-        leader.
+        """Try to provoke a stale read: send lease reads to the old leader, writes to the new one.
+
+        This begins after ``from_ms`` and lasts two election timeouts.
         """
         step_ms = 2 * self._timeout_ms // READS
         for number in range(READS):
@@ -270,8 +271,9 @@ class LeaseAttack:
             self._later(from_ms + number * step_ms, None, lambda: self._write_at_new_leader(leader))
 
     def _write_at_new_leader(self, leader: Node) -> None:
-        """Write at the new leader. A write at the old leader could keep the others from being
-        elected, because they would lack its entry.
+        """Propose a command at the node that has replaced ``leader``, if there is one.
+
+        The old leader gets no write, because nodes that lack its entry might then not be elected.
         """
         node = self._cluster.any_leader()
         if node is not None and node is not leader and node.reachable:

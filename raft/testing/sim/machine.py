@@ -7,7 +7,7 @@ from raft.core.model import Entry, EntryKind
 
 
 class State(NamedTuple):
-    """The state after applying the log up to ``applied``. Different logs have different digests."""
+    """A simulated state machine's state: its applied index and a checksum of applied entries."""
 
     applied: int
     digest: int
@@ -29,7 +29,7 @@ class Machine:
         """The last checkpoint and all later states. After a crash, the disk has one of them."""
 
     def apply(self, entry: Entry) -> bytes:
-        """Apply one entry. The answer to a command is its index."""
+        """Add a log entry to the state's checksum. For a command, return the entry's index."""
         self.state = self.state.after(entry)
         self.unsynced.append(self.state)
         return b"%d" % entry.index if entry.kind is EntryKind.COMMAND else b""

@@ -267,8 +267,9 @@ def _append_accepted(counts: Counts, state: State, message: AppendAccepted) -> N
 
 
 def _withheld(counts: Counts, state: State, message: AppendAccepted) -> None:
-    """Count a leader that does not commit an entry of an earlier term, although a quorum has it
-    (paper, figure 8).
+    """Count the rare case in which a quorum has an entry, but the leader must not commit it.
+
+    This happens when the entry is from an earlier term (paper, figure 8).
     """
 
     def held(peer: str) -> int:
@@ -382,7 +383,7 @@ the core gets the message.
 
 
 def noted(counts: Counts, state: State, observation: object) -> None:
-    """Count an event of the core: a role change, a new replication state or a lost leader."""
+    """Count role changes, replication mode changes and lost leaders in the run's statistics."""
     if type(observation) is RoleChanged:
         _role_changed(counts, state, observation)
     elif type(observation) is PeerContact:

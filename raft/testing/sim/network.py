@@ -95,8 +95,9 @@ class Network:
         return 1 + int(draw() * plan.latency_ms_max)
 
     def _arrive(self, message: Message, delay: int) -> None:
-        """Deliver a message. Once the network faults have ended, drop it instead if its ``delay``
-        was unusually long or its link is cut.
+        """Deliver a message whose simulated ``delay`` has passed.
+
+        In the fault-free phase of a run, drop messages that are very late or whose link is cut.
         """
         if not self.healthy or (
             delay <= self._plan.config.heartbeat_ms + self._distance_ms(message)

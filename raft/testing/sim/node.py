@@ -37,7 +37,7 @@ class Batch(NamedTuple):
 
 
 class Parts(NamedTuple):
-    """The parts of the simulator that a node calls."""
+    """The network, clients, fault injectors and safety checks that all simulated nodes share."""
 
     network: Network
     clients: Clients
@@ -305,7 +305,7 @@ class SimulatedNode(Node):
         )
 
     def _snapshot(self) -> tuple[Boundary, State]:
-        """Return the snapshot of the last compaction, or a new one, for a peer that lags."""
+        """Return a snapshot to send to a lagging follower: the stored one, or the current state."""
         if self._stored is not None and self._plan.stored_snapshots:
             return self._stored
         return self._boundary_at(self.machine.state.applied), self.machine.state

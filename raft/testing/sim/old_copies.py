@@ -62,8 +62,10 @@ class OldCopies:
         node.disk.put_back(copy)
 
     def _is_remembered(self, node: str, copy: Copy) -> bool:
-        """Whether every other member knows, durably, that the node had acknowledged more than the
-        copy holds.
+        """Whether every other node could detect the data loss if ``node`` restarted from ``copy``.
+
+        Each of them must have stored that ``node`` acknowledged a later log position than the copy
+        has.
         """
         for other in self._cluster.nodes.values():
             if other.id == node:
@@ -74,10 +76,10 @@ class OldCopies:
         return True
 
     def noticed(self, node: str, marker: str) -> None:
-        """Check that a node that reports an outdated disk really was given one by the simulator.
-        Count the event under the name ``marker``.
+        """Check that a node's report of an outdated disk is not a false alarm.
 
-        :raises Violation: when the node's disk was never replaced.
+        :param marker: the name under which the report is counted.
+        :raises Violation: when the simulator never replaced the node's disk.
         """
         if node not in self.lost:
             fail("older copy", node, "takes its own disk for an older copy")

@@ -56,7 +56,7 @@ class Summary:
         self.counts.update(report.counts)
 
     def merge(self, other: "Summary") -> None:
-        """Add the totals of another process."""
+        """Add the counts and failures of the simulation runs in ``other`` to this summary."""
         self.schedules += other.schedules
         self.steps += other.steps
         self.simulated_ms += other.simulated_ms

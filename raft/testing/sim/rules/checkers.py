@@ -120,7 +120,7 @@ class Checkers:
             self._states.applying(node, entry)
 
     def applied(self, node: Node) -> None:
-        """Check that a node's state machine has the state that the committed log prescribes."""
+        """Check that a node's state equals the result of replaying the committed entries."""
         if not self.suspended:
             self._states.applied(node)
 

@@ -87,7 +87,7 @@ class LogRules:
         shadow.entries.extend(entries)
 
     def _check_configuration(self, node: Node, shadow: Shadow) -> None:
-        """Check that the configurations in a truncated part of the log are no longer in force."""
+        """Check that a node uses the newest cluster configuration that remains in its log."""
         index = next(
             (
                 entry.index
@@ -105,8 +105,9 @@ class LogRules:
             )
 
     def leading(self, node: Node, shadow: Shadow) -> None:
-        """Check that each follower has the entries up to its match index on disk, unless a later
-        term has replaced them.
+        """Check that a leader does not overestimate how much of the log each follower has stored.
+
+        Entries that the leader of a later term has replaced are exempt.
         """
         tracked = node.core.state.progress if node.core is not None else {}
         for removed in shadow.matches.keys() - tracked.keys():

@@ -40,7 +40,7 @@ class Shadow:
 
     @property
     def last_index(self) -> int:
-        """Index of the last entry."""
+        """The index of the last entry in this copy of the node's log."""
         return self.boundary.index + len(self.entries)
 
     def term_at(self, index: int) -> int | None:

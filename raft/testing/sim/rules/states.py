@@ -61,7 +61,7 @@ class StateRules:
         shadow.applied = entry.index
 
     def applied(self, node: Node) -> None:
-        """Check that a node's state machine has the state that the committed log prescribes."""
+        """Check that a node's state equals the result of replaying the committed entries."""
         state = node.machine.state
         if state != self._commits.states[state.applied]:
             fail(
