@@ -19,13 +19,15 @@ _NUMBER = re.compile(rb"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 
 
 class _Spelled(str):
-    """A number or a boolean that is written as it stands."""
+    """The original text of a number or boolean, such as ``1.10``, to be exported without quotes."""
 
     __slots__ = ()
 
 
 class _Dumper(yaml.SafeDumper):
-    """Quotes all text that has another type in YAML 1.1 or in YAML 1.2."""
+    """A YAML writer that quotes strings such as ``yes``, which YAML 1.1 or 1.2 reads as another
+    type.
+    """
 
     def represent_str(self, data: str) -> yaml.ScalarNode:
         """Represent a string in YAML, in double quotes if it has unprintable characters. Other
@@ -45,8 +47,7 @@ for _tag, _pattern in CORE_SCHEMA.items():
 
 
 def render(keys: values.Keys, form: str) -> str:
-    """Write the document that some keys stand for. Empty keys that only stand for a folder are
-    left out.
+    """Format keys as one nested JSON, YAML or TOML document. Skip empty folder placeholder keys.
 
     :param form: ``json``, ``yaml`` or ``toml``.
     :raises ExportInvalid: when the format can't represent a key; the text names the key.
@@ -109,7 +110,7 @@ def _inline(data: Any, path: tuple[str, ...]) -> str:
 
 
 def _scalar(data: Any, path: tuple[str, ...] = ()) -> str:
-    """Write a scalar in the spelling that JSON and TOML share."""
+    """Format a string, number or boolean in syntax that is valid in both JSON and TOML."""
     if isinstance(data, _Spelled):
         return data
     try:

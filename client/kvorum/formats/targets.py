@@ -45,7 +45,11 @@ def loss(entry: Entry, form: str, prefix: str) -> str:
 
 
 def _is_reshaped(name: str, value: bytes) -> bool:
-    """Whether a key stands for a folder, or has JSON that a file would not give as one value."""
+    """Whether exporting a key to a document and importing it again could drop, split or reformat
+    it.
+
+    This affects folder placeholders, and JSON values such as objects and arrays.
+    """
     if isinstance(values.data_of(value), str | bytes) or values.flags_of(value):
         return False
     return values.is_ignored(name, value) or not _SIMPLE_JSON.fullmatch(value)

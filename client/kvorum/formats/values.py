@@ -29,7 +29,10 @@ _WORDS = {"": None, "true": True, "false": False}
 
 
 class Marked(bytes):
-    """A value with a mark. It equals only a value with the same bytes and the same mark."""
+    """A key's bytes, plus the flags that record its type in the imported file (its *mark*).
+
+    Two values are equal only if both their bytes and their flags are equal.
+    """
 
     flags = 0
 
@@ -43,16 +46,23 @@ class Marked(bytes):
 
 
 class Typed(Marked):
-    """A value that is known to come from a document. So its type is certain even without a mark."""
+    """A value from a YAML, JSON or TOML file, whose type is therefore known and need not be
+    guessed.
+    """
 
 
 def is_mark(flags: int) -> bool:
-    """Whether flags are a mark, and not a number that a client uses, for example for a lock."""
+    """Whether a key's flags hold kvorum's type information (a *mark*), not a client's
+    own number.
+    """
     return flags & ~_LOWER_BITS == MARK
 
 
 def marked(value: bytes, flags: int, *, typed: bool = False) -> bytes:
-    """Attach the flags of a key to its value, if they are a mark."""
+    """Wrap ``value`` as :class:`Marked` if the key's ``flags`` hold type information.
+
+    With ``typed``, always wrap it, as :class:`Typed`.
+    """
     if not (typed or is_mark(flags)):
         return value
     found = Typed(value) if typed else Marked(value)
@@ -61,24 +71,28 @@ def marked(value: bytes, flags: int, *, typed: bool = False) -> bytes:
 
 
 def flags_of(value: bytes) -> int:
-    """The flags that store the mark of a value; 0 if it has none."""
+    """Return the key flags that record the type of a :class:`Marked` value; 0 for plain bytes."""
     return value.flags if isinstance(value, Marked) else 0
 
 
 def without_type(mark: int) -> int:
-    """The mark of a key after an edit of its value. What it says about folders is still true."""
+    """Clear the value's type from a key's flags, but keep the bits that say which
+    folders are maps.
+    """
     rest = mark & ~_TYPE_BITS
     return 0 if rest == MARK else rest
 
 
 def describe_flags(flags: int) -> str:
-    """Name the type in a mark, for people. Other flags are shown as a number."""
+    """Format a key's flags for display: as a type name if they record a type, or else
+    as a number.
+    """
     names = "map entry", "text", "literal", "binary"
     return names[flags & _TYPE_BITS] if is_mark(flags) else str(flags)
 
 
 def literal(spelling: str) -> bytes:
-    """Represent a number or a boolean for :func:`to_keys`, so that ``1.10`` keeps its digits.
+    """Encode a number or boolean exactly as the file spells it, so ``1.10`` does not become 1.1.
 
     :raises ValueError: when the text is no literal, or has too many digits.
     """
@@ -92,12 +106,14 @@ def escape(name: str) -> str:
 
 
 def unescape(level: str) -> str:
-    """Reverse :func:`escape`."""
+    """Convert one segment of a key back to the original name: ``~2F`` becomes a slash."""
     return re.sub("~7E(?=2F|7E)", "~", level.replace("~2F", "/"))
 
 
 def to_keys(content: Any, key: str = "", depth: int = 0) -> Iterator[tuple[str, bytes]]:
-    """Convert a map into keys and their values. A name at the top level is a path.
+    """Flatten nested dicts and lists into (key, value) pairs, such as ``db/port`` and ``5432``.
+
+    Slashes in top-level names separate folders. Slashes in deeper names are escaped.
 
     :raises ValueError: when keys can't represent the map; the text names the place.
     """
@@ -117,7 +133,9 @@ def to_keys(content: Any, key: str = "", depth: int = 0) -> Iterator[tuple[str, 
 
 
 def _map_bit(key: str) -> int:
-    """The bit of a mark that describes the folder to which ``key`` is relative."""
+    """Return the flag bit that says that a folder is a map. ``key`` is a path relative to that
+    folder.
+    """
     return _FIRST_MAP_BIT << key.count("/")
 
 
@@ -139,7 +157,10 @@ def _value_of(data: Any, key: str) -> bytes:
 
 
 def data_of(value: bytes) -> Any:
-    """The data that one value stands for. A value that is not UTF-8 stands for its bytes."""
+    """Decode a key's bytes into a Python value, such as a number, a list or a string.
+
+    Bytes that are not UTF-8 are returned unchanged.
+    """
     kind = flags_of(value) & (MARK | _TYPE_BITS)
     try:
         text = value.decode()
@@ -176,7 +197,7 @@ def _parse_literal(text: str) -> Any:
 
 
 def to_document(keys: Keys, convert: Callable[[bytes], Any] = data_of) -> dict[str, Any]:
-    """Reverse :func:`to_keys`.
+    """Build a nested document of dicts and lists from flat keys. This reverses :func:`to_keys`.
 
     :param convert: gives the data for each value.
     :raises ValueError: when a document can't represent a key; the text names the key.
@@ -195,7 +216,7 @@ def to_document(keys: Keys, convert: Callable[[bytes], Any] = data_of) -> dict[s
 
 
 def check_tree(keys: Mapping[str, object]) -> None:
-    """Raise a ``ValueError`` if the keys are not the leaves of one document."""
+    """Raise ``ValueError`` if a key is nested too deeply, or has both a value and keys below it."""
     for key in keys:
         if key.count("/") >= DEPTH_MAX:
             raise ValueError(f"{key!r} has more than {DEPTH_MAX} levels; use --format consul")
@@ -208,7 +229,9 @@ def check_tree(keys: Mapping[str, object]) -> None:
 
 
 def lists_in(keys: Keys) -> set[str]:
-    """The folders that have the first item of a list, unless a mark says that they are maps."""
+    """Return the folders that represent lists: they have a child ``0`` and are not
+    flagged as maps.
+    """
     lists = {key.removesuffix("/0") for key in with_folders(keys) if key.endswith("/0")}
     return lists - {
         folder
@@ -223,12 +246,14 @@ def _is_in_map(key: str, value: bytes) -> bool:
 
 
 def is_ignored(key: str, value: bytes) -> bool:
-    """Whether a key only stands for a folder. Consul's UI creates such keys."""
+    """Whether a key is only a folder placeholder, such as an empty ``app/`` from Consul's UI."""
     return not flags_of(value) and (not key or (key.endswith("/") and not value))
 
 
 def with_folders(keys: Iterable[str]) -> Iterator[str]:
-    """Each key, after the folders that contain it: ``a``, ``a/b``, ``a/b/c``."""
+    """Yield each key's parent folders and then the key: ``a/b/c`` gives ``a``, ``a/b``,
+    ``a/b/c``.
+    """
     for key in keys:
         yield from (key[: slash.start()] for slash in re.finditer("/", key))
         yield key
@@ -255,7 +280,8 @@ class Folder(NamedTuple):
         return found
 
     def is_list(self, *, has_gaps: bool = False) -> bool:
-        """Whether the folder stands for a list, and not for a map.
+        """Whether the folder represents a list: its children are 0, 1, 2, … and it is not flagged
+        as a map.
 
         :param has_gaps: True if the folder has only some of its keys.
         """

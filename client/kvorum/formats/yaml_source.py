@@ -115,7 +115,9 @@ class _Document:
         self._data: dict[yaml.Node, Any] = {}
 
     def data(self, node: yaml.Node, depth: int) -> Any:
-        """The data of a node. All its aliases share one object, so they need no memory."""
+        """Convert a YAML node to Python data. The result is cached, so aliases of the node share
+        it.
+        """
         if depth > DEPTH_MAX:
             raise _invalid(node, f"nested more than {DEPTH_MAX} levels deep")
         if node not in self._data:

@@ -102,7 +102,7 @@ def check_uwsgi() -> None:
 
 
 def place(frame: FrameType) -> tuple[str, str]:
-    """The names of a frame's module and function."""
+    """Return the module name and the function name of a stack frame."""
     return frame.f_globals.get("__name__", ""), frame.f_code.co_name
 
 

@@ -106,7 +106,7 @@ def with_json(
 
 
 def read_mode(consistency: str) -> dict[str, str | int | bytes]:
-    """The parameters of a read with this consistency.
+    """Return the URL query parameters that select a consistency mode, such as ``stale``.
 
     :raises ValueError: for an unknown consistency.
     """

@@ -57,7 +57,7 @@ def left_out(acl: Everything, *, may_tell_secrets: bool) -> str:
 
 
 def pack(acl: Everything) -> Iterator[bytes]:
-    """Encode all records and indexes of an ACL."""
+    """Encode all ACL tokens, policies and roles, and their tables' indexes, as archive records."""
     policies = {policy.id: policy.name for policy in acl.policies.values()}
     roles = {role.id: role.name for role in acl.roles.values()}
     yield from (

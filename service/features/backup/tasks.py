@@ -90,7 +90,9 @@ class Schedule:
             self._retry_at = self._steady() + pause
 
     def numbers(self) -> dict[str, float]:
-        """The values for ``/metrics``."""
+        """Return the backup metrics: the last backup's age, the interval, and the number of
+        failures.
+        """
         if (found := self._read()) is None:
             return {}
         return {

@@ -1,1 +1,1 @@
-"""The nodes as Consul's catalog shows them, and the autopilot that keeps this list."""
+"""Consul's catalog, health and autopilot APIs, which describe the cluster's own servers."""

@@ -63,12 +63,12 @@ def service_node(server: Server, datacenter: str) -> Document:
 
 
 def status(server: Server) -> str:
-    """The status of a node's check."""
+    """Return a server's health status: ``passing`` if it is alive, and otherwise ``critical``."""
     return PASSING if server.alive else CRITICAL
 
 
 def check(server: Server) -> Document:
-    """A node's check."""
+    """Build the JSON object of Consul's ``serfHealth`` check, which says if a server is alive."""
     return {
         "Node": server.name,
         "CheckID": "serfHealth",

@@ -76,7 +76,9 @@ class _Found:
         return self.servers if exists and self.sees_service and self.has_meta() else []
 
     def response(self, document: Any, *, with_consistency: bool = True) -> ResponseTuple:
-        """Create the response, by default with a header that names the consistency mode."""
+        """Build the JSON response for a catalog query, with Consul's index and
+        consistency headers.
+        """
         headers = [JSON, *services().access.headers(self.result, self.params)]
         if with_consistency:
             local = self.params.stale if self.result.local is None else self.result.local

@@ -81,7 +81,7 @@ class Revisions:
         self._known: dict[Range, int] = {}
 
     def of(self, ranges: Iterable[Range]) -> int:
-        """The index of the last change of some keys."""
+        """Return the index of the most recent change to any key in ``ranges``."""
         found = 0
         for one in ranges:
             if one not in self._known:

@@ -66,7 +66,10 @@ async def view_of_cluster(context: FeatureContext) -> ClusterReports:
 
 
 class Clients:
-    """The clients of this node. All methods run on the event loop's thread.
+    """Stores the status reports of this node's client processes, and shares them with other
+    members.
+
+    All methods run on the event loop's thread.
 
     :param clock: returns the time in seconds.
     """

@@ -68,7 +68,7 @@ def write_old_values(
 def put_back(
     transaction: Transaction, index: int, stamp_ms: int, command: Revert | Rollback
 ) -> int:
-    """Write the old contents of keys, as one new change."""
+    """Apply a revert or rollback as one new change. Return the number of keys that it changed."""
     if count := write_old_values(transaction, index, stamp_ms, command):
         summary = (
             f"reverted change {command.change}"

@@ -94,7 +94,9 @@ class Revision(NamedTuple):
 
 
 def find(connection: Connection, index: int) -> Change | None:
-    """Read a change without its keys."""
+    """Read the time, author and reason of the change at ``index``; None if it is not in the
+    history.
+    """
     query = f"SELECT {_CHANGE} FROM changes LEFT JOIN actors ON id = actor WHERE at = ?"
     row = connection.execute(query, (index,)).fetchone()
     return Change(*row) if row else None

@@ -1,4 +1,4 @@
-"""The reasons for which the history refuses a question or a command."""
+"""The exception and the error codes for refused history queries and commands."""
 
 from collections.abc import Sequence
 

@@ -93,18 +93,18 @@ def within(ranges: Sequence[Range], column: str = "key") -> tuple[str, dict[str,
 
 
 def merged(cursors: Iterable[Cursor], *, reverse: bool = False) -> Iterator[Any]:
-    """Merge the sorted results of some statements."""
+    """Merge the rows of several sorted SQL cursors into one sorted iterator."""
     # The merge would close a cursor when it is discarded, which fails if the connection is closed.
     return iter(heapq.merge(*(iter(one.fetchone, None) for one in cursors), reverse=reverse))
 
 
 def starting_at(ranges: Iterable[Range], start: bytes) -> list[Range]:
-    """The parts of some ranges that are not before the key ``start``."""
+    """Clip key ranges so that they contain only the keys from ``start`` on."""
     return [Range(max(first, start), end) for first, end in ranges if end is None or start < end]
 
 
 def now(connection: Connection) -> int:
-    """The index of the last entry in the state."""
+    """Return the current index: that of the last log entry that this node has applied."""
     applied: int = connection.execute(statements.META).fetchone()[0]
     return applied + index_offset.read(connection)
 
@@ -215,7 +215,7 @@ def _was_replaced_later(connection: Connection, ranges: Sequence[Range], index: 
 
 
 def _floor(connection: Connection, ranges: Sequence[Range]) -> int:
-    """The index before which it is unknown which keys existed in some ranges."""
+    """Return the oldest index at which the history still knows which keys existed in ``ranges``."""
     floor = rows.read_ledger(connection).floor
     query = "SELECT prefix, at FROM forgotten"
     for prefix, index in connection.execute(query) if rows.has_shares(connection) else ():
@@ -237,8 +237,8 @@ def _oldest_complete(connection: Connection, ranges: Sequence[Range]) -> int:
 
 
 def oldest_readable(connection: Connection, ranges: Sequence[Range], refused: int = 0) -> int:
-    """The oldest index from which on all values of some keys are known. This may read the whole
-    history, so a node must not call it while it applies an entry.
+    """Return the oldest index from which the history still has every value of the keys in
+    ``ranges``.
 
     :param refused: the index that a client could not read. If a restore has discarded it, the
         result is not before that restore.
@@ -296,7 +296,9 @@ def with_values(
 
 
 def pairs(old: Iterable[Row], new: Iterable[Row]) -> Iterator[tuple[Row | None, Row | None]]:
-    """Join two lists of keys in byte order by their keys. None stands for a missing key."""
+    """Pair the old and the new row of each key, with None for a missing row. Inputs
+    must be sorted.
+    """
     sides = ((row.key, 0, row) for row in old), ((row.key, 1, row) for row in new)
     for _, group in groupby(heapq.merge(*sides), itemgetter(0)):
         both = {side: row for _, side, row in group}

@@ -86,7 +86,11 @@ RESTORES = Archived(indexes=("at", "saved"), refused={"that ends before it begin
 
 @contextmanager
 def around(connection: Connection, restore: Restore) -> Iterator[None]:
-    """Wrap a restore: take the archive's history, or else continue this cluster's own history."""
+    """Update the history before and after the ``with`` block, which restores an archive.
+
+    If the archive has a history, it replaces the cluster's. Otherwise the cluster's history
+    continues.
+    """
     if "history" in restore.tables:
         if has_shares(connection):  # an archive of level 4 does not replace this table
             connection.execute("DELETE FROM forgotten")

@@ -29,7 +29,7 @@ def keep_order(connection: Connection, first: int, stamps: list[int]) -> None:
 
 
 def last_until(time_ms: float, connection: Connection) -> tuple[int, int]:
-    """The index and the time of the last change up to a time; zeros if there is none."""
+    """Return (index, timestamp) of the last change at or before ``time_ms``; (0, 0) if none."""
     query = "SELECT at, stamp_ms FROM changes WHERE stamp_ms <= ? ORDER BY at DESC LIMIT 1"
     return connection.execute(query, (time_ms,)).fetchone() or (0, 0)
 

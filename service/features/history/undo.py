@@ -22,7 +22,9 @@ SMALL_KEYS_MAX, SMALL_BYTES_MAX = 100, 1024 * 1024
 
 
 class Size(NamedTuple):
-    """The keys that an undo compares, and the bytes of their names and old values."""
+    """The size of a revert or rollback: its number of keys, and the bytes of names and
+    old values.
+    """
 
     keys: int
     name_bytes: int
@@ -30,7 +32,9 @@ class Size(NamedTuple):
 
     @property
     def is_large(self) -> bool:
-        """Whether the undo costs more than a transaction."""
+        """Whether the revert or rollback exceeds ``SMALL_KEYS_MAX`` keys or ``SMALL_BYTES_MAX``
+        bytes.
+        """
         return self.keys > SMALL_KEYS_MAX or self.name_bytes + self.value_bytes > SMALL_BYTES_MAX
 
 
@@ -42,7 +46,7 @@ class Step(NamedTuple):
 
 
 def keys_of(name: bytes, *, tree: bool) -> Range:
-    """One key, or all keys with a prefix."""
+    """Return the key range that covers the key ``name``, or with ``tree`` the prefix ``name``."""
     return Range(name, upper_bound(name)) if tree else Range.only(name)
 
 
@@ -118,7 +122,7 @@ def unknown_change(connection: Connection, index: int) -> Refused:
 
 
 def wanted(connection: Connection, step: Step) -> Content | None:
-    """Return the content that a step writes to its key; None if the step deletes the key."""
+    """Read the old value and flags that an undo step restores; None if it deletes the key."""
     query = "SELECT old, old_flags FROM revisions WHERE id = ?"
     return past.content(*connection.execute(query, (step.revision,)).fetchone())
 
@@ -142,7 +146,7 @@ def _steps(
     found: Iterable[tuple[bytes, int, int, bool, bool, bool]],
     seen: int | None,
 ) -> list[Step]:
-    """Convert the rows of a revert's or rollback's query to steps. Refuse locked or purged keys.
+    """Convert database rows to the writes of an undo. Raise ``Refused`` for locked or purged keys.
 
     :param seen: refuse keys that have changed after this index.
     """

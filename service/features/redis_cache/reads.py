@@ -70,7 +70,8 @@ class Cache:
         return int(1000 * (ttl if wanted is None else min(ttl, wanted)))
 
     def _read_own(self, query: Query, age_ms_max: int) -> tuple[Result, bool]:
-        """Read a state that includes all writes that this node has acknowledged.
+        """Run ``query`` on the local state, once it includes all writes that this node has
+        acknowledged.
 
         :returns: the result, and whether it was read without a barrier.
         """
@@ -102,7 +103,9 @@ class Cache:
         return as_available(self._backend, params, read)
 
     def _fill(self, key: bytes, row: Row | None, confirmed_ms: int) -> str:
-        """Store an entry, and return the value for the header X-Cache."""
+        """Cache a key in Redis. Return the ``X-Cache`` header: ``MISS``, or ``BYPASS`` if Redis
+        fails.
+        """
 
         def store() -> None:
             self._entries.store(key, row, confirmed_ms, self._shared.settings.cache_ttl_seconds)

@@ -132,7 +132,7 @@ def promote(transaction: Transaction, index: int, stamp_ms: int, command: Promot
 
 @refusable
 def end(transaction: Transaction, index: int, stamp_ms: int, command: EndRollout) -> int:
-    """End a rollout, and revert its change if this is asked for and possible."""
+    """End a rollout. If it is withdrawn after its keys were written, try to revert the keys."""
     rollout = _active(transaction, command.id, command.expected)
     if _gives_way(transaction, index, stamp_ms, rollout):
         return 0

@@ -66,7 +66,7 @@ class Decision(NamedTuple):
 
 
 class _Wait(NamedTuple):
-    """Why a stage has not passed.
+    """What the current stage of a rollout is still waiting for.
 
     :param text: what the stage waits for, such as "web-1 to report".
     :param lacking: the instances that have yet to report that they are healthy.

@@ -47,7 +47,7 @@ class FleetSnapshot(NamedTuple):
 
 
 class Background(NamedTuple):
-    """The facts that tell whether a reported revision or failure belongs to this rollout.
+    """Cluster id and timestamps, used to tell whether a client's report concerns this rollout.
 
     :ivar cluster: the id of this cluster.
     :ivar started_at: when the rollout began, to recognize failures that are older; ``NEVER`` if an

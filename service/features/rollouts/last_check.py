@@ -47,7 +47,9 @@ class LastChecks:
         return self._begun.pop(actor)[1].result() if id_ == rollout.id and check.done() else None
 
     def end_look(self) -> None:
-        """Discard the finished checks that nobody has asked for since the previous call."""
+        """After a round of rollout evaluations, discard the finished schema checks that it did not
+        use.
+        """
         for actor, (id_, check) in list(self._begun.items()):
             if id_ not in self._wanted and check.done():
                 del self._begun[actor]

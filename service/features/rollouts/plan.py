@@ -49,7 +49,9 @@ def differences(
 
 
 def changing(connection: Connection, prefix: bytes, keys: Iterable[NewValue]) -> list[NewValue]:
-    """Those new values that differ from the stored ones, each with its flags."""
+    """Return the entries of ``keys`` that would change the stored key, with their flags
+    filled in.
+    """
     return [
         NewValue(key[len(prefix) :], *(new or (None,)))
         for key, _, new in differences(connection, prefix, keys)
@@ -71,7 +73,7 @@ def expiring(connection: Connection, prefix: bytes, keys: Iterable[NewValue]) ->
 def contradicted(
     connection: Connection, is_kept: Callable[[bytes], bool], prefix: bytes
 ) -> dict[int, list[Difference]]:
-    """Find the rollouts in their trial that would change keys which a new request wants to keep.
+    """Find the rollouts that are trying new values for keys that a new request wants unchanged.
 
     :returns: for each rollout's id, the differences from its trial values to the stored values.
     :raises Refused: when the differences of several rollouts are too large together.
@@ -154,7 +156,7 @@ def overwritten(connection: Connection, rollout: Rollout) -> bytes | None:
 
 
 def started(command: StartRollout, index: int, stamp_ms: int, count: int) -> Rollout:
-    """The record of a new rollout that changes ``count`` keys."""
+    """Create the initial :class:`Rollout` for a start command that changes ``count`` keys."""
     steps, chosen = (command.steps, command.chosen) if count else ([], [])
     waiting = f"{', '.join(one.name for one in chosen)} to apply the change"
     progress = Progress(command.confirm_ms or command.bake_ms, total=command.total, waiting=waiting)

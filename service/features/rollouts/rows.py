@@ -183,7 +183,9 @@ def with_steps(connection: Connection) -> Iterable[tuple[int, bytes]]:
 
 
 def failed_since(connection: Connection, prefix: bytes, since_ms: int) -> list[Rollout]:
-    """The rollouts on some keys that were withdrawn or unconfirmed after a time."""
+    """Return the rollouts that overlap ``prefix`` and ended withdrawn or unconfirmed since
+    ``since_ms``.
+    """
     found = connection.execute(
         "SELECT prefix, record FROM rollouts WHERE state IN (?, ?) AND ended_ms >= ?",
         (WITHDRAWN, UNCONFIRMED, since_ms),

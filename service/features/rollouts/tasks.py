@@ -225,7 +225,11 @@ class Driver:
 
 
 def _with_limits(decision: Decision, users: Audience, view: ClusterReports) -> Decision:
-    """Add caveats to a decision's reason: clients without a trial, and keys that nobody reads."""
+    """Append warnings to the message that explains a rollout's outcome.
+
+    They mention clients that got the change without trying it first, and changed keys that no
+    running program reads.
+    """
     parts = [decision.reason]
     if decision.state != WITHDRAWN and (count := users.count_untried(view)):
         clients = "1 more client" if count == 1 else f"{count} more clients"

@@ -133,7 +133,8 @@ class Witness:
         return any(one.passed_at > NEVER for one in self.processes.values()) and self.can_begin(now)
 
     def was_healthy_after(self, moment: float, *, with_change: bool = True) -> bool:
-        """Whether all of this instance's processes at ``moment`` later reported good health.
+        """Whether each process that this instance had at ``moment`` has reported good health since
+        then.
 
         :param with_change: count only the reports of processes that run the rollout's change.
         """

@@ -58,14 +58,14 @@ class CheckResult(NamedTuple):
 
 
 class Rules(NamedTuple):
-    """The schemas of some keys at one moment."""
+    """The schemas that apply to a set of keys, loaded from the database to validate a write."""
 
     checks: Checks
     bindings: dict[bytes, Binding]
 
     @classmethod
     def read(cls, connection: Connection, keys: Iterable[bytes]) -> "Rules":
-        """Read the schemas that govern some keys."""
+        """Load the schemas that apply to ``keys`` from the database."""
         checks = rows.checks(connection)
         prefixes = sorted({_longest(checks, key) for key in keys} - {b""})
         found = (rows.find(connection, prefix) for prefix in prefixes)
@@ -107,7 +107,9 @@ class Stored(NamedTuple):
 
     @classmethod
     def read(cls, connection: Connection, folder: bytes) -> "Stored":
-        """Read a folder."""
+        """Load the keys and values below ``folder`` for validation, unless they exceed the size
+        limit.
+        """
         checks, found, size = rows.checks(connection), {}, 0
         query = "SELECT key, value, flags FROM kv WHERE key >= ? AND key < ?"
         with closing(connection.execute(query, (folder, upper_bound(folder)))) as cursor:
@@ -152,7 +154,7 @@ def check_result(
 def changes_of(
     prefix: bytes, keys: Iterable[NewValue], *, typed: bool = False
 ) -> dict[bytes, bytes | None]:
-    """Convert the keys of a rollout for :func:`check_result`."""
+    """Map the full name of each key in a rollout to its new value, or to None for a deletion."""
     return {
         prefix + one.name: None
         if one.value is None

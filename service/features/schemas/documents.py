@@ -23,12 +23,12 @@ class BrokenRule(TypedDict):
 
 
 def broken_rules(violations: Iterable[Violation]) -> list[BrokenRule]:
-    """Convert violations for a JSON body."""
+    """Convert schema violations to JSON objects with the fields ``Key`` and ``Rule``."""
     return [BrokenRule(Key=one.key.decode(errors="replace"), Rule=one.rule) for one in violations]
 
 
 def sentence(violations: Sequence[Violation]) -> str:
-    """Name the first violations in one line."""
+    """Join the first few schema violations into a one-line message."""
     more = ["and more"] if len(violations) > _NAMED_MAX else []
     return "; ".join([*map(str, violations[:_NAMED_MAX]), *more])
 
@@ -39,5 +39,7 @@ def refused(violations: Sequence[Violation]) -> Problem:
 
 
 def warning_headers(violations: Sequence[Violation]) -> Headers:
-    """The header that names the violations of schemas in the mode warn, if there are any."""
+    """Build the HTTP header that reports violations of warn-only schemas; empty without
+    violations.
+    """
     return [(WARNING, header_text(sentence(violations)))] if violations else []

@@ -60,7 +60,9 @@ LARGE, SMALL = Slot(MEMORY_BYTES_MAX, niceness=10), Slot(SMALL_MEMORY_BYTES_MAX,
 
 
 def share_slots(data_dir: Path) -> None:
-    """Make this process share both slots with the other processes of its node."""
+    """Make the limit on concurrent validation subprocesses apply to the whole node, via
+    file locks.
+    """
     LARGE.directory, SMALL.directory = data_dir, data_dir / "snapshots"
 
 

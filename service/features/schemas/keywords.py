@@ -52,11 +52,13 @@ class KeyReader(fields.Reader):
         super().__init__(root)
 
     def spend(self, alternatives: int = 1) -> None:
-        """End the check when it has taken too long."""
+        """Raise ``TooCostly`` if the validation has exceeded its limit of time or complexity."""
         self._budget.spend(alternatives)
 
     def matches(self, pattern: str, name: str | bytes) -> bool:
-        """Match with RE2."""
+        """Whether ``name`` matches a schema's regular expression, within the validation's time
+        limit.
+        """
         return self._budget.matches(pattern, name)
 
     def is_complete(self, key: str) -> bool:
@@ -72,11 +74,15 @@ class KeyReader(fields.Reader):
         content[name] = self.read(True, node, key).value
 
     def data(self, value: bytes) -> Any:
-        """JSON Schema knows the dates and times of TOML only as text."""
+        """Decode a key's bytes for validation. Dates and times stay strings, as JSON has no such
+        types.
+        """
         return value.decode() if isinstance(data := data_of(value), date | time) else data
 
     def lacks_keys(self, value: Any) -> bool:
-        """Whether a value was made of only some keys of a folder."""
+        """Whether the list or map ``value`` is partial, because only some of its keys
+        were given.
+        """
         return id(value) in self.folders and not self.folders[id(value)].is_complete
 
     def errors(self, content: Any) -> Generator[ValidationError, None, None]:
@@ -148,7 +154,7 @@ def _unique_items(_validator: Any, wanted: bool, value: Any, _schema: Any) -> _E
 
 
 def _canonical(value: Any) -> str:
-    """A text that is the same for equal JSON values."""
+    """Serialize a JSON value so that equal values, such as 1 and 1.0, give the same string."""
     _reader.get().spend()
     if isinstance(value, dict):
         return "{" + ",".join(f"{name!r}:{_canonical(value[name])}" for name in sorted(value)) + "}"

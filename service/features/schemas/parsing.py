@@ -51,7 +51,7 @@ class Parsed(NamedTuple):
 
 
 def parse(text: bytes) -> Parsed:
-    """Read a schema. This does not look for all mistakes; :func:`mistake` does.
+    """Parse a JSON Schema, and check that it is safe to use. :func:`mistake` validates it fully.
 
     :raises Unusable: when it is not safe to use.
     """
@@ -147,7 +147,9 @@ def _collect(part: Any, place: str, depth: int, parts: list[tuple[str, dict[str,
 
 
 def _collect_nested_definitions(root: Any, parts: list[tuple[str, dict[str, Any]]]) -> None:
-    """Add the targets of references such as ``#/definitions/net/port``, where "net" is a group."""
+    """Add to ``parts`` the referenced subschemas at nested paths such as
+    ``#/definitions/net/port``.
+    """
     for _, part in parts:  # the list grows
         reference, target = str(part.get("$ref")), _target(root, part)
         is_definition = reference.startswith(("#/definitions/", "#/$defs/"))
@@ -161,7 +163,7 @@ def _collect_nested_definitions(root: Any, parts: list[tuple[str, dict[str, Any]
 
 
 def _target(root: dict[str, Any], part: dict[str, Any]) -> Any:
-    """What the ``$ref`` of a part names within the schema; None if there is no such thing."""
+    """Resolve the ``$ref`` of the subschema ``part`` within ``root``; None if it has no target."""
     if f"{part.get('$ref')}/".startswith("#/"):
         with suppress(LookupError, ValueError):
             return resolve(root, part["$ref"])

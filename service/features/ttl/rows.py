@@ -19,7 +19,7 @@ def earliest(connection: Connection) -> int | None:
 
 
 def due(connection: Connection, until_ms: int, limit: int) -> list[bytes]:
-    """The first keys whose deadlines are not later than ``until_ms``."""
+    """Return up to ``limit`` keys that expire at or before ``until_ms``, the earliest first."""
     query = "SELECT key FROM deadlines WHERE at_ms <= ? ORDER BY at_ms, key LIMIT ?"
     return [key for (key,) in connection.execute(query, (until_ms, limit))]
 

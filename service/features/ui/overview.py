@@ -142,7 +142,9 @@ class Overview:
         return min((age for age in ages if age is not None), default=None)
 
     def _delay(self, member: Surveyed) -> Problem | None:
-        """The reason why a running member does not keep up; None if it does."""
+        """Diagnose a running member that is not ready, cut off or lagging; None if it is none of
+        these.
+        """
         if member.responds and member.vitals and member.vitals.waits_for:
             return diagnosis.waiting(member.name, member.vitals.waits_for)
         if self.leader is None or self._leading is None:

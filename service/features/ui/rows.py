@@ -142,7 +142,9 @@ def _children(
 
 
 def _keys(first: bytes, end: bytes | None) -> tuple[str, tuple[bytes, ...]]:
-    """The statement that selects the names in a range, and its parameters."""
+    """Return the SQL and its parameters to select the keys from ``first`` to just
+    before ``end``.
+    """
     if end is None:
         return "SELECT key FROM kv WHERE key >= ?", (first,)
     return "SELECT key FROM kv WHERE key >= ? AND key < ?", (first, end)

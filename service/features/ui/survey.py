@@ -129,7 +129,9 @@ class Surveyor:
         self._polling = _Linger(lambda: self._poll_only([]))
 
     def numbers(self) -> dict[str, float]:
-        """Values for ``/metrics``."""
+        """Return the metric ``ui_watched``: 1 while this node collects live data for the UI, else
+        0.
+        """
         return {"ui_watched": float(self._recorder is not None or bool(self._polls))}
 
     async def keep_journal(self) -> None:

@@ -6,7 +6,7 @@ from service.features.ui.model import AskNews, Served
 
 
 def register(context: FeatureContext) -> None:
-    """Answer the questions of web workers and of other members about this node."""
+    """Register the handlers and the task that collect the cluster's status for the web UI."""
     surveyor = survey.Surveyor(context.node, survey.browser_url(context.settings))
     context.answer_workers(AskNews, surveyor.news)
     context.answer_workers(Served, surveyor.count)

@@ -213,7 +213,7 @@ def _equal_lines(old: list[str], new: list[str]) -> int:
 
 
 def _line(text: str) -> str:
-    """Escape a part of a value. Its backslashes are doubled, so that escapes are unambiguous."""
+    """Escape control characters and backslashes in ``text``, so that it prints as one line."""
     return printable(text.replace("\\", "\\\\"))
 
 

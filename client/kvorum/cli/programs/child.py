@@ -70,7 +70,7 @@ def seconds_option(
 
 
 def stop_option(seconds_max: float) -> _Decorator:
-    """The option ``--stop-timeout``."""
+    """Create the option ``--stop-timeout``: the seconds between SIGTERM and SIGKILL."""
     about = "The time between SIGTERM and SIGKILL when kvorum stops the program."
     return seconds_option("--stop-timeout", (0, seconds_max), default=10, about=about)
 

@@ -138,7 +138,10 @@ def below(key: str, name: object) -> str:
 
 
 def entry_key(keys: Keys, key: str, name: str) -> str:
-    """The key of an entry of the map ``key``, for an error. A name within a value is hidden."""
+    """Return the path under which an error message shows the entry ``name`` of the map at ``key``.
+
+    If the name comes from inside a JSON value, it may be secret, so a placeholder replaces it.
+    """
     for inner in (below(key, escape(name)), below(key, name)):
         if inner in keys or any(one.startswith(f"{inner}/") for one in keys):
             return inner
@@ -146,7 +149,9 @@ def entry_key(keys: Keys, key: str, name: str) -> str:
 
 
 class Kept(NamedTuple):
-    """A part of a field's default that no key replaces. It is an object, and needs no parsing."""
+    """Wraps a default value that no key overrides, so that the parser passes it through
+    unchanged.
+    """
 
     value: Any
 
@@ -205,7 +210,7 @@ class Reader:
         return True
 
     def data(self, value: bytes) -> Any:
-        """The data that a value stands for."""
+        """Decode a key's bytes into a Python value, without regard to the schema."""
         return data_of(value)
 
     def is_complete(self, key: str) -> bool:
@@ -278,7 +283,9 @@ class Reader:
         return self._spelled(options, value, data, key)
 
     def _spelled(self, options: list[Schema], value: bytes, data: Any, key: str) -> Result:
-        """Find the first meaning of a value that one of the options accepts."""
+        """Try ``value`` as text, JSON, boolean and number, until it fits one of the schemas in
+        ``options``.
+        """
         try:
             text = value.decode()
         except UnicodeDecodeError:
@@ -395,7 +402,7 @@ class Reader:
 
 
 def _default_parts(option: Schema) -> dict[tuple[str, ...], Any]:
-    """The fields of the object over which the keys of a nested model are laid."""
+    """Return the field values of a nested model's default object, for fields that no key sets."""
     if callable(make := option.get("default")) and PARTS in option and not isinstance(make, type):
         with suppress(Exception):  # the application's factory may work only without keys
             return dict(option[PARTS](make()))

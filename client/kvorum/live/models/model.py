@@ -57,7 +57,10 @@ class Model(Generic[T]):
         return fields.read(self.schema, dict(self._as_variables(keys)) if is_settings else keys)
 
     def _as_variables(self, keys: Keys) -> Iterator[tuple[str, bytes]]:
-        """Rename each key to the field that ``BaseSettings`` fills from a variable of this name."""
+        """Rename keys that are spelled like environment variables to the fields that they set.
+
+        For example, ``APP_PORT`` becomes ``port`` if the model's ``env_prefix`` is ``APP_``.
+        """
         fold: Callable[[str], str] = str if self._config["case_sensitive"] else str.lower
         exact, prefix = fields.field_keys(self.schema), fold(self._config["env_prefix"])
         known = {fold(start + one): one for start in ("", prefix) for one in exact}

@@ -20,7 +20,7 @@ _REPLACED = frozenset({"$ref", "allOf", "anyOf", "oneOf", "const"})
 
 
 def has_type(name: str, value: Any) -> bool:
-    """Whether a value has one of the :data:`TYPES`."""
+    """Whether ``value`` has the JSON Schema type ``name``, such as ``integer``."""
     return type(value) in TYPES[name][0] and (type(value) is not float or math.isfinite(value))
 
 

@@ -99,7 +99,10 @@ class _Generator(GenerateJsonSchema):
 
 
 def _parts(model: type, names: dict[str, Any], default: Any) -> dict[tuple[str, ...], Any]:
-    """The fields of a default object. Unset fields are left out, so that no validator sees them."""
+    """Return the field values of ``default``, a model instance that serves as a field's default.
+
+    Fields that were not set explicitly are left out, so that no validator runs on them.
+    """
     given = getattr(default, "model_fields_set", names) if type(default) is model else names
     kept = names.keys() & given if isinstance(default, model) else ()
     return {names[name]: getattr(default, name) for name in kept}

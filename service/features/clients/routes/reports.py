@@ -105,7 +105,9 @@ def _authorize(shared: Services, environ: Environ, report: Report) -> Authorizer
 
 
 def _hidden(who: Authorizer, report: Report) -> str | None:
-    """The first prefix of a report that a client may not read completely."""
+    """Return the first prefix in a status report that the token may not fully read;
+    None if none.
+    """
     if who is EVERYTHING:
         return None
     return next((one for one in report.prefixes if not who.may_on_all(READ, one.encode())), None)

@@ -126,7 +126,8 @@ def _examined(connection: Connection, ranges: Sequence[Range]) -> tuple[list[Ran
 def _names(
     connection: Connection, source: str, ranges: Sequence[Range], asked: tuple[bytes, bytes, bytes]
 ) -> Iterator[bytes]:
-    """The keys in some ranges. Each subfolder appears once, in the place of its keys.
+    """Yield the sorted key names in ``ranges``, collapsing the keys of each subfolder into its
+    name.
 
     :param source: the SQL between ``FROM`` and the condition for a range.
     :param asked: the prefix, the separator, and the text to search for.

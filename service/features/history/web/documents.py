@@ -150,7 +150,7 @@ def part(found: Part, *, exact: bool) -> ChangePart:
 
 
 def revision(found: Revision) -> KeyRevision:
-    """Describe a revision of a key."""
+    """Build the JSON object for one version of a key: its value, and who wrote it when and why."""
     made: dict[str, Any] = {
         **attribution(found.index, found.change),
         "Type": "delete" if found.content is None else "put",

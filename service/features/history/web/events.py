@@ -69,7 +69,10 @@ def read(
 
 
 def stored(data: bytes, directory: Path) -> bytes | Spool:
-    """Move long data to a file, if the disk has room."""
+    """Move large ``data`` to a temporary file to save memory, and return the file.
+
+    Return ``data`` itself if it is small, or if the file can't be written.
+    """
     if len(data) <= PIECE_BYTES:
         return data
     try:

@@ -195,7 +195,7 @@ def show(
 
 
 def outcome(encoded: bytes) -> HistoryResult:
-    """Decode the result of a command.
+    """Decode the state machine's MessagePack reply to a command such as a revert or a purge.
 
     :raises Refused: when the command was refused.
     """

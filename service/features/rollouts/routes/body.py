@@ -75,13 +75,15 @@ def command_of(asked: RolloutRequest, value_bytes_max: int) -> StartRollout:
 
 
 def check_count(count: int, what: str = "Keys has") -> None:
-    """Refuse too many keys."""
+    """Raise a 413 error if a rollout has more than ``KEYS_MAX`` keys."""
     if count > KEYS_MAX:
         raise Problem(413, f"{what} {count} keys; the limit is {KEYS_MAX}")
 
 
 def check_names(size: int, what: str) -> None:
-    """Refuse keys whose whole names have too many bytes together."""
+    """Raise a 413 error if ``size``, the total bytes of a rollout's key names, exceeds
+    the limit.
+    """
     if size > (limit := KEYS_MAX * NAME_BYTES):
         raise Problem(413, f"the names of {what} have {size} bytes; the limit is {limit}")
 

@@ -212,7 +212,10 @@ def _readable(id_: int, who: Authorizer, connection: Connection) -> Rollout:
 
 
 def _check_writer(id_: int, who: Authorizer, connection: Connection) -> tuple[Rollout, str, bool]:
-    """Return the rollout, the token's accessor, and whether a revert must be paced."""
+    """Refuse the request unless its token may write the rollout's keys.
+
+    Return the rollout, the token's accessor, and whether reverting the keys must be rate-limited.
+    """
     found = _readable(id_, who, connection)
     if not who.may_on_all(WRITE, found.prefix):
         keys = [found.prefix + one.name for one in rows.candidate(connection, id_) or []]

@@ -50,7 +50,9 @@ class RolloutDocument(TypedDict):
 
 
 def describe(rollout: Rollout) -> RolloutDocument:
-    """Describe a rollout without its keys."""
+    """Build the JSON object with a rollout's state and progress, without its list of
+    changed keys.
+    """
     progress = rollout.progress or Progress(rollout.bake_ms, waiting="the reports of the instances")
     if rollout.state == DONE and rollout.failed:  # level 4 has no other way to say this
         rollout = replace(rollout, state=UNCONFIRMED)
@@ -120,7 +122,7 @@ def _counted(count: int, one: str, several: str) -> str:
 
 
 def keys_of(connection: Connection, rollout: Rollout) -> list[KeyDifference] | None:
-    """What a rollout does to its keys; None if this is no longer known."""
+    """Return the old and new values of a rollout's keys; None if they are no longer stored."""
     ranges = [Range.below(rollout.prefix)]
     if rollout.id < past.last_restore(connection) and not has_shares(connection):
         return None
@@ -140,6 +142,6 @@ def keys_of(connection: Connection, rollout: Rollout) -> list[KeyDifference] | N
 
 
 def shown(found: Iterable[Difference]) -> list[KeyDifference]:
-    """Describe as many differences as fit into a response."""
+    """Convert keys' old and new values to JSON objects, up to the size limit of a response."""
     first, _ = page(found, KEYS_MAX, lambda one: one.size, changes.PART_BYTES)
     return [difference(one, exact=False) for one in first]

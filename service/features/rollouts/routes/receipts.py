@@ -44,7 +44,7 @@ class _Offer(NamedTuple):
 
 
 class _Active:
-    """A worker's copy of the active rollouts. It lacks their candidates, which can be large."""
+    """A web worker's cache of the active rollouts, without their new values, which can be large."""
 
     def __init__(self, state: Reader) -> None:
         self._state = state
@@ -56,7 +56,7 @@ class _Active:
         return partial(_receipt, index, self._offers, self._keys)
 
     def _read(self, query: Callable[[int, Connection], Found]) -> Found:
-        """Run a query, which also gets the generation of the state file."""
+        """Run a query on the local database. Raise ``RequestRejected`` if it can't be read."""
         try:
             return self._state.tables(partial(query, self._state.generation()))[0]
         except (StateUnreadable, TimeoutError) as error:

@@ -299,7 +299,9 @@ class _Planner:
         return [one for one in fleet.witnesses.values() if one.is_present]
 
     def _unmarked(self, connection: Connection, new: NewValue) -> NewValue:
-        """A key keeps its flags by default, but not a mark that describes its old value."""
+        """Return ``new`` with adjusted flags, so that a new value does not inherit the old value's
+        type.
+        """
         old = plan.stored(connection, self.command.prefix + new.name)
         if new.flags is not None or old is None or not is_mark(old.flags):
             return new
@@ -344,7 +346,10 @@ def _check_share(who: Authorizer, connection: Connection, prefix: bytes) -> None
 def _with_first_instance(
     connection: Connection, command: StartRollout, members: list[Witness]
 ) -> StartRollout:
-    """Add the first instance to try the change, if one is healthy and in no other trial."""
+    """Return ``command`` with the application instance that will try the change first.
+
+    If all instances are unhealthy or busy with other rollouts, return ``command`` unchanged.
+    """
     others = (one for one in rows.active(connection) if one.id not in command.withdraws)
     busy = plan.busy(connection, others)
     if not (free := [one for one in members if one.id not in busy and one.can_begin(0)]):
