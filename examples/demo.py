@@ -125,17 +125,19 @@ def pause(seconds: int) -> None:
 
 def show(demo: Demo, bake: str) -> None:
     """Tell the story."""
-    apply = f"kvorum apply change.yaml --prefix {PREFIX} --steps 1,25% --bake {bake}"
+    apply = f"kvorum apply change.yaml --prefix {PREFIX}"
     print(f"1. Three nodes store the settings of a shop with {INSTANCES} instances.\n")
     demo.start_cluster()
     print(f"$ export KVORUM_HTTP_ADDR={demo.addresses}")
     demo.run(f"kvorum apply examples/shop.yaml --prefix {PREFIX} --yes")
     shop = demo.start_shops()
 
-    print("\n2. A schema refuses typos, so no instance sees them.\n")
+    print("\n2. A schema refuses typos, and a protection refuses changes without a trial.\n")
     demo.run(f"kvorum schema set {PREFIX} examples/shop.schema.json")
     demo.run(f"kvorum kv put {PREFIX}pool_size 200", fails=True)
     demo.run(f"kvorum kv put {PREFIX}pool_szie 20", fails=True)
+    demo.run(f"kvorum protect {PREFIX} --steps 1,25% --bake {bake}")
+    demo.run(f"kvorum kv put {PREFIX}pool_size 2", fails=True)
 
     print("\nOpen this page now. It shows each rollout, with one mark for each instance:\n")
     print(f"    http://127.0.0.1:{demo.port}/ui/rollouts/newest?prefix={PREFIX}\n")

@@ -57,6 +57,7 @@ if TYPE_CHECKING:
     from kvorum.locks.lock import Lock
     from kvorum.once import Once
     from kvorum.operations.clients import Instance, Instances
+    from kvorum.operations.protection import Protection
     from kvorum.operations.rollouts import Plan, Rollout
     from kvorum.operations.schemas import Binding
 
@@ -85,6 +86,7 @@ __all__ = [
     "Page",
     "PermissionDenied",
     "Plan",
+    "Protection",
     "Retention",
     "Revision",
     "Rollout",
@@ -116,6 +118,7 @@ _LOADED_WHEN_USED = {
     "Once": "kvorum.once",
     "Page": "kvorum.answers",
     "Plan": "kvorum.operations.rollouts",
+    "Protection": "kvorum.operations.protection",
     "Retention": "kvorum.history.records",
     "Revision": "kvorum.history.records",
     "Rollout": "kvorum.operations.rollouts",

@@ -225,3 +225,30 @@ def test_rollouts_can_be_started_withdrawn_and_promoted_from_the_cli(
     listed = json.loads(kvorum("rollout", "list", "shop/", "-o", "json").out)
     assert [one["State"] for one in listed] == ["done", "withdrawn", "withdrawn"]
     assert listed[0]["ID"] == second
+
+
+def test_protected_prefix_changes_only_in_an_emergency_without_instances(
+    client: Client, kvorum: Run, apply: Run
+) -> None:
+    """Each refusal of the command line names the way forward, and the log marks each emergency."""
+    assert "--bake needs --steps" in apply("a: 1", "safe", "--bake", "9m").err
+    assert "Confirm needs Steps" in apply("a: 1", "safe", "--confirm", "9m").err
+    assert kvorum("protect", "safe", "--steps", "").code == 2
+    assert kvorum("protect", "safe", "--steps", "1,25%", "--bake", "5m").code == 0
+    assert kvorum("protect").out.split()[5:9] == ["safe/", "1,25%", "5m0s", "5m0s"]
+    assert [apply("a: 1", "safe", "--bake", "9m").code for _ in range(2)] == [0, 0]
+    first = next(client.changes("safe/")).index
+    assert "Run: kvorum apply --prefix safe/ --set a=" in kvorum("kv", "put", "safe/a", "2").err
+    Path("both.yaml").write_text("{safe: {a: 2}, unsafe: 2}")
+    assert "is protected" in kvorum("kv", "import", "both.yaml").err
+    assert client.get("unsafe") is None
+    assert "--emergency" in apply("a: 2", "safe").err
+    assert apply("a: 2", "safe", "--emergency", "-m", "fire").code == 0
+    for undo in (["rollback", "safe/", "--to", first], ["revert", first, "--force"]):
+        assert "--emergency" in kvorum(*undo, "--yes").err
+        assert kvorum(*undo, "--yes", "--emergency", "-m", "fire").code == 0
+    log = kvorum("log", "safe/").out
+    assert (log.count("Action: emergency"), log.count("protected the prefix")) == (3, 1)
+    assert (
+        kvorum("protect", "safe", "--remove").code == kvorum("kv", "put", "safe/a", "2").code == 0
+    )

@@ -6,6 +6,7 @@ from collections.abc import Callable
 import pytest
 from playwright.sync_api import expect
 
+from kvorum import Client
 from tests.support.ui.fleet import Fleet
 from tests.support.ui.shop import MANAGEMENT, WITH_ACL, Api
 from tests.support.ui.tab import SCRIPT, Tab
@@ -119,3 +120,24 @@ def test_the_page_summarizes_10000_instances_and_catches_up_after_an_outage(
         tab.page.unroute("**/v1/rollouts/*")
         tab.sees("Withdrawn", "h1")
     expect(tab.page.locator("main .notice")).to_have_count(0)
+
+
+def test_editor_leads_from_a_refused_save_to_the_rules_rollout(tab: Tab, api: Api) -> None:
+    """The form has the steps of the protected prefix, and the history shows an emergency."""
+    api.put({"safe/size": b"1"})
+    with Client(api.url, MANAGEMENT) as client:
+        client.protect("safe/", [1, 2, 3], bake="1h")
+        client.apply("safe/", {"safe/size": "2"}, emergency=True, reason="fire")
+    tab.keep_token(MANAGEMENT)
+    with Fleet(api, "safe/", ["a"]).running():
+        tab.open("keys/safe/size?do=edit")
+        tab.type("Value", "3")
+        tab.press("Review the change")
+        tab.sees("This key is protected")
+        tab.press("Save safe/size")
+        tab.sees("safe/ is protected, and changes only by a rollout")
+        tab.press("Roll out…")
+        tab.press("Start the rollout")
+        tab.sees("Step 1 of 3", "h1")
+    tab.follow("Changes")
+    tab.sees("This was an emergency: skipped the trial.")

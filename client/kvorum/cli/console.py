@@ -125,6 +125,11 @@ def write_options(command: _Command) -> _Command:
     return reason(node_options(command))
 
 
+emergency_option = click.option(
+    "--emergency", is_flag=True, help="Change protected keys without a trial. Needs --reason."
+)
+
+
 def writer(address: str | None, token: str | None, **options: Any) -> "kvorum.Client":
     """Create a client whose writes name ``user@host`` as their author, and have the ``--reason`` of
     the running command. Warnings about values that violate a schema appear on standard error.

@@ -84,12 +84,16 @@ class Base:
         self.close()
 
     def _ask(
-        self, request: Request, decode: Callable[[Any], _Result], subject: str = "history"
+        self,
+        request: Request,
+        decode: Callable[[Any], _Result],
+        subject: str = "history",
+        since: str = "1.1",
     ) -> _Result:
         """Send a request to one of kvorum's own routes, and decode the JSON of the response."""
         response = self._node.send(request)
         if response.status_code in {404, 405} and not answers.problem(response):
-            problem = f"{self.url} has no {subject}; that needs kvorum 1.1 or newer"
+            problem = f"{self.url} has no {subject}; that needs kvorum {since} or newer"
             raise ClientError(problem, status=404)
         if response.status_code != 200:
             raise self._node.refused(request, response)
@@ -103,6 +107,11 @@ def with_json(
     """A request whose body is a JSON object."""
     body = json.dumps(fields).encode()
     return Request(method, path, body=body, headers={**headers, "Content-Type": "application/json"})
+
+
+def emergency_field(emergency: bool) -> dict[str, Any]:
+    """The field ``Emergency`` of a body. It is absent if false, because release 1.1 refuses it."""
+    return {"Emergency": True} if emergency else {}
 
 
 def read_mode(consistency: str) -> dict[str, str | int | bytes]:

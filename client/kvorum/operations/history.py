@@ -12,7 +12,7 @@ from kvorum.history.moments import Moment, moment_text
 from kvorum.history.records import Change, Difference, Retention, Revision, Undone
 from kvorum.history.watch import Watch
 from kvorum.once import Once
-from kvorum.operations.base import EXACT, Base, read_mode, with_json
+from kvorum.operations.base import EXACT, Base, emergency_field, read_mode, with_json
 from kvorum.paths import key_bytes, key_path
 
 _Result = TypeVar("_Result")
@@ -105,6 +105,7 @@ class History(Base):
         *,
         dry_run: bool = False,
         force: bool = False,
+        emergency: bool = False,
         once: Once | None = None,
         author: str = "",
         reason: str = "",
@@ -113,10 +114,11 @@ class History(Base):
 
         :param dry_run: change nothing, and return what would change.
         :param force: also overwrite keys that have changed again since.
+        :param emergency: change protected keys without a trial. This needs a reason.
         :raises Conflict: when one of the keys has changed since, or is locked.
         :raises HistoryGone: when the old values are no longer kept.
         """
-        fields = {"Index": index, "DryRun": dry_run, "Force": force}
+        fields = {"Index": index, "DryRun": dry_run, "Force": force} | emergency_field(emergency)
         return self._undo("/v1/revert", fields, self._node.write_headers(once, author, reason))
 
     def rollback(
@@ -127,6 +129,7 @@ class History(Base):
         dry_run: bool = False,
         seen: int | None = None,
         force: bool = False,
+        emergency: bool = False,
         once: Once | None = None,
         author: str = "",
         reason: str = "",
@@ -141,6 +144,7 @@ class History(Base):
         :param dry_run: change nothing, and return what would change.
         :param seen: the index of a dry run. Nothing is written if a key has changed after it.
         :param force: write even if keys have changed since a dry run.
+        :param emergency: change protected keys without a trial. This needs a reason.
         :raises ValueError: when none of the three is given, or the moment is invalid.
         :raises Conflict: when a key has changed after ``seen``, or is locked.
         :raises HistoryGone: when the old values are no longer kept.
@@ -150,6 +154,7 @@ class History(Base):
                 "a rollback needs dry_run=True, seen=INDEX of a dry run, or force=True"
             )
         fields = {"To": moment_text(to), "DryRun": dry_run, "Seen": seen, "Force": force}
+        fields |= emergency_field(emergency)
         fields["Prefix" if name.endswith("/") else "Key"] = name
         return self._undo("/v1/rollback", fields, self._node.write_headers(once, author, reason))
 

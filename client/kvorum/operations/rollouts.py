@@ -2,7 +2,7 @@
 
 from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from datetime import datetime
 from typing import Any, TypeVar
 from urllib.parse import quote
@@ -10,7 +10,7 @@ from urllib.parse import quote
 from kvorum.connection import Request
 from kvorum.history.records import Content, Difference, Violation, difference, violations
 from kvorum.once import Once
-from kvorum.operations.base import EXACT, Base, with_json
+from kvorum.operations.base import EXACT, Base, emergency_field, with_json
 from kvorum.paths import key_bytes
 
 NewValues = Mapping[str, str | bytes | Content | None]
@@ -38,7 +38,8 @@ class Plan:
     :ivar deadlines: the keys that keep their values, but would no longer expire.
     :ivar withdraws: the ids of the rollouts that would be withdrawn, because they try other values.
         ``keys`` shows the values of those rollouts as the old values.
-    :ivar active: the ids of the other active rollouts below the prefix.
+    :ivar active: the ids of the other active rollouts of keys below the prefix.
+    :ivar steps: the steps that a protected prefix requires; None for another prefix.
     """
 
     index: int
@@ -52,6 +53,7 @@ class Plan:
     deadlines: list[str]
     withdraws: list[str]
     active: list[str]
+    steps: list[str] | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,11 +121,13 @@ class Rollouts(Base):
         steps: Sequence[str | int] = (),
         bake: str | float | None = None,
         confirm: str | float | None = None,
+        emergency: bool = False,
     ) -> Plan:
         """Return what :meth:`apply` would change, and change nothing. This call raises the same
         errors as :meth:`apply`, but needs only the right to read the prefix.
         """
-        body = _body(prefix, keys, prune, steps, Bake=bake, Confirm=confirm) | {"DryRun": True}
+        body = _body(prefix, keys, prune, emergency)
+        body |= trial_fields(steps, Bake=bake, Confirm=confirm) | {"DryRun": True}
         parameters = {**EXACT, "typed": ""} if typed else EXACT
         request = with_json("POST", _ROLLOUTS, body)._replace(parameters=parameters, reads=True)
         return self._ask_rollouts(request, _plan)
@@ -138,6 +142,7 @@ class Rollouts(Base):
         steps: Sequence[str | int] = (),
         bake: str | float | None = None,
         confirm: str | float | None = None,
+        emergency: bool = False,
         seen: int | None = None,
         once: Once | None = None,
         author: str = "",
@@ -147,7 +152,7 @@ class Rollouts(Base):
 
         Without ``steps``, the keys are written at once. With ``steps``, this call only starts a
         rollout, in which the cluster first tries the change on some application instances.
-        :meth:`rollout` shows the progress.
+        :meth:`rollout` shows the progress. A protected prefix has its own default steps and times.
 
         :param prefix: the folder of all keys. ``app`` means ``app/``.
         :param keys: maps each full key to its new value, or to None to delete it; see
@@ -158,13 +163,15 @@ class Rollouts(Base):
         :param steps: how many instances have the change in each step, such as ``[1, "25%"]``.
         :param bake: how long each step lasts, in seconds or as ``"2m"``, which is the default.
         :param confirm: how long the instances are watched after the write; by default, ``bake``.
+        :param emergency: change protected keys without a trial. This needs a reason.
         :param seen: the index of a :meth:`plan`. Nothing happens if a key below the prefix has
             changed after it.
         :raises Conflict: when a key has changed after ``seen``, during another rollout of these
             keys, or when no instance could try the change.
         :raises SchemaViolated: when a schema refuses the result.
         """
-        body = _body(prefix, keys, prune, steps, Bake=bake, Confirm=confirm)
+        body = _body(prefix, keys, prune, emergency)
+        body |= trial_fields(steps, Bake=bake, Confirm=confirm)
         body |= {} if seen is None else {"Seen": seen}
         headers = self._node.write_headers(once, author, reason)
         request = with_json("POST", _ROLLOUTS, body, headers)
@@ -225,15 +232,14 @@ def _path(id: str) -> str:
     return f"{_ROLLOUTS}/{quote(key_bytes(id), safe='')}"
 
 
-def _body(
-    prefix: str,
-    keys: NewValues,
-    prune: bool,
-    steps: Sequence[str | int],
-    **times: str | float | None,
-) -> dict[str, Any]:
+def _body(prefix: str, keys: NewValues, prune: bool, emergency: bool) -> dict[str, Any]:
     rows = [{"Key": key, **_new(value)} for key, value in keys.items()]
-    body: dict[str, Any] = {"Prefix": prefix, "Keys": rows, "Prune": prune}
+    return {"Prefix": prefix, "Keys": rows, "Prune": prune} | emergency_field(emergency)
+
+
+def trial_fields(steps: Sequence[str | int], **times: str | float | None) -> dict[str, Any]:
+    """The fields of a body for the steps and the times that are given."""
+    body: dict[str, Any] = {}
     if steps:
         body["Steps"] = steps.split(",") if isinstance(steps, str) else list(map(str, steps))
     for name, time in times.items():
@@ -259,6 +265,7 @@ def _plan(row: Any) -> Plan:
         violations(row["Warnings"]),
         *(row.get(name, 0) for name in ("Instances", "Unchecked", "Groups", "Untried")),
         *(row.get(name, []) for name in ("Deadlines", "Withdraws", "Active")),
+        steps=row.get("Steps"),
     )
 
 
@@ -268,8 +275,8 @@ def _rollout(row: Any) -> Rollout:
     if row["State"] == "done" and row["Failed"]:
         row["State"] = "unconfirmed"
     names = {one.name: one.name.title().replace("_", "") for one in fields(Rollout)} | {"id": "ID"}
-    found = {field: row[name] for field, name in names.items() if field != "keys"}
-    for field in ("started", "step_started", "ended"):
-        found[field] = found[field] and datetime.fromisoformat(found[field])
+    found = {own: row[name] for own, name in names.items() if own != "keys"}
+    for name in ("started", "step_started", "ended"):
+        found[name] = found[name] and datetime.fromisoformat(found[name])
     keys = None if row.get("Keys") is None else [difference(one) for one in row["Keys"]]
     return Rollout(**found, keys=keys)

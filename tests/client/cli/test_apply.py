@@ -145,8 +145,6 @@ def test_control_characters_in_messages_from_instances_are_not_printed(
         (["linked", "--prune"], 1, "would delete 'p/gone/a'"),
         (["large"], 1, "too large"),
         (["prod.yaml", "--steps", ""], 2, "--steps is empty"),
-        (["prod.yaml", "--bake", "1s"], 2, "--bake needs --steps"),
-        (["prod.yaml", "--confirm", "1s"], 2, "--confirm needs --steps"),
         (["prod.yaml", "--prefix", ""], 2, "--prefix is empty"),
     ],
 )

@@ -51,6 +51,7 @@ def test_demo_completes_a_healthy_rollout_and_withdraws_an_unhealthy_one(
                 assert line, printed
                 printed += line
             assert "shop/prod/pool_size must be at most 32" in printed
+            assert "shop/prod/ is protected, and changes only by a rollout" in printed
             assert "$ kvorum kv get shop/prod/pool_size\n20\n" in printed
             url = f"http://127.0.0.1:{port}/v1/rollouts"
             bad, good = requests.get(url, timeout=REQUEST_SECONDS).json()["Rollouts"]

@@ -16,6 +16,7 @@ from kvorum.cli.console import (
     DIFFERENT,
     Terminated,
     confirm,
+    emergency_option,
     leave,
     output_option,
     printable,
@@ -70,6 +71,7 @@ _BYTES_FOR_EACH_KEY = 64
     is_flag=True,
     help=f"Only show the difference. The exit code is {DIFFERENT} if there is one.",
 )
+@emergency_option
 @secrets_option
 @yes_option
 @output_option
@@ -84,6 +86,7 @@ def apply(
     steps: str | None,
     bake: str | None,
     confirm_time: str | None,
+    emergency: bool,
     dry_run: bool,
     yes: bool,
     output: str,
@@ -99,19 +102,22 @@ def apply(
 
     With --steps, only some instances get the change at first, and the keys are written last. The
     exit code is 15 if the change was withdrawn. It is 16 if the keys stay, but the instances have
-    not confirmed their health.
+    not confirmed their health. A protected prefix has its own default steps and times.
     """
-    _check_usage(prefix, steps, bake, confirm_time)
+    _check_usage(prefix, steps)
     folder = as_folder(prefix)
     source = read_source(path, form, folder, everything)
     wanted = _wanted(source, path, folder)
     totals = [one.strip() for one in steps.split(",")] if steps else []
     how: dict[str, Any] = {"prune": prune, "steps": totals, "bake": bake, "confirm": confirm_time}
     how["typed"] = source.is_nested
+    how["emergency"] = emergency
     with writer(address, token) as client, advised(folder):
         if prune:
             _check_left_out(client, source, folder)
         keys, plan = _plan(client, folder, wanted, source.is_nested and not prune, how)
+        if bake is not None and not steps and plan.steps is None:
+            raise click.UsageError("--bake needs --steps")
         _show(plan, folder, FULL if dry_run else BRIEF, output, asks=not (yes or dry_run))
         unproven = list(_show_active(client, plan, keys, prune=prune))
         if unproven and steps and not (dry_run or plan.count):
@@ -125,7 +131,7 @@ def apply(
             leave(DIFFERENT if plan.count else 0)
             return
         if not yes:
-            verb = "roll out a change of" if steps else "change"
+            verb = "roll out a change of" if steps or plan.steps else "change"
             confirm(f"{verb} {counted(plan.count, 'key')} below {printable(folder)}")
         with _unknown_outcome_explained(folder):
             started: Rollout = client.apply(folder, keys, seen=plan.index, **how)
@@ -134,10 +140,8 @@ def apply(
         finish(follow(client, started), output)
 
 
-def _check_usage(
-    prefix: str, steps: str | None, bake: str | None, confirm_time: str | None
-) -> None:
-    """Refuse an empty ``--prefix`` or ``--steps``, and rollout times without ``--steps``.
+def _check_usage(prefix: str, steps: str | None) -> None:
+    """Refuse an empty ``--prefix`` or ``--steps``.
 
     Otherwise an unset shell variable could apply the file to all keys, or to all instances at once.
     """
@@ -145,8 +149,6 @@ def _check_usage(
         raise click.UsageError("--prefix is empty; name a folder, such as shop/prod/")
     if steps is not None and not steps.strip():
         raise click.UsageError("--steps is empty; give numbers or percentages, such as 1,25%")
-    if steps is None and (bake, confirm_time) != (None, None):
-        raise click.UsageError(f"{'--confirm' if bake is None else '--bake'} needs --steps")
 
 
 def _wanted(source: Source, path: Path, folder: str) -> NewValues:

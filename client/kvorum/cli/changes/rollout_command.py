@@ -93,11 +93,14 @@ def withdraw(*, number: int, output: str, address: str | None, token: str | None
 
 @rollout.command(examples=["812", "812 --reason 'The fix is urgent'"])
 @_id_argument
+@click.option("--emergency", is_flag=True, expose_value=False, help="Implied for protected keys.")
 @output_option
 @write_options
 def promote(*, number: int, output: str, address: str | None, token: str | None) -> None:
     """Skip the remaining steps, and write the keys now. The confirm time follows, in which the
     change is reverted if instances fail. During that time, this command ends the rollout as done.
+
+    Skipping the steps of a protected prefix is an emergency, and needs --reason.
     """
     with writer(address, token) as client, advised():
         report(client.promote(str(number)), output)

@@ -14,6 +14,7 @@ from kvorum import Change, Client, ClientError, Conflict, Undone
 from kvorum.cli.commands import Command
 from kvorum.cli.console import (
     confirm,
+    emergency_option,
     output_option,
     printable,
     say,
@@ -36,6 +37,7 @@ _dry_run_option = click.option(
 @click.command(cls=Command, examples=["812", "812 --reason 'The pool was too small' --yes"])
 @click.argument("index", type=INDEX, metavar="INDEX")
 @click.option("--force", is_flag=True, help="Also overwrite keys that have changed again since.")
+@emergency_option
 @_dry_run_option
 @secrets_option
 @yes_option
@@ -45,6 +47,7 @@ def revert(
     *,
     index: int,
     force: bool,
+    emergency: bool,
     dry_run: bool,
     yes: bool,
     output: str,
@@ -62,11 +65,12 @@ def revert(
             (one for one in islice(client.changes(until=index), 1) if one.index == index), None
         )
         with _advised(partial(_revert_advice, client, index, change)):
-            plan = client.revert(index, dry_run=True, force=force)
+            plan = client.revert(index, dry_run=True, force=force, emergency=emergency)
             if change is not None:
                 say("\n".join(display.heading(change)) + "\n")
             if _agreed(plan, f"revert change {index}", dry_run=dry_run, yes=yes, output=output):
-                _report(client.revert(index, force=force), f"reverted change {index}", output)
+                done = client.revert(index, force=force, emergency=emergency)
+                _report(done, f"reverted change {index}", output)
 
 
 @click.command(
@@ -77,6 +81,7 @@ def revert(
 @click.argument("name", metavar="PREFIX/|KEY")
 @click.option("--to", type=MOMENT, required=True, help="The moment to return to.")
 @click.option("--force", is_flag=True, help="Write even if keys change while the command asks.")
+@emergency_option
 @_dry_run_option
 @secrets_option
 @yes_option
@@ -87,6 +92,7 @@ def rollback(
     name: str,
     to: str,
     force: bool,
+    emergency: bool,
     dry_run: bool,
     yes: bool,
     output: str,
@@ -103,9 +109,9 @@ def rollback(
     moment = f"index {to}" if to.isdecimal() else display.when(datetime.fromisoformat(to))
     what = f"{printable(name)} to {moment}"
     with writer(address, token) as client, explained(), _advised(_rollback_advice):
-        plan = client.rollback(name, to, dry_run=True)
+        plan = client.rollback(name, to, dry_run=True, emergency=emergency)
         if _agreed(plan, f"roll back {what}", dry_run=dry_run, yes=yes, output=output):
-            done = client.rollback(name, to, seen=plan.index, force=force)
+            done = client.rollback(name, to, seen=plan.index, force=force, emergency=emergency)
             _report(done, f"rolled back {what}", output)
         elif not (plan.count or name.endswith("/")):
             say(f"this concerns only one key; for the keys below it, name {word(name + '/')}")

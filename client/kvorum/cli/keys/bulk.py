@@ -235,7 +235,8 @@ class BulkWriter:
         entries = [(record.key, value, record.flags) for record, value in pairs]
         once = self._once()
         counter, error = self._attempt(lambda client: client.put_all(entries, once=once), once)
-        if whole and isinstance(error, SchemaViolated) and counter != UNKNOWN:
+        breaks_rule = isinstance(error, SchemaViolated) or (error and error.kind == "protected")
+        if whole and breaks_rule and counter != UNKNOWN:
             return [_Outcome(counter, str(error)), *[_Outcome("not_tried")] * (len(pairs) - 1)]
         if error is not None and counter != UNKNOWN and not error.retryable:
             return None

@@ -1,0 +1,69 @@
+"""Protects prefixes, so that their keys change only by a rollout."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from kvorum.connection import Request
+from kvorum.operations.base import Base, with_json
+from kvorum.operations.rollouts import trial_fields
+from kvorum.paths import key_bytes, prefix_path
+
+_PATH, _SUBJECT = "/v1/protection/", "protected prefixes"
+
+
+@dataclass(frozen=True, slots=True)
+class Protection:
+    """A protected prefix, with the steps, the shortest times and the gates of its rollouts.
+
+    :ivar unprotected: only from :meth:`Client.protect`: the unprotected prefixes that the same
+        instances read.
+    """
+
+    prefix: str
+    steps: list[str]
+    bake: str
+    confirm: str
+    gates: list[str]
+    unprotected: list[str]
+
+
+class Protections(Base):
+    """The methods of :class:`kvorum.Client` for protected prefixes (docs/protection.md)."""
+
+    def protect(
+        self,
+        prefix: str,
+        steps: Sequence[str | int],
+        *,
+        bake: str | float | None = None,
+        confirm: str | float | None = None,
+        gates: Sequence[str] = (),
+        reason: str = "",
+    ) -> Protection:
+        """Set or replace the rule of a prefix. The parameters are those of :meth:`apply`.
+
+        :raises PermissionDenied: unless the token has ``operator:write``.
+        :raises Conflict: while a key of the prefix is locked, has a TTL, or is on trial.
+        """
+        body = trial_fields(steps, Bake=bake, Confirm=confirm) | {"Gates": gates}
+        path, headers = prefix_path(prefix, _PATH), self._node.write_headers(None, "", reason)
+        return self._ask(with_json("PUT", path, body, headers), _protection, _SUBJECT, "1.2")
+
+    def unprotect(self, prefix: str, *, reason: str = "") -> None:
+        """Remove the rule of a prefix. This needs ``operator:write``.
+
+        :raises ClientError: with the status 404 when the prefix has no rule.
+        """
+        path, headers = prefix_path(prefix, _PATH), self._node.write_headers(None, "", reason)
+        self._ask(Request("DELETE", path, headers=headers), dict, _SUBJECT, "1.2")
+
+    def protections(self, prefix: str = "") -> list[Protection]:
+        """List the rules that protect keys with a prefix, as far as the token may see them."""
+        request = Request("GET", "/v1/protections", {"prefix": key_bytes(prefix)})
+        return self._ask(request, lambda x: [*map(_protection, x["Protections"])], _SUBJECT, "1.2")
+
+
+def _protection(row: Any) -> Protection:
+    names = "Prefix", "Steps", "Bake", "Confirm", "Gates", "Unprotected"
+    return Protection(*(({"Unprotected": []} | row)[name] for name in names))
