@@ -1,6 +1,5 @@
 """The shop with FastAPI and pydantic: ``uvicorn --app-dir examples fastapi_shop:app``."""
 
-import asyncio
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -22,9 +21,9 @@ class Shop(BaseModel, frozen=True):
     pool_size: int = Field(default=8, ge=1, le=32)
 
 
-def check_pool() -> None:
+async def check_pool() -> None:
     """The health check: the pool must have free threads."""
-    if app.state.pool.available_tokens < 4:
+    if current_default_thread_limiter().available_tokens < 4:
         raise RuntimeError("the pool can't serve four more customers")
 
 
@@ -33,17 +32,15 @@ settings = kvorum.settings(Shop, prefix="shop/prod/", name=name, healthy=check_p
 
 
 @asynccontextmanager
-async def lifespan(app: FastAPI) -> AsyncIterator[None]:
+async def lifespan(_app: FastAPI) -> AsyncIterator[None]:
     """Keep the pool of threads, in which FastAPI runs plain functions, at the right size."""
-    loop, pool = asyncio.get_running_loop(), current_default_thread_limiter()
-    app.state.pool = pool
+    pool = current_default_thread_limiter()
+    pool.total_tokens = settings.current.pool_size
 
-    def resize_pool() -> None:
-        pool.total_tokens = settings.current.pool_size
+    @settings.on_change
+    async def resize_pool(_old: Shop, new: Shop) -> None:
+        pool.total_tokens = new.pool_size
 
-    # Callbacks run in a background thread, so this one hands its work to the event loop.
-    settings.on_change(lambda _old, _new: loop.call_soon_threadsafe(resize_pool))
-    resize_pool()
     yield
 
 

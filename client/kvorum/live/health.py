@@ -1,6 +1,5 @@
 """Runs the application's health check, whose results the process reports to the cluster."""
 
-import inspect
 import logging
 import math
 import mmap
@@ -169,7 +168,7 @@ class Health:
         """
         began = time.monotonic()
         try:
-            return _problem_of(self._check and self._check())
+            has_passed = (result := self._check and self._check()) is None or bool(result)
         except Invalid as error:
             with self._lock:
                 if isinstance(error, FailedAfterStart) and began >= self._applied_at:
@@ -181,6 +180,7 @@ class Health:
             if is_early and isinstance(error, NameError):
                 return None
             return f"the health check failed: {description(error, self._values())}"
+        return "" if has_passed else "the health check returned false"
 
     def _record(self, began: float, problem: str, *, is_hurried: bool = False) -> None:
         with self._lock:
@@ -198,10 +198,3 @@ class Health:
                 log.info("this process is healthy again")
         if is_failing != was_failing or is_hurried:
             self._changed()
-
-
-def _problem_of(result: object) -> str:
-    if inspect.isawaitable(result):
-        getattr(result, "close", lambda: None)()  # or else Python warns each time
-        return "the health check returned an awaitable; it must be a plain function"
-    return "" if result is None or result else "the health check returned false"

@@ -18,6 +18,7 @@ from kvorum.live.models.model import Model, building
 from kvorum.live.prefixes import Prefixes
 from kvorum.live.remote import Remote
 from kvorum.live.reports import UNKNOWN_KEYS_MAX, shortened
+from kvorum.live.settings_file import FILE_VARIABLE, SettingsFile
 from kvorum.live.start import Start, Timings
 
 _warn_once = lru_cache(logging.getLogger("kvorum").warning)
@@ -60,18 +61,20 @@ class KvorumSource(PydanticBaseSettingsSource):
         def parse(keys: Keys) -> dict[str, Any]:
             content: dict[str, Any] = model.read(keys).content
             model.build(_overlaid(content, self.current_state), keys)
+            if fixed_keys() is None and (unknown := model.unknown(keys)[:UNKNOWN_KEYS_MAX]):
+                named = ", ".join(shortened(key) + model.hint(key) for key in unknown)
+                _warn_once(f"no field reads these keys in {self._prefixes}: {named}")
             return content
 
         if (keys := fixed_keys()) is not None:
             return parse(keys)
+        if os.environ.get(FILE_VARIABLE):
+            return SettingsFile().load(parse).value
         remote = Remote(self._client, self._prefixes)
         with closing(remote.node):
             copy = DiskCache(self._copy_dir, remote.node.urls, self._prefixes.names, model.identity)
             copy = _copies.setdefault((os.getpid(), copy.path), copy)
             state, _ = Start(remote, copy, parse, self._timings).run()
-        if unknown := model.unknown(state.keys)[:UNKNOWN_KEYS_MAX]:
-            named = ", ".join(shortened(key) + model.hint(key) for key in unknown)
-            _warn_once(f"no field reads these keys in {self._prefixes}: {named}")
         if state.source != "copy" and not copy.has(state.snapshot):
             copy.store_after(self._timings.copy_seconds, state.snapshot, state.value)
         return state.value

@@ -21,7 +21,7 @@ from kvorum.live.process import in_background
 from kvorum.live.remote import Remote
 
 T = TypeVar("T")
-Source = Literal["cluster", "history", "copy", "trial", "fixed"]
+Source = Literal["cluster", "history", "copy", "trial", "file", "fixed"]
 
 _NEXT_NODE_SECONDS = 0.5
 """How long a start waits for one node before it also asks the next one."""

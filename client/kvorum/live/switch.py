@@ -12,7 +12,7 @@ from kvorum.live.errors import Invalid, rejection, trace
 from kvorum.live.models.fields import Keys
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.reports import UNKNOWN_KEYS_MAX, shortened
-from kvorum.live.start import Rejected, State, judge
+from kvorum.live.start import Rejected, Source, State, judge
 from kvorum.live.trials import Candidate
 
 T = TypeVar("T")
@@ -125,7 +125,9 @@ class Switch(Generic[T]):
         found = judge(self._prefixes, self._code.parse, snapshot, "cluster")
         return isinstance(found, State) and found.value != self.state.value
 
-    def offer(self, snapshot: Snapshot, candidate: Candidate | None) -> bool:
+    def offer(
+        self, snapshot: Snapshot, candidate: Candidate | None, source: Source = "cluster"
+    ) -> bool:
         """Switch to the settings in a snapshot if they are valid. The values of a rollout's
         ``candidate`` override those of the snapshot.
 
@@ -138,7 +140,7 @@ class Switch(Generic[T]):
             return False
         found = before.rejected or before.stored
         if is_new:
-            found = judge(self._prefixes, self._code.parse, snapshot, "cluster")
+            found = judge(self._prefixes, self._code.parse, snapshot, source)
         trial = self._try(snapshot, candidate) if candidate and is_wanted else None
         stored, rejected = (before.stored, found) if isinstance(found, Rejected) else (found, None)
         if trial is None:

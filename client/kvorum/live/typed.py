@@ -1,7 +1,7 @@
 """Settings as objects of the application's own model: :func:`kvorum.settings`."""
 
-import inspect
 import logging
+import os
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -10,16 +10,20 @@ from typing import Any, Generic, Self, TypeVar
 
 from kvorum.client import Client
 from kvorum.live import exits, process, servers
+from kvorum.live.coroutines import blocking
 from kvorum.live.errors import Invalid, trace
 from kvorum.live.fixed import as_keys, fixed_keys
 from kvorum.live.identity import Identity, checksum
 from kvorum.live.models import fields
 from kvorum.live.models.model import Model
 from kvorum.live.prefixes import Snapshot
+from kvorum.live.settings_file import FILE_VARIABLE, FileWatcher
 from kvorum.live.start import Source, State, Timings
+from kvorum.live.switch import Application
 from kvorum.live.watcher import SettingsWatcher
 
 T = TypeVar("T")
+_Watcher = SettingsWatcher[T] | FileWatcher[T]
 _NOWHERE = Snapshot("", 0, 0, {})
 
 log = logging.getLogger("kvorum")
@@ -32,13 +36,13 @@ class Settings(Generic[T]):
     Any thread may use them. They keep updating in a forked child process.
     """
 
-    def __init__(self, model: Model[T], follow: Callable[..., SettingsWatcher[T]]) -> None:
+    def __init__(self, model: Model[T], follow: Callable[..., _Watcher[T]]) -> None:
         self._model = model
         self._callbacks: list[Callable[[T, T], object]] = []
         self._notified: list[Callable[[T, T], object]] = []
         self._has_changed = False
         self._fixed: State[T] | None = None
-        self._watcher: SettingsWatcher[T] | None = None
+        self._watcher: _Watcher[T] | None = None
         if (keys := fixed_keys()) is not None:
             self._fixed = State(model.parse(keys), keys, "fixed", _NOWHERE)
         else:
@@ -58,7 +62,7 @@ class Settings(Generic[T]):
     def source(self) -> Source:
         """Where the settings in force come from: ``cluster``, ``history`` (an earlier revision,
         because the newest one was invalid at the start), ``copy`` (the disk cache), ``trial`` (a
-        rollout tries them on this instance), or ``fixed`` (set by a test).
+        rollout tries them on this instance), ``file``, or ``fixed`` (set by a test).
         """
         return self._state().source
 
@@ -77,15 +81,12 @@ class Settings(Generic[T]):
         the settings have already changed since the start, the new callback is called once for the
         missed changes.
 
-        :raises TypeError: for an ``async`` function, which that thread could not run.
+        An ``async`` function runs on the program's event loop, and the thread waits for it.
         """
-        if inspect.iscoroutinefunction(callback):
-            raise TypeError(
-                "a callback must be a plain function; call asyncio.run_coroutine_threadsafe from it"
-            )
-        self._callbacks.append(callback)
+        wrapped = blocking(callback)
+        self._callbacks.append(wrapped)
         if self._has_changed and self._watcher is not None and self._fixed is None:
-            self._watcher.catch_up(callback)
+            self._watcher.catch_up(wrapped)
         return callback
 
     @contextmanager
@@ -177,6 +178,7 @@ def settings(
 
     An invalid change, a lost permission or an outage leaves the old settings in force. In these
     cases, a start uses the newest valid revision or the last good copy on disk.
+    If ``KVORUM_SETTINGS_FILE`` names a file, the settings follow this file and contact no node.
 
     :param model: a dataclass or a model of pydantic. The field ``pool_size`` reads the key
         ``shop/prod/pool_size``.
@@ -188,32 +190,33 @@ def settings(
     :param rollouts: False to keep this process out of rollouts, for example in a short-lived job.
     :param healthy: tells rollouts whether this process works. It is called without arguments every
         two seconds, in a background thread. It fails if it raises, hangs, or returns something
-        false other than None. Three failures in a row make the process unhealthy.
+        false other than None. Three failures in a row make the process unhealthy. An ``async``
+        function runs on the program's event loop.
     :param client: by default, a new client that reads ``KVORUM_HTTP_ADDR`` and the other variables.
     :param allow_empty: the prefixes that are allowed to have no keys; True for all of them.
     :param copy_dir: the cache directory; by default ``KVORUM_COPY_DIR`` or ``~/.cache/kvorum``.
     :param timings: replaces the time limits.
     :raises Invalid: when the keys are invalid, and no earlier settings are known.
     :raises ClientError: when no node answers or the token is refused, and there is no copy.
-    :raises TypeError: when the model can't be used, or ``healthy`` is no plain function.
+    :raises TypeError: when the model can't be used, or ``healthy`` is no function.
     :raises ValueError: when the prefixes, the name or the group can't be used.
     :raises RuntimeError: when uWSGI lacks an option that live settings need.
     """
-    if healthy is not None and (not callable(healthy) or inspect.iscoroutinefunction(healthy)):
-        raise TypeError("healthy must be a plain function, such as lambda: pool.ping()")
+    if healthy is not None and not callable(healthy):
+        raise TypeError("healthy must be a function, such as lambda: pool.ping()")
     described = Model(model)
 
-    def follow(**callbacks: Any) -> SettingsWatcher[T]:
+    def follow(**callbacks: Any) -> _Watcher[T]:
         servers.check_uwsgi()
+        callbacks.update(parse=described.parse, unknown=described.unknown, hint=described.hint)
+        if os.environ.get(FILE_VARIABLE):
+            return FileWatcher(Application(**callbacks))
         kind = f"{model.__name__}-{checksum(sorted(set(fields.field_keys(described.schema))))}"
         return SettingsWatcher(
             client,
             prefix,
             identity=Identity(name, kind=kind, label=group, rollouts=rollouts),
-            healthy=healthy,
-            parse=described.parse,
-            unknown=described.unknown,
-            hint=described.hint,
+            healthy=None if healthy is None else blocking(healthy),
             allow_empty=allow_empty,
             copy_dir=copy_dir,
             model=described.identity,

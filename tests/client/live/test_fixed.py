@@ -1,5 +1,6 @@
 """Fixed values for an application's own tests, and the packages that live settings need."""
 
+import asyncio
 import subprocess
 import sys
 import threading
@@ -58,13 +59,24 @@ def test_overriding_fixed_settings_validates_the_values_and_runs_callbacks() -> 
     assert settings.current is before
 
 
-def test_an_async_callback_is_refused() -> None:
-    """It would never run."""
+def test_an_override_runs_async_callbacks_with_and_without_an_event_loop() -> None:
+    """Within a loop, the callback runs at the test's next ``await``."""
+    sizes = []
+    with kvorum.fixed_settings(db=Db("a")):
+        settings = kvorum.settings(App, prefix="shop/")
 
-    async def callback(_old: App, _new: App) -> None: ...
+    @settings.on_change
+    async def record(_old: App, new: App) -> None:
+        sizes.append(new.pool_size)
 
-    with kvorum.fixed_settings(db=Db("a")), pytest.raises(TypeError, match="plain function"):
-        kvorum.settings(App, prefix="shop/").on_change(callback)
+    async def override_in_loop() -> None:
+        with settings.override(pool_size=2):
+            await asyncio.sleep(0)
+            assert sizes == [1, 4, 2]
+
+    with settings.override(pool_size=1):
+        assert sizes == [1]
+    asyncio.run(override_in_loop())
 
 
 def test_dataclass_settings_work_without_importing_pydantic() -> None:

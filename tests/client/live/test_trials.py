@@ -223,7 +223,6 @@ def explain() -> None:
         (explain, "pool_size is too small for 3 workers"),
         (lambda: int(SECRET), "the health check failed: ValueError in <lambda>, test_trials.py"),
         (sys.exit, "the health check failed: SystemExit"),
-        (lambda: asyncio.sleep(0), "the health check returned an awaitable"),
     ],
 )
 def test_failed_health_check_is_reported_without_values(
@@ -235,15 +234,27 @@ def test_failed_health_check_is_reported_without_values(
     assert (found["Failing"], found["Passed"]) == (True, None)
 
 
-def test_a_health_check_must_be_a_plain_function(shop: Shop) -> None:
-    """The result of an ``async`` function would always look true."""
+def test_a_check_that_is_no_function_is_refused(shop: Shop) -> None:
+    """This catches ``healthy=pool.ping()``."""
+    with pytest.raises(TypeError, match="must be a function"):
+        shop.start(True)  # type: ignore[arg-type]  # wrong on purpose
+
+
+def test_an_async_check_runs_on_a_loop_that_starts_after_the_settings(shop: Shop) -> None:
+    """The report has the coroutine's own reason."""
+    loops = set()
 
     async def check() -> None:
-        pass
+        loops.add(asyncio.get_running_loop())
+        refuse()
 
-    for wrong in (check, True):
-        with pytest.raises(TypeError, match="plain function"):
-            shop.start(wrong)  # type: ignore[arg-type]  # wrong on purpose
+    async def main() -> None:
+        await asyncio.to_thread(shop.node.reported, lambda one: "pool" in one["Check"]["Problem"])
+        assert loops == {asyncio.get_running_loop()}
+        await asyncio.to_thread(settings.close)
+
+    settings = shop.start(check)
+    asyncio.run(main())
 
 
 def test_three_failed_checks_in_a_row_mean_unhealthy(monkeypatch: pytest.MonkeyPatch) -> None:

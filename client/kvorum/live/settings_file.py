@@ -1,0 +1,112 @@
+"""Reads settings from the file in ``KVORUM_SETTINGS_FILE``, in place of a cluster."""
+
+import logging
+import os
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Generic, TypeVar
+
+from kvorum.formats.errors import ImportInvalid
+from kvorum.formats.sources import open_source
+from kvorum.formats.values import Keys, marked
+from kvorum.live import process
+from kvorum.live.errors import Invalid
+from kvorum.live.prefixes import Prefixes, Snapshot
+from kvorum.live.start import Rejected, State, judge
+from kvorum.live.switch import Application, Switch
+
+T = TypeVar("T")
+FILE_VARIABLE = "KVORUM_SETTINGS_FILE"
+_POLL_SECONDS = 0.25
+
+log = logging.getLogger("kvorum")
+
+
+class SettingsFile(Prefixes):
+    """The file, which takes the place of all prefixes."""
+
+    def __init__(self) -> None:
+        super().__init__("", allow_empty=True)
+        self._path = Path(os.environ[FILE_VARIABLE]).absolute()
+
+    def __str__(self) -> str:
+        return str(self._path)
+
+    def content(self) -> bytes | None:
+        """The bytes of the file; None if it can't be read."""
+        try:
+            return self._path.read_bytes()
+        except OSError:
+            return None
+
+    def read(self, revision: int) -> Snapshot:
+        """Return the keys that ``kvorum apply`` would write, or raise :class:`Invalid`."""
+        try:
+            is_empty = not self._path.read_bytes().strip()
+            records = [] if is_empty else open_source(self._path, "auto", bytes).records
+        except ImportError:
+            raise Invalid(FILE_VARIABLE, "needs PyYAML for YAML; run: pip install pyyaml") from None
+        except (OSError, ImportInvalid) as error:
+            raise Invalid(FILE_VARIABLE, f"can't be read: {error}") from None
+        keys = {one.key: marked(one.read(), one.flags) for one in records}
+        return Snapshot("", revision, revision, keys)
+
+    def load(self, parse: Callable[[Keys], T]) -> State[T]:
+        """Return the first settings, or raise :class:`Invalid`."""
+        if isinstance(found := judge(self, parse, self.read(0), "file"), Rejected):
+            found.problem.add_note(f"To start, correct {self}")
+            raise found.problem
+        return found
+
+
+class FileWatcher(Generic[T]):
+    """Follows the edits of the file in a background thread. Each edit is a new revision."""
+
+    def __init__(self, code: Application[T]) -> None:
+        self._file = SettingsFile()
+        self._content = self._file.content()
+        self._switch = Switch(self._file, code, self._file.load(code.parse), None)
+        self._late: list[Callable[[T, T], object]] = []
+
+    @property
+    def state(self) -> State[T]:
+        """The settings in force."""
+        return self._switch.state
+
+    def start(self) -> None:
+        """Begin to follow."""
+        process.members.add(self)
+        process.in_background("kvorum-settings", self._follow)
+
+    def catch_up(self, callback: Callable[[T, T], object]) -> None:
+        """Have the thread call a newly registered callback for changes it has missed."""
+        self._late.append(callback)
+
+    def after_fork(self) -> None:
+        """Continue in the child, which has no thread yet."""
+        self._switch.verdict = self._switch.ahead
+        process.after_the_fork(self.start)
+
+    def leave(self, crash: str) -> None:
+        """Do nothing, because no cluster waits for a report."""
+
+    def close(self, crash: str = "") -> None:  # noqa: ARG002 - there is no report
+        """Stop following."""
+        process.members.discard(self)
+
+    def _follow(self) -> None:
+        content = self._content
+        while self in process.members:
+            while self._late:
+                self._switch.catch_up(self._late.pop(0))
+            # An editor empties the file before it writes, so an edit counts when two reads agree.
+            previous, content = content, self._file.content()
+            if content == previous != self._content:
+                self._content = content
+                try:
+                    snapshot = self._file.read(self._switch.verdict.newest.revision + 1)
+                    self._switch.offer(snapshot, None, "file")
+                except Invalid as error:
+                    log.warning("the settings stay as they are: %s", error)
+            threading.Event().wait(_POLL_SECONDS)
