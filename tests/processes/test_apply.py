@@ -252,3 +252,53 @@ def test_protected_prefix_changes_only_in_an_emergency_without_instances(
     assert (
         kvorum("protect", "safe", "--remove").code == kvorum("kv", "put", "safe/a", "2").code == 0
     )
+
+
+def test_set_and_delete_make_one_change(client: Client, kvorum: Run, apply: Run) -> None:
+    """A name includes the keys below it. Other items of a list stay."""
+    apply("{hosts: [a, b], old: [c], older: d, db: {}}", "edit")
+    command = "apply", "--prefix", "edit", "--yes"
+    assert kvorum(*command, "--set=hosts/0=x=y", "--set=db/port=1", "--delete=old").code == 0
+    assert "is one value" in kvorum(*command, "--set=older/part=1").err
+    expected = {"hosts/0": b"x=y", "hosts/1": b"b", "older": b"d", "db/port": b"1"}
+    assert (values(client, "edit/"), len(list(client.changes("edit/")))) == (expected, 2)
+
+
+def test_from_takes_one_change_or_all_keys(client: Client, kvorum: Run, apply: Run) -> None:
+    """With --change, other differences stay, and the plan warns of a different old value."""
+    apply("{a: 1, b: 1, gone: 1, hosts: [s]}", "staging")
+    apply("{a: 1, b: 7, gone: 1, hosts: [p, q]}", "prod")
+    apply("{a: 2, b: 2, hosts: [s]}", "staging", "--prune")
+    index = next(client.changes("staging/")).index
+    client.put("staging/a", "3", flags=9)
+    command = "apply", "--prefix", "prod", "--from", "staging", "--yes"
+    assert "kvorum log staging/" in kvorum(*command, "--change", index - 1).err
+    warnings = kvorum(*command, "--change", index).err
+    assert (warnings.count("differs"), "prod/b differs" in warnings) == (1, True)
+    assert values(client, "prod/") == {"a": b"2", "b": b"2", "hosts/0": b"p", "hosts/1": b"q"}
+    client.purge("staging/a")
+    assert "no longer has" in kvorum(*command, "--change", index).err
+    assert kvorum(*command).code == 0
+    assert list(client.diff("prod/", other="staging/")) == []
+
+
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [
+        ("", "exactly one"),
+        ("a.yaml --set a=1", "exactly one"),
+        ("--set a", "NAME=VALUE"),
+        ("--delete=", "not a name"),
+        ("--set a=1 --delete a", "twice"),
+        ("--set a=1 --prune", "--prune"),
+        ("--from b --change 1 --prune", "--prune"),
+        ("--set a=1 --change 1", "needs --from"),
+        ("--from=", "overlap"),
+        ("--from wrong/inner", "overlap"),
+        ("--from typo --prune", "no keys"),
+    ],
+)
+def test_apply_refuses_unclear_input(kvorum: Run, options: str, error: str) -> None:
+    """The error names the mistake."""
+    ran = kvorum("apply", "--prefix", "wrong", "--yes", *options.split())
+    assert (ran.code in {1, 2}, error in ran.err) == (True, True), ran

@@ -1,9 +1,8 @@
-"""``kvorum apply``: makes the keys below a prefix match a file, after the user has confirmed the
-difference.
-"""
+"""``kvorum apply``: changes the keys below a prefix, after the user has confirmed the plan."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +10,7 @@ import click
 
 from kvorum import Client, ClientError, Conflict, Content, Plan, Rollout
 from kvorum.cli.changes.following import advised, finish, follow
+from kvorum.cli.changes.without_file import copied, edited, repeated
 from kvorum.cli.commands import Command
 from kvorum.cli.console import (
     DIFFERENT,
@@ -49,10 +49,16 @@ _BYTES_FOR_EACH_KEY = 64
     examples=[
         "prod.yaml --prefix shop/prod/ --prune --dry-run",
         "prod.yaml --prefix shop/prod/ --steps 1,25% --bake 2m --reason 'Save connections'",
+        "--prefix shop/prod/ --set pool_size=10 --set db/port=6432 --delete old",
+        "--prefix shop/prod/ --from shop/staging/ --change 66",
     ],
 )
 @click.option("--prefix", required=True, metavar="PREFIX", help="The folder of all keys.")
-@source_options
+@partial(source_options, required=False)
+@click.option("--set", "sets", multiple=True, metavar="NAME=VALUE", help="Set a key below PREFIX.")
+@click.option("--delete", "deletes", multiple=True, metavar="NAME", help="Delete a key or folder.")
+@click.option("--from", "origin", metavar="PREFIX", help="Copy the keys of this folder.")
+@click.option("--change", type=click.IntRange(1), metavar="INDEX", help="Copy only this change.")
 @click.option("--prune", is_flag=True, help="Also delete the keys below PREFIX that PATH lacks.")
 @click.option(
     "--steps",
@@ -78,10 +84,7 @@ _BYTES_FOR_EACH_KEY = 64
 @write_options
 def apply(
     *,
-    path: Path,
     prefix: str,
-    form: str,
-    everything: bool,
     prune: bool,
     steps: str | None,
     bake: str | None,
@@ -92,9 +95,10 @@ def apply(
     output: str,
     address: str | None,
     token: str | None,
+    **given: Any,
 ) -> None:
     """Make the keys below PREFIX match PATH, in one change. PATH is a directory or a file, as for
-    "kvorum kv import".
+    "kvorum kv import". In place of PATH, give --set and --delete as often as needed, or --from.
 
     The command shows the difference, and asks. Nothing is written if a schema refuses the result,
     or if a key below PREFIX changes in the meantime. A list in the file replaces the whole stored
@@ -106,16 +110,11 @@ def apply(
     """
     _check_usage(prefix, steps)
     folder = as_folder(prefix)
-    source = read_source(path, form, folder, everything)
-    wanted = _wanted(source, path, folder)
     totals = [one.strip() for one in steps.split(",")] if steps else []
     how: dict[str, Any] = {"prune": prune, "steps": totals, "bake": bake, "confirm": confirm_time}
-    how["typed"] = source.is_nested
     how["emergency"] = emergency
     with writer(address, token) as client, advised(folder):
-        if prune:
-            _check_left_out(client, source, folder)
-        keys, plan = _plan(client, folder, wanted, source.is_nested and not prune, how)
+        keys, plan = _plan_input(client, folder, how, given)
         if bake is not None and not steps and plan.steps is None:
             raise click.UsageError("--bake needs --steps")
         _show(plan, folder, FULL if dry_run else BRIEF, output, asks=not (yes or dry_run))
@@ -149,6 +148,36 @@ def _check_usage(prefix: str, steps: str | None) -> None:
         raise click.UsageError("--prefix is empty; name a folder, such as shop/prod/")
     if steps is not None and not steps.strip():
         raise click.UsageError("--steps is empty; give numbers or percentages, such as 1,25%")
+
+
+def _plan_input(
+    client: Client, folder: str, how: dict[str, Any], given: dict[str, Any]
+) -> tuple[NewValues, Plan]:
+    """Read the one input that the options name. Return the keys to send, and their plan.
+
+    :param how: the options of the request. A file adds whether its values have types.
+    """
+    path, origin, change = given["path"], given["origin"], given["change"]
+    sets, deletes = given["sets"], given["deletes"]
+    if [path is not None, bool(sets or deletes), origin is not None].count(True) != 1:
+        raise click.UsageError("give exactly one input: PATH, or --set and --delete, or --from")
+    if change and origin is None:
+        raise click.UsageError("--change needs --from")
+    if (prune := how["prune"]) and (sets or deletes or change):
+        raise click.UsageError("--prune would delete all other keys; name them with --delete")
+    if path is not None:
+        source = read_source(path, given["form"], folder, given["everything"])
+        how["typed"] = source.is_nested
+        wanted = _wanted(source, path, folder)
+        if prune:
+            _check_left_out(client, source, folder)
+        return _plan(client, folder, wanted, source.is_nested and not prune, how)
+    if origin is None:
+        return _plan(client, folder, edited(client, folder, sets, deletes), False, how)
+    if folder.startswith(origin := as_folder(origin)) or origin.startswith(folder):
+        raise click.UsageError(f"--from {origin!r} and --prefix {folder!r} overlap")
+    wanted = repeated(client, folder, origin, change) if change else copied(client, folder, origin)
+    return _plan(client, folder, wanted, not (prune or change), how)
 
 
 def _wanted(source: Source, path: Path, folder: str) -> NewValues:

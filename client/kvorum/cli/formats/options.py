@@ -13,11 +13,13 @@ from kvorum.cli.progress import progress
 from kvorum.formats.sources import FORMATS, Source, open_source
 
 
-def source_options(command: Callable[..., Any]) -> Callable[..., Any]:
+def source_options(command: Callable[..., Any], *, required: bool = True) -> Callable[..., Any]:
     """Add the argument PATH, ``--format`` and ``--all``. The command's function receives the
     parameters ``path``, ``form`` and ``everything``, for :func:`read_source`.
     """
-    path = click.argument("path", type=click.Path(path_type=Path), callback=_without_at)
+    path = click.argument(
+        "path", type=click.Path(path_type=Path), required=required, callback=_without_at
+    )
     form = click.option(
         "--format",
         "form",

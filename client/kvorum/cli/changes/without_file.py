@@ -1,0 +1,74 @@
+"""The inputs of ``kvorum apply`` other than a file: ``--set``, ``--delete`` and ``--from``."""
+
+import os
+from collections.abc import Sequence
+
+import click
+
+from kvorum import Client, Content
+from kvorum.cli.console import FILTERED, printable, say
+from kvorum.cli.history.common import word
+from kvorum.formats.errors import ImportInvalid
+from kvorum.formats.values import with_folders
+from kvorum.operations.rollouts import NewValues
+from kvorum.text import is_utf8
+
+_EMPTY = {b"", b"[]", b"{}"}
+
+
+def edited(client: Client, folder: str, sets: Sequence[str], deletes: Sequence[str]) -> NewValues:
+    """Return the writes for ``--set`` and ``--delete``. A name includes the keys below it."""
+    wanted = _parse(folder, sets, deletes)
+    stored = {one.key: one.value for one in client.entries(folder)}
+    replaced = [key for key in stored if not wanted.keys().isdisjoint(with_folders([key]))]
+    writes = dict.fromkeys(replaced) | wanted
+    created = [key for key, value in wanted.items() if value is not None and key not in stored]
+    for outer in stored.keys() & set(with_folders(created)) - writes.keys():
+        if stored[outer] not in _EMPTY:
+            raise ImportInvalid(f"{outer!r} is one value; set or delete it as a whole")
+        writes[outer] = None
+    return writes
+
+
+def _parse(folder: str, sets: Sequence[str], deletes: Sequence[str]) -> dict[str, bytes | None]:
+    pairs: list[tuple[str, bytes | None]] = [(name.removesuffix("/"), None) for name in deletes]
+    for name, equals, text in (one.partition("=") for one in sets):
+        if not equals:
+            raise click.UsageError(f"--set {name!r} has no value; write NAME=VALUE")
+        pairs.append((name, os.fsencode(text)))
+    wanted: dict[str, bytes | None] = {}
+    for name, value in pairs:
+        if not (all(name.split("/")) and is_utf8(name)):
+            raise click.UsageError(f"{name!r} is not a name below the prefix, such as db/port")
+        if folder + name in wanted:
+            raise click.UsageError(f"{name!r} is set or deleted twice")
+        wanted[folder + name] = value
+    return wanted
+
+
+def copied(client: Client, folder: str, origin: str) -> NewValues:
+    """Return the writes that copy all keys of the folder ``origin``, with their flags."""
+    entries = list(client.entries(origin))
+    if client.filtered or not entries:
+        raise ImportInvalid(f"--from {word(origin)}: {FILTERED if client.filtered else 'no keys'}")
+    return {folder + one.key.removeprefix(origin): Content(one.value, one.flags) for one in entries}
+
+
+def repeated(client: Client, folder: str, origin: str, index: int) -> NewValues:
+    """Return the writes that repeat one change of the folder ``origin``. Warn of each key whose
+    value is not the one that the change has replaced.
+    """
+    change = next(client.changes(origin, until=index), None)
+    if client.filtered:
+        raise ImportInvalid(f"--from {word(origin)}: {FILTERED}")
+    if change is None or change.index != index or not change.keys:
+        raise ImportInvalid(f"no keys of change {index} were found; see: kvorum log {word(origin)}")
+    if change.trimmed or any(one.new and one.new.value is None for one in change.keys):
+        raise ImportInvalid(f"the history no longer has all values of change {index}; use --set")
+    moved = {folder + one.key.removeprefix(origin): one for one in change.keys}
+    stored = {one.key: Content(one.value, one.flags) for one in client.entries(folder)}
+    for key, one in moved.items():
+        if stored.get(key) not in {one.old, one.new}:
+            verb = "may differ" if one.old and one.old.value is None else "differs"
+            say(printable(f"warning: {key} {verb} from the value that change {index} replaced"))
+    return {key: one.new for key, one in moved.items()}
