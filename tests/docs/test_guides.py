@@ -1,0 +1,100 @@
+"""The commands and programs in ``docs/guides`` do what the pages say."""
+
+import re
+import shutil
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import yaml
+
+import kvorum
+from tests.support.cluster import free_ports, running, wait_until
+from tests.support.live_shop import QUICK, App
+from tests.support.terminal import COMMAND, FILE, TOP, Terminal
+
+pytestmark = pytest.mark.processes
+GUIDES = TOP / "docs" / "guides"
+DEBIAN = Path("/usr/lib/python3/dist-packages")
+TOKEN = "6a1253d2-1785-24fd-91c2-f8e78c745511"
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The address of one node with access control."""
+    acl = {"ENABLED": "true", "DEFAULT_POLICY": "deny", "INITIAL_MANAGEMENT": TOKEN}
+    settings = {f"KVORUM_ACL_{name}": value for name, value in acl.items()}
+    with running(tmp_path_factory.mktemp("guides"), 1, settings) as cluster:
+        yield cluster.nodes[0].url
+
+
+@pytest.fixture
+def client(url: str) -> Iterator[kvorum.Client]:
+    """A client with the management token."""
+    with kvorum.Client(url, TOKEN) as made:
+        yield made
+
+
+@pytest.fixture
+def terminal(url: str, tmp_path: Path) -> Iterator[Terminal]:
+    """A terminal in an empty home, with the management token."""
+    made = Terminal(tmp_path)
+    made.type(f"export KVORUM_HTTP_ADDR={url} KVORUM_HTTP_TOKEN={TOKEN}; cd")
+    with made.jobs:
+        yield made
+
+
+@pytest.mark.skipif(
+    not shutil.which("redis-server")
+    or not all((DEBIAN / name).exists() for name in ("celery", "django", "gunicorn", "redis")),
+    reason="needs Debian's redis-server, and python3-celery, -django, -gunicorn and -redis",
+)
+def test_the_django_project_runs_from_a_file_and_then_takes_a_rollout(
+    terminal: Terminal, client: kvorum.Client, url: str, tmp_path: Path
+) -> None:
+    """Debian's packages take the place of the page's virtual environment."""
+    page = (GUIDES / "django.md").read_text()
+    ports = dict(zip(("8001", "6390"), map(str, free_ports(2)), strict=True))
+    page = re.sub("|".join(ports), lambda found: ports[found[0]], page)
+    page = re.sub(r"127\.0\.0\.1:8501\S*", url, page).replace("--bake 5s", "--bake 1s")
+    page = re.sub(r"(gunicorn|celery) --", r"python -m \1 --", page)
+    terminal.type(f"export PYTHONPATH={TOP / 'client'}")
+    for command, expected in COMMAND.findall(page.replace(" python ", " /usr/bin/python3 ")):
+        index = 0
+        if "--change" in command:
+            wait_until(lambda: "2 of 2" in client.clients("tea/prod/").summary, "both report")
+            index = next(client.changes("tea/staging/")).index
+        terminal.type(command.replace("--change 66", f"--change {index}"), expected)
+        for name, program in FILE.findall(page) if "startproject" in command else ():
+            (tmp_path / "django-shop" / name).write_text(program)
+    assert [len(one.instances) for one in client.rollouts("tea/prod/")] == [2]
+
+
+def test_the_tokens_of_a_team_permit_what_the_page_says(terminal: Terminal, tmp_path: Path) -> None:
+    """In addition, a token that sees only a part of a prefix can't copy from it."""
+    page = (GUIDES / "teams.md").read_text()
+    for name, rules in FILE.findall(page):
+        (tmp_path / name).write_text(rules)
+    for command, expected in COMMAND.findall(page):
+        terminal.type(command, expected)
+    copy = "kvorum apply --token-file app.token --prefix copy/ --from shop/"
+    for options in ("", "--change 1"):
+        terminal.type(f"{copy} {options} 2>&1 | grep 'may not read all keys'")
+
+
+def test_both_pipelines_plan_detect_drift_and_deploy(
+    terminal: Terminal, client: kvorum.Client, tmp_path: Path
+) -> None:
+    """Both files have the same commands, so each command runs once."""
+    page = (GUIDES / "pipelines.md").read_text().replace("2m", "1s").replace("shop/", "piped/")
+    github, gitlab = map(yaml.safe_load, re.findall(r"```yaml\n(.*?)```", page, re.DOTALL))
+    plan, drift, deploy = (gitlab[job]["script"] for job in ("plan", "drift", "deploy"))
+    steps = [step.get("run", "") for job in github["jobs"].values() for step in job["steps"]]
+    assert [one for one in steps if one.startswith("kvorum")] == [plan, drift, deploy]
+    client.put("piped/prod/pool_size", "1")
+    terminal.type(f"echo 'pool_size: 2' > prod.yaml; {plan}; ! {drift}")
+    timings = replace(QUICK, report_seconds=0.5)
+    with kvorum.settings(App, "piped/prod/", client=client, copy_dir=tmp_path, timings=timings):
+        wait_until(lambda: "1 of 1" in client.clients("piped/prod/").summary, "it reports")
+        terminal.type(f"{deploy}; {drift}")
