@@ -3,12 +3,15 @@ Through this object, the worker's endpoints check permissions, read the state wi
 consistency, and send writes.
 """
 
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from msgspec import structs
 
+from service.api import shares
 from service.api.acl.permissions import Permissions
 from service.api.acl.recheck import check_again
 from service.api.acl.resolver import Resolver
@@ -21,10 +24,13 @@ from service.api.reads.consistency import Freshness, contact, effective, evaluat
 from service.api.reads.queries import Query, Result, StateReads
 from service.api.reads.response_cache import CacheDependencies
 from service.api.writes import Writes
+from service.domain.acl.rules import WRITE
+from service.errors import BackendError
 from service.ipc.client import AgentClient
 from service.ipc.shared_memory import place_of
 from service.settings.reloadable import ReloadableSettings
 from service.store.reader import Reader
+from service.store.rows.keys import measure_trees
 from service.worker.body import NoRoom
 
 _LEADER_HEADERS: Headers = [("X-Consul-Knownleader", "true"), ("X-Consul-Lastcontact", "0")]
@@ -54,6 +60,36 @@ class Access:
         """Refuse a request for another datacenter."""
         if params.datacenter and params.datacenter != self._datacenter:
             raise RequestRefused(500, "No path to datacenter")
+
+    def paced(
+        self, environ: Environ, size: int, keys: int = 1, trees: Sequence[bytes] = ()
+    ) -> AbstractContextManager[None]:
+        """Return the context in which a write checks its permission and runs. It rate-limits the
+        heavy writes of a token for only some keys; see :func:`service.api.shares.paced`.
+
+        :param size: the bytes of the keys and values in the request.
+        :param keys: the number of keys in the request.
+        :param trees: the prefixes whose keys the write may delete.
+        """
+        if not self.permissions.enabled or not (trees or shares.is_heavy(keys, size)):
+            return nullcontext()
+        who = self.permissions.local(environ)
+        if who.may_on_all(WRITE, b""):
+            return nullcontext()
+        if not shares.is_heavy(keys, size):
+            # The wait must not reveal the size of another team's folder.
+            own = [one for one in trees if who.may_on_all(WRITE, one)]
+            measure = partial(measure_trees, prefixes=own, limit=shares.LIGHT_KEYS_MAX + 1)
+            if not shares.is_heavy(*self.reads.in_transaction(measure, Freshness(fresh=False))):
+                return nullcontext()
+        return self._paced_until_applied(who.accessor, size)
+
+    @contextmanager
+    def _paced_until_applied(self, accessor: str, size: int) -> Iterator[None]:
+        with shares.paced(accessor, size):
+            yield
+            with suppress(BackendError):  # an error would suggest that the write has failed
+                self.reads.barrier()  # an early result hides the time to apply the write
 
     def read(
         self, query: Query, params: Params, dependencies: CacheDependencies | None = None

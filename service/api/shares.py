@@ -2,7 +2,6 @@
 rollouts, so that one token can't starve the others. See SECURITY.md.
 """
 
-import math
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -19,7 +18,13 @@ from service.worker.shared import client_of
 HELD_PER_FREE = 3
 RULE = "a token for only some keys gets three quarters of what the others leave"
 WAIT_SECONDS_MAX = 30.0
-TIME_SHARE, BURST_SECONDS = 0.05, 1.0
+TIME_SHARE, BURST_SECONDS = 0.2, 2.0
+LIGHT_KEYS_MAX, LIGHT_BYTES_MAX = 128, 32 * 1024
+"""A write with more keys or more bytes is *heavy*."""
+BYTES_PER_SECOND = 10_000_000
+"""A write is charged at least the time for its bytes at this rate. Otherwise a fast leader would
+compact its log so often that a slower follower needs a snapshot.
+"""
 
 _turns: WeakValueDictionary[tuple[str, str], BoundedSemaphore] = WeakValueDictionary()
 _paid_at: dict[str, float] = {}
@@ -49,34 +54,40 @@ def turn(accessor: str, kind: str) -> Iterator[None]:
     """
     own = _turns.setdefault((kind, accessor or client_of(gevent.getcurrent())), BoundedSemaphore())
     if not own.acquire(timeout=WAIT_SECONDS_MAX):
-        raise _used_up(kind, 1)
+        text = f"this client has used its share of the time for {kind}; try again in 1 s"
+        raise RequestRefused(429, text, (("Retry-After", "1"),))
     try:
         yield
     finally:
         own.release()
 
 
-@contextmanager
-def paced(accessor: str) -> Iterator[None]:
-    """Rate-limit a token's large reverts and rollbacks, because they delay all other writes.
+def is_heavy(keys: int, size: int) -> bool:
+    """Whether a write of this many keys, with ``size`` bytes together, must be :func:`paced`."""
+    return keys > LIGHT_KEYS_MAX or size > LIGHT_BYTES_MAX
 
-    They run one at a time. After a burst of :data:`BURST_SECONDS`, they may take the fraction
-    :data:`TIME_SHARE` of the time. Further requests are refused.
+
+@contextmanager
+def paced(accessor: str, size: int = 0) -> Iterator[None]:
+    """Rate-limit a token's heavy writes in this worker, because they delay all other writes.
+
+    They run one at a time. After a burst of :data:`BURST_SECONDS`, each one waits, so that they
+    take the fraction :data:`TIME_SHARE` of the time. Check permissions inside the block, because
+    they can change during the wait.
+
+    :param size: the bytes that the write adds to the log.
+    :raises RequestRefused: when the token's other heavy writes keep the :func:`turn` too long.
     """
-    kind = "large undos"
-    with turn(accessor, kind):
-        began = time.monotonic()
-        for paid in [one for one, moment in _paid_at.items() if moment < began]:
+    with turn(accessor, "heavy writes"):
+        now = time.monotonic()
+        for paid in [one for one, moment in _paid_at.items() if moment < now]:
             del _paid_at[paid]
-        paid_at = _paid_at.get(accessor, began)
-        if (early := paid_at - began - BURST_SECONDS / TIME_SHARE) > 0:
-            raise _used_up(kind, math.ceil(early))
+        paid_at = _paid_at.get(accessor, now)
+        if (early := paid_at - now - BURST_SECONDS / TIME_SHARE) > 0:
+            gevent.sleep(early)
+        began = time.monotonic()
         try:
             yield
         finally:
-            _paid_at[accessor] = paid_at + (time.monotonic() - began) / TIME_SHARE
-
-
-def _used_up(kind: str, seconds: int) -> RequestRefused:
-    text = f"this client has used its share of the time for {kind}; try again in {seconds} s"
-    return RequestRefused(429, text, (("Retry-After", str(seconds)),))
+            seconds = max(time.monotonic() - began, size / BYTES_PER_SECOND)
+            _paid_at[accessor] = paid_at + min(seconds / TIME_SHARE, WAIT_SECONDS_MAX)

@@ -206,6 +206,11 @@ def bytes_in_range(bounded: bool) -> str:
     return f"SELECT coalesce(sum(length(key) + length(value)), 0) FROM kv WHERE {_range(bounded)}"  # noqa: S608  # no user input
 
 
+def sizes_in_range(bounded: bool) -> str:
+    """The statement that reads the size of each key in a range, with its value, up to a limit."""
+    return f"SELECT length(key) + length(value) FROM kv WHERE {_range(bounded)} LIMIT ?"  # noqa: S608  # no user input
+
+
 def rows_in_range(bounded: bool) -> str:
     """The statement that reads all columns of the keys in a range, in byte order. The columns have
     the order of :class:`service.domain.entries.Row`.

@@ -205,9 +205,10 @@ class KeyValue:
         )
         self._access.check_datacenter(params)
         make = _lock if options.acquire is not None or options.release is not None else _put
-        return self._write(
-            partial(make, key, value, options), options.cas, environ, key, amend=amend
-        )
+        with self._access.paced(environ, len(key) + len(value)):
+            return self._write(
+                partial(make, key, value, options), options.cas, environ, key, amend=amend
+            )
 
     def delete(self, key: bytes, params: Params, environ: Environ) -> tuple[WriteResult, Headers]:
         """Delete a key, or all keys with a prefix if the request has ``?recurse``."""
@@ -220,7 +221,8 @@ class KeyValue:
         if not params.recurse:
             return self._write(partial(KvDelete, key, cas), cas, environ, key)
         refuse(environ)
-        return self._write(partial(KvDeleteTree, key), cas, environ, key, resource="key_prefix")
+        with self._access.paced(environ, len(key), trees=[key]):
+            return self._write(partial(KvDeleteTree, key), cas, environ, key, resource="key_prefix")
 
     def _write(
         self,

@@ -92,7 +92,9 @@ class Transactions:
             _check_values(operations, settings.kv_value_bytes_max)
             if only_reads(operations):
                 return self._read(operations, environ)
-            with self._turn(operations):
+            trees = [one.key for one in operations if one.verb == "delete-tree"]
+            paced = self._access.paced(environ, len(body), len(operations), trees)
+            with paced, self._turn(operations):
                 return self._write(operations, environ)
         except RequestRefused as refused:
             return refused.response("PUT")

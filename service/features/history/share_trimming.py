@@ -17,6 +17,7 @@ from service.features.history import removal, shares
 from service.features.history.removal import WINDOW, WITHOUT_REVISIONS
 from service.features.history.rows import CHANGE_BYTES, KEYS
 
+_LISTED = "id IN (SELECT value FROM json_each(:ids))"
 _PART_OF_CHANGE = f"(SELECT ({CHANGE_BYTES}) / keys FROM changes WHERE at = revisions.at)"
 
 
@@ -61,7 +62,10 @@ class Share:
             count, after, last = self._advance("oldest_values", excess)
             conditions = [self._window]
         for condition in conditions:
-            removal.drop_values(self._connection, condition, {"after": after, "last": last})
+            # The search is most of the work, and drop_values would run it three times.
+            query = f"SELECT json_group_array(id) FROM revisions WHERE {condition}"
+            (ids,) = self._connection.execute(query, {"after": after, "last": last}).fetchone()
+            removal.drop_values(self._connection, _LISTED, {"ids": ids})
         return count
 
     def trim_records(self, excess: int) -> int:

@@ -64,6 +64,17 @@ def tree(connection: Connection, prefix: bytes, bytes_max: int) -> list[Row] | N
     return [Row(key, value, to_unsigned(flags), *rest) for key, value, flags, *rest in rows]
 
 
+def measure_trees(connection: Connection, prefixes: Sequence[bytes], limit: int) -> tuple[int, int]:
+    """Count up to ``limit`` keys with the prefixes, and the bytes of their names and values."""
+    found: list[tuple[int]] = []
+    for prefix in prefixes:
+        end = upper_bound(prefix)
+        bounds = (prefix,) if end is None else (prefix, end)
+        statement = statements.sizes_in_range(end is not None)
+        found += connection.execute(statement, (*bounds, limit - len(found)))
+    return len(found), sum(size for (size,) in found)
+
+
 def without_values(connection: Connection, operations: Sequence[TxnOperation]) -> list[Row]:
     """Read the metadata, but not the values, of the keys that transaction operations name."""
     rows: list[Row] = []

@@ -140,7 +140,8 @@ def test_short_write_path_accounts_for_every_step_of_the_normal_path(acl: Keeper
         sys.setprofile(None)
     checks = {"check_headers", "_require", "parse_put", "read_body", "check_datacenter", "may"}
     sending = {"put_one", "_write", "execute", "origin", "_put", "propose", "_send", "encode"}
-    assert steps - {"<lambda>"} == checks | sending | {
+    pacing = {"paced", "__enter__", "__exit__"}  # a write on the short path is never heavy
+    assert steps - {"<lambda>"} == checks | sending | pacing | {
         "client_of",
         "acl_moved",
         "stops",

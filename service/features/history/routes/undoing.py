@@ -222,6 +222,8 @@ def _execute(prepare: Prepare, exact: bool) -> JsonResponse[Undone]:
         command, actor, acl_index, is_large = queries.read_fresh(check)
         command = msgspec.structs.replace(command, origin=request_origin(actor))
         with suppress(PermissionOutdated), shares.paced(actor) if is_large else nullcontext():
+            if is_large:  # the undo may have become too large during the wait
+                queries.read_fresh(check)
             done = shared.access.writes.propose(command, environ, seen_index=acl_index)
             result = _outcome(command, done.result)
             return _report(result.index, result.count, exact).with_headers(done.headers)

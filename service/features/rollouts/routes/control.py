@@ -180,6 +180,8 @@ def _propose(id_: int, command: Callable[[str], EndRollout | PromoteRollout]) ->
         services().access.writes.propose(made, request.environ)
     else:
         with shares.paced(actor) if is_paced else nullcontext():
+            if is_paced:  # the token may have lost its right during the wait
+                queries.read_fresh(partial(_check_writer, id_))
             services().backend.propose(encode(made))
     return _afterwards(id_)
 

@@ -106,7 +106,10 @@ def start_rollout(
     if body.dry_run:
         planner.check_permission(shared.permissions.local(environ))
         return JsonResponse(planner.read(planner.describe))
-    return shared.permissions.execute(environ, planner.is_permitted, partial(_execute, planner))
+    size = sum(len(requested.prefix + one.name) + len(one.value or b"") for one in requested.keys)
+    trees = [requested.prefix] if body.prune else []
+    with shared.access.paced(environ, size, len(requested.keys), trees):
+        return shared.permissions.execute(environ, planner.is_permitted, partial(_execute, planner))
 
 
 def _execute(

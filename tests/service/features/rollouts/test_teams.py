@@ -2,6 +2,7 @@
 
 import fcntl
 import itertools
+import json
 import os
 from base64 import b64encode
 from threading import Event
@@ -57,12 +58,36 @@ def withdraw(fleet: Fleet, token: str, folder: str) -> int:
     return fleet.call("POST", f"/v1/rollouts/{id_}/withdraw", X_Consul_Token=token)[0]
 
 
+def put_large(fleet: Fleet, token: str, folder: str) -> int:
+    """Write a large value."""
+    return fleet.worker.call("PUT", f"/v1/kv/{folder}a", bytes(40_000), X_Consul_Token=token).status
+
+
+def apply_many(fleet: Fleet, token: str, folder: str) -> int:
+    """Write many keys as one change."""
+    keys = {f"{folder}{number}": b"1" for number in range(129)}
+    return fleet.request(keys, Prefix=folder, X_Consul_Token=token)[0]
+
+
+def delete_many(fleet: Fleet, token: str, folder: str) -> int:
+    """Delete a folder with many keys."""
+    apply_many(fleet, fleet.token, folder)
+    return fleet.worker.call("DELETE", f"/v1/kv/{folder}?recurse", X_Consul_Token=token).status
+
+
+def transact(fleet: Fleet, token: str, folder: str) -> int:
+    """Delete a folder with a large value in a transaction."""
+    fleet.put(f"{folder}a", bytes(40_000))
+    body = json.dumps([{"KV": {"Verb": "delete-tree", "Key": folder}}]).encode()
+    return fleet.worker.call("PUT", "/v1/txn", body, X_Consul_Token=token).status
+
+
 def states(fleet: Fleet) -> dict[str, str]:
     """The states of the rollouts, by their prefixes."""
     return {one["Prefix"]: one["State"] for one in fleet.call("GET", "/v1/rollouts")[1]["Rollouts"]}
 
 
-@pytest.mark.parametrize("take", [bind, roll, undo, withdraw])
+@pytest.mark.parametrize("take", [bind, roll])
 @pytest.mark.parametrize("other", ["app", "all"])
 def test_one_token_cannot_use_up_a_rollout_limit(
     guarded: Fleet,
@@ -74,11 +99,35 @@ def test_one_token_cannot_use_up_a_rollout_limit(
     """Another team gets the rest. So does a token for all keys, although all places are its own."""
     monkeypatch.setattr(schema_rows, "SCHEMAS_MAX", 4)
     monkeypatch.setattr(plan, "ACTIVE_MAX", 4)
-    monkeypatch.setattr(shares, "time", SimpleNamespace(monotonic=itertools.count(0, 0.5).__next__))
-    monkeypatch.setattr("service.features.history.undo.SMALL_KEYS_MAX", 0)
     found = [take(guarded, tokens["blog"], f"blog/{number}/") for number in range(4)]
-    assert found == [200, 200, 200, {bind: 400, roll: 409, undo: 429, withdraw: 429}[take]]
+    assert found == [200, 200, 200, {bind: 400, roll: 409}[take]]
     assert take(guarded, tokens[other], "app/") == 200
+
+
+@pytest.mark.parametrize("write", [put_large, apply_many, delete_many, transact, undo, withdraw])
+def test_only_heavy_writes_of_a_team_wait_after_its_burst(
+    guarded: Fleet, tokens: Tokens, monkeypatch: pytest.MonkeyPatch, write: Any
+) -> None:
+    """A write whose token is deleted during the wait is refused."""
+    waits: list[float] = []
+    clock = SimpleNamespace(monotonic=itertools.count(0, 0.5).__next__, sleep=waits.append)
+    monkeypatch.setattr(shares, "time", clock)
+    monkeypatch.setattr(shares, "gevent", clock)
+    monkeypatch.setattr(shares, "TIME_SHARE", 0.01)
+    monkeypatch.setattr(shares, "BURST_SECONDS", 0)
+    monkeypatch.setattr(shares, "_paid_at", {})
+    monkeypatch.setattr("service.features.history.undo.SMALL_KEYS_MAX", 0)
+    blog = tokens["blog"]
+    for team, folder in (("blog", "blog/1/"), ("app", "app/"), ("all", "a/"), ("all", "b/")):
+        assert write(guarded, tokens[team], folder) == 200
+    assert guarded.call("PUT", "/v1/kv/blog/small/a", [], X_Consul_Token=blog)[0] == 200
+    assert guarded.call("DELETE", "/v1/kv/blog/small/?recurse", X_Consul_Token=blog)[0] == 200
+    assert not waits
+    assert (write(guarded, blog, "blog/2/"), len(waits)) == (200, 1)
+
+    accessor = guarded.call("GET", "/v1/acl/token/self", X_Consul_Token=blog)[1]["AccessorID"]
+    clock.sleep = lambda _: guarded.call("DELETE", f"/v1/acl/token/{accessor}")
+    assert write(guarded, blog, "blog/3/") == 403
 
 
 @pytest.mark.parametrize("route", ["revert", "rollback"])
