@@ -65,6 +65,7 @@ FIELDS = {
     "StartRollout.first": 5,
     "StartRollout.withdraws": 5,
     "StartRollout.is_unused": 5,
+    "StartRollout.gates": 5,
     "EndRollout.confirms": 5,
 }
 """Maps a field that was added to an existing class, as ``Class.field``, to the level that added it.

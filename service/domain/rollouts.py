@@ -127,6 +127,7 @@ class Progress(Redacted, msgspec.Struct, array_like=True, frozen=True):
     :param passed: the number of steps that have passed.
     :param total: the number of instances that use the changed keys now.
     :param waiting: what the rollout waits for, as the text that follows "waiting for".
+    :param gates: the names of the gates that must pass each step.
     """
 
     confirm_ms: Natural
@@ -134,6 +135,7 @@ class Progress(Redacted, msgspec.Struct, array_like=True, frozen=True):
     passed: Natural = 0
     total: Natural = 0
     waiting: str = ""
+    gates: list[str] = []
 
 
 class StartRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=79):
@@ -150,6 +152,7 @@ class StartRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=7
         this change.
     :param emergency: change protected keys without a trial.
     :param is_unused: the worker has found that the protected prefix has no instances.
+    :param gates: the names of the gates that must pass each step.
     """
 
     prefix: bytes
@@ -165,6 +168,7 @@ class StartRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=7
     withdraws: list[Natural] = []
     emergency: bool = False
     is_unused: bool = False
+    gates: list[str] = []
 
 
 class UpdateRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=84):

@@ -2,7 +2,10 @@
 
 import json
 import signal
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
@@ -13,6 +16,7 @@ import kvorum as library
 from kvorum import Client, Once
 from kvorum.cli.changes import apply_command, following
 from kvorum.cli.main import run
+from tests.support import prometheus
 from tests.support.cluster import free_ports, running, wait_until
 from tests.support.live_shop import QUICK, App
 
@@ -302,3 +306,40 @@ def test_apply_refuses_unclear_input(kvorum: Run, options: str, error: str) -> N
     """The error names the mistake."""
     ran = kvorum("apply", "--prefix", "wrong", "--yes", *options.split())
     assert (ran.code in {1, 2}, error in ran.err) == (True, True), ran
+
+
+@pytest.mark.skipif(prometheus.MISSING, reason=prometheus.REASON)
+def test_the_example_gate_withdraws_a_change_that_raises_the_errors(
+    client: Client, kvorum: Run, apply: Run, tmp_path: Path
+) -> None:
+    """The command and Prometheus are real. Recording rules stand in for the traffic."""
+    rates = ("a", "200", 900), ("a", "500", 100), ("b", "200", 990), ("b", "500", 10)
+    traffic = [
+        {
+            "record": "http_requests_total",
+            "expr": f"vector(time() * {rate})",
+            "labels": {"kvorum_instance": name, "status": status},
+        }
+        for name, status, rate in rates
+    ]
+    options = "--steps", "1", "--bake", "40s", "--gate", "errors"
+    assert "is not running" in apply("pool_size: 8", "gated", *options).err
+    client.put("gated/pool_size", "20")
+    command = [sys.executable, "-m", "kvorum", "gate", "errors", "--prefix", "gated"]
+    command += ["--interval", "0.5", "--", sys.executable, f"{ROOT}/examples/prometheus_gate.py"]
+    instance = partial(library.settings, App, "gated/", copy_dir=tmp_path, timings=QUICK)
+    with (
+        prometheus.evaluating(tmp_path, traffic) as metrics,
+        instance(name="a"),
+        instance(name="b", healthy=lambda: False),  # so it is not chosen
+        subprocess.Popen([*command, metrics.url]) as gate,
+    ):
+        try:
+            wait_until(lambda: client.clients("gated/").summary.startswith("2 of 2"), "both report")
+            wait_until(lambda: "gates: errors" in kvorum("clients", "gated/").out, "the gate runs")
+            ran = apply("pool_size: 8", "gated", *options)
+        finally:
+            gate.terminate()
+    assert (ran.code, values(client, "gated/")) == (15, {"pool_size": b"20"})
+    assert 'withdrawn: The gate errors failed: "' in ran.out
+    assert "errors with the change, and " in ran.out

@@ -5,7 +5,7 @@ import math
 import shutil
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -74,10 +74,9 @@ class Prometheus:
         return response.json()["data"]
 
 
-@contextmanager
 def scraping(
     directory: Path, clusters: Sequence[tuple[Mapping[str, str], Sequence[Node]]], faster: int
-) -> Iterator[Prometheus]:
+) -> AbstractContextManager[Prometheus]:
     """Run Prometheus during a ``with`` block.
 
     :param clusters: the labels and the nodes of each cluster.
@@ -92,13 +91,21 @@ def scraping(
         for labels, nodes in clusters
         for node in nodes
     ]
+    return evaluating(directory, shortened, targets)
+
+
+@contextmanager
+def evaluating(
+    directory: Path, all_rules: list[Any], targets: Sequence[Any] = ()
+) -> Iterator[Prometheus]:
+    """Run Prometheus with any rules and targets during a ``with`` block."""
     config = {
         "global": {"scrape_interval": "2s", "evaluation_interval": "1s"},
         "rule_files": ["rules.yaml"],
-        "scrape_configs": [{"job_name": "all", "static_configs": targets}],
+        "scrape_configs": [{"job_name": "all", "static_configs": list(targets)}],
     }
     (directory / "rules.yaml").write_text(
-        yaml.dump({"groups": [{"name": "a", "rules": shortened}]})
+        yaml.dump({"groups": [{"name": "a", "rules": all_rules}]})
     )
     (directory / "prometheus.yml").write_text(yaml.dump(config))
     address = f"127.0.0.1:{free_ports(1)[0]}"

@@ -33,6 +33,7 @@ _COMMANDS = {
     "apply": ("changes.apply_command", "Make a prefix match a file, at once or in steps."),
     "rollout": ("changes.rollout_command", "Show, withdraw and promote rollouts."),
     "protect": ("changes.protect_command", "Let only rollouts change a prefix."),
+    "gate": ("changes.gate_command", "Let a command judge the steps of rollouts."),
     "log": ("history.reading", "Show who changed which keys, when and why."),
     "history": ("history.reading", "Show the revisions of one key."),
     "diff": ("history.reading", "Compare two moments or two prefixes."),

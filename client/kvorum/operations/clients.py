@@ -53,12 +53,14 @@ class Instances:
     :ivar summary: a sentence such as "38 of 40 use revision 812; 2 are behind".
     :ivar unreachable: the nodes that did not answer. Their applications are missing from the list.
     :ivar clients: the application instances, with those in the worst state first.
+    :ivar gates: the names of the running gates, which can judge rollouts of these keys.
     """
 
     index: int
     summary: str
     unreachable: list[str]
     clients: list[Instance]
+    gates: list[str]
 
 
 class Clients(Base):
@@ -74,8 +76,8 @@ class Clients(Base):
 
 
 def _instances(found: Any) -> Instances:
-    clients = list(map(_instance, found["Clients"]))
-    return Instances(found["Index"], found["Summary"], found["Unreachable"], clients)
+    clients, gates = list(map(_instance, found["Clients"])), found.get("Gates", [])
+    return Instances(found["Index"], found["Summary"], found["Unreachable"], clients, gates)
 
 
 def _instance(row: Any) -> Instance:

@@ -46,7 +46,7 @@ class Protections(Base):
         :raises PermissionDenied: unless the token has ``operator:write``.
         :raises Conflict: while a key of the prefix is locked, has a TTL, or is on trial.
         """
-        body = trial_fields(steps, Bake=bake, Confirm=confirm) | {"Gates": gates}
+        body = trial_fields(steps, gates, Bake=bake, Confirm=confirm)
         path, headers = prefix_path(prefix, _PATH), self._node.write_headers(None, "", reason)
         return self._ask(with_json("PUT", path, body, headers), _protection, _SUBJECT, "1.2")
 

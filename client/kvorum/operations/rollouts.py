@@ -64,6 +64,7 @@ class Rollout:
     :ivar state: ``trying`` (only the chosen instances have the change), ``confirming`` (the keys
         are written, but can still be reverted), ``done``, ``withdrawn`` or ``unconfirmed`` (the
         keys are written and stay, but the evidence of health is missing or mixed).
+    :ivar gates: the names of the gates that must pass each step.
     :ivar step: the current or last step, from 1.
     :ivar instances: the names of the instances that were chosen so far.
     :ivar failed: the names of the instances that have failed.
@@ -85,6 +86,7 @@ class Rollout:
     steps: list[str]
     bake: str
     confirm: str
+    gates: list[str]
     step: int
     instances: list[str]
     failed: list[str]
@@ -122,12 +124,13 @@ class Rollouts(Base):
         bake: str | float | None = None,
         confirm: str | float | None = None,
         emergency: bool = False,
+        gates: Sequence[str] = (),
     ) -> Plan:
         """Return what :meth:`apply` would change, and change nothing. This call raises the same
         errors as :meth:`apply`, but needs only the right to read the prefix.
         """
         body = _body(prefix, keys, prune, emergency)
-        body |= trial_fields(steps, Bake=bake, Confirm=confirm) | {"DryRun": True}
+        body |= trial_fields(steps, gates, Bake=bake, Confirm=confirm) | {"DryRun": True}
         parameters = {**EXACT, "typed": ""} if typed else EXACT
         request = with_json("POST", _ROLLOUTS, body)._replace(parameters=parameters, reads=True)
         return self._ask_rollouts(request, _plan)
@@ -143,6 +146,7 @@ class Rollouts(Base):
         bake: str | float | None = None,
         confirm: str | float | None = None,
         emergency: bool = False,
+        gates: Sequence[str] = (),
         seen: int | None = None,
         once: Once | None = None,
         author: str = "",
@@ -164,14 +168,15 @@ class Rollouts(Base):
         :param bake: how long each step lasts, in seconds or as ``"2m"``, which is the default.
         :param confirm: how long the instances are watched after the write; by default, ``bake``.
         :param emergency: change protected keys without a trial. This needs a reason.
+        :param gates: the names of running gates that must pass each step (docs/gates.md).
         :param seen: the index of a :meth:`plan`. Nothing happens if a key below the prefix has
             changed after it.
         :raises Conflict: when a key has changed after ``seen``, during another rollout of these
-            keys, or when no instance could try the change.
+            keys, when a gate is not running, or when no instance could try the change.
         :raises SchemaViolated: when a schema refuses the result.
         """
         body = _body(prefix, keys, prune, emergency)
-        body |= trial_fields(steps, Bake=bake, Confirm=confirm)
+        body |= trial_fields(steps, gates, Bake=bake, Confirm=confirm)
         body |= {} if seen is None else {"Seen": seen}
         headers = self._node.write_headers(once, author, reason)
         request = with_json("POST", _ROLLOUTS, body, headers)
@@ -237,11 +242,15 @@ def _body(prefix: str, keys: NewValues, prune: bool, emergency: bool) -> dict[st
     return {"Prefix": prefix, "Keys": rows, "Prune": prune} | emergency_field(emergency)
 
 
-def trial_fields(steps: Sequence[str | int], **times: str | float | None) -> dict[str, Any]:
-    """The fields of a body for the steps and the times that are given."""
+def trial_fields(
+    steps: Sequence[str | int], gates: Sequence[str], **times: str | float | None
+) -> dict[str, Any]:
+    """The fields of a body for the steps, the gates and the times that are given."""
     body: dict[str, Any] = {}
     if steps:
         body["Steps"] = steps.split(",") if isinstance(steps, str) else list(map(str, steps))
+    if gates:
+        body["Gates"] = gates
     for name, time in times.items():
         if time is not None:
             body[name] = time if isinstance(time, str) else f"{time:f}s"
@@ -270,8 +279,8 @@ def _plan(row: Any) -> Plan:
 
 
 def _rollout(row: Any) -> Rollout:
-    # Release 1.1 lacks two fields, and calls a failed change done if it could not be reverted.
-    row = {"Confirm": row["Bake"], "Waiting": "", **row}
+    # Release 1.1 lacks three fields, and calls a failed change done if it could not be reverted.
+    row = {"Confirm": row["Bake"], "Waiting": "", "Gates": [], **row}
     if row["State"] == "done" and row["Failed"]:
         row["State"] = "unconfirmed"
     names = {one.name: one.name.title().replace("_", "") for one in fields(Rollout)} | {"id": "ID"}

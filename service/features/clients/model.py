@@ -13,8 +13,11 @@ LOST_SECONDS = 30.0
 """A process is lost after this time without a report."""
 BATCH_MAX = 500
 """The most entries in a message to the agent, which handles them without a pause."""
+VERDICTS_MAX = 16
+"""The most rollouts that one process of a gate judges at a time."""
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+RolloutId = Annotated[str, msgspec.Meta(pattern=r"^[0-9]{1,19}\Z")]
 
 
 def digest(accessor: str, id_: str) -> bytes:
@@ -60,8 +63,21 @@ class HealthCheck(msgspec.Struct, rename="pascal", frozen=True, gc=False):
 class Trial(msgspec.Struct, rename="pascal", frozen=True, gc=False):
     """Says that a process has applied the candidate of a rollout, or has rejected it."""
 
-    rollout: Annotated[str, msgspec.Meta(pattern=r"^[0-9]{1,19}\Z")]
+    rollout: RolloutId
     rejected: Rejection | None = None
+
+
+class Verdict(msgspec.Struct, rename="pascal", frozen=True, gc=False):
+    """The result of a gate's last run for one rollout.
+
+    :param passed: if the run has passed, the seconds since its start.
+    :param output: its last line of output.
+    """
+
+    rollout: RolloutId
+    failed: bool = False
+    passed: Annotated[float, msgspec.Meta(ge=0)] | None = None
+    output: str = ""
 
 
 class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
@@ -81,6 +97,7 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     :param restarts: whether the program restarts for each change.
     :param start_period: the seconds that the program may need to turn healthy after a change.
     :param worker: whether a parent process replaces this one when it ends.
+    :param gate: whether the process is no instance, but judges rollouts with its ``verdicts``.
     """
 
     name: str
@@ -100,6 +117,8 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     restarts: bool = False
     start_period: Annotated[float, msgspec.Meta(ge=0)] = 0.0
     worker: bool = False
+    gate: bool = False
+    verdicts: tuple[Verdict, ...] = ()
 
     @property
     def group_id(self) -> bytes:

@@ -32,16 +32,27 @@ class LatestReport(NamedTuple):
     age_seconds: float
     silent_seconds: float
 
+    def is_running(self, silent_seconds_max: float = LOST_SECONDS) -> bool:
+        """Whether the process has reported recently, and has not ended."""
+        report = self.process.report
+        return self.silent_seconds < silent_seconds_max and not (report.goodbye or report.crash)
+
+    def signed(self, text: str) -> str:
+        """Append the accessor of the process's token to a text, so false reports can be traced."""
+        return f"{text} (token {self.process.accessor})" if self.process.accessor else text
+
 
 class ClusterReports:
     """The clients of the whole cluster.
 
     :ivar processes: the newest status report of each process, by (token accessor, process id).
+    :ivar gates: the same for the processes of gates, which ``processes`` leaves out.
     :ivar unreachable: the names of the nodes whose clients are missing.
     """
 
     def __init__(self, unreachable: list[str]) -> None:
         self.processes: dict[tuple[str, str], LatestReport] = {}
+        self.gates: dict[tuple[str, str], LatestReport] = {}
         self.fetchers: list[Fetcher] = []
         self.unreachable = unreachable
 
@@ -52,9 +63,10 @@ class ClusterReports:
                 age = page.now - entry.received_at
                 if isinstance(entry, Process):
                     seen = LatestReport(entry, page.node, age, page.heard - entry.heard_at)
-                    known = self.processes.setdefault((entry.accessor, entry.id), seen)
+                    newest = self.gates if entry.report.gate else self.processes
+                    known = newest.setdefault((entry.accessor, entry.id), seen)
                     if known is not seen and _recency(seen) > _recency(known):
-                        self.processes[entry.accessor, entry.id] = seen
+                        newest[entry.accessor, entry.id] = seen
                 elif age < LOST_SECONDS:
                     self.fetchers.append(entry)
 

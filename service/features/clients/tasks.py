@@ -155,7 +155,7 @@ class Clients:
         heard, paused_at = table.heard(), 0
         for shard in range(SHARDS):
             found = table.sweep(shard)
-            processes += found
+            processes += [one for one in found if not one.report.gate]
             silent += [one.mark for one in found if heard - one.heard_at >= SILENT_SECONDS]
             if len(processes) >= paused_at + SWEPT_AT_ONCE:
                 paused_at = len(processes)

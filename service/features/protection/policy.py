@@ -70,6 +70,7 @@ def _follows(command: StartRollout, required: Trial) -> bool:
         command.steps == required.steps
         and command.bake_ms >= required.bake_ms
         and (command.confirm_ms or command.bake_ms) >= required.confirm_ms
+        and set(command.gates) >= set(required.gates)
     )
 
 

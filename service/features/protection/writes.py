@@ -63,7 +63,8 @@ def complete(command: StartRollout) -> StartRollout | None:
     trial = policy.strictest(rules)
     steps, bake_ms = command.steps or trial.steps, command.bake_ms or trial.bake_ms
     confirm_ms = command.confirm_ms or trial.confirm_ms
-    return replace(command, steps=steps, bake_ms=bake_ms, confirm_ms=confirm_ms)
+    gates = sorted({*command.gates, *trial.gates})
+    return replace(command, steps=steps, bake_ms=bake_ms, confirm_ms=confirm_ms, gates=gates)
 
 
 def prefixes_of_clients(prefix: bytes) -> set[bytes]:

@@ -10,7 +10,7 @@ from kvorum.formats.values import marked
 from kvorum.live.models import fields
 from service.domain.acl.authorizer import Range
 from service.domain.rollouts import NewValue
-from service.features.clients.model import LOST_SECONDS, Report, digest
+from service.features.clients.model import Report, digest
 from service.features.clients.states import ClusterReports, LatestReport
 from service.features.history import past
 from service.features.rollouts import rows
@@ -84,10 +84,7 @@ class Audience:
         return unread
 
     def _running(self) -> list[Report]:
-        heard = (
-            one.process.report for one in self._all.values() if one.silent_seconds < LOST_SECONDS
-        )
-        return [one for one in heard if not (one.goodbye or one.crash)]
+        return [one.process.report for one in self._all.values() if one.is_running()]
 
 
 def _extra_cost(keys: Iterable[str]) -> int:

@@ -23,6 +23,7 @@ from service.domain.rollouts import (
     WitnessRecord,
 )
 from service.features.rollouts.fleet import PAUSE_SECONDS, Background, Fleet, FleetSnapshot
+from service.features.rollouts.gates import Gate
 from service.features.rollouts.rows import (
     CONFIRM_TIME,
     CONFIRMING,
@@ -85,6 +86,7 @@ class Evaluator:
     """
 
     _snapshot: FleetSnapshot
+    _baked_at: float
 
     def __init__(
         self,
@@ -117,6 +119,9 @@ class Evaluator:
             self._begin()
         if rollout.written != was_written:
             self._begin_stage()
+        self._gates = [Gate(x, rollout.prefix, snapshot.gates, rollout.id) for x in rollout.gates]
+        if failure := _joined(*(one.failure for one in self._gates)):
+            return Decision(WITHDRAWN, failure)
         culprits = self._culprits()
         if len(culprits) > 1 or (culprits and not self._may_be_chance(culprits[0])):
             return Decision(WITHDRAWN, self._accusation(culprits), _names(culprits))
@@ -128,14 +133,14 @@ class Evaluator:
         elif lacking := self._confirm() if rollout.written else self._try():
             wait = lacking
         else:
-            return Decision(DONE, self._remarks()) if rollout.written else Decision(CONFIRMING)
+            remarks = _joined(*(f"it passed {one}" for one in self._gates), self._remarks())
+            return Decision(DONE, remarks) if rollout.written else Decision(CONFIRMING)
         self.progress = replace(self.progress, waiting=wait.text, total=len(self._present()))
         if not self._is_overdue():
             return None
         reason = f"it has waited in vain for {wait.text}"
-        if rollout.written:
-            return Decision(UNCONFIRMED, _joined(reason, self._remarks()), _names(wait.lacking))
-        return Decision(WITHDRAWN, reason, _names(wait.lacking))
+        state, remarks = (UNCONFIRMED, self._remarks()) if rollout.written else (WITHDRAWN, "")
+        return Decision(state, _joined(reason, remarks), _names(wait.lacking))
 
     def _begin(self) -> None:
         """On the first evaluation, record the instance groups and count healthy instances."""
@@ -193,7 +198,7 @@ class Evaluator:
         while (wait := self._first_instances() or self._unheard()) is None:
             if self.progress.passed >= len(self._rollout.steps):
                 self._find_groups(GroupState.LATE)
-                return self._batches()
+                return self._batches() or self._closed_gate(NEVER)
             if wait := self._step(self._rollout.steps[self.progress.passed]):
                 break
             self.progress = replace(self.progress, passed=self.progress.passed + 1)
@@ -244,6 +249,8 @@ class Evaluator:
         if first := next((one for one in members if one.role is TrialRole.FIRST), None):
             if not first.was_healthy_after(first.changed_at + self._bake):
                 return self._baking([first])
+            if wait := self._closed_gate(first.changed_at + self._bake):
+                return wait
             self._set(group.id, GroupState.BAKED)
         elif group.tries and self._is_newly_vacant(group):
             return _Wait(f"another instance of {group.name}, because the first one has left")
@@ -296,7 +303,8 @@ class Evaluator:
             if not one.failure and one.was_healthy_after(baked_at):
                 self._baked.add(one)
         if 2 * len(self._baked) >= len(chosen):
-            return None
+            self._baked_at = min(self._baked_at, self._now)
+            return self._closed_gate(self._baked_at)
         return self._baking([one for one in chosen if one not in self._baked])
 
     def _batches(self) -> _Wait | None:
@@ -348,6 +356,11 @@ class Evaluator:
             return _Wait(f"{_listed(lacking)} to apply the change", lacking)
         return _Wait(f"{_listed(lacking)} to be healthy after the bake time", lacking)
 
+    def _closed_gate(self, moment: float) -> _Wait | None:
+        """Return a reason to wait, unless each gate has passed a run begun after ``moment``."""
+        closed = (one for one in self._gates if not one.has_passed_within(self._now - moment))
+        return next((_Wait(str(one)) for one in closed), None)
+
     # --- the confirm time
 
     def _confirm(self) -> _Wait | None:
@@ -376,7 +389,7 @@ class Evaluator:
             return _Wait(_joined(f"{_listed(lacking)} to be healthy with the change", why), lacking)
         if 2 * healthy < (baseline := self.progress.baseline or 0):
             return _Wait(f"more instances; most have left, and {healthy} of {baseline} are healthy")
-        return None
+        return self._closed_gate(moment)
 
     def _remarks(self) -> str:
         """Describe the skipped groups and the ignored failures, for the rollout's final message."""
@@ -420,6 +433,7 @@ class Evaluator:
         self._began_at = self._timed_from = self._now
         self._sizes: dict[bytes, int] = {}  # a step shrinks with its groups, but does not grow
         self._baked: set[Witness] = set()
+        self._baked_at = math.inf  # when half of the step's instances had baked
 
     def _patience(self) -> float:
         """Return how many seconds a rollout's stage may wait for instances before it times out."""

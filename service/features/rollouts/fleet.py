@@ -37,6 +37,7 @@ class FleetSnapshot(NamedTuple):
     :ivar goodbyes: the hashed ids of processes that have exited, or are no longer affected.
     :ivar unreachable: the names of the nodes whose reports are missing.
     :ivar busy: the ids of the instances that are trying the change of another rollout.
+    :ivar gates: the last reports of all gates' processes.
     """
 
     now: float
@@ -44,6 +45,7 @@ class FleetSnapshot(NamedTuple):
     goodbyes: Collection[bytes] = ()
     unreachable: frozenset[str] = frozenset()
     busy: Collection[bytes] = ()
+    gates: Collection[LatestReport] = ()
 
 
 class Background(NamedTuple):

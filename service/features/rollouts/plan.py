@@ -7,6 +7,8 @@ the entry, because another write may have come in between.
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from sqlite3 import Connection
 
+from msgspec.structs import replace
+
 from service.domain.acl.authorizer import Range
 from service.domain.rollouts import NewValue, Progress, StartRollout
 from service.features.history import past, undo
@@ -24,6 +26,7 @@ CONTRADICTED_BYTES_MAX = 8 * 1024 * 1024
 # The kinds of refusals. Their number is the id of a rollout.
 ROLLOUT_ACTIVE = "rollout-active"
 TOO_MANY_ROLLOUTS = "too-many-rollouts"
+NO_GATE = "no-gate"
 NO_INSTANCES = "no-instances"
 VALUES_NOT_KEPT = "values-not-kept"
 NO_SUCH_ROLLOUT = "no-such-rollout"
@@ -167,7 +170,7 @@ def started(command: StartRollout, index: int, stamp_ms: int, count: int) -> Rol
         step_ms=stamp_ms,
         chosen=chosen,
         total=command.total,
-        progress=progress if steps and command.first else None,
+        progress=replace(progress, gates=command.gates) if steps and command.first else None,
         written=index if count and not steps else 0,
     )
     return rollout if steps else rollout.ended(rows.DONE, "", stamp_ms)

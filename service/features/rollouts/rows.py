@@ -75,6 +75,11 @@ class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
         """Whether the rollout has not ended."""
         return self.state in (TRYING, CONFIRMING)
 
+    @property
+    def gates(self) -> list[str]:
+        """The names of the gates that must pass each step."""
+        return self.progress.gates if self.progress else []
+
     def ended(self, state: str, reason: str, stamp_ms: int) -> "Rollout":
         """Return a copy that is marked as ended, without the data for tracking its instances."""
         chosen = [Instance(one.name, []) for one in self.chosen]

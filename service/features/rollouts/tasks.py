@@ -114,7 +114,8 @@ class Driver:
         view = await view_of_cluster(context)
         missing = [key for one in self._recorders.values() for key in one.evaluator.fleet.missing]
         goodbyes = await context.ask(AskGoodbyes(missing))
-        common = FleetSnapshot(now, {}, goodbyes, frozenset(view.unreachable))
+        unreachable = frozenset(view.unreachable)
+        common = FleetSnapshot(now, {}, goodbyes, unreachable, gates=view.gates.values())
         decide = partial(self._decide, view, common, now_ms)
         by_rollout = defaultdict[int, list[RolloutCommand]](list)
         for command in await asyncio.to_thread(context.read, decide):
@@ -248,7 +249,8 @@ def _end(rollout: Rollout, decision: Decision, level: int) -> EndRollout:
         confirms, failed = True, failed or [one.name for one in rollout.chosen[:1]]
     # For the list of changes. The summary of a revert is shown to more clients than the rollout.
     is_revert = withdraws and rollout.written
-    origin = Origin(reason="too many instances have failed" if is_revert else "")
+    cause = "too many instances have failed" if failed else "a gate has failed"
+    origin = Origin(reason=cause if is_revert else "")
     if actor := rollout.origin.actor:  # its share of the history pays for the end, too
         origin = Origin(actor, author="the leader", reason=origin.reason)
     expected = rollout.state, rollout.step

@@ -44,8 +44,7 @@ class ProcessStatus:
 
     def signed(self, text: str) -> str:
         """Append the accessor of the process's token to a text, so false reports can be traced."""
-        accessor = self.seen.process.accessor if self.seen else ""
-        return f"{text} (token {accessor})" if accessor else text
+        return self.seen.signed(text) if self.seen else text
 
 
 @dataclass(slots=True, eq=False)

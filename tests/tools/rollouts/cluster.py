@@ -10,7 +10,7 @@ from random import Random
 from msgspec.structs import replace
 
 from service.domain.rollouts import FleetRecord, StartRollout, TrialRole
-from service.features.clients.model import LOST_SECONDS, Process, Report
+from service.features.clients.model import LOST_SECONDS, Process, Report, Verdict
 from service.features.clients.states import LatestReport
 from service.features.rollouts import plan
 from service.features.rollouts.evaluation import Decision, Evaluator
@@ -87,6 +87,7 @@ class Cluster:
         first = min(free, key=lambda one: (not one.is_healthy(self.now), one.rank(self.now)))
         first.choose(TrialRole.FIRST, self.now)
         command = replace(command, first=first.record, confirm_ms=int(scenario.confirm * 1000))
+        command = replace(command, gates=["gate"] if scenario.gate else [])
         self._stored: dict[bytes, FleetRecord] = {first.id: first.record}
         self.rollout = plan.started(command, id_, 0, 1)
         self.evaluator, self.chosen = None, {first.id}
@@ -98,7 +99,8 @@ class Cluster:
             return None
         if self.evaluator is None:
             self.evaluator = Evaluator(self.rollout, self._stored, self._background, self.now)
-        decision = self.evaluator.evaluate(self.rollout, self._snapshot())
+        snapshot = self._snapshot()._replace(gates=[self._gate()] if self.scenario.gate else [])
+        decision = self.evaluator.evaluate(self.rollout, snapshot)
         self.rollout = replace(self.rollout, progress=self.evaluator.progress)
         if decision and decision.state == CONFIRMING:
             self.revision, self.written_at, decision = next(self.numbers), self.now, None
@@ -109,6 +111,16 @@ class Cluster:
         witnesses = {} if decision or self.rollout.written else self.evaluator.fleet.witnesses
         self.chosen = {id_ for id_, one in witnesses.items() if one.role}
         return decision
+
+    def _gate(self) -> LatestReport:
+        """The last report of the gate, which passes until its trouble begins."""
+        since = self.written_at if self.scenario.needs_write else self._background.started_at
+        state = self.scenario.gate if self.now > since else "passes"
+        passed = None if state in ("fails", "lacks data") else self.now % 3
+        verdicts = (Verdict(str(self.rollout.id), state == "fails", passed),)
+        report = Report("gate", ("app/",), 0, goodbye=state == "leaves", verdicts=verdicts)
+        age = self.now - since if state in ("dies", "leaves") else 0
+        return LatestReport(Process("", "", "", 0, 0, report), "", age, age)
 
     def _snapshot(self) -> FleetSnapshot:
         now, heard = self.now, self.now - self._deaf_seconds

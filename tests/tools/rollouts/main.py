@@ -11,7 +11,7 @@ from typing import NamedTuple
 from service.domain.rollouts import GroupRecord, GroupState
 from service.features.rollouts.evaluation import Decision
 from service.features.rollouts.rows import DONE, WITHDRAWN
-from tests.tools.rollouts.scenario import BREAKS, CHURN, Scenario, draw
+from tests.tools.rollouts.scenario import BREAKS, CHURN, GATE_TROUBLES, Scenario, draw
 from tests.tools.rollouts.world import ENDLESS, REFUSED, World
 
 
@@ -49,6 +49,9 @@ def judge(world: World, outcome: Decision) -> Iterator[tuple[Promise, bool]]:
         is_tried = f"group-{len(sizes) - 1}" not in skipped
         if scenario.harm in BREAKS and scenario.victims == 1 and is_early and is_tried:
             yield CONTAINED, world.spread <= 1
+    elif scenario.gate in GATE_TROUBLES:
+        has_passed = is_done if scenario.needs_write else cluster.rollout.written
+        yield Promise("a gate that does not pass stops the rollout"), not has_passed
     elif "noise" in scenario.events:
         yield Promise(f"a harmless change is done on {sum(sizes):2} noisy instances", 93), is_done
     elif "flapping" in scenario.events:

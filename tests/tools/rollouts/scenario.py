@@ -7,6 +7,7 @@ LOOPS = "exit loop", "kill loop", "renaming loop"
 BREAKS = "unhealthy", "rejects", "exits", "vanishes", *LOOPS
 CHURN = "deployment", "scaling", "evictions", "jobs", "new group"
 FAULTS = "new leaders", "lost nodes", "late reports"
+GATE_TROUBLES = "fails", "lacks data", "dies", "leaves"
 NOISY_SIZES = 4, 10, 25, 90
 
 
@@ -22,6 +23,8 @@ class Scenario(NamedTuple):
     :param delay: how long an instance works with the change; with 0, it does not even start.
     :param needs_write: whether this time begins only when the keys are written.
     :param retry: the time between a withdrawal and a second attempt; 0 for none.
+    :param gate: "passes", or one of ``GATE_TROUBLES``; empty without a gate. A trouble begins
+        with the rollout, or with the write if ``needs_write`` is set.
     """
 
     groups: tuple[int, ...] = (4,)
@@ -36,6 +39,7 @@ class Scenario(NamedTuple):
     delay: float = 0
     needs_write: bool = False
     retry: float = 0
+    gate: str = ""
     seed: int = 0
 
 
@@ -66,7 +70,8 @@ def draw(seed: int) -> Scenario:
         possible += CHURN if kind == "harmless" else [*CHURN, "noise", "flapping"]
     fleet = fleet._replace(events=tuple(one for one in possible if random.random() < 0.3))
     if kind == "harmless":
-        return fleet
+        gate = random.choices(["", "passes", random.choice(GATE_TROUBLES)])[0]
+        return fleet._replace(gate=gate, needs_write=random.random() < 0.4)
     return fleet._replace(
         harm=random.choice([*BREAKS, "stops", "starves"]),
         victims=random.choice([1, 1, 0.3, 0.05, 0.011]),

@@ -72,6 +72,7 @@ _BYTES_FOR_EACH_KEY = 64
     metavar="DURATION",
     help="How long all instances are watched after the write. Default: the bake time.",
 )
+@click.option("--gate", "gates", multiple=True, metavar="NAME", help="A gate that must pass, too.")
 @click.option(
     "--dry-run",
     is_flag=True,
@@ -90,6 +91,7 @@ def apply(
     bake: str | None,
     confirm_time: str | None,
     emergency: bool,
+    gates: tuple[str, ...],
     dry_run: bool,
     yes: bool,
     output: str,
@@ -112,7 +114,7 @@ def apply(
     folder = as_folder(prefix)
     totals = [one.strip() for one in steps.split(",")] if steps else []
     how: dict[str, Any] = {"prune": prune, "steps": totals, "bake": bake, "confirm": confirm_time}
-    how["emergency"] = emergency
+    how |= {"emergency": emergency, "gates": gates}
     with writer(address, token) as client, advised(folder):
         keys, plan = _plan_input(client, folder, how, given)
         if bake is not None and not steps and plan.steps is None:

@@ -23,6 +23,7 @@ _NAMES_MAX = 5
 _ADVICE = {
     "changed-since": "run the command again to see the new difference",
     "rollout-active": "to see that rollout, run: kvorum rollout list {prefix}",
+    "no-gate": "to start it, run: kvorum gate NAME --prefix {prefix} -- COMMAND",
     "no-instances": "to see who uses these keys, run: kvorum clients {prefix}",
 }
 

@@ -120,6 +120,7 @@ def _details(one: Rollout) -> Iterator[str]:
         "Reason:": one.purpose,
         "Steps:": one.steps and f"{', '.join(one.steps)}; each for {one.bake}",
         "Confirm:": one.steps and one.confirm,
+        "Gates:": ", ".join(one.gates),
         "Chosen:": ", ".join(one.instances),
         "Failed:": ", ".join(one.failed),
     }

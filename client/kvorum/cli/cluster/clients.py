@@ -40,6 +40,8 @@ def clients(*, prefix: str, output: str, address: str | None, token: str | None)
         if found.clients:
             head = "NAME", "GROUP", "STATE", "REVISION", "PROCESSES", "DETAILS"
             click.echo("\n" + columns([head, *map(_row, found.clients)]))
+        if found.gates:
+            click.echo("\nrunning gates: " + printable(", ".join(found.gates)))
         stuck = (one for one in found.clients if one.state in {"rejected", "lost"})
         if in_use := [one.index for one in stuck if one.reason]:
             # The newest revision is rejected, but an earlier change may be the cause.

@@ -83,6 +83,7 @@ class Instances(TypedDict):
     Summary: Annotated[str, note("A sentence for people. It can contain text from a client.")]
     Unreachable: Annotated[list[str], note("The nodes whose clients are missing.")]
     Clients: list[Instance]
+    Gates: Annotated[list[str], note("The names of the running gates.")]
 
 
 @blueprint.get("/v1/clients")
@@ -151,11 +152,13 @@ class _Listing:
         instances = sorted(map(_joined, by_id.values()), key=_worst_first)
         instances += self._fetchers(view.fetchers)
         index = self._revisions.of([self._keys])
+        gates = (one.process.report for one in view.gates.values() if one.is_running())
         return {
             "Index": index,
             "Summary": _summary(instances, index, view.unreachable),
             "Unreachable": view.unreachable,
             "Clients": instances,
+            "Gates": sorted({one.name for one in gates if self._shared(ranges_of(one.prefixes))}),
         }
 
     def _shared(self, ranges: Iterable[Range]) -> list[Range]:

@@ -16,11 +16,11 @@ from service.api.native.requests import PREFIXES_MAX, Body
 from service.api.native.views import JsonResponse, NativeBlueprint
 from service.api.services import Services, on_start, services
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
-from service.domain.acl.rules import READ
+from service.domain.acl.rules import READ, WRITE
 from service.domain.quoting import quote_start
 from service.errors import BackendError, NoLeader
 from service.features.clients.batches import Batches
-from service.features.clients.model import Entry, Process, Rejection, Report, Store
+from service.features.clients.model import VERDICTS_MAX, Entry, Process, Rejection, Report, Store
 from service.features.clients.receipts import Receipt, Receipts, ReceiptSource
 
 NAME_CHARACTERS_MAX = 256
@@ -43,7 +43,7 @@ def _set_up(shared: Services) -> None:
 
 
 @blueprint.put(_PATH + "<text:process>")
-@permission(view_checks("Needs the right to read every key below the prefixes of the report."))
+@permission(view_checks("Needs the right to read all keys of Prefixes; a gate, to write them."))
 def put_report(process: str, body: Annotated[Report, _BODY]) -> JsonResponse[Receipt]:
     """Report which revision of its settings a process uses.
 
@@ -95,22 +95,23 @@ class _Reports:
 
 
 def _authorize(shared: Services, environ: Environ, report: Report) -> Authorizer:
-    """Return the client's permissions. Refuse it unless it may read all prefixes in its report."""
-    who = shared.permissions.local(environ)
-    if _hidden(who, report) is not None:
+    """Return the client's permissions. Refuse it unless it may read all prefixes in its report.
+
+    A gate lets changes pass, so it must also be allowed to write them.
+    """
+    who, access = shared.permissions.local(environ), WRITE if report.gate else READ
+    if _forbidden(who, access, report.prefixes) is not None:
         who = shared.permissions.fresh(environ)  # this node may not know a new permission yet
-        if (prefix := _hidden(who, report)) is not None:
-            raise denied(READ, "key_prefix", prefix)
+        if (prefix := _forbidden(who, access, report.prefixes)) is not None:
+            raise denied(access, "key_prefix", prefix)
     return who
 
 
-def _hidden(who: Authorizer, report: Report) -> str | None:
-    """Return the first prefix in a status report that the token may not fully read;
-    None if none.
-    """
+def _forbidden(who: Authorizer, access: str, prefixes: tuple[str, ...]) -> str | None:
+    """Return the first prefix with a key to which the token lacks this access; None if none."""
     if who is EVERYTHING:
         return None
-    return next((one for one in report.prefixes if not who.may_on_all(READ, one.encode())), None)
+    return next((one for one in prefixes if not who.may_on_all(access, one.encode())), None)
 
 
 def _clean(report: Report) -> None:
@@ -128,6 +129,8 @@ def _clean(report: Report) -> None:
     report.goodbye = report.goodbye and not report.crash
     report.unknown = tuple(map(_plain, report.unknown[:UNKNOWN_MAX]))
     report.rejected = _plain_rejection(report.rejected)
+    if verdicts := report.verdicts[:VERDICTS_MAX]:
+        report.verdicts = tuple(replace(one, output=_plain(one.output)) for one in verdicts)
     if trial := report.trial:
         report.trial = replace(trial, rejected=_plain_rejection(trial.rejected))
     if check := report.check:

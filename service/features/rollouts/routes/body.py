@@ -7,7 +7,7 @@ import msgspec
 from service.api.native.problems import Problem
 from service.api.native.requests import INDEX_MAX, folder_of
 from service.domain.quoting import quote_start
-from service.domain.rollouts import NewValue, StartRollout
+from service.domain.rollouts import GateNames, NewValue, StartRollout
 from service.features.history.undo import NAME_BYTES
 from service.features.rollouts.options import duration_ms, steps_of
 from service.features.rollouts.routes.documents import KEYS_MAX
@@ -34,6 +34,7 @@ class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, re
         steps, the keys are written at once. A protected prefix has its own steps and times.
     :param Bake: the duration of each step; by default, 2m.
     :param Confirm: how long the instances are watched after the write; by default, Bake.
+    :param Gates: the names of the gates that must pass each step, and the time after the write.
     :param Seen: the Index of a dry run. Nothing happens if a key below the prefix has changed.
     :param Prune: also delete the keys below the prefix that Keys lacks.
     :param Emergency: change protected keys without a trial. This needs X-Change-Reason.
@@ -44,6 +45,7 @@ class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, re
     steps: list[str | int] | None = None
     bake: str | None = None
     confirm: str | None = None
+    gates: GateNames | None = None
     seen: Annotated[int, msgspec.Meta(ge=0, le=INDEX_MAX)] | None = None
     prune: bool = False
     dry_run: bool = False
@@ -69,9 +71,8 @@ def command_of(asked: RolloutRequest, value_bytes_max: int) -> StartRollout:
         raise Problem(400, "an emergency writes the keys at once, so it can't have steps")
     bake_ms, confirm_ms = duration_ms("Bake", asked.bake), duration_ms("Confirm", asked.confirm)
     values = [keys[name] for name in sorted(keys)]
-    return StartRollout(
-        prefix, values, steps, bake_ms, asked.seen, confirm_ms=confirm_ms, emergency=asked.emergency
-    )
+    command = StartRollout(prefix, values, steps, bake_ms, asked.seen, confirm_ms=confirm_ms)
+    return msgspec.structs.replace(command, emergency=asked.emergency, gates=asked.gates or [])
 
 
 def check_count(count: int, what: str = "Keys has") -> None:

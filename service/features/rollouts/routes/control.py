@@ -1,4 +1,4 @@
-"""The routes that show, withdraw and promote rollouts."""
+"""The routes that show, withdraw and promote rollouts, and that show their steps to gates."""
 
 import re
 import time
@@ -28,12 +28,13 @@ from service.domain.history import Revert
 from service.domain.quoting import quote_start
 from service.domain.rollouts import EndRollout, PromoteRollout
 from service.errors import BackendError, OutcomeUnknown
+from service.features.clients.model import VERDICTS_MAX
 from service.features.history import undo
 from service.features.history.errors import Refused
 from service.features.history.web import queries
 from service.features.rollouts import plan, rows
 from service.features.rollouts.routes import documents
-from service.features.rollouts.routes.documents import RolloutDocument
+from service.features.rollouts.routes.documents import GateStep, RolloutDocument
 from service.features.rollouts.routes.refusals import problem_of
 from service.features.rollouts.rows import TRYING, WITHDRAWN, Rollout
 
@@ -100,6 +101,25 @@ def show_rollout(
         return documents.for_release_1_1(document) if is_old else document
 
     return queries.show(params, (), query)
+
+
+@blueprint.get("/v1/gates/<text:name>")
+@permission(view_checks("Needs the right to write every key below the prefix."))
+def list_gate_steps(name: str, *, prefix: Annotated[Prefix, Parser(folder_of)]) -> list[GateStep]:
+    """List the present steps of the active rollouts below a prefix that name a gate.
+
+    :param name: the name of the gate.
+    """
+
+    def query(who: Authorizer, connection: Connection) -> list[GateStep]:
+        if not who.may_on_all(WRITE, prefix):
+            raise denied(WRITE, "key_prefix", prefix)
+        below = (one for one in rows.active(connection) if one.prefix.startswith(prefix))
+        # Before its first update, a rollout has only the record of its first instance.
+        found = [one for one in below if name in one.gates and one.version]
+        return [documents.gate_step(connection, one) for one in found[:VERDICTS_MAX]]
+
+    return queries.read_fresh(query)
 
 
 @blueprint.post("/v1/rollouts/<text:rollout>/withdraw")

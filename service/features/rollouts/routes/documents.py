@@ -10,7 +10,7 @@ from service.api.go.numbers import format_duration
 from service.api.native.paging import page
 from service.api.openapi.annotations import note, one_of
 from service.domain.acl.authorizer import Range
-from service.domain.rollouts import Progress
+from service.domain.rollouts import Progress, WitnessRecord
 from service.features.history import changes, past
 from service.features.history.past import Content, Difference
 from service.features.history.rows import has_shares
@@ -35,6 +35,7 @@ class RolloutDocument(TypedDict):
     Steps: list[str]
     Bake: str
     Confirm: str
+    Gates: list[str]
     Promoted: Annotated[bool, note("Whether someone has cut the steps short.")]
     Total: Annotated[int, note("The number of instances that use the keys.")]
     Failed: Annotated[list[str], note("The instances that have caused the outcome.")]
@@ -68,6 +69,7 @@ def describe(rollout: Rollout) -> RolloutDocument:
         Steps=rollout.steps,
         Bake=format_duration(rollout.bake_ms * 1_000_000),
         Confirm=format_duration(progress.confirm_ms * 1_000_000),
+        Gates=rollout.gates,
         Promoted=rollout.promoted,
         Total=rollout.total,
         Failed=rollout.failed,
@@ -79,6 +81,28 @@ def describe(rollout: Rollout) -> RolloutDocument:
         Actor=rollout.origin.actor,
         Author=rollout.origin.author,
         Purpose=rollout.origin.reason,
+    )
+
+
+class GateStep(TypedDict):
+    """The present step of a rollout, with the names of its instances."""
+
+    Rollout: str
+    Trying: Annotated[list[str], note("With the change. If empty, there is nothing to judge.")]
+    Others: Annotated[list[str], note("Without the change.")]
+    StepStarted: Annotated[int, note("In Unix seconds.")]
+
+
+def gate_step(connection: Connection, rollout: Rollout) -> GateStep:
+    """Describe the present step of an active rollout for its gates."""
+    records = rows.fleet(connection, rollout).values()
+    instances = [one for one in records if isinstance(one, WitnessRecord)]
+    trying = {one.name for one in instances if one.role or rollout.written}
+    return GateStep(
+        Rollout=str(rollout.id),
+        Trying=sorted(trying),
+        Others=sorted({one.name for one in instances} - trying),
+        StepStarted=rollout.step_ms // 1000,
     )
 
 

@@ -24,6 +24,7 @@ _KINDS = {
         "No instance can try the change",
         "no instance that uses the changed keys is running, healthy and free of other rollouts",
     ),
+    plan.NO_GATE: (409, "A gate is absent", "the gate {keys} is not running for this whole prefix"),
     plan.VALUES_NOT_KEPT: (
         409,
         "The change could not be reverted",

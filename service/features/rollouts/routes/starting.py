@@ -39,6 +39,7 @@ from service.features.history.web import queries
 from service.features.history.web.documents import KeyDifference
 from service.features.rollouts import audience, plan, rows
 from service.features.rollouts.fleet import Fleet, FleetSnapshot
+from service.features.rollouts.gates import Gate
 from service.features.rollouts.routes import documents, refusals
 from service.features.rollouts.routes.body import (
     BYTES_MAX,
@@ -211,8 +212,9 @@ class _Planner:
 
         completed = self._writes.complete(self.command)
         command, self._is_protected = completed or self.command, completed is not None
-        if command.confirm_ms and not (command.steps or completed):
-            raise Problem(400, "Confirm needs Steps; without steps, no instance is watched")
+        if (command.confirm_ms or command.gates) and not (command.steps or completed):
+            field = "Gates" if command.gates else "Confirm"
+            raise Problem(400, f"{field} needs Steps; without steps, no instance is watched")
         self.last = replace(command, bake_ms=command.bake_ms or BAKE_MS_DEFAULT)
         if command.steps:
             self._view = current_view()
@@ -270,6 +272,9 @@ class _Planner:
             raise refused(verdict.refusals)
         if command.steps and keys:
             _check_share(self._who, connection, prefix)
+            for name in command.gates:
+                if not Gate(name, prefix, self._view.gates.values()).is_running:
+                    raise Refused(plan.NO_GATE, [name.encode()])
             users = audience.Audience(connection, audience.by_prefixes(self._view), prefix, keys)
             members, untried = self._members(connection, users), users.count_untried(self._view)
             command = _with_first_instance(connection, command, members)

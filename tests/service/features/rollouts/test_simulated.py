@@ -11,7 +11,7 @@ from service.features.rollouts.fleet import Fleet
 from service.features.rollouts.witnesses import Witness
 from tests.tools.rollouts.instances import Instance
 from tests.tools.rollouts.main import CONTAINED, PASSES, STOPPED, Promise, play
-from tests.tools.rollouts.scenario import BREAKS, FAULTS, Scenario, draw
+from tests.tools.rollouts.scenario import BREAKS, FAULTS, GATE_TROUBLES, Scenario, draw
 from tests.tools.rollouts.world import JOB, World
 
 SMALL = [one for one in map(draw, range(1, 501)) if sum(one.groups) <= 25]
@@ -219,3 +219,13 @@ def test_skipping_many_groups_takes_linear_work(monkeypatch: pytest.MonkeyPatch)
         world.after(10, world.remove, one)
     assert world.roll_out().state == "withdrawn"
     assert len(scans) < 500
+
+
+@pytest.mark.parametrize("gate", GATE_TROUBLES)
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_gate_that_does_not_pass_ends_the_rollout(gate: str, is_late: bool) -> None:
+    """After the write, only a failure reverts the keys."""
+    world = World(Scenario((8, 3), events=FAULTS, gate=gate, needs_write=is_late))
+    outcome = world.roll_out()
+    assert outcome.state == ("unconfirmed" if is_late and gate != "fails" else "withdrawn")
+    assert ("the gate" in outcome.reason, bool(world.cluster.rollout.written)) == (True, is_late)

@@ -1,0 +1,100 @@
+"""Gates judge rollouts. The worker, the state and the leader's driver are real."""
+
+from typing import Any
+
+import pytest
+
+from service.domain.rollouts import Instance, NewValue, StartRollout
+from tests.support.acl_keeper import Keeper
+from tests.support.simulated_fleet import Fleet, Process
+
+STEPS = "/v1/gates/errors?prefix=app/"
+
+
+def gated(fleet: Fleet, stage: int = 1) -> tuple[str, Process]:
+    """Let a gate pass a rollout up to step 1, step 2, or the confirm time (3)."""
+    fleet.start("a", "b", "c")
+    gate = fleet.start("errors", fields={"Gate": True})
+    id_ = fleet.begin("1", "2", Gates=["errors"], Bake="2s")
+    says(gate, id_, Passed=0)
+    fleet.live(30, lambda: fleet.shown(id_)["Step"] + (fleet.value() == b"2") == stage)
+    return id_, gate
+
+
+def says(gate: Process, id_: str, **verdict: Any) -> None:
+    """Set the verdict in a gate's reports."""
+    gate.fields["Verdicts"] = [{"Rollout": id_, "Output": "9\nerrors", **verdict}]
+
+
+def test_a_passing_gate_is_quoted_and_is_not_counted_as_an_instance(fleet: Fleet) -> None:
+    """The gate gets no candidate, and the list of clients shows it apart."""
+    found = fleet.until(gated(fleet)[0])
+    assert (found["State"], found["Gates"], found["Total"]) == ("done", ["errors"], 3)
+    assert found["Reason"] == 'it passed the gate errors, which says "9 errors"'
+    assert (fleet.listed()["Gates"], list(fleet.states())) == (["errors"], ["a", "b", "c"])
+    assert (fleet.testers(), fleet.listed("prefix=other/")["Gates"]) == ({"a", "b"}, [])
+
+
+@pytest.mark.parametrize("stage", [1, 2, 3])
+def test_a_failing_gate_withdraws_at_once_in_each_stage(fleet: Fleet, stage: int) -> None:
+    """The gate gets the names of this stage. Neither a passing twin nor a new leader hides it."""
+    id_, gate = gated(fleet, stage)
+    (step,) = fleet.call("GET", STEPS)[1]
+    assert (step["Trying"], step["Others"]) == (list("abc"[:stage]), list("abc"[stage:]))
+    assert fleet.call("GET", "/v1/gates/errors?prefix=app/db/") == (200, [])
+    fleet.start("errors", fields=dict(gate.fields))
+    says(gate, id_, Failed=True)
+    fleet.term += 1
+    found = fleet.until(id_)
+    assert (found["State"], found["Seconds"], fleet.value()) == ("withdrawn", 1, b"20")
+    assert found["Reason"] == 'the gate errors failed: "9 errors"'
+
+
+@pytest.mark.parametrize("stage", [1, 2, 3])
+@pytest.mark.parametrize("lack", ["silence", "goodbye", "data", "rollout"])
+def test_a_stage_waits_for_a_pass_after_its_bake_time(fleet: Fleet, stage: int, lack: str) -> None:
+    """The gate's earlier pass does not count. A second process of the gate ends the wait."""
+    id_, gate = gated(fleet, stage)
+    passing, before = dict(gate.fields), fleet.shown(id_)
+    gate.is_silent = lack == "silence"
+    if lack == "goodbye":
+        fleet.stop(gate)
+    says(gate, "1", Passed=0) if lack == "rollout" else says(gate, id_)
+    fleet.live(6)
+    found = fleet.shown(id_)
+    assert (found["State"], found["Step"]) == (before["State"], before["Step"])
+    assert found["Waiting"].startswith("the gate errors, which ")
+    fleet.start("errors", fields=passing)
+    assert fleet.until(id_)["State"] == "done"
+
+
+def test_a_rollout_is_refused_unless_its_gate_runs_for_the_whole_prefix(fleet: Fleet) -> None:
+    """An instance with the gate's name is no gate."""
+    fleet.start("errors")
+    fleet.start("errors", prefixes=("app/db/",), fields={"Gate": True})
+    fleet.stop(fleet.start("errors", fields={"Gate": True}))
+    status, problem = fleet.request(Steps=["1"], Gates=["errors"])
+    assert (status, problem["type"].endswith("no-gate")) == (409, True)
+    for steps, gates in (([], ["errors"]), (["1"], [""]), (["1"], ["a"] * 11)):
+        assert fleet.request(Steps=steps, Gates=gates)[0] == 400
+
+
+def test_a_protected_prefix_adds_its_gates_to_each_rollout(fleet: Fleet) -> None:
+    """The nodes refuse a start without them, which a worker may have planned before the rule."""
+    rule = {"Steps": ["1"], "Bake": "1s", "Gates": ["errors"]}
+    assert fleet.call("PUT", "/v1/protection/app/", rule)[0] == 200
+    fleet.start("a")
+    assert fleet.request(Gates=[])[1]["type"].endswith("no-gate")
+    keys, chosen = [NewValue(b"size", b"2")], [Instance("a", [])]
+    fleet.apply(StartRollout(b"app/", keys, ["1"], 1000, chosen=chosen))
+    assert fleet.call("GET", "/v1/rollouts")[1] == {"Rollouts": []}
+    fleet.start("errors", "orders", fields={"Gate": True})
+    assert fleet.request(Gates=["orders"])[1]["Gates"] == ["errors", "orders"]
+
+
+def test_a_token_that_may_only_read_cannot_be_a_gate(guarded: Fleet, acl: Keeper) -> None:
+    """Both requests of a gate need the right to write."""
+    for policy, status in (("read", 403), ("write", 200)):
+        rules = f'key_prefix "app/" {{ policy = "{policy}" }}'
+        guarded.token = acl.token(rules, policy)["SecretID"]
+        assert guarded.send("errors", Gate=True)[0] == guarded.call("GET", STEPS)[0] == status
