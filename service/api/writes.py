@@ -9,6 +9,7 @@ the client repeats the creation of a session, the response contains the session 
 attempt.
 """
 
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
@@ -39,6 +40,7 @@ from service.domain.commands import (
     origin_of,
 )
 from service.domain.effects import NO_CHECKS, Checks, checked_names
+from service.domain.levels import FIELDS, IGNORED_FIELDS
 from service.domain.origin import Origin
 from service.domain.quoting import quote
 from service.domain.results import (
@@ -59,6 +61,7 @@ from service.worker.shared import client_of
 
 IDEMPOTENCY_KEY, SINCE = "HTTP_IDEMPOTENCY_KEY", "HTTP_X_KVORUM_SINCE"
 KEY_CHARACTERS_MAX = 255
+_ADDED_FIELDS = Counter(name.partition(".")[0] for name in FIELDS | IGNORED_FIELDS)
 CHECKS_MAX = 5
 REPLAYED = ("Idempotency-Replayed", "true")
 _KEY_REUSED = type_of_status(422, "idempotency-key-reused")
@@ -293,7 +296,13 @@ def _since(environ: Mapping[str, Any]) -> int | None:
 
 
 def _digest(command: Write) -> bytes:
-    return sha256(encode(_essence(command))).digest()
+    """Hash a write. Unused fields of later levels are left out, so a retry survives an upgrade."""
+    data = encode(_essence(command))
+    if added := _ADDED_FIELDS.get(type(command).__name__):
+        fields = msgspec.msgpack.decode(data[1:])
+        if not any(fields[-added:]):
+            data = data[:1] + msgspec.msgpack.encode(fields[:-added])
+    return sha256(data).digest()
 
 
 def _essence(command: Write) -> Write:

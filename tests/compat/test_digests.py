@@ -1,0 +1,20 @@
+"""The digests by which a node recognizes the retry of a write."""
+
+from service.api.writes import _digest
+from service.domain.commands import KvPut, SetSchema
+from service.domain.history import Revert, Rollback
+from service.domain.rollouts import NewValue, StartRollout
+
+
+def test_writes_have_the_same_idempotency_digests_as_in_release_1_1() -> None:
+    """Otherwise, a retry at an upgraded node would count as another request."""
+    writes = [KvPut(b"a", b"1"), Revert(7), Rollback(b"a/", True, 7), SetSchema(b"a/", b"{}")]
+    writes.append(StartRollout(b"a/", [NewValue(b"k", b"1")]))
+    assert [_digest(one).hex()[:8] for one in writes] == [
+        "c2723256",
+        "664fc8ae",
+        "b1204c59",
+        "c32626f5",
+        "7253c43e",
+    ]
+    assert _digest(Revert(7, emergency=True)) != _digest(Revert(7))
