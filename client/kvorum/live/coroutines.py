@@ -4,10 +4,11 @@ import asyncio
 import inspect
 import logging
 import os
-import sys
 import threading
 import traceback
 from collections.abc import Callable
+
+from kvorum.live.servers import current_frames
 
 _POLL_SECONDS = 0.1
 
@@ -46,7 +47,7 @@ def blocking(function: Callable[..., object]) -> Callable[..., object]:
 
 def _loop_of_main_thread() -> asyncio.AbstractEventLoop | None:
     """Search the main thread's stack, because asyncio does not tell the loop of another thread."""
-    innermost = sys._current_frames().get(threading.main_thread().ident or 0)  # noqa: SLF001 - documented
+    innermost = current_frames().get(threading.main_thread().ident or 0)
     loop: asyncio.AbstractEventLoop | None = None
     for frame, _line in traceback.walk_stack(innermost):
         if frame.f_code is asyncio.BaseEventLoop.run_forever.__code__:

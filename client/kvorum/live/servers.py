@@ -58,7 +58,7 @@ def is_worker() -> bool:
     """Whether this process is the child of a server or a pool, which replaces it when it ends."""
     if is_uwsgi():
         return bool(sys.modules["uwsgi"].masterpid() not in {0, os.getpid()})
-    stacks = map(traceback.walk_stack, _current_frames())
+    stacks = map(traceback.walk_stack, current_frames().values())
     return any(place(frame) in _WORKER_ORIGINS for stack in stacks for frame, _line in stack)
 
 
@@ -106,14 +106,14 @@ def place(frame: FrameType) -> tuple[str, str]:
     return frame.f_globals.get("__name__", ""), frame.f_code.co_name
 
 
-def _current_frames() -> list[FrameType]:
+def current_frames() -> dict[int, FrameType]:
     """Return the current stack frame of each thread. Garbage collection is paused meanwhile,
     because Python 3.11 deadlocks if it frees a ``threading.local`` in ``sys._current_frames``.
     """
     collects = gc.isenabled()
     gc.disable()
     try:
-        return list(sys._current_frames().values())  # noqa: SLF001 - documented
+        return sys._current_frames()  # noqa: SLF001 - documented
     finally:
         if collects:
             gc.enable()
