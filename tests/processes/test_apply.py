@@ -268,6 +268,15 @@ def test_set_and_delete_make_one_change(client: Client, kvorum: Run, apply: Run)
     assert (values(client, "edit/"), len(list(client.changes("edit/")))) == (expected, 2)
 
 
+def test_set_keeps_maps_and_warns_when_text_becomes_a_number(kvorum: Run, apply: Run) -> None:
+    """``False`` is a boolean as in YAML, and the root logger's empty name can be set."""
+    apply("{version: '1.10', pages: {0: a}, loggers: {'': {on: true}}}", "types")
+    edits = "--set=version=1.20", "--set=pages/0=b", "--set=loggers//on=False"
+    assert "version is no longer text" in kvorum("apply", "--prefix=types", "--yes", *edits).err
+    exported = json.loads(kvorum("kv", "export", "types/", "--format=json").out)
+    assert exported == {"version": 1.2, "pages": {"0": "b"}, "loggers": {"": {"on": False}}}
+
+
 def test_from_takes_one_change_or_all_keys(client: Client, kvorum: Run, apply: Run) -> None:
     """With --change, other differences stay, and the plan warns of a different old value."""
     apply("{a: 1, b: 1, gone: 1, hosts: [s]}", "staging")

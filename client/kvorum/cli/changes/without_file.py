@@ -9,7 +9,7 @@ from kvorum import Client, Content
 from kvorum.cli.console import FILTERED, printable, say
 from kvorum.cli.history.common import word
 from kvorum.formats.errors import ImportInvalid
-from kvorum.formats.values import with_folders
+from kvorum.formats.values import LITERAL, TEXT, data_of, is_mark, with_folders, without_type
 from kvorum.operations.rollouts import NewValues
 from kvorum.text import is_utf8
 
@@ -19,15 +19,27 @@ _EMPTY = {b"", b"[]", b"{}"}
 def edited(client: Client, folder: str, sets: Sequence[str], deletes: Sequence[str]) -> NewValues:
     """Return the writes for ``--set`` and ``--delete``. A name includes the keys below it."""
     wanted = _parse(folder, sets, deletes)
-    stored = {one.key: one.value for one in client.entries(folder)}
+    stored = {one.key: one for one in client.entries(folder)}
     replaced = [key for key in stored if not wanted.keys().isdisjoint(with_folders([key]))]
-    writes = dict.fromkeys(replaced) | wanted
+    writes: dict[str, Content | None] = dict.fromkeys(replaced)
+    for key, value in wanted.items():
+        old_flags = stored[key].flags if key in stored else 0
+        writes[key] = None if value is None else Content(value, _mark(key, value, old_flags))
     created = [key for key, value in wanted.items() if value is not None and key not in stored]
     for outer in stored.keys() & set(with_folders(created)) - writes.keys():
-        if stored[outer] not in _EMPTY:
+        if stored[outer].value not in _EMPTY:
             raise ImportInvalid(f"{outer!r} is one value; set or delete it as a whole")
         writes[outer] = None
     return writes
+
+
+def _mark(key: str, value: bytes, old_flags: int) -> int:
+    """Return the flags for a value of ``--set``. Warn if it turns text into another type."""
+    of_folders = without_type(old_flags) if is_mark(old_flags) else 0
+    is_capitalized = value in {b"True", b"False"}  # as text, False would be true in Python
+    if old_flags == of_folders | TEXT and (is_capitalized or not isinstance(data_of(value), str)):
+        say(printable(f"warning: {key} is no longer text; to keep it so, quote it in a file"))
+    return of_folders | (LITERAL if is_capitalized else 0)
 
 
 def _parse(folder: str, sets: Sequence[str], deletes: Sequence[str]) -> dict[str, bytes | None]:
@@ -38,7 +50,7 @@ def _parse(folder: str, sets: Sequence[str], deletes: Sequence[str]) -> dict[str
         pairs.append((name, os.fsencode(text)))
     wanted: dict[str, bytes | None] = {}
     for name, value in pairs:
-        if not (all(name.split("/")) and is_utf8(name)):
+        if not name or name != name.strip("/") or not is_utf8(name):
             raise click.UsageError(f"{name!r} is not a name below the prefix, such as db/port")
         if folder + name in wanted:
             raise click.UsageError(f"{name!r} is set or deleted twice")
