@@ -128,6 +128,7 @@ class Progress(Redacted, msgspec.Struct, array_like=True, frozen=True):
     :param total: the number of instances that use the changed keys now.
     :param waiting: what the rollout waits for, as the text that follows "waiting for".
     :param gates: the names of the gates that must pass each step.
+    :param is_protected: whether the prefix was protected at the start.
     """
 
     confirm_ms: Natural
@@ -136,6 +137,7 @@ class Progress(Redacted, msgspec.Struct, array_like=True, frozen=True):
     total: Natural = 0
     waiting: str = ""
     gates: list[str] = []
+    is_protected: bool = False
 
 
 class StartRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=79):

@@ -1,6 +1,7 @@
 """``kvorum apply`` and ``kvorum rollout`` against a real node."""
 
 import json
+import shlex
 import signal
 import subprocess
 import sys
@@ -242,7 +243,6 @@ def test_protected_prefix_changes_only_in_an_emergency_without_instances(
     assert kvorum("protect").out.split()[5:9] == ["safe/", "1,25%", "5m0s", "5m0s"]
     assert [apply("a: 1", "safe", "--bake", "9m").code for _ in range(2)] == [0, 0]
     first = next(client.changes("safe/")).index
-    assert "Run: kvorum apply --prefix safe/ --set a=" in kvorum("kv", "put", "safe/a", "2").err
     Path("both.yaml").write_text("{safe: {a: 2}, unsafe: 2}")
     assert "is protected" in kvorum("kv", "import", "both.yaml").err
     assert client.get("unsafe") is None
@@ -256,6 +256,27 @@ def test_protected_prefix_changes_only_in_an_emergency_without_instances(
     assert (
         kvorum("protect", "safe", "--remove").code == kvorum("kv", "put", "safe/a", "2").code == 0
     )
+
+
+def test_refused_put_suggests_a_command_with_the_same_value(
+    client: Client, kvorum: Run, tmp_path: Path
+) -> None:
+    """The command leaves out a value that is secret, long, unprintable or from a file."""
+    client.protect("hint/", [1])
+    assert kvorum("kv", "put", "hint/pool_size", "2").err == (
+        "kvorum: error: hint/ is protected, and changes only by a rollout."
+        " Run: kvorum apply --prefix hint/ --set pool_size=2\n"
+    )
+    for value in ("007", "", "it's  $HOME=é", '{"a": true}'):
+        command = kvorum("kv", "put", "hint/a b", value).err.partition("Run: kvorum")[2]
+        assert kvorum(*shlex.split(command), "--yes", "--emergency", "-m", "fire").code == 0
+        assert values(client, "hint/") == {"a b": value.encode()}
+    assert "Reason: fire" in kvorum("protect", "hint/").out
+    (file := tmp_path / "value").write_text("2")
+    for name, value in (("password", "x"), ("a", "x" * 200), ("a", "x\ny"), ("a", f"@{file}")):
+        assert kvorum("kv", "put", f"hint/{name}", value).err.endswith(f"{name}=VALUE\n")
+    assert "--set" not in kvorum("kv", "put", "hint/a=b", "2").err
+    client.unprotect("hint/")
 
 
 def test_set_and_delete_make_one_change(client: Client, kvorum: Run, apply: Run) -> None:

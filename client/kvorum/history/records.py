@@ -154,7 +154,7 @@ def difference(row: Any) -> Difference:
 
 def revision(row: Any) -> Revision:
     """Decode one version of a key from a node's JSON."""
-    return Revision(**_attribution(row), content=_content(row, "Value", "Flags"))
+    return Revision(**attribution_fields(row), content=_content(row, "Value", "Flags"))
 
 
 def undone(row: Any) -> Undone:
@@ -194,7 +194,7 @@ class Parts:
             return None
         keys, self._keys = self._keys, []
         return Change(
-            **_attribution(row),
+            **attribution_fields(row),
             kind=row["Kind"],
             keys=keys,
             trimmed="Trimmed" in row,
@@ -202,7 +202,8 @@ class Parts:
         )
 
 
-def _attribution(row: Any) -> dict[str, Any]:
+def attribution_fields(row: Any) -> dict[str, Any]:
+    """Decode the fields of an :class:`Attribution` from a node's JSON."""
     return {
         "index": int(row["Index"]),
         "time": row["Time"] and datetime.fromisoformat(row["Time"]),

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from kvorum.connection import Request
+from kvorum.history.records import Attribution, attribution_fields
 from kvorum.operations.base import Base, with_json
 from kvorum.operations.rollouts import trial_fields
 from kvorum.paths import key_bytes, prefix_path
@@ -18,6 +19,7 @@ class Protection:
 
     :ivar unprotected: only from :meth:`Client.protect`: the unprotected prefixes that the same
         instances read.
+    :ivar emergencies: only from :meth:`Client.protections`: the last emergency of each token.
     """
 
     prefix: str
@@ -26,6 +28,7 @@ class Protection:
     confirm: str
     gates: list[str]
     unprotected: list[str]
+    emergencies: list[Attribution]
 
 
 class Protections(Base):
@@ -65,5 +68,7 @@ class Protections(Base):
 
 
 def _protection(row: Any) -> Protection:
-    names = "Prefix", "Steps", "Bake", "Confirm", "Gates", "Unprotected"
-    return Protection(*(({"Unprotected": []} | row)[name] for name in names))
+    names = "Prefix", "Steps", "Bake", "Confirm", "Gates", "Unprotected", "Emergencies"
+    row = {"Unprotected": [], "Emergencies": []} | row
+    row["Emergencies"] = [Attribution(**attribution_fields(one)) for one in row["Emergencies"]]
+    return Protection(*(row[name] for name in names))

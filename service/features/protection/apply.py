@@ -16,6 +16,7 @@ from service.features.history.rows import KEYS
 from service.features.protection import policy, rows
 from service.features.protection.tables import TABLES
 from service.features.rollouts import rows as rollout_rows
+from service.features.rollouts.apply import withdraw_trial
 from service.store.changes import Notice
 from service.store.registry import Apply, StatePart
 from service.store.transaction import Transaction
@@ -42,8 +43,9 @@ def set_protection(
     elif obstacle := _obstacle(connection, prefix, trial, others):
         return obstacle
     else:
-        row = prefix, index, msgspec.msgpack.encode(trial)
-        connection.execute("REPLACE INTO protections VALUES (?, ?, ?)", row)
+        row = prefix, index, msgspec.msgpack.encode(trial), msgspec.msgpack.encode([])
+        insert = "INSERT INTO protections VALUES (?, ?, ?, ?) ON CONFLICT DO UPDATE"
+        connection.execute(f"{insert} SET at = excluded.at, trial = excluded.trial", row)
         summary = f"protected the prefix: {trial.options}"
     transaction.notices.append(Notice(index, "protection", summary, prefix))
     return HistoryResult(index, 1)
@@ -81,6 +83,8 @@ def guard(
         rules = policy.rules_of(transaction.open(), command)
         if refusal := policy.refusal(transaction.open(), command, rules):
             return refusal
+        for rollout in policy.outdated_trials(transaction.open(), command, rules):
+            withdraw_trial(transaction, index, stamp_ms, rollout, KEYS)
         skipped = rules if command.emergency else []
     elif isinstance(command, PromoteRollout | WriteRollout):
         skipped = _skipped_by_promotion(transaction.open(), command)
@@ -94,13 +98,15 @@ def guard(
         first = next(iter(transaction.notices[known:]), Notice(index, KEYS, ""))
         transaction.notices.insert(known, first._replace(summary="emergency: skipped the trial"))
         rollout_rows.store_emergency(transaction.open(), stamp_ms)
+        for rule in () if isinstance(command, WriteRollout) else skipped:
+            rows.add_emergency(transaction.open(), rule, (index, stamp_ms, origin_of(command)))
     return result
 
 
 def _refuse_write(connection: Connection, command: Command, name: bytes) -> Protected:
     rules = [one.prefix for one in rows.overlapping(connection, name)]
     prefix = max(filter(name.startswith, rules), default=rules[0])
-    kind = "put" if isinstance(command, KvPut) else "write"
+    kind = "put" if isinstance(command, KvPut) and b"=" not in name else "write"
     return Protected(kind, prefix, name.removeprefix(prefix)[:200])
 
 

@@ -16,6 +16,7 @@ from service.features.history.errors import Refused
 from service.features.protection import rows
 from service.features.protection.rows import Rule
 from service.features.rollouts import plan
+from service.features.rollouts.rows import Rollout, active, overlap
 
 Change = StartRollout | Revert | Rollback
 
@@ -36,16 +37,27 @@ def refusal(connection: Connection, command: Change, rules: list[Rule]) -> Prote
     """Return why a command breaks one of the rules of its keys; None if it breaks none."""
     for rule in () if command.emergency else reversed(rules):
         if not isinstance(command, StartRollout):
-            if not (isinstance(command, Revert) and _is_latest(connection, rule, command.change)):
+            if not (isinstance(command, Revert) and _may_revert(connection, rule, command.change)):
                 return Protected("undo", rule.prefix)
         elif not command.prefix.startswith(rule.prefix):
             return Protected("write", rule.prefix)
         elif command.steps:
             if not _follows(command, required := strictest(rules)):
                 return Protected("trial", rule.prefix, trial=required)
+            # Rollouts of two subfolders would exceed a step, and could hide each other's values.
+            below = (one for one in active(connection) if one.prefix.startswith(rule.prefix))
+            if any(not overlap(one.prefix, command.prefix) for one in below):
+                return Protected("active", rule.prefix)
         elif not (command.is_unused and is_new(connection, rule)):
             return Protected("write", rule.prefix)
     return None
+
+
+def outdated_trials(connection: Connection, command: Change, rules: list[Rule]) -> list[Rollout]:
+    """Return the trials that a revert ends, because its keys may have hidden their values."""
+    found = active(connection) if isinstance(command, Revert) and not command.emergency else []
+    prefixes = tuple(one.prefix for one in rules)
+    return [one for one in found if not one.written and one.prefix.startswith(prefixes)]
 
 
 def strictest(rules: list[Rule]) -> Trial:
@@ -74,12 +86,21 @@ def _follows(command: StartRollout, required: Trial) -> bool:
     )
 
 
-def _is_latest(connection: Connection, rule: Rule, index: int) -> bool:
-    """Whether a change of keys is the latest one below a prefix, and is not itself an undo."""
+def _has_older_keys(connection: Connection, rule: Rule, latest: int) -> bool:
+    """Whether a prefix had any key before its latest change."""
+    keys = Range.below(rule.prefix)
+    query = "SELECT 1 FROM kv WHERE key >= ? AND key < ? AND modify_index != ? LIMIT 1"
+    untouched = connection.execute(query, (*keys, latest)).fetchall()
+    return bool(untouched) or any(x.old for x in changes.differences(connection, latest, [keys]))
+
+
+def _may_revert(connection: Connection, rule: Rule, index: int) -> bool:
+    """Whether a change is the latest below a prefix, is no undo, and has not created all keys."""
     change = changes.find(connection, index)
     # Only the nodes write the summary of a change of keys, and it contains no text of a client.
     is_undo = change is None or "reverted" in change.summary or "rolled back" in change.summary
-    return not is_undo and _is_unchanged(connection, rule, index)
+    is_latest = _is_unchanged(connection, rule, index)
+    return is_latest and not is_undo and _has_older_keys(connection, rule, index)
 
 
 def _is_unchanged(connection: Connection, rule: Rule, since: int) -> bool:

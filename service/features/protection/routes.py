@@ -20,6 +20,7 @@ from service.domain.acl.rules import READ, WRITE
 from service.domain.quoting import quote_start
 from service.domain.results import HistoryResult
 from service.domain.rollouts import GateNames, SetProtection, Trial
+from service.features.history.changes import Change
 from service.features.history.web import documents, queries
 from service.features.protection import rows, writes
 from service.features.rollouts.options import duration_ms, steps_of
@@ -47,6 +48,7 @@ class Protection(TypedDict):
     Bake: str
     Confirm: str
     Gates: list[str]
+    Emergencies: NotRequired[Annotated[list[documents.Attribution], note("Each token's last one.")]]
     Unprotected: NotRequired[Annotated[list[str], note("After a PUT: what instances also read.")]]
 
 
@@ -72,7 +74,7 @@ def list_protections(params: Params, *, prefix: bytes = b"") -> JsonResponse[Pro
 
     def query(who: Authorizer, connection: Connection) -> Protections:
         found = (one for one in rows.overlapping(connection, prefix) if _may_see(who, one.prefix))
-        return {"Protections": [_shown(one.prefix, one.trial) for one in found]}
+        return {"Protections": [_with_emergencies(who, connection, one) for one in found]}
 
     return queries.show(params, [prefix], query)
 
@@ -88,7 +90,7 @@ def show_protection(prefix: bytes, params: Params) -> JsonResponse[Protection]:
             raise denied(READ, "key_prefix", folder)
         if not (rules := rows.covering(connection, folder)) or rules[-1].prefix != folder:
             raise Problem(404, f"{quote_start(folder)} has no rule")
-        return _shown(folder, rules[-1].trial)
+        return _with_emergencies(who, connection, rules[-1])
 
     return queries.show(params, (), query)
 
@@ -130,6 +132,15 @@ def _propose(prefix: bytes, trial: Trial | None) -> HistoryResult:
 
 def _may_see(who: Authorizer, prefix: bytes) -> bool:
     return who.may(READ, "operator") or who.may_on_all(READ, prefix)
+
+
+def _with_emergencies(who: Authorizer, connection: Connection, rule: rows.Rule) -> Protection:
+    document = _shown(rule.prefix, rule.trial)
+    if who.may_on_all(READ, rule.prefix):
+        for at, ms, by in rows.emergencies(connection, rule.prefix):
+            change = Change(at, ms, "", 0, by.actor, "", by.author, by.address, by.reason, "")
+            document.setdefault("Emergencies", []).append(documents.attribution(at, change))
+    return document
 
 
 def _shown(prefix: bytes, trial: Trial) -> Protection:

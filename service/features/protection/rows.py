@@ -1,18 +1,24 @@
 """Reads the rules of protected prefixes."""
 
 from sqlite3 import Connection
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
 from service.domain.effects import Checks
 from service.domain.keys import Prefixes
+from service.domain.origin import Origin
 from service.domain.rollouts import Trial
 from service.features.rollouts.rows import overlap
 from service.store.disk import engine
+from service.store.file_format import TIME_MS_MAX
 
 LEVEL = 5
 RULES_MAX = 1_000
+EMERGENCIES_MAX = 10
+Emergency = tuple[int, Annotated[int, msgspec.Meta(ge=0, le=TIME_MS_MAX)], Origin]
+"""The index of a change that has skipped its trial, its time in milliseconds, and its origin."""
+_EMERGENCIES = msgspec.msgpack.Decoder(list[Emergency])
 _TRIAL = msgspec.msgpack.Decoder(Trial)
 
 
@@ -28,13 +34,26 @@ def overlapping(connection: Connection, prefix: bytes = b"") -> list[Rule]:
     """Read the rules above, at and below a prefix, in byte order. This works at any level."""
     if engine.level(connection) < LEVEL:
         return []
-    found = connection.execute("SELECT * FROM protections ORDER BY prefix").fetchall()
+    found = connection.execute("SELECT prefix, at, trial FROM protections ORDER BY prefix")
     return [Rule(own, at, _TRIAL.decode(trial)) for own, at, trial in found if overlap(own, prefix)]
 
 
 def covering(connection: Connection, prefix: bytes) -> list[Rule]:
     """Read the rules that protect all keys of a prefix. The shortest prefix comes first."""
     return [one for one in overlapping(connection, prefix) if prefix.startswith(one.prefix)]
+
+
+def emergencies(connection: Connection, prefix: bytes) -> list[Emergency]:
+    """Read the last emergency of each token from the rule of a prefix, newest first."""
+    query = "SELECT emergencies FROM protections WHERE prefix = ?"
+    return _EMERGENCIES.decode(connection.execute(query, (prefix,)).fetchone()[0])
+
+
+def add_emergency(connection: Connection, rule: Rule, new: Emergency) -> None:
+    """Keep an emergency with its rule, because a writer can flood its share of the history."""
+    others = [x for x in emergencies(connection, rule.prefix) if x[-1].actor != new[-1].actor]
+    row = msgspec.msgpack.encode([new, *others][:EMERGENCIES_MAX]), rule.prefix
+    connection.execute("UPDATE protections SET emergencies = ? WHERE prefix = ?", row)
 
 
 def checks(connection: Connection) -> Checks:
@@ -46,7 +65,8 @@ def checks(connection: Connection) -> Checks:
 def is_rule(row: Any) -> bool:
     """Whether an archive's row of the table of rules is valid."""
     try:
-        _TRIAL.decode(row[-1])
+        _TRIAL.decode(row[2])
+        _EMERGENCIES.decode(row[3])
     except ValueError:
         return False
     return bool(row[0].endswith(b"/"))

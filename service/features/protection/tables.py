@@ -27,6 +27,7 @@ PROTECTIONS = StateTable(
         Column("prefix", LargeBinary, primary_key=True),
         Column("at", Integer, nullable=False),
         Column("trial", LargeBinary, nullable=False),  # a Trial
+        Column("emergencies", LargeBinary, nullable=False),  # a list of Emergency
     ),
     level=rows.LEVEL,
     on_restore=OnRestore.KEEP,

@@ -20,7 +20,8 @@ _TEXTS = {
     "write": _ONLY_BY_ROLLOUT + " FILE --prefix {prefix}",
     "trial": "{prefix} is protected, and needs these steps and at least these times: {options}",
     "undo": "{prefix} is protected, so only its latest change can be reverted, unless that is an"
-    " undo. Roll out the old values with kvorum apply, or add --emergency and --reason",
+    " undo or its revert would delete all keys. Use kvorum apply, or add --emergency and --reason",
+    "active": "{prefix} is protected, and has an active rollout; wait for it, or withdraw it",
     "reason": "{prefix} is protected, so skipping the trial needs a reason. Use --reason on the"
     " command line, or the header X-Change-Reason",
     "schema": "{prefix} has protected keys, so a change of its schema needs operator:write",

@@ -38,16 +38,17 @@ def start(transaction: Transaction, index: int, stamp_ms: int, command: StartRol
     keys = plan.changing(connection, command.prefix, command.keys)
     plan.check_start(connection, command, keys)
     rollout = plan.started(command, index, stamp_ms, len(keys))
+    protected = transaction.checks.protected
+    if rollout.progress and protected and protected.cover(rollout.prefix):
+        rollout = replace(rollout, progress=replace(rollout.progress, is_protected=True))
     # No instance can notice that a deadline is removed, so this needs no trial.
     expiring = plan.expiring(connection, command.prefix, command.keys)
     deadlines = "1 deadline" if len(expiring) == 1 else f"{len(expiring)} deadlines"
     effects = [f"it removed {deadlines}"] if expiring else []
     for other in rows.active(connection) if command.withdraws else ():
         if other.id in command.withdraws and other.state == TRYING:
-            reason = f"someone applied the old values again, in change {index}"
-            ended = other.ended(WITHDRAWN, reason, stamp_ms)
             kind = history_rows.KEYS if rollout.written else "rollout"
-            _store(transaction, index, ended, "was withdrawn", kind)
+            withdraw_trial(transaction, index, stamp_ms, other, kind)
             effects.append(f"it withdrew rollout {other.id}")
     _write(transaction, index, stamp_ms, rollout.prefix, expiring)
     if rollout.is_active:
@@ -154,6 +155,14 @@ def end(transaction: Transaction, index: int, stamp_ms: int, command: EndRollout
     text = f"was withdrawn, and reverted change {rollout.written}"
     _store(transaction, index, ended, text, history_rows.KEYS)
     return count
+
+
+def withdraw_trial(
+    transaction: Transaction, index: int, stamp_ms: int, rollout: Rollout, kind: str
+) -> None:
+    """Withdraw a rollout before its write, as part of a change of the given kind in the history."""
+    reason = f"someone applied the old values again, in change {index}"
+    _store(transaction, index, rollout.ended(WITHDRAWN, reason, stamp_ms), "was withdrawn", kind)
 
 
 def _active(transaction: Transaction, id_: int, expected: tuple[str, int] | None = None) -> Rollout:

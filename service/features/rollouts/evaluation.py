@@ -287,19 +287,24 @@ class Evaluator:
         """
         groups = {one.id: self._present(one.id) for one in self._in(GroupState.BAKED)}
         everyone = [one for members in groups.values() for one in members]
-        wanted = []
+        wanted, busy = [], []
         for key, pool in groups.items() if step.endswith("%") else [(b"", everyone)]:
             size = min(len(pool), self._sizes.setdefault(key, len(pool)))
             count = _share(size, int(step[:-1])) if step.endswith("%") else min(size, int(step))
             if (lacking := count - sum(bool(one.role) for one in pool)) > 0:
-                wanted += self._free(pool)[:lacking]
+                wanted += (free := self._free(pool))[:lacking]
+                if len(free) < lacking and self.progress.is_protected:
+                    busy += [one for one in pool if one.id in self._snapshot.busy]
         if restarting := self._choose_in_batches(wanted):
             return restarting
+        if busy:
+            self._bakes_from = self._now
+            return _Wait(f"{_listed(busy)} to finish another trial")
         chosen = [one for one in everyone if one.role and not one.is_excused]
         if not self.progress.passed and all(one.role is TrialRole.FIRST for one in chosen):
             return None  # the first instances were the whole step
         for one in chosen:
-            baked_at = max(one.changed_at, self._began_at) + self._bake
+            baked_at = max(one.changed_at, self._bakes_from) + self._bake
             if not one.failure and one.was_healthy_after(baked_at):
                 self._baked.add(one)
         if 2 * len(self._baked) >= len(chosen):
@@ -430,7 +435,7 @@ class Evaluator:
                     self._set(id_, state)
 
     def _begin_stage(self) -> None:
-        self._began_at = self._timed_from = self._now
+        self._began_at = self._timed_from = self._bakes_from = self._now
         self._sizes: dict[bytes, int] = {}  # a step shrinks with its groups, but does not grow
         self._baked: set[Witness] = set()
         self._baked_at = math.inf  # when half of the step's instances had baked

@@ -7,6 +7,7 @@ import click
 from kvorum.cli.commands import Command
 from kvorum.cli.console import columns, output_option, printable, say, write_options, writer
 from kvorum.cli.history.common import print_array
+from kvorum.cli.history.display import heading
 
 
 @click.command(cls=Command, examples=["shop/prod/ --steps 1,25% --bake 5m", "shop/prod/ --remove"])
@@ -38,6 +39,8 @@ def protect(
         rows = [(x.prefix, ",".join(x.steps), x.bake, x.confirm, ",".join(x.gates)) for x in found]
         titles = "PREFIX", "STEPS", "BAKE", "CONFIRM", "GATES"
         click.echo(columns([titles, *(list(map(printable, row)) for row in rows)]))
+        for name, made in ((one.prefix, made) for one in found for made in one.emergencies):
+            click.echo("\n".join(["", *heading(made, f"  [emergency {printable(name)}]")]))
     else:
         say("no protected prefixes" + "; to protect this one, add --steps" * bool(prefix))
     for other in (name for one in found for name in one.unprotected):

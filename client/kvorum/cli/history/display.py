@@ -143,7 +143,7 @@ def difference(
     yield f"{first}{' ' if folder else ':'} {values}{flags}"
     if hides:
         return
-    if texts[0] is not None and texts[1] is not None and not all(map(_is_short, texts)):
+    if texts[0] is not None and texts[1] is not None and not all(map(is_short, texts)):
         yield from (f"    {line}" for line in _compared(texts[0], texts[1], detail, more))
 
 
@@ -152,7 +152,7 @@ def value_text(content: Content) -> str:
     if content.value is None:
         return "(value not kept)"
     text = _text(content)
-    if text is not None and _is_short(text):
+    if text is not None and is_short(text):
         return f'"{_line(text)}"'
     return f"({'binary, ' if text is None else ''}{counted(len(content.value), 'byte')})"
 
@@ -167,7 +167,8 @@ def _text(content: Content) -> str | None:
         return None
 
 
-def _is_short(text: str | None) -> bool:
+def is_short(text: str | None) -> bool:
+    """Whether a value is short enough to be shown within a line."""
     return text is not None and len(text) <= _INLINE_CHARACTERS_MAX and "\n" not in text[:-1]
 
 

@@ -34,7 +34,8 @@ from kvorum.cli.console import (
     yes_option,
 )
 from kvorum.cli.history.common import MOMENT, MOMENTS, explained, word
-from kvorum.cli.history.display import counted
+from kvorum.cli.history.display import counted, is_short
+from kvorum.cli.history.secrets import is_hidden
 from kvorum.cli.keys.export_command import export_command
 from kvorum.cli.keys.import_command import import_command
 from kvorum.cli.keys.scan_command import scan_command
@@ -191,7 +192,14 @@ def put(
     """
     data = os.fsencode(value) if literal else _value(value)
     with writer(address, token) as client:
-        done = client.put(_key(key), data, flags=flags, cas=cas, ttl=ttl, once=once)
+        try:
+            done = client.put(_key(key), data, flags=flags, cas=cas, ttl=ttl, once=once)
+        except ClientError as error:
+            is_plain = data == os.fsencode(value) and value.isprintable() and is_short(value)
+            if error.kind == "protected":
+                shown = word(value) if is_plain and not is_hidden(key, value) else "VALUE"
+                error.args = (printable(error.problem["detail"]).replace("=VALUE", f"={shown}"),)
+            raise
         expires = client.expires
     print_result(output, {"key": key, "written": done, "bytes": len(data)} | _deadline(expires))
     if done:

@@ -7,8 +7,11 @@ from typing import Any, get_args
 import pytest
 
 from service.api.acl.guard import requirements_of
+from service.domain import codec
 from service.domain.commands import Command
-from service.domain.rollouts import SetProtection, Trial
+from service.domain.history import TrimHistory
+from service.domain.origin import Origin
+from service.domain.rollouts import Instance, NewValue, SetProtection, StartRollout, Trial
 from service.domain.txn import WRITING
 from service.features.rollouts import rows
 from service.features.rollouts.routes import control
@@ -162,7 +165,9 @@ def test_only_the_first_apply_needs_no_instance(fleet: Fleet) -> None:
     assert protect(fleet, "new/") == 200
     first = fleet.request({"new/a": b"1"}, Prefix="new/")[1]["Index"]
     assert "--emergency" in fleet.request({"new/b/c": b"1"}, Prefix="new/b/")[1]["detail"]
-    assert fleet.call("POST", "/v1/revert", {"Index": first})[0] == 200
+    assert "delete all keys" in fleet.call("POST", "/v1/revert", {"Index": first})[1]["detail"]
+    urgent = {"Index": first, "Emergency": True}
+    assert fleet.call("POST", "/v1/revert", urgent, X_Change_Reason="fire")[0] == 200
     assert "--emergency" in fleet.request({"new/a": b"2"}, Prefix="new/")[1]["detail"]
 
 
@@ -203,8 +208,68 @@ def test_promotion_is_an_emergency_only_before_the_write(
     assert latest(fleet)["Summary"] == f"{MARK}; rollout {id_} was promoted"
     fleet.until(id_, "confirming")
     assert latest(fleet)["Summary"] == f"{MARK}; rollout {id_} wrote its keys"
+    assert fleet.call("GET", "/v1/protection/app/")[1]["Emergencies"][0]["Reason"] == "fire"
     assert fleet.call("POST", path)[1]["State"] == "done"
     assert MARK not in latest(fleet)["Summary"]
+
+
+@pytest.mark.parametrize("state", ["trying", "confirming"])
+def test_active_rollout_blocks_other_subfolders_but_no_emergency(fleet: Fleet, state: str) -> None:
+    """The nodes enforce the outermost rule, also if the subfolder has its own."""
+    fleet.start("a", "b")
+    assert protect(fleet) == protect(fleet, "app/y/") == 200
+    fleet.until(fleet.begin(keys={"app/x/a": b"1"}, Prefix="app/x/"), state)
+    assert is_refused(fleet.request({"app/y/a": b"1"}, Prefix="app/y/", DryRun=True))
+    keys, chosen = [NewValue(b"a", b"1")], [Instance("c", [])]
+    fleet.apply(StartRollout(b"app/y/", keys, ["1"], 3000, chosen=chosen))
+    assert len(fleet.read(rows.active)) == 1
+    fleet.request({"app/y/a": b"1"}, Prefix="app/y/", Emergency=True, X_Change_Reason="fire")
+    assert fleet.value("app/y/a") == b"1"
+
+
+@pytest.mark.parametrize("is_freed", [True, False])
+def test_step_waits_for_an_instance_in_another_trial(fleet: Fleet, is_freed: bool) -> None:
+    """The step bakes in full once it has its instances, and is otherwise withdrawn when overdue."""
+    fleet.start("a", "b", prefixes=("common/", "app/"))
+    protect(fleet, Steps=["1", "2"])
+    other = fleet.begin(keys={"common/a": b"1"}, Prefix="common/", Bake="24h")
+    id_ = fleet.begin("1", "2")
+    fleet.live(30)
+    if is_freed:
+        fleet.call("POST", f"/v1/rollouts/{other}/withdraw")
+        fleet.live(5)
+    assert fleet.shown(id_)["State"] == "trying"
+    found = fleet.until(id_, "confirming")
+    expected = ("confirming", 2) if is_freed else ("withdrawn", 1)
+    assert (found["State"], len(found["Instances"])) == expected
+
+
+def test_revert_withdraws_a_trial_of_other_keys(fleet: Fleet) -> None:
+    """The reverted key has hidden one of the trial's values from the instances."""
+    fleet.start("a", prefixes=("app/base/", "app/eu/"))
+    override = fleet.put("app/eu/size")
+    protect(fleet)
+    id_ = fleet.begin(keys={"app/base/size": b"0", "app/base/decoy": b"1"}, Prefix="app/base/")
+    assert fleet.call("POST", "/v1/revert", {"Index": override})[0] == 200
+    assert (fleet.shown(id_)["State"], fleet.value("app/eu/size")) == ("withdrawn", None)
+    assert is_refused(fleet.call("POST", "/v1/revert", {"Index": latest(fleet)["Index"]}))
+
+
+def test_rule_keeps_the_last_emergency_of_ten_tokens(fleet: Fleet) -> None:
+    """They outlast a flood of emergencies, the history, a change of the rule, and a restore."""
+    protect(fleet)
+    for number, token in enumerate("abcdefghij" + "z" * 11):
+        keys, origin = [NewValue(b"a", b"%d" % number)], Origin(token, reason=str(number))
+        fleet.apply(StartRollout(b"app/", keys, origin=origin, emergency=True))
+    assert protect(fleet, Bake="9s") == 200
+    archive = fleet.worker.call("GET", "/v1/snapshot?format=kvorum").body
+    assert fleet.worker.call("PUT", "/v1/snapshot", archive).status == 200
+    for _ in range(5):
+        fleet.worker.agent.apply(codec.stamp(codec.encode(TrimHistory(2**42)), 2**42))
+    assert str(fleet.call("GET", "/v1/changes")).count(MARK) == 1  # the present value
+    kept = fleet.call("GET", "/v1/protection/app/")[1]["Emergencies"]
+    assert "".join(one["Actor"]["Accessor"] for one in kept) == "zjihgfedcb"
+    assert kept[0]["Reason"] == "20"
 
 
 def test_rule_is_refused_during_a_trial(fleet: Fleet) -> None:

@@ -22,7 +22,7 @@ export const changeLink = (index) => h("a", { href: changeHref(index) }, `change
 
 /** The index of the change that a change has reverted, or null. Only the node writes a summary. */
 export const revertedIndex = ({ Summary }) =>
-  Number(Summary?.match(/^(?:rollout \d+ was withdrawn, and |emergency.*; )?reverted change (\d+)$/)?.[1]) || null;
+  Number(Summary?.match(/^(?:rollout \d+ was withdrawn(?:, and|;) |emergency[^;]*; )*reverted change (\d+)$/)?.[1]) || null;
 
 export const isEmergency = ({ Summary }) => Boolean(Summary?.startsWith("emergency"));
 

@@ -50,7 +50,8 @@ export const readRollouts = async (path, limit) =>
   (await get(`rollouts?prefix=${path}&limit=${limit}&${OPTIONS}`)).Rollouts;
 
 /** `verb` is "withdraw" or "promote". */
-export const endRollout = (id, verb) => send("POST", `rollouts/${id}/${verb}`);
+export const endRollout = (id, verb, reason) =>
+  send("POST", `rollouts/${id}/${verb}`, { headers: headersFor(reason) });
 
 /** Ask for a rollout that gives one key the bytes `value`. `fields` are those of the API. */
 export function proposeRollout(path, value, fields, reason) {

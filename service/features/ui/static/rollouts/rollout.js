@@ -2,6 +2,7 @@
 
 import { changeLink, differenceList, untrusted, when } from "../history/parts.js";
 import { differenceOf } from "../history/record.js";
+import { reasonInput } from "../keys/parts.js";
 import { pathOfExact } from "../keys/paths.js";
 import { accessTo } from "../keys/store.js";
 import { get } from "../lib/api.js";
@@ -9,7 +10,7 @@ import { fill, focus, h, patch } from "../lib/dom.js";
 import { poll } from "../lib/poll.js";
 import { reload, setTitle } from "../lib/router.js";
 import { counted, listed, period } from "../lib/words.js";
-import { button } from "../parts/form.js";
+import { actions, button, field, form, submitButton } from "../parts/form.js";
 import { facts, pageHead } from "../parts/layout.js";
 import { failure, notice } from "../parts/notice.js";
 import { STATES, prefixLink } from "./parts.js";
@@ -77,6 +78,7 @@ class LiveRollout {
     const rollout = this.#rollout;
     const hadFocus = this.#head.contains(document.activeElement);
     const isLive = isActive(rollout);
+    if (rollout.State !== "trying") this.#outcome.querySelector("form")?.remove();
     setTitle(`${STATES[rollout.State].word}: rollout ${rollout.ID}`);
     patch(this.#head, head(rollout, this.#mayWrite && isLive ? this.#buttons() : []),
       isLive && this.#isOld && notice("warning", "This may be out of date",
@@ -103,16 +105,25 @@ class LiveRollout {
     return buttons;
   }
 
-  async #end(verb) {
+  #askForReason() {
+    const reason = reasonInput();
+    fill(this.#outcome, form(() => this.#end("promote", reason.value.trim()),
+      field("Reason", reason, "The prefix is protected, so skipping the trial fires an alert."),
+      actions(submitButton("Promote as an emergency"))));
+    reason.focus();
+  }
+
+  async #end(verb, reason) {
     this.#isBusy = true;
     this.#draw();
     fill(this.#outcome, h("p.quiet.delayed", "Waiting for the cluster…"));
     try {
-      const fresh = await endRollout(this.#rollout.ID, verb);
+      const fresh = await endRollout(this.#rollout.ID, verb, reason);
       if (isActive(this.#rollout)) this.#rollout = { ...this.#rollout, ...fresh };
       fill(this.#outcome);
     } catch (error) {
       fill(this.#outcome, failure(error, verb === "withdraw" ? "Not withdrawn" : "Not promoted"));
+      if (error.problem?.type.endsWith("protected")) this.#askForReason();
     }
     this.#isBusy = false;
     this.#draw();
