@@ -133,8 +133,7 @@ class Connection:
         self._new_adapter: Callable[..., HTTPAdapter] = (
             tls.adapters(variables) if self._preferred.startswith("https") else HTTPAdapter
         )
-        found = checked(token or find_token(variables))
-        self._token = {"X-Consul-Token": found} if found else {}
+        self.token = checked(token or find_token(variables))
         self._auth = None
         if user := variables.get("HTTP_AUTH"):
             name, _, password = user.partition(":")
@@ -330,7 +329,7 @@ class Connection:
         """Send a request once to one node, and return the response, with any status."""
         process, self._latest.url = self._process(), url
         headers = {
-            **self._token,
+            **({"X-Consul-Token": str(self.token)} if self.token else {}),
             **(self._attribution if request.writes else {}),
             **request.headers,
         }

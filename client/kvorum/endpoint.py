@@ -1,6 +1,7 @@
 """Finds the addresses of the nodes and the ACL token, from arguments and environment variables."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from kvorum.addresses import API_PORT, parse_address
@@ -73,15 +74,33 @@ def find_token(variables: Variables) -> str:
     return ""
 
 
+class _FileToken(str):  # noqa: SLOT000 - a subclass of str can't have slots
+    """A token that knows the file from which it was read."""
+
+    path: Path
+
+
 def read_token(path: Path, named_by: str) -> str:
     """Read the token from a file.
 
     :raises AddressInvalid: when the file can't be read.
     """
     try:
-        return path.read_text(encoding="utf-8").strip()
+        token = _FileToken(path.read_text(encoding="utf-8").strip())
     except (OSError, UnicodeDecodeError) as error:
         raise AddressInvalid(f"{named_by} {str(path)!r} can't be read: {error}") from error
+    token.path = path.absolute()
+    return token
+
+
+def read_again(token: str) -> str:
+    """Return what the file of a token contains now. Return ``token`` if it has no regular file, or
+    if the file is empty or unreadable, as it can be while it is replaced.
+    """
+    with suppress(AddressInvalid, OSError):
+        if isinstance(token, _FileToken) and token.path.is_file():
+            return checked(read_token(token.path, "")) or token
+    return token
 
 
 def checked(token: str) -> str:

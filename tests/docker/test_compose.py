@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 import requests
+from click.testing import CliRunner
 from playwright.sync_api import expect
 
+from kvorum.cli.main import cli
 from tests.support import peer_port
 from tests.support.cluster import free_ports
 from tests.support.containers import (
@@ -19,6 +21,7 @@ from tests.support.containers import (
     Cluster,
     ClusterError,
     compose,
+    nginx_image,
     remove_all,
     run,
     wait_until,
@@ -314,6 +317,35 @@ def test_shop_example_starts_with_imported_settings(
     wait_until("all instances use the change", are_current, 120)
     for port in ports:
         assert requests.get(f"http://127.0.0.1:{port}/", timeout=60).json()["banner"] == "Sale"
+
+
+@with_one_compose
+def test_nginx_example_passes_a_rollout_through_its_sidecar(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The sidecar reloads and restarts nginx in another container."""
+    (port,) = free_ports(1)
+    monkeypatch.setenv("NGINX_PORT", str(port))
+    monkeypatch.setenv("COMPOSE_FILE", "docker-compose.yml:examples/sidecar/compose.yml")
+    url = cluster.leader().url
+    apply = ["apply", "--http-addr", url, "--prefix=edge/nginx/", "--yes"]
+    change = [*apply, '--set=site.conf=return 200 "Sale";', "--steps=1", "--bake=1s"]
+    assert CliRunner().invoke(cli, [*apply, str(TOP / "examples/sidecar/nginx")]).exit_code == 0
+
+    def is_ready() -> bool:
+        listed = requests.get(f"{url}/v1/clients?prefix=edge/", timeout=60).json()["Clients"]
+        return bool(listed) and succeeds(["curl", "--fail", f"http://127.0.0.1:{port}/"])
+
+    with nginx_image() as image:
+        monkeypatch.setenv("NGINX_IMAGE", image)
+        try:
+            compose("up", "--detach", "nginx", "nginx-sidecar")
+            wait_until("an instance can try the change", is_ready, 120)
+            result = CliRunner().invoke(cli, change)
+            assert result.exit_code == 0, result.output + compose("logs", "nginx", "nginx-sidecar")
+            assert requests.get(f"http://127.0.0.1:{port}/", timeout=60).text == "Sale"
+        finally:
+            compose("rm", "--stop", "--force", "-v", "nginx-sidecar", "nginx")
 
 
 def test_make_down_removes_all_containers_including_redis_and_keeps_the_keys(

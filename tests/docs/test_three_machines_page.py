@@ -17,10 +17,13 @@ KVORUM = str(Path(sys.executable).with_name("kvorum"))
 
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not installed")
-def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "name", ["docker/machine/kvorum.service", "examples/sidecar/nginx-sidecar.service"]
+)
+def test_systemd_accepts_the_unit(tmp_path: Path, name: str) -> None:
     """The unit causes no error and no warning. systemd only warns of a misspelled line."""
-    unit = tmp_path / "kvorum.service"
-    text = (TOP / "docker" / "machine" / unit.name).read_text()
+    unit = tmp_path / Path(name).name
+    text = (TOP / name).read_text()
     unit.write_text(re.sub(r"(?m)^(Exec\w+)=\S+", rf"\1={KVORUM}", text))
     argv = ["systemd-analyze", "verify", str(unit)]
     done = subprocess.run(argv, capture_output=True, text=True, check=False)

@@ -7,7 +7,10 @@ finds it, and the environment variable COMPOSE chooses one.
 
 import json
 import os
+import re
+import shutil
 import subprocess
+import tarfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +18,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 
 import requests
 
@@ -82,6 +86,23 @@ def built_image(purpose: str, source: Path = TOP) -> Iterator[str]:
         yield name
     finally:
         subprocess.run(["docker", "rmi", "--no-prune", name], capture_output=True, check=False)
+
+
+@contextmanager
+def nginx_image() -> Iterator[str]:
+    """Make an image with only this machine's nginx and a shell, and yield its name."""
+    name = f"{os.environ.get('KUBE_REPOSITORY', 'kvorum-test')}:nginx-{os.getpid()}"
+    programs = [shutil.which(one) or f"/usr/sbin/{one}" for one in ("nginx", "sh", "sleep")]
+    libraries = re.findall(r"(/\S+) \(0x", run(["ldd", *programs]))
+    with NamedTemporaryFile() as file:
+        with tarfile.open(file.name, "w", dereference=True) as archive:
+            for path in {*programs, *libraries}:
+                archive.add(path)
+        run(["docker", "import", "--change", "ENV PATH=/usr/sbin:/usr/bin:/bin", file.name, name])
+    try:
+        yield name
+    finally:
+        run(["docker", "rmi", "--force", name])
 
 
 def remove_all(label: str) -> None:

@@ -17,7 +17,7 @@ Report = dict[str, Any]
 class TrialNode(ThreadingHTTPServer):
     """Serves the keys below ``shop/`` while it is open.
 
-    :ivar reports: all that have arrived, with the id of their process as ``ID``.
+    :ivar reports: all that have arrived, with the ``ID`` and the ``Token`` of their process.
     :ivar receipt: replaces fields of each receipt.
     :ivar refused: the beginnings of paths that get the status 503.
     """
@@ -60,11 +60,12 @@ class TrialNode(ThreadingHTTPServer):
                 self._publish("keys", _rows(values))
             return self.index
 
-    def begin(self, rollout: str = "7", **values: object) -> None:
+    def begin(self, rollout: str = "7", *, first: bool = False, **values: object) -> None:
         """Give a candidate to every process. None deletes a key."""
         with self.changed:
             self.index += 1
             self.trial = {"Rollout": rollout, "Base": self.index, "Keys": _rows(values)}
+            self.trial["First"] = first
             self._publish("rollout", [])
 
     def end(self) -> None:
@@ -122,6 +123,7 @@ class _Handler(BaseHTTPRequestHandler):
                 if report.get("Trial", {}).get("Rollout") == node.trial["Rollout"]:
                     del receipt["Trial"]["Keys"]
             receipt |= node.receipt
+            report["Token"] = self.headers["X-Consul-Token"]
             node.reports.append({**report, "ID": self.path.rpartition("/")[2]})
         self._respond(json.dumps(receipt))
 

@@ -1,5 +1,6 @@
-"""Reads Java's ``.properties`` files, in the format of ``java.util.Properties.load``."""
+"""Reads and writes Java's ``.properties`` files, in the format of ``java.util.Properties.load``."""
 
+import json
 import re
 from collections.abc import Iterator
 
@@ -27,6 +28,18 @@ def read_properties(text: str, place: str) -> Iterator[tuple[str, bytes, int]]:
                 f"{place}: line {number}: \\u must be followed by the four hexadecimal digits of a"
                 " character; write a backslash as \\\\"
             ) from error
+
+
+def property_line(name: str, value: str) -> str:
+    """Format one property in ASCII, which Java reads alike in each encoding."""
+    name = re.sub(r"[ =:#!]", r"\\\g<0>", _escaped(name))
+    value = re.sub(r"^ ", r"\\ ", _escaped(value))
+    return f"{name}={value}\n"
+
+
+def _escaped(text: str) -> str:
+    """Escape a text as JSON does. Java knows all these escapes but the one for a backspace."""
+    return r"\u0008".join(json.dumps(part)[1:-1] for part in text.split("\b"))
 
 
 def _logical_lines(text: str) -> Iterator[tuple[int, str]]:

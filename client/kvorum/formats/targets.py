@@ -12,6 +12,7 @@ from kvorum.formats import values
 from kvorum.formats.directory_source import is_internal
 from kvorum.formats.env_file import quoted
 from kvorum.formats.errors import ExportInvalid
+from kvorum.formats.properties_file import property_line
 from kvorum.formats.rendering import render
 from kvorum.formats.sources import as_folder
 from kvorum.paths import key_path
@@ -72,9 +73,24 @@ def write_stream(entries: Iterable[Entry], form: str, prefix: str, stream: IO[by
                 f"two keys would get the name {name!r}; end the prefix with a slash"
             )
         found[name] = values.marked(entry.value, entry.flags)
-    text = _env(found.items()) if form == "env" else render(found, form)
-    stream.write(text.encode("utf-8", _AS_JSON_ESCAPE))
+    stream.write(document(found, form))
     return len(found)
+
+
+def document(keys: values.Keys, form: str) -> bytes:
+    """Format keys as one file: ``json``, ``yaml``, ``toml``, ``env`` or ``properties``.
+
+    :raises ExportInvalid: when the format can't represent a key; the text names the key.
+    """
+    if form == "properties":
+        return _properties(keys).encode()
+    text = _env(keys.items()) if form == "env" else render(keys, form)
+    return text.encode("utf-8", _AS_JSON_ESCAPE)
+
+
+def is_file_path(key: str) -> bool:
+    """Whether a key, as a relative path, names a file inside its directory."""
+    return "\0" not in key and {"", ".", ".."}.isdisjoint(key.split("/"))
 
 
 def write_directory(entries: Iterable[Entry], prefix: str, root: Path) -> int:
@@ -93,12 +109,11 @@ def write_directory(entries: Iterable[Entry], prefix: str, root: Path) -> int:
     count = 0
     for entry in entries:
         key = _below(entry.key, prefix)
-        parts = key.split("/")
-        if any(part in {"", ".", ".."} or "\0" in part for part in parts):
+        if not is_file_path(key):
             raise ExportInvalid(
                 f"the key {entry.key!r} can't be a file path in {root}; use --format consul"
             )
-        path = root.joinpath(*parts)
+        path = root / key
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
             with path.open("xb") as file:
@@ -145,6 +160,20 @@ def _text(key: str, value: bytes) -> str:
         raise ExportInvalid(
             f"the value of {key!r} is not text; use --format consul, yaml or dir"
         ) from error
+
+
+def _properties(keys: values.Keys) -> str:
+    """Write Java properties with the names that Spring expects, such as ``db.hosts[0]``."""
+    lists, origins = values.lists_in(keys), dict[str, str]()
+    for key in sorted(keys):
+        levels = (path.rpartition("/") for path in values.with_folders([key]))
+        parts = (f"[{level}]" if folder in lists else f".{level}" for folder, _, level in levels)
+        name = values.unescape("".join(parts).removeprefix("."))
+        if origins.setdefault(name, key) != key:
+            raise ExportInvalid(
+                f"the keys {origins[name]!r} and {key!r} would both become {name!r}"
+            )
+    return "".join(property_line(name, _text(key, keys[key])) for name, key in origins.items())
 
 
 def _variable(key: str) -> str:

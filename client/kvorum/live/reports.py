@@ -15,6 +15,7 @@ from typing import Any
 
 from kvorum.answers import CLUSTER_HEADER
 from kvorum.connection import Connection, Request
+from kvorum.endpoint import read_again
 from kvorum.errors import ClientError
 from kvorum.live import process
 from kvorum.live.remote import HURRIED_SECONDS
@@ -124,11 +125,24 @@ class Reporter:
 
     def _report(self, sequence: int) -> None:
         report = {**self._describe(""), "Sequence": sequence}
+        if (token := read_again(self._node.token)) != self._node.token:
+            self._change_token(token, report)
         receipt, cluster = self._send(self._node, self.id, report, HURRIED_SECONDS)
         if report["Rollouts"]:
             self._receipts.receive(receipt, cluster)
         if self._receipts.is_watched:
             self._watched()
+
+    def _change_token(self, token: str, report: dict[str, Any]) -> None:
+        """Continue as a new process, because a process belongs to its token. The new one reports
+        before the old one leaves, so that the instance keeps its place in a rollout.
+        """
+        with suppress(ClientError), closing(self._node.separate()) as old_node:
+            old_id, self.id, self._node.token = self.id, secrets.token_urlsafe(12), token
+            self._children.record(self.id)
+            with suppress(ClientError):
+                self._send(self._node, self.id, report, HURRIED_SECONDS)
+            self._send(old_node, old_id, report | {"Goodbye": True}, HURRIED_SECONDS)
 
     def _send_last(self, crash: str, sent: threading.Event) -> None:
         end = {"Sequence": next(self._sequence), "Goodbye": not crash, "Crash": shortened(crash)}

@@ -215,7 +215,8 @@ class Switch(Generic[T]):
                 call(old.value, new.value)
         except BaseException as error:  # noqa: BLE001 - the application's code
             process.pass_on_kill(error)
-            log.error("a callback for %s failed\n%s", self._prefixes, trace(error))  # noqa: TRY400 - the text may show a value
+            if not isinstance(error, Invalid):
+                log.error("a callback for %s failed\n%s", self._prefixes, trace(error))  # noqa: TRY400 - the text may show a value
             return rejection(error, [*old.keys.values(), *new.keys.values()])
         return None
 

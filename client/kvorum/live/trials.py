@@ -23,6 +23,7 @@ class Candidate:
 
     :ivar base: the candidate may be combined only with a snapshot that has at least this index.
     :ivar keys: maps each key, including its prefix, to its new value; None deletes the key.
+    :ivar is_first: whether this instance is the first of its group to try the values.
     :ivar until: the monotonic time at which the trial ends, unless the cluster extends it.
     :ivar problem: why this process has rejected the candidate.
     """
@@ -30,6 +31,7 @@ class Candidate:
     rollout: str
     base: int
     keys: Mapping[str, bytes | None] = field(repr=False)
+    is_first: bool = False
     until: float = 0.0
     problem: Invalid | None = None
 
@@ -108,7 +110,7 @@ class Receipts:
             else marked(b64decode(one["New"], validate=True), one.get("Flags", 0))
             for one in trial["Keys"]
         }
-        return Candidate(rollout, int(trial.get("Base", 0)), keys)
+        return Candidate(rollout, int(trial.get("Base", 0)), keys, bool(trial.get("First")))
 
     def _choose(self, candidate: Candidate | None) -> None:
         if candidate is not self.candidate:

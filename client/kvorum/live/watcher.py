@@ -1,5 +1,5 @@
 """Keeps a value up to date with the keys below some prefixes. The value can have any type, so
-:func:`kvorum.settings` and ``kvorum exec`` share this module.
+:func:`kvorum.settings`, ``kvorum exec`` and ``kvorum sidecar`` share this module.
 """
 
 import logging
@@ -155,6 +155,18 @@ class SettingsWatcher(Generic[T]):
         """
         switch = self._switch
         return switch.candidate.rollout if switch.is_trying and switch.candidate else ""
+
+    @property
+    def is_first_instance(self) -> bool:
+        """Whether this instance tries the current settings before all others of its group."""
+        candidate = self._switch.candidate
+        return self.source == "trial" and candidate is not None and candidate.is_first
+
+    @property
+    def stored(self) -> T:
+        """The newest accepted settings without the values of a rollout."""
+        state: State[T] = self._switch.verdict.stored
+        return state.value
 
     def start(self, *, follow: bool = True) -> T:
         """Load and return the initial settings, and start watching for changes. The ``apply``
@@ -375,14 +387,14 @@ class SettingsWatcher(Generic[T]):
             problem = candidate.problem
             report["Trial"] = {"Rollout": verdict.rollout, "Rejected": problem and _rule(problem)}
         rejected = verdict.rejected and _rejection(verdict.rejected)
-        return {
-            **report,
+        report |= {
             "Cluster": verdict.stored.snapshot.cluster,
             "Index": verdict.stored.snapshot.revision,
             "Source": verdict.stored.source,
             "Rejected": _OLDER if self._is_ahead else rejected,
             "Unknown": verdict.unknown,
         }
+        return report
 
 
 def _rejection(rejected: Rejected) -> dict[str, Any]:

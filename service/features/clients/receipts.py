@@ -21,6 +21,7 @@ class Candidate(TypedDict, total=False):
 
     Rollout: str
     Base: Annotated[int, note("The stored keys must be from this index or a later one.")]
+    First: Annotated[bool, note("Present for the first instance of a group.")]
     Keys: Annotated[list[NewKey], note("Left out if the report already names this rollout.")]
 
 

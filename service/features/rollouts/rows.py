@@ -13,7 +13,14 @@ from msgspec.structs import replace
 
 from service.domain.origin import Origin
 from service.domain.redaction import Redacted
-from service.domain.rollouts import FleetRecord, Instance, NewValue, Progress, WitnessRecord
+from service.domain.rollouts import (
+    FleetRecord,
+    Instance,
+    NewValue,
+    Progress,
+    TrialRole,
+    WitnessRecord,
+)
 from service.features.history.rows import LEVEL, has_shares
 from service.store.disk import engine
 from service.store.file_format import TIME_MS_MAX
@@ -228,6 +235,14 @@ def trying(connection: Connection, rollout: Rollout) -> set[bytes]:
         return set()
     query = "SELECT substr(key, 9) FROM rollout_fleets WHERE rollout = ? AND is_chosen = 1"
     return {id_ for (id_,) in connection.execute(query, (rollout.id,))}
+
+
+def first_instances(connection: Connection, rollout: Rollout) -> frozenset[bytes]:
+    """Return the ids of the instances that try a change first in their groups."""
+    query = "SELECT record FROM rollout_fleets WHERE rollout = ? AND is_chosen = 1"
+    found = connection.execute(query, (rollout.id,)) if rollout.progress else ()
+    chosen = (_FLEET_RECORD.decode(record) for (record,) in found)
+    return frozenset(one.id for one in chosen if one.role is TrialRole.FIRST)
 
 
 def store_fleet(

@@ -45,7 +45,7 @@ def test_each_command_has_valid_examples_and_common_options(
         assert example.startswith(f"  {path}")
         arguments = shlex.split(example)[1:]
         assert kvorum(*arguments) == (0, b"", ""), example
-        if "--" in arguments:  # the output belongs to another program
+        if "--" in arguments or "sidecar" in arguments:  # the output belongs to another program
             continue
         given.clear()
         assert (kvorum(*arguments, "-o", "json").code, given.get("output")) == (0, "json"), example

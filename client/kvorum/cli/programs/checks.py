@@ -14,7 +14,7 @@ from kvorum.live.start import Timings
 
 
 class Program(Protocol):
-    """The part of :class:`kvorum.cli.programs.child.Child` that a health check uses."""
+    """The variables of a health check, and a way to run its command."""
 
     environ: Mapping[bytes, bytes]
 

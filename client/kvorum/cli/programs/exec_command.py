@@ -3,6 +3,7 @@
 import os
 import random
 import threading
+from collections.abc import Callable
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import PurePath
@@ -25,6 +26,7 @@ QUIET_SECONDS = 1.0
 """A burst of changes is over when no key has changed for this time."""
 QUIET_WAITS_MAX = 10
 """Keys that never stop changing still reach the program after this many waits."""
+RESTART_DELAY_SECONDS = 5
 START_SECONDS = 30.0
 UNCHECKED_START_SECONDS = 10.0
 """The start period without a check. It is shorter, because no success ends it early."""
@@ -90,6 +92,37 @@ class Restarts:
         return not (self._wanted.empty() or child.was_told_to_end)
 
 
+def instance_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options that ``exec`` and ``sidecar`` share."""
+    options = [
+        click.option(
+            "--prefix",
+            "prefixes",
+            metavar="PREFIX",
+            multiple=True,
+            required=True,
+            help="Pass the keys below this prefix. If you give several, later ones win.",
+        ),
+        click.option(
+            "--allow-empty", metavar="PREFIX", multiple=True, help="This --prefix may have no keys."
+        ),
+        click.option("--name", help='The name in "kvorum clients". Default: PROGRAM@HOST:PREFIX.'),
+        click.option(
+            "--group",
+            metavar="LABEL",
+            help="A rollout tries a change in each group, such as a zone. Default: KVORUM_GROUP.",
+        ),
+        click.option(
+            "--check",
+            metavar="URL|COMMAND",
+            help="Shows that the program is healthy: by a status below 400, or by exit code 0.",
+        ),
+    ]
+    for option in reversed(options):
+        command = option(command)
+    return command
+
+
 @click.command(
     "exec",
     cls=Command,
@@ -99,14 +132,7 @@ class Restarts:
     ],
 )
 @click.argument("program", nargs=-1, required=True, metavar="-- PROGRAM [ARGUMENT]...")
-@click.option(
-    "--prefix",
-    "prefixes",
-    metavar="PREFIX",
-    multiple=True,
-    required=True,
-    help="Pass the keys below this prefix. If you give several, later ones win.",
-)
+@instance_options
 @click.option(
     "--env-prefix",
     metavar="TEXT",
@@ -114,27 +140,13 @@ class Restarts:
     help="Begin all names with this, such as APP_. With '', a writer of the keys can run code.",
 )
 @click.option("--pass-token", is_flag=True, help="Let the program inherit the token's variables.")
-@click.option(
-    "--allow-empty", metavar="PREFIX", multiple=True, help="This --prefix may have no keys."
-)
-@click.option("--name", help='The name in "kvorum clients". Default: PROGRAM@HOST:PREFIX.')
-@click.option(
-    "--group",
-    metavar="LABEL",
-    help="A rollout tries a change in each group, such as a zone. Default: KVORUM_GROUP.",
-)
 @click.option("--no-rollouts", is_flag=True, help="Use only stored keys; take no part in rollouts.")
 @click.option("--once", is_flag=True, help="For jobs: never restart. Implies --no-rollouts.")
 @seconds_option(
     "--restart-delay",
     (0, _DAY_SECONDS),
-    default=5,
+    default=RESTART_DELAY_SECONDS,
     about="The longest random delay of a restart, so that instances don't restart together.",
-)
-@click.option(
-    "--check",
-    metavar="URL|COMMAND",
-    help="Tells rollouts that the program is healthy: by a status below 400, or by exit code 0.",
 )
 @seconds_option(
     "--start-period",
@@ -187,7 +199,7 @@ def exec(  # noqa: A001 - the name of the command
             parse=Environment(env_prefix, program, inherited).build,
             apply=restarts.apply,
             healthy=None if check is None else health_check(check, child, timings),
-            settle=lambda: _pauses(restart_delay),
+            settle=lambda: restart_pauses(restart_delay),
             allow_empty=allow_empty,
             model=("kvorum exec", env_prefix),
             timings=timings,
@@ -217,6 +229,7 @@ def program_name(arguments: tuple[str, ...]) -> str:
     return program
 
 
-def _pauses(delay_seconds: float) -> list[float]:
+def restart_pauses(delay_seconds: float) -> list[float]:
+    """Return the pauses before a restart: a random delay, and waits for the end of a burst."""
     delay = random.uniform(0, delay_seconds)  # noqa: S311 - no secret
     return [QUIET_SECONDS + delay, *[QUIET_SECONDS] * QUIET_WAITS_MAX]

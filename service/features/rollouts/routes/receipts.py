@@ -35,12 +35,14 @@ class _Offer(NamedTuple):
     """What a worker tells client processes about one active rollout.
 
     :param chosen: the ids of the instances that must try the change; names at feature level 4.
+    :param first: the ids of the first instances of their groups.
     """
 
     id: str
     prefix: str
     next_seconds: float
     chosen: frozenset[bytes | str]
+    first: frozenset[bytes] = frozenset()
 
 
 class _Active:
@@ -79,7 +81,7 @@ class _Active:
             return _Offer(id_, prefix, seconds, frozenset())
         names = [] if rollout.progress else [one.name for one in rollout.chosen]
         chosen = frozenset[bytes | str]([*names, *rows.trying(connection, rollout)])
-        return _Offer(id_, prefix, seconds, chosen)
+        return _Offer(id_, prefix, seconds, chosen, rows.first_instances(connection, rollout))
 
 
 def _receipt(
@@ -97,6 +99,8 @@ def _receipt(
         if report.goodbye or offer.chosen.isdisjoint((report.instance_id, report.name)):
             continue
         trial = Candidate(Rollout=offer.id, Base=int(offer.id))
+        if report.instance_id in offer.first:
+            trial["First"] = True
         if report.trial is None or report.trial.rollout != offer.id:
             trial["Keys"] = [one for one in keys(offer) if one["Key"].startswith(report.prefixes)]
         if trial.get("Keys") != []:

@@ -1,0 +1,86 @@
+"""The options of ``kvorum sidecar``."""
+
+import logging
+import re
+from pathlib import Path
+from typing import Any
+
+import click
+
+from kvorum import Client
+from kvorum.cli.commands import Command
+from kvorum.cli.console import node_options, show_warnings
+from kvorum.cli.programs.child import seconds_option
+from kvorum.cli.programs.exec_command import START_SECONDS, instance_options
+from kvorum.cli.sidecar.files import RENDERED
+from kvorum.cli.sidecar.follower import Follower, Options
+from kvorum.formats.targets import is_file_path
+
+RELOAD_SECONDS = 5.0
+"""The start period of a program that the sidecar never restarts."""
+
+
+def _document(name: str) -> str:
+    if not is_file_path(name) or Path(name).suffix not in RENDERED:
+        raise click.BadParameter(f"{name!r} must be a name that ends with {', '.join(RENDERED)}")
+    return name
+
+
+def _mode(text: str) -> int:
+    if not re.fullmatch(r"0?[4-7][0-7][0-7]", text):
+        raise click.BadParameter(f"{text!r} must be an octal number from 400 to 777, such as 640")
+    return int(text, 8)
+
+
+@click.command(
+    cls=Command,
+    examples=[
+        "--prefix edge/nginx/ --dir /run/nginx --reload 'nginx -s reload'",
+        "--prefix shop/prod/ --dir /run/shop --render shop.yaml --restart 'systemctl restart shop'",
+    ],
+)
+@instance_options
+@click.option(
+    "--dir",
+    type=Path,
+    required=True,
+    metavar="DIR",
+    help="Write each key as a file in DIR/current/.",
+)
+@click.option(
+    "--render",
+    type=_document,
+    multiple=True,
+    metavar="NAME",
+    help="Also write all keys as one .yaml, .json or .properties file.",
+)
+@click.option("--mode", type=_mode, default="600", metavar="MODE", help="Of files. Default: 600.")
+@click.option("--validate", metavar="COMMAND", help="Runs in the new folder, and may refuse it.")
+@click.option("--reload", metavar="COMMAND", help="Makes the program load a change.")
+@click.option("--restart", metavar="COMMAND", help="Restarts the program, to prove a change.")
+@seconds_option("--timeout", (0.1, 3600), default=30, about="The limit for these three commands.")
+@seconds_option(
+    "--start-period",
+    (0, 3600),
+    default=None,
+    about="How long the program may need to turn healthy after a change. Default:"
+    f" {START_SECONDS:g} with --restart, otherwise {RELOAD_SECONDS:g}.",
+)
+@node_options
+def sidecar(*, address: str | None, token: str | None, **given: Any) -> None:
+    """Give keys to a running program as files, and join rollouts for it.
+
+    If a command fails or hangs, the change is rejected, and the program keeps the old keys. In a
+    rollout, --restart runs on the first instance of each group. Without --reload, it runs for every
+    change. Send SIGUSR1 before you stop the program, so that its end is no failure.
+    """
+    if given["start_period"] is None:
+        given["start_period"] = START_SECONDS if given["restart"] else RELOAD_SECONDS
+    options = Options(**given)
+    show_warnings()
+    try:
+        follower = Follower(Client(address, token), options)
+    except ValueError as error:
+        raise click.UsageError(str(error)) from error
+    logging.getLogger("kvorum").setLevel(logging.INFO)
+    follower.run()

@@ -1,0 +1,45 @@
+# An addition to docker-compose.yml: nginx with a sidecar. docs/sidecar.md has the commands.
+
+x-edge: &edge
+  restart: unless-stopped
+  user: "10001:10001" # one user, so that nginx can read the files, and the sidecar can send signals
+  read_only: true
+  cap_drop: [ALL]
+  volumes: ["nginx-files:/run/nginx"]
+  tmpfs: ["/tmp:mode=1777"]
+
+services:
+  nginx:
+    <<: *edge
+    image: ${NGINX_IMAGE:-nginx:stable}
+    ports: ["127.0.0.1:${NGINX_PORT:-8080}:8080"]
+    # The end of this container would end the sidecar too. So a loop starts nginx again after it has ended.
+    entrypoint:
+      - sh
+      - -c
+      - |
+        trap 'kill -QUIT $$!; wait; exit' TERM QUIT
+        while :; do nginx -e stderr -c /run/nginx/current/nginx.conf -g 'daemon off;' & wait; sleep 1; done
+
+  nginx-sidecar:
+    <<: *edge
+    image: ${NODE_IMAGE:-kvorum:local}
+    pull_policy: never
+    pid: service:nginx
+    network_mode: service:nginx
+    environment:
+      KVORUM_HTTP_ADDR: node1:8500,node2:8500,node3:8500
+      KVORUM_HTTP_TOKEN: ${NGINX_TOKEN:-}
+      KVORUM_COPY_DIR: /data
+    command:
+      - sidecar
+      - --prefix=edge/nginx/
+      - --dir=/run/nginx
+      - --reload=kill -HUP $$(cat /run/nginx/nginx.pid)
+      - --restart=pid=$$(cat /run/nginx/nginx.pid); kill -QUIT $$pid; while kill -0 $$pid; do sleep 0.1; done
+      - --check=http://127.0.0.1:8080/
+    healthcheck: {test: [CMD, test, -e, /run/nginx/current], interval: 5s}
+
+volumes:
+  nginx-files:
+    driver_opts: {type: tmpfs, device: tmpfs, o: "uid=10001,mode=700"}
