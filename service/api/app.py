@@ -14,6 +14,7 @@ from flask import Blueprint, Flask, Response, make_response, request
 from flask.json.provider import JSONProvider
 from werkzeug.exceptions import HTTPException, MethodNotAllowed
 
+from kvorum.browsers import is_browser
 from kvorum.errors import UNKNOWN
 from service.api.acl import policy_routes, switch_routes, token_routes
 from service.api.acl import routes as acl
@@ -184,7 +185,7 @@ class PathGuard:
         method = environ["REQUEST_METHOD"]
         target = paths.raw_uri(environ)
         seen: list[int] = []
-        from_browser = origins.is_browser(environ)
+        from_browser = is_browser(environ)
 
         def start(status: str, headers: list[tuple[str, str]], *rest: Any) -> Any:
             seen.append(int(status[:3]))

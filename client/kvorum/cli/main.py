@@ -44,7 +44,7 @@ _COMMANDS = {
     "retention": ("history.keeping", "Show or change what the history keeps."),
     "purge": ("history.keeping", "Remove old values from the history for good."),
     "exec": ("programs.exec_command", "Run a program with keys as environment variables."),
-    "sidecar": ("sidecar.command", "Give keys to a program as files."),
+    "sidecar": ("sidecar.command", "Give keys to a program as files or by Consul's API."),
     "lock": ("programs.lock_command", "Run a program while holding a lock."),
     "snapshot": ("cluster.snapshot", "Save, inspect and restore the whole state."),
     "data": ("", "Inspect and repair the data directory of a stopped node."),

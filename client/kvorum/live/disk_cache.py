@@ -26,7 +26,7 @@ _NO_LINK = getattr(os, "O_NOFOLLOW", 0)
 log = logging.getLogger("kvorum")
 
 
-def _default_directory() -> Path:
+def default_directory() -> Path:
     """``KVORUM_COPY_DIR``, or else a folder in the user's cache directory."""
     if given := os.environ.get("KVORUM_COPY_DIR"):
         return Path(given)
@@ -62,7 +62,7 @@ class DiskCache:
         model: tuple[str, str],
     ) -> None:
         self._family = _digest([sorted(urls), prefixes, model[0]])
-        folder = Path(directory or _default_directory()).absolute()
+        folder = Path(directory or default_directory()).absolute()
         self.path = folder / f"{self._family}-{_digest(model[1])}.json"
         self._waiting: _Waiting | None = None
         self._has_warned = False

@@ -57,14 +57,14 @@ class Prefixes:
     def __str__(self) -> str:
         return ", ".join(self.names)
 
-    def merge(self, snapshot: Snapshot) -> Keys:
-        """Strip the prefixes from the snapshot's keys, and merge the keys. Later prefixes win.
+    def merge(self, keys: Keys) -> Keys:
+        """Strip the prefixes from the keys, and merge them. Later prefixes win.
 
         :raises Invalid: when a prefix has no keys, but must have some.
         """
         layers: dict[str, dict[str, bytes]] = {name: {} for name in self.names}
         longest_first = sorted(self.names, key=len, reverse=True)
-        for key, value in snapshot.keys.items():
+        for key, value in keys.items():
             prefix = next(filter(key.startswith, longest_first), None)
             if prefix is not None and not is_ignored(key.removeprefix(prefix), value):
                 layers[prefix][key.removeprefix(prefix)] = value
@@ -72,6 +72,14 @@ class Prefixes:
             if not layer and name not in self._optional:
                 raise Invalid(name or "the store", "has no keys")
         return fields.merge(layers.values())
+
+
+class UnmergedPrefixes(Prefixes):
+    """Prefixes for a reader that needs each key under its full name."""
+
+    def merge(self, keys: Keys) -> Keys:
+        """Return the keys as they are."""
+        return keys
 
 
 def _folders(given: str | Collection[str]) -> list[str]:

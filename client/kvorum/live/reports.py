@@ -26,6 +26,7 @@ from kvorum.text import escaped
 
 TEXT_BYTES_MAX = 256
 UNKNOWN_KEYS_MAX = 20
+ASKED_MAX = 200
 _LAST_SEQUENCE = 2**53
 
 log = logging.getLogger("kvorum")

@@ -91,7 +91,7 @@ def judge(
 ) -> State[T] | Rejected:
     """Parse a snapshot's keys into settings. Return :class:`Rejected` if they are invalid."""
     try:
-        keys = prefixes.merge(snapshot)
+        keys = prefixes.merge(snapshot.keys)
         return State(parse(keys), keys, source, snapshot)
     except Exception as error:  # noqa: BLE001 - the application's code
         return Rejected(snapshot, rejection(error, snapshot.keys.values()))

@@ -23,7 +23,7 @@ from kvorum.live.errors import Invalid, trace
 from kvorum.live.health import Health
 from kvorum.live.identity import Identity
 from kvorum.live.models.fields import Keys
-from kvorum.live.prefixes import Prefixes, Snapshot
+from kvorum.live.prefixes import Prefixes, Snapshot, UnmergedPrefixes
 from kvorum.live.remote import Remote
 from kvorum.live.reports import Reporter, shortened
 from kvorum.live.start import Rejected, Source, Start, State, Timings
@@ -72,6 +72,7 @@ class SettingsWatcher(Generic[T]):
     :param client: gives the addresses and the token; None for the environment variables.
     :param prefixes: one or several; later ones win.
     :param identity: the name and the group in the reports.
+    :param merged: False to give ``parse`` all keys with their prefixes, even if there are none.
     :param parse: makes the value from the merged keys, or raises :class:`Invalid`.
     :param apply: called with the old and the new value if they differ. :attr:`current` is already
         the new one. An exception rejects the change.
@@ -84,6 +85,7 @@ class SettingsWatcher(Generic[T]):
         The keys are read again after each pause, until a pause has passed without a change.
     :param unknown: given all keys, returns those that ``parse`` ignores. They are logged.
     :param hint: returns a suggestion to log for an ignored key, such as "did you mean …?".
+    :param amend: may change each report before it is sent.
     :param allow_empty: the prefixes that are allowed to have no keys; True for all of them.
     :param copy_dir: the directory of the disk cache; overrides ``KVORUM_COPY_DIR``.
     :param model: the name and the version of the settings class, which select the cache file.
@@ -98,6 +100,7 @@ class SettingsWatcher(Generic[T]):
         prefixes: str | Sequence[str],
         *,
         identity: Identity | None = None,
+        merged: bool = True,
         parse: Callable[[Keys], T],
         apply: Callable[[T, T], object],
         undo: Callable[[T, T], object] = lambda _rejected, _old: None,
@@ -106,16 +109,17 @@ class SettingsWatcher(Generic[T]):
         settle: Callable[[], Iterable[float]] | None = None,
         unknown: Callable[[Keys], list[str]] = lambda _keys: [],
         hint: Callable[[str], str] = lambda _key: "",
+        amend: Callable[[dict[str, Any]], None] = lambda _report: None,
         allow_empty: bool | Collection[str] = False,
         copy_dir: Path | str | None = None,
         model: tuple[str, str] = ("", ""),
         timings: Timings | None = None,
     ) -> None:
-        self._prefixes = Prefixes(prefixes, allow_empty)
+        self._prefixes = (Prefixes if merged else UnmergedPrefixes)(prefixes, allow_empty)
         self._identity = (identity or Identity()).describe(self._prefixes.names)
         apply, undo, restore = (partial(self._change, f) for f in (apply, undo, restore or apply))
         self._code = Application[T](parse, apply, undo, restore, unknown, hint)
-        self._settle, self._healthy = settle, healthy
+        self._settle, self._healthy, self._amend = settle, healthy, amend
         self._timings = timings or Timings()
         self._remote = Remote(client, self._prefixes)
         self._copy = DiskCache(copy_dir, self._remote.node.urls, self._prefixes.names, model)
@@ -198,6 +202,10 @@ class SettingsWatcher(Generic[T]):
             candidate.problem = problem
             self._run.reporter.wake(urgent=True)
             self._run.interrupt()
+
+    def report_now(self) -> None:
+        """Send the next report without the usual pause. Thread-safe."""
+        self._run.reporter.wake()
 
     def catch_up(self, callback: Callable[[T, T], object]) -> None:
         """Have the watcher's thread call a newly registered callback for changes it has missed."""
@@ -394,6 +402,7 @@ class SettingsWatcher(Generic[T]):
             "Rejected": _OLDER if self._is_ahead else rejected,
             "Unknown": verdict.unknown,
         }
+        self._amend(report)
         return report
 
 

@@ -17,11 +17,11 @@ from wsgiref.types import StartResponse
 
 from flask import Flask
 
+from kvorum.browsers import is_browser
 from service.api.app import failure
 from service.api.fast.plain_writes import PlainWrites
 from service.api.http import cluster_id
 from service.api.http.errors import RequestRefused
-from service.api.http.origins import is_browser
 from service.api.http.params import NO_PARAMS, parse
 from service.api.http.responses import complete, respond
 from service.api.http.types import Environ, LongResponse

@@ -15,10 +15,10 @@ from functools import lru_cache, partial
 from time import monotonic
 from typing import NamedTuple
 
+from kvorum.browsers import is_browser
 from service.api.acl.permissions import secret_of
 from service.api.http import attribution
 from service.api.http.errors import RequestRefused, backend_failure
-from service.api.http.origins import is_browser
 from service.api.http.params import NO_PARAMS
 from service.api.http.responses import OK, complete
 from service.api.http.types import Environ, Headers, ResponseTuple

@@ -12,7 +12,7 @@ page on the internet could use a node in a private network. There are four defen
 * An old browser may send no ``Origin``. But such a browser can't send JSON to another site. So
   kvorum's own routes accept a body only as ``application/json``.
 
-The fast path and the short path decline every request of a browser (:func:`is_browser`), so all
+The fast path and the short path decline every request of a browser (``is_browser``), so all
 these requests reach the checks of this module.
 """
 
@@ -33,21 +33,6 @@ script or an object, and tell status 200 from 404.
 """
 _OWN = ("/v1/cluster/", "/v1/ui/")
 _JSON = "application/json"
-
-
-def is_browser(environ: Mapping[str, Any]) -> bool:
-    """Whether a request may come from a browser.
-
-    In some browsers, a page can replace ``User-Agent``, but it can't remove ``Accept-Language``.
-    Node.js sends this header too. Unlike a browser, Node.js sends ``Sec-Fetch-Mode`` without
-    ``Sec-Fetch-Site``, and a page can set neither.
-    """
-    return (
-        "HTTP_ORIGIN" in environ
-        or "HTTP_SEC_FETCH_SITE" in environ
-        or ("HTTP_ACCEPT_LANGUAGE" in environ and "HTTP_SEC_FETCH_MODE" not in environ)
-        or environ.get("HTTP_USER_AGENT", "").startswith("Mozilla/")
-    )
 
 
 def check_host(environ: Mapping[str, Any], settings: Settings) -> None:

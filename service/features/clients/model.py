@@ -96,6 +96,7 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     :param rollouts: False if no rollout may choose or count the process.
     :param restarts: whether the program restarts for each change.
     :param start_period: the seconds that the program may need to turn healthy after a change.
+    :param asked: the only keys that the program reads; a final ``*`` makes one a prefix.
     :param worker: whether a parent process replaces this one when it ends.
     :param gate: whether the process is no instance, but judges rollouts with its ``verdicts``.
     """
@@ -116,6 +117,7 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     rollouts: bool = True
     restarts: bool = False
     start_period: Annotated[float, msgspec.Meta(ge=0)] = 0.0
+    asked: tuple[str, ...] | None = None
     worker: bool = False
     gate: bool = False
     verdicts: tuple[Verdict, ...] = ()

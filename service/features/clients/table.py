@@ -187,13 +187,15 @@ def _size(entry: Entry) -> int:
 
     Counters are measured as zero. Otherwise a growing counter could push a process over the quota.
     """
+    overhead = ENTRY_BYTES
     if isinstance(entry, Fetcher):
         entry = replace(entry, index=0)
     else:
         report = entry.report
+        overhead += 96 * len(report.asked or ())  # each text is an object
         rejected = report.rejected and replace(report.rejected, index=0)
         check = report.check and replace(report.check, passed=None)
         report = replace(report, sequence=0, index=0, rejected=rejected, check=check)
         entry = replace(entry, report=report)
     width = 1 if msgspec.json.encode(entry).isascii() else 4  # one emoji widens a whole string
-    return ENTRY_BYTES + width * len(msgspec.msgpack.encode(entry))
+    return overhead + width * len(msgspec.msgpack.encode(entry))

@@ -4,6 +4,7 @@ import sys
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from functools import cache
 from sqlite3 import Connection
 
 from kvorum.formats.values import marked
@@ -64,8 +65,13 @@ class Audience:
     ) -> None:
         self._prefix, self._layers = prefix, _Layers(connection, prefix, keys)
         self._all: dict[bytes, LatestReport] = {}
-        for prefixes in filter(self._layers.are_affected, known):
-            self._all |= known[prefixes]
+        is_asked = cache(self._layers.is_asked)
+        for prefixes in filter(self._layers.overlap, known):
+            is_affected = self._layers.are_affected(prefixes)
+            for key, one in known[prefixes].items():
+                asked = one.process.report.asked
+                if is_affected if asked is None else is_asked(prefixes, asked):
+                    self._all[key] = one
         self.processes = {key: one for key, one in self._all.items() if one.process.report.rollouts}
 
     def count_untried(self, view: ClusterReports) -> int:
@@ -104,10 +110,22 @@ class _Layers:
         self._budget = NAMES_MAX
         self._stored: dict[str, dict[str, bytes]] = {}
 
+    def overlap(self, prefixes: tuple[str, ...]) -> bool:
+        return any(self._changes(f"{one}*") for one in prefixes)
+
+    def is_asked(self, prefixes: tuple[str, ...], asked: tuple[str, ...]) -> bool:
+        """Whether a program has asked for a changed key. It may ask only below its prefixes."""
+        return any(self._changes(x) for x in asked if x.removesuffix("*").startswith(prefixes))
+
+    def _changes(self, pattern: str) -> bool:
+        """Whether the change has a key. With a final ``*``, any key with this prefix counts."""
+        at = bisect_left(self.keys, start := pattern.removesuffix("*"))
+        found = self.keys[at : at + 1]
+        return any(key == start if pattern == start else key.startswith(start) for key in found)
+
     def are_affected(self, prefixes: tuple[str, ...]) -> bool:
         for place, one in enumerate(prefixes):
-            at = bisect_left(self.keys, one)
-            if at == len(self.keys) or not self.keys[at].startswith(one):
+            if not self._changes(f"{one}*"):
                 continue
             self._budget -= len(self.keys)
             if self._budget < 0:

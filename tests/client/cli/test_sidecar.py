@@ -2,12 +2,15 @@
 
 import signal
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
+import requests
 
-from tests.support.cluster import wait_until
+from tests.support.cluster import free_ports, wait_until
 from tests.support.programs import Run, started
 from tests.support.trial_node import PREFIX, TrialNode
 
@@ -26,12 +29,23 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TrialNode]
         yield made
 
 
+@pytest.fixture
+def address() -> str:
+    """A free address for ``--listen``."""
+    return f"127.0.0.1:{free_ports(1)[0]}"
+
+
 @contextmanager
 def running(node: TrialNode, *options: str) -> Iterator[Run]:
     """Start a sidecar, wait until it serves, and kill it at the end."""
     with started(node.url, "sidecar", "--prefix", PREFIX, *options) as run:
         run.wait_for_error("serving revision")
         yield run
+
+
+def ask(address: str, path: str, method: str = "GET", **more: Any) -> requests.Response:
+    """Send a request to the sidecar."""
+    return requests.request(method, f"http://{address}/v1/{path}", timeout=60, **more)
 
 
 def rejection(node: TrialNode, index: int) -> str:
@@ -93,6 +107,51 @@ def test_killed_sidecar_removes_its_candidate_when_it_starts_in_an_outage(node: 
             run.process.terminate()
             assert run.end()[1] == output
     assert len(list(Path("out/.versions").iterdir())) == 1
+
+
+def test_trial_counts_only_after_the_program_has_fetched_it(node: TrialNode, address: str) -> None:
+    """The index rises at a trial, a withdrawal and a restart. A change wakes every read."""
+
+    def wait(key: str) -> str:
+        response = ask(address, f"kv/shop/{key}?raw&index={indexes[-1]}&wait=9m59.5s")
+        indexes.append(int(response.headers["X-Consul-Index"]))
+        return response.text
+
+    indexes = [0]
+    with running(node, "--listen", address), ThreadPoolExecutor() as pool:
+        assert node.reported()["Asked"] == []
+        assert wait("size") == "1"
+        waiting = pool.submit(wait, "other")
+        node.reported(lambda one: one["Asked"] == ["shop/other", "shop/size"])
+        node.begin(size=2)
+        assert waiting.result() == ""
+        assert ask(address, "kv/shop?keys&separator=/").json() == ["shop/"]
+        assert "Trial" not in node.pass_reports()
+        assert ask(address, "kv/shop?recurse").json()[0]["Value"] == "Mg=="
+        node.reported(lambda one: "Trial" in one)
+        node.end()
+        assert wait("size") == "1"
+    with running(node, "--listen", address):
+        assert wait("size") == "1"
+    assert indexes == sorted(set(indexes))
+
+
+def test_api_refuses_writes_and_browsers_and_lends_no_token(node: TrialNode, address: str) -> None:
+    """Other requests reach the node with the caller's token."""
+    with running(node, "--listen", address, "--token=own"):
+        refused = [
+            ask(address, "kv/%73hop/size", "PUT"),
+            ask(address, "kv/sh?recurse", "DELETE"),
+            ask(address, "txn", "PUT", json=[{"kv": {"verb": "cas", "KEY": "shop/size"}}]),
+            ask(address, "kv/shop/size", headers={"Origin": "http://example.com"}),
+        ]
+        assert {one.status_code for one in refused} == {403}
+        assert ask(address, "kv/shop/size?wait=soon").status_code == 400
+        for token in None, "callers":
+            assert ask(
+                address, "kv/other", "PUT", json={}, headers={"X-Consul-Token": token}
+            ).json()
+        assert [one["Token"] for one in node.reports if one["ID"] == "other"] == [None, "callers"]
 
 
 def test_new_token_in_the_file_replaces_the_old_one(node: TrialNode) -> None:

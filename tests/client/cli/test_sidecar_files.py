@@ -78,7 +78,9 @@ def test_command_that_hangs_counts_as_failed() -> None:
         Shell(0.1).run("--reload", "sleep 600")
 
 
-@pytest.mark.parametrize("option", ["--render=../a.json", "--render=a.ini", "--mode=999"])
+@pytest.mark.parametrize(
+    "option", ["--listen=0.0.0.0:8500", "--render=../a.json", "--render=a.ini", "--mode=999"]
+)
 def test_invalid_option_is_named(option: str) -> None:
     """The command ends before it changes anything."""
     result = CliRunner().invoke(sidecar, ["--http-addr=a:1", "--prefix=a/", option])

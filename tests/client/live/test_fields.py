@@ -241,12 +241,12 @@ def test_keys_of_a_later_prefix_override_those_of_an_earlier_prefix() -> None:
     }
     snapshot = Snapshot("", 1, 1, keys)
     filled = Snapshot("", 1, 1, {"s/db": b"{}", "t/db/host": b"late"})
-    assert Prefixes(["s", "t"]).merge(filled) == {"db/host": b"late"}
-    merged = Prefixes(["s", "s/prod"]).merge(snapshot)
+    assert Prefixes(["s", "t"]).merge(filled.keys) == {"db/host": b"late"}
+    merged = Prefixes(["s", "s/prod"]).merge(snapshot.keys)
     assert merged == {"db/port": b"early"} | dict.fromkeys(["db/host", "a/0", "b", "c/0"], b"late")
     with pytest.raises(Invalid, match=r"^s/test/ has no keys$"):
-        Prefixes(["s/", "s/test/"], allow_empty=["s/"]).merge(snapshot)
-    assert Prefixes(["s/test/"], allow_empty=True).merge(snapshot) == {}
+        Prefixes(["s/", "s/test/"], allow_empty=["s/"]).merge(snapshot.keys)
+    assert Prefixes(["s/test/"], allow_empty=True).merge(snapshot.keys) == {}
 
 
 @dataclass

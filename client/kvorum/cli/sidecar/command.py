@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from kvorum import Client
+from kvorum.addresses import Address, parse_address
 from kvorum.cli.commands import Command
 from kvorum.cli.console import node_options, show_warnings
 from kvorum.cli.programs.child import seconds_option
@@ -32,21 +33,22 @@ def _mode(text: str) -> int:
     return int(text, 8)
 
 
+def _loopback(text: str) -> Address:
+    if not re.fullmatch(r"(127(\.[0-9]{1,3}){3}|localhost|\[::1]):[0-9]+", text):
+        raise click.BadParameter(f"{text!r} must be a loopback address, such as 127.0.0.1:8500")
+    return parse_address(text)
+
+
 @click.command(
     cls=Command,
     examples=[
         "--prefix edge/nginx/ --dir /run/nginx --reload 'nginx -s reload'",
         "--prefix shop/prod/ --dir /run/shop --render shop.yaml --restart 'systemctl restart shop'",
+        "--prefix traefik/ --listen 127.0.0.1:8500 --check http://127.0.0.1:8080/",
     ],
 )
 @instance_options
-@click.option(
-    "--dir",
-    type=Path,
-    required=True,
-    metavar="DIR",
-    help="Write each key as a file in DIR/current/.",
-)
+@click.option("--dir", type=Path, metavar="DIR", help="Write each key as a file in DIR/current/.")
 @click.option(
     "--render",
     type=_document,
@@ -55,6 +57,7 @@ def _mode(text: str) -> int:
     help="Also write all keys as one .yaml, .json or .properties file.",
 )
 @click.option("--mode", type=_mode, default="600", metavar="MODE", help="Of files. Default: 600.")
+@click.option("--listen", type=_loopback, metavar="HOST:PORT", help="Serve Consul's API there.")
 @click.option("--validate", metavar="COMMAND", help="Runs in the new folder, and may refuse it.")
 @click.option("--reload", metavar="COMMAND", help="Makes the program load a change.")
 @click.option("--restart", metavar="COMMAND", help="Restarts the program, to prove a change.")
@@ -68,7 +71,7 @@ def _mode(text: str) -> int:
 )
 @node_options
 def sidecar(*, address: str | None, token: str | None, **given: Any) -> None:
-    """Give keys to a running program as files, and join rollouts for it.
+    """Give keys to a running program as files or by Consul's API, and join rollouts for it.
 
     If a command fails or hangs, the change is rejected, and the program keeps the old keys. In a
     rollout, --restart runs on the first instance of each group. Without --reload, it runs for every
@@ -77,6 +80,8 @@ def sidecar(*, address: str | None, token: str | None, **given: Any) -> None:
     if given["start_period"] is None:
         given["start_period"] = START_SECONDS if given["restart"] else RELOAD_SECONDS
     options = Options(**given)
+    if not options.dir and (options.render or options.validate or not options.listen):
+        raise click.UsageError("give --dir or --listen; --render and --validate need --dir")
     show_warnings()
     try:
         follower = Follower(Client(address, token), options)

@@ -7,15 +7,20 @@ from functools import partial
 from pathlib import Path
 
 from kvorum import Client, Timings
+from kvorum.addresses import Address
 from kvorum.cli.console import say
 from kvorum.cli.programs.checks import health_check
 from kvorum.cli.programs.exec_command import RESTART_DELAY_SECONDS, restart_pauses
+from kvorum.cli.sidecar.consul_api import ConsulApi
 from kvorum.cli.sidecar.files import Directory, files_of
 from kvorum.cli.sidecar.program import Program, Version
+from kvorum.cli.sidecar.served_keys import ServedKeys
 from kvorum.cli.sidecar.shell import Shell
 from kvorum.formats.values import Keys
+from kvorum.live.disk_cache import default_directory
 from kvorum.live.identity import Identity
 from kvorum.live.prefixes import Prefixes
+from kvorum.live.process import in_background
 from kvorum.live.watcher import SettingsWatcher
 
 
@@ -25,9 +30,10 @@ class Options:
 
     prefixes: tuple[str, ...]
     allow_empty: tuple[str, ...]
-    dir: Path
+    dir: Path | None
     render: tuple[str, ...]
     mode: int
+    listen: Address | None
     validate: str | None
     reload: str | None
     restart: str | None
@@ -53,26 +59,32 @@ class Follower:
             start_period_seconds=options.start_period,
             callback_seconds=Timings().callback_seconds + 2 * options.timeout,
         )
-        shell = Shell(options.timeout)
+        shell, served = Shell(options.timeout), ServedKeys(self._prefixes.names)
         check = None if options.check is None else health_check(options.check, shell, timings)
         restarts = bool(options.restart and not options.reload)
         self._watcher = SettingsWatcher(
             client,
             options.prefixes,
             identity=Identity(options.name, "sidecar", label=options.group, restarts=restarts),
-            allow_empty=options.allow_empty,
+            merged=False,
             parse=self._prepare,
             apply=self._apply,
             undo=self._go_back,
             restore=self._go_back,
             healthy=check,
             settle=partial(restart_pauses, RESTART_DELAY_SECONDS) if restarts else None,
-            model=(f"kvorum sidecar {options.dir}", ""),
+            amend=partial(served.amend, has_files=bool(options.dir)),
+            model=(f"kvorum sidecar {options.dir or options.listen}", ""),
             timings=timings,
         )
-        files = Directory(options.dir, options.mode)
-        note = options.dir / ".sidecar.loaded"
-        self._program = Program(files, shell, options.reload, options.restart, check, note)
+        served.on_fetch = self._watcher.report_now
+        node = client._node  # noqa: SLF001 - forwarding is no part of the public client
+        if f"http://{options.listen}" in node.urls:
+            raise ValueError(f"--listen {options.listen} is the cluster's address; set --http-addr")
+        self._api = options.listen and ConsulApi(options.listen, served, node)
+        files = Directory(options.dir, options.mode) if options.dir else None
+        note = (options.dir or default_directory()) / f".sidecar{options.listen or ''}.loaded"
+        self._program = Program(files, served, shell, options.reload, options.restart, check, note)
 
     def run(self) -> None:
         """Serve the program until a signal raises an exception. Then remove a candidate, because no
@@ -81,7 +93,7 @@ class Follower:
         watcher = self._watcher
         signal.signal(signal.SIGUSR1, self._leave)
         with self._lock:
-            self._program.resume(watcher.start())
+            self._program.resume(watcher.start(), self._listen)
         try:
             say(f"kvorum: serving revision {watcher.index} of {self._prefixes}")
             while True:
@@ -92,18 +104,22 @@ class Follower:
             if watcher.rollout and not self._has_left:
                 self._program.go_back(watcher.stored)
 
+    def _listen(self) -> None:
+        if self._api:
+            in_background("kvorum-api", self._api.serve_forever, None)
+
     def _leave(self, *_signal: object) -> None:
         self._has_left = True
         self._watcher.leave("")
 
     def _prepare(self, keys: Keys) -> Version:
-        options, program = self._options, self._program
-        files = files_of(keys, options.render) if program.directory else {}
+        options, program, merged = self._options, self._program, self._prefixes.merge(keys)
+        files = files_of(merged, options.render) if program.directory else {}
         if program.directory:
             validate = partial(program.shell.run, "--validate", options.validate)
             with self._lock:
                 program.directory.prepare(files, validate)
-        return Version(files)
+        return Version(files, keys if options.listen else {})
 
     def _apply(self, old: Version, new: Version) -> None:
         watcher = self._watcher

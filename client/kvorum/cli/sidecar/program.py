@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kvorum.cli.sidecar.files import Directory, digest
+from kvorum.cli.sidecar.served_keys import ServedKeys
 from kvorum.cli.sidecar.shell import Shell
 from kvorum.formats.values import Keys
 from kvorum.live.errors import Invalid
@@ -16,9 +17,10 @@ log = logging.getLogger("kvorum")
 
 
 class Version(NamedTuple):
-    """What the program sees at one time: its files."""
+    """What the program sees at one time: its files, and the keys of Consul's API."""
 
     files: Keys
+    keys: Keys
 
 
 @dataclass
@@ -30,6 +32,7 @@ class Program:
     """
 
     directory: Directory | None
+    served: ServedKeys
     shell: Shell
     reload: str | None
     restart: str | None
@@ -38,16 +41,22 @@ class Program:
     was_restarted: bool = False
 
     def show(self, version: Version) -> None:
-        """Switch the files, or raise :class:`Invalid`."""
+        """Switch the files and the served keys, or raise :class:`Invalid`."""
         if self.directory:
             self.directory.switch(version.files)
+        self.served.publish(version.keys)
 
-    def resume(self, version: Version) -> None:
-        """Show the first version. The program loads it if an earlier sidecar has left another."""
+    def resume(self, version: Version, listen: Callable[[], object]) -> None:
+        """Show the first version. Make the program load it, if an earlier sidecar has left another.
+
+        :param listen: starts Consul's API, which a restarted program needs.
+        """
         loaded = digest(*version)
         with suppress(OSError):
             loaded, _, how = self.note.read_text(errors="replace").partition(" ")
             self.was_restarted = how == "restarted"
+        self.served.publish(version.keys)
+        listen()
         if loaded == digest(*version):
             self.show(version)
             self._finish(version)

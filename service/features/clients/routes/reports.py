@@ -27,6 +27,7 @@ NAME_CHARACTERS_MAX = 256
 PREFIX_BYTES_MAX = 1024
 TEXT_CHARACTERS_MAX = 256
 UNKNOWN_MAX = 20
+ASKED_MAX = 200
 PAUSE_SECONDS = 0.1
 """The pause between two batches for the agent. Waking the agent costs more than a report."""
 
@@ -121,6 +122,7 @@ def _clean(report: Report) -> None:
     """
     _check_size("Name", len(report.name), "characters", 1, NAME_CHARACTERS_MAX)
     _check_size("Prefixes", len(report.prefixes), "entries", 1, PREFIXES_MAX)
+    _check_size("Asked", len(report.asked or ()), "entries", 0, ASKED_MAX)
     for prefix in report.prefixes:
         _check_size("a prefix", len(prefix.encode()), "bytes", 0, PREFIX_BYTES_MAX)
     report.name, report.source = _plain(report.name), _plain(report.source)

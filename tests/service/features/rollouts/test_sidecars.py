@@ -1,5 +1,7 @@
 """The fields of reports and receipts that sidecars need."""
 
+import pytest
+
 from tests.support.simulated_fleet import Fleet
 
 
@@ -9,3 +11,16 @@ def test_only_the_receipt_of_a_first_instance_says_first(fleet: Fleet) -> None:
     fleet.begin("1", "2")
     fleet.live(100, lambda: len(fleet.testers()) == 2)
     assert [fleet.report_of(one)["Trial"].get("First") for one in fleet.processes] == [True, None]
+
+
+@pytest.mark.parametrize(
+    ("asked", "takes_part"),
+    [([], False), (["app/si", "app/x*", "*"], False), (["app/size"], True), (["app/*"], True)],
+)
+def test_instance_takes_part_only_if_it_has_asked_for_a_changed_key(
+    fleet: Fleet, asked: list[str], takes_part: bool
+) -> None:
+    """A later prefix overrides no such key. Entries outside the prefixes don't count."""
+    fleet.put("later/size", b"1")
+    fleet.start("web-1", prefixes=("app/", "later/"), fields={"Asked": asked})
+    assert (fleet.request(Steps=["1"])[0] == 200) == takes_part

@@ -1,0 +1,94 @@
+"""The keys that the sidecar serves by Consul's API, and which of them the program has fetched."""
+
+import json
+import threading
+import time
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from kvorum.formats.values import Keys
+from kvorum.live.reports import ASKED_MAX
+
+_ASKED_BYTES_MAX = 32 * 1024
+"""Half of the size that a report may have."""
+
+
+class ServedKeys:
+    """The keys in force, with an index of the sidecar's own. All methods are thread-safe.
+
+    :ivar on_fetch: called when a read has changed what the sidecar reports.
+    """
+
+    def __init__(self, prefixes: Sequence[str]) -> None:
+        self.prefixes = tuple(prefixes)
+        self.on_fetch: Callable[[], None] = lambda: None
+        self._changed = threading.Condition()
+        self._index = self._fetched_revision = 0
+        self._keys: Keys = {}
+        self._fetched: Keys = {}
+        self._modified: dict[str, int] = {}
+        self._asked: set[str] = set()
+        self._awaited: set[str] = set()
+
+    def publish(self, keys: Keys) -> None:
+        """Serve other keys. Wake all reads, because some clients wait for one prefix at a time."""
+        with self._changed:
+            # The clock lets the index rise across restarts.
+            self._index = max(self._index + 1, time.time_ns() // 1_000_000)
+            new = _differing(self._keys, keys)
+            self._modified = {
+                key: self._index if key in new else self._modified[key] for key in keys
+            }
+            self._keys = keys
+            folders = tuple(one[:-1] for one in self._asked if one.endswith("*"))
+            unseen = _differing(self._fetched, keys)
+            self._awaited = {key for key in unseen if key in self._asked or key.startswith(folders)}
+            if not self._awaited:
+                self._fetched = keys
+            self._changed.notify_all()
+
+    def wait(self, asked: str, index: int, seconds: float) -> None:
+        """Note what the program asks for, and wait while ``index`` is the present index.
+
+        :param asked: a key, or a prefix that is followed by ``*``.
+        """
+        with self._changed:
+            if asked not in self._asked:
+                self._asked.add(asked)
+                self.on_fetch()
+            self._changed.wait_for(lambda: self._index != index, seconds)
+
+    def fetch(
+        self, matches: Callable[[str], bool], *, only_names: bool
+    ) -> tuple[int, list[tuple[str, bytes, int]]]:
+        """Return the index, and each matching key with its value and the index of its last change.
+
+        :param only_names: the program gets no values, so it notices only new and deleted keys.
+        """
+        with self._changed:
+            keys = self._keys
+            hidden = keys.keys() & self._fetched.keys() if only_names else set()
+            if any(map(matches, self._awaited - hidden)):
+                self._fetched, self._awaited = keys, set()
+                self.on_fetch()
+            names = sorted(filter(matches, keys))
+            return self._index, [(key, keys[key], self._modified[key]) for key in names]
+
+    def amend(self, report: dict[str, Any], *, has_files: bool) -> None:
+        """Remove a change from a report until the program has fetched it. Also add what the program
+        has asked for, unless it gets all keys as files.
+        """
+        with self._changed:
+            asked = sorted(self._asked)
+            if not self._awaited:
+                self._fetched_revision = report["Index"]
+            elif "Trial" in report and not report["Trial"]["Rejected"]:
+                del report["Trial"]
+            report["Index"] = self._fetched_revision
+        if not has_files:
+            fits = len(asked) <= ASKED_MAX and len(json.dumps(asked)) <= _ASKED_BYTES_MAX
+            report["Asked"] = asked if fits else [f"{one}*" for one in self.prefixes]
+
+
+def _differing(old: Keys, new: Keys) -> set[str]:
+    return {key for key in old.keys() | new.keys() if old.get(key) != new.get(key)}
