@@ -8,12 +8,8 @@ from tests.tools.mutants.core import MUTANTS, Mutant, hunt
 pytestmark = pytest.mark.slow
 
 LIMIT = 60
-RARE = {"longest log"}
-"""Found within the 10,000 schedules that the targets allow, but not within seconds: ``python -m
-tests.tools mutants-core`` hunts these too.
-"""
-
 FIRST_SEEDS = {
+    "longest log": 197,
     "vote unwritten": 3,
     "own sync": 10,
     "early reads": 3,
@@ -48,10 +44,8 @@ FIRST_SEEDS = {
 After a change of the simulator, ``python -m tests.tools mutants-core`` prints seeds for this table.
 """
 
-QUICK = [mutant for mutant in MUTANTS if mutant.name not in RARE]
 
-
-@pytest.mark.parametrize("mutant", QUICK, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_the_simulator_finds_each_mutant(mutant: Mutant) -> None:
     """A core with a planted fault fails within a few schedules."""
     verdict = hunt(mutant, limit=LIMIT, start=FIRST_SEEDS.get(mutant.name, 1))
