@@ -67,7 +67,7 @@ class Trial(msgspec.Struct, rename="pascal", frozen=True, gc=False):
     rejected: Rejection | None = None
 
 
-class Verdict(msgspec.Struct, rename="pascal", frozen=True, gc=False):
+class GateVerdict(msgspec.Struct, rename="pascal", frozen=True, gc=False):
     """The result of a gate's last run for one rollout.
 
     :param passed: if the run has passed, the seconds since its start.
@@ -120,7 +120,7 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     asked: tuple[str, ...] | None = None
     worker: bool = False
     gate: bool = False
-    verdicts: tuple[Verdict, ...] = ()
+    verdicts: tuple[GateVerdict, ...] = ()
 
     @property
     def group_id(self) -> bytes:

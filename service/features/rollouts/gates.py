@@ -6,7 +6,7 @@ otherwise one pass is enough. This module does no I/O.
 
 from collections.abc import Iterable
 
-from service.features.clients.model import Verdict
+from service.features.clients.model import GateVerdict
 from service.features.clients.states import LatestReport
 from service.features.rollouts.witnesses import FRESH_SECONDS
 
@@ -25,7 +25,7 @@ class Gate:
         self, name: str, prefix: bytes, reports: Iterable[LatestReport], rollout: int = 0
     ) -> None:
         self.name, self.failure, self.is_running = name, "", False
-        self._verdicts: list[tuple[Verdict, LatestReport]] = []
+        self._verdicts: list[tuple[GateVerdict, LatestReport]] = []
         folder = prefix.decode(errors="replace")
         for seen in reports:
             report = seen.process.report
@@ -54,5 +54,5 @@ class Gate:
         return f"the gate {self.name}, which {state}"
 
 
-def _quoted(verdict: Verdict, seen: LatestReport) -> str:
+def _quoted(verdict: GateVerdict, seen: LatestReport) -> str:
     return seen.signed(f'"{verdict.output}"')

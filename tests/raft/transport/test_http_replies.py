@@ -253,7 +253,9 @@ def test_only_a_limited_number_of_http_responses_wait_for_raft_replies(
     asyncio.run(scenario(), debug=True)
 
 
-def test_a_large_reply_is_sent_as_a_separate_request(open_http_world: OpenWorld) -> None:
+def test_a_reply_too_large_for_the_http_response_is_sent_in_its_own_request(
+    open_http_world: OpenWorld,
+) -> None:
     """What is longer than a caller reads of an answer goes over the lane, and so does what does not
     fit behind others.
     """

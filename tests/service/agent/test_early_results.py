@@ -416,7 +416,7 @@ def test_put_refused_by_a_schema_is_not_predicted_to_succeed(log: list[Command],
         leader.close()
 
 
-def test_writes_of_protected_keys_are_never_predicted(tmp_path: Path) -> None:
+def test_a_write_below_a_protected_prefix_is_not_acknowledged_early(tmp_path: Path) -> None:
     """The rule holds from the next entry of its batch on. Other writes are soon predicted again."""
     leader, put = Leader(tmp_path), KvPut(b"a/b", b"1")
     inside = [

@@ -10,7 +10,7 @@ from random import Random
 from msgspec.structs import replace
 
 from service.domain.rollouts import FleetRecord, StartRollout, TrialRole
-from service.features.clients.model import LOST_SECONDS, Process, Report, Verdict
+from service.features.clients.model import LOST_SECONDS, GateVerdict, Process, Report
 from service.features.clients.states import LatestReport
 from service.features.rollouts import plan
 from service.features.rollouts.evaluation import Decision, Evaluator
@@ -117,7 +117,7 @@ class Cluster:
         since = self.written_at if self.scenario.needs_write else self._background.started_at
         state = self.scenario.gate if self.now > since else "passes"
         passed = None if state in ("fails", "lacks data") else self.now % 3
-        verdicts = (Verdict(str(self.rollout.id), state == "fails", passed),)
+        verdicts = (GateVerdict(str(self.rollout.id), state == "fails", passed),)
         report = Report("gate", ("app/",), 0, goodbye=state == "leaves", verdicts=verdicts)
         age = self.now - since if state in ("dies", "leaves") else 0
         return LatestReport(Process("", "", "", 0, 0, report), "", age, age)

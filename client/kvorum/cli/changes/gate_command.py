@@ -28,7 +28,13 @@ PASSED, FAILED, NO_DATA = 0, 1, 2
 _TAIL_BYTES = 4096
 
 
-@click.command(cls=Command, examples=["errors --prefix shop/prod/ -- ./compare-errors.sh"])
+@click.command(
+    cls=Command,
+    examples=[
+        "errors --prefix shop/prod/ -- ./compare-errors.sh",
+        "smoke --prefix shop/ --timeout 120 -- make smoke-test",
+    ],
+)
 @click.argument("name")
 @click.argument("command", nargs=-1, required=True, metavar="-- COMMAND [ARGUMENT]...")
 @click.option("--prefix", required=True, metavar="PREFIX", help="Judge rollouts below this folder.")

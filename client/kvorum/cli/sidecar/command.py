@@ -14,7 +14,7 @@ from kvorum.cli.console import node_options, show_warnings
 from kvorum.cli.programs.child import seconds_option
 from kvorum.cli.programs.exec_command import START_SECONDS, instance_options
 from kvorum.cli.sidecar.files import RENDERED
-from kvorum.cli.sidecar.follower import Follower, Options
+from kvorum.cli.sidecar.runner import Options, Sidecar
 from kvorum.formats.targets import is_file_path
 
 RELOAD_SECONDS = 5.0
@@ -84,8 +84,8 @@ def sidecar(*, address: str | None, token: str | None, **given: Any) -> None:
         raise click.UsageError("give --dir or --listen; --render and --validate need --dir")
     show_warnings()
     try:
-        follower = Follower(Client(address, token), options)
+        runner = Sidecar(Client(address, token), options)
     except ValueError as error:
         raise click.UsageError(str(error)) from error
     logging.getLogger("kvorum").setLevel(logging.INFO)
-    follower.run()
+    runner.run()

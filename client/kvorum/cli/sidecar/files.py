@@ -41,9 +41,8 @@ def files_of(keys: Keys, rendered: Sequence[str]) -> Keys:
 
 def digest(*contents: Keys) -> str:
     """Return a name that differs for different keys or files."""
-    return hashlib.sha256(ascii([sorted(one.items()) for one in contents]).encode()).hexdigest()[
-        :24
-    ]
+    text = ascii([sorted(one.items()) for one in contents])
+    return hashlib.sha256(text.encode()).hexdigest()[:24]
 
 
 class Directory:

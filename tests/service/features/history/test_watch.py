@@ -142,7 +142,7 @@ def reads(monkeypatch: pytest.MonkeyPatch) -> list[events.Cursor]:
 
 
 @pytest.mark.parametrize("version", ["1.0", "1.1"])
-def test_event_equals_the_change_in_the_history_list(server: Server, version: str) -> None:
+def test_watch_event_equals_the_history_entry_of_its_change(server: Server, version: str) -> None:
     """The stream starts now, shows only its prefix, and is neither compressed nor buffered."""
     before = server.put("app/a", b"old")
     watcher = server.watch("prefix=app/", version=version, Accept_Encoding="gzip")

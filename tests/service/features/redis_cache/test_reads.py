@@ -49,7 +49,7 @@ def get(worker: Any, query: str = "cached", **headers: str) -> tuple[str | None,
     return reply.headers.get("X-Cache"), reply.body
 
 
-def test_cache_hit_returns_the_same_body_as_an_uncached_read_without_a_read_barrier(
+def test_cache_hit_needs_no_barrier_and_has_the_body_of_an_uncached_read(
     cached: Any,
 ) -> None:
     """The metrics count it."""

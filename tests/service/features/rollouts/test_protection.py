@@ -297,7 +297,7 @@ def test_protected_key_never_has_a_lock_or_a_ttl(fleet: Fleet, query: str) -> No
     assert fleet.value() == b"1"
 
 
-def test_backup_brings_a_removed_rule_back(fleet: Fleet) -> None:
+def test_restoring_a_backup_brings_back_a_removed_protection(fleet: Fleet) -> None:
     """The restored rule is enforced at once."""
     protect(fleet, Gates=["errors"])
     archive = fleet.worker.call("GET", "/v1/snapshot?format=kvorum").body

@@ -44,7 +44,7 @@ class Options:
     group: str | None
 
 
-class Follower:
+class Sidecar:
     """Follows the keys for one program, and reports for it.
 
     :raises ValueError: when an option can't be used.
