@@ -13,6 +13,7 @@ RELEASED = sorted(Path(__file__).parent.glob("level-*.txt"))
 RECORDED = [listing.with_suffix(".log") for listing in RELEASED]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", RECORDED, ids=lambda path: path.stem)
 def test_replaying_the_log_of_a_release_gives_its_recorded_state_digests(
     path: Path, tmp_path: Path

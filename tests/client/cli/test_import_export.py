@@ -129,6 +129,7 @@ def test_import_with_skip_unchanged_writes_only_changed_keys(
     assert [method for method, _path in node.requests].count("PUT") == 1
 
 
+@pytest.mark.slow
 def test_temporary_refusal_is_retried(node: Any, kvorum: Run, files: Path) -> None:
     """While there is no leader the refused writes are repeated, and nothing is lost."""
     node.fail(500, "No cluster leader", "rejected", times=6)

@@ -201,6 +201,7 @@ def test_expanded_size_of_a_file_is_limited(
         read(tmp_path, name, content.format("x" * 1_000, repeated))
 
 
+@pytest.mark.slow
 def test_duplicate_key_in_a_huge_json_object_is_detected(tmp_path: Path) -> None:
     """The names of an object are counted once, not once for each of them."""
     names = ",".join(f'"{number}":1' for number in range(200_000))

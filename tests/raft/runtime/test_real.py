@@ -260,6 +260,7 @@ def test_the_start_fails_if_appends_would_exceed_the_transport_limit(
     run(story())
 
 
+@pytest.mark.slow
 def test_thousands_of_concurrent_proposals_at_a_follower_all_succeed(scenario: Tell) -> None:
     """More proposals in one turn than the transport's queue holds: all of them get their results,
     none is lost on its way.

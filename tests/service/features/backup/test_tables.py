@@ -136,6 +136,7 @@ def test_backup_covers_every_table_registered_as_archived() -> None:
     assert {"deadlines", state_bin.HISTORY} <= found
 
 
+@pytest.mark.slow
 def test_backup_with_values_larger_than_a_log_entry_can_be_restored(worker: Any) -> None:
     """Neither the current value nor the old one fits into a log entry."""
     cluster, limit = Cluster(worker), worker.settings.raft_proposal_bytes_max

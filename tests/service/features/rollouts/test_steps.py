@@ -102,6 +102,7 @@ def test_silent_process_never_counts_as_healthy(fleet: Fleet, restarts: bool) ->
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "lacking"),
     [

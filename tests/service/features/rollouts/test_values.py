@@ -72,6 +72,7 @@ def bind(schema: object, prefix: str = "app/") -> None:
         client.set_schema(prefix, schema)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", PARSERS)
 def test_random_documents_are_unchanged_after_apply_and_export(cli: CommandLine, form: str) -> None:
     """An export, a field of the type Any and a schema all see the file's data. None is refused."""

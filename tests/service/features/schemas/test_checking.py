@@ -280,6 +280,7 @@ def test_a_check_stops_after_a_hundred_errors(keyword: str) -> None:
     assert created.call_count <= 101
 
 
+@pytest.mark.slow
 def test_a_check_that_needs_too_much_memory_is_refused() -> None:
     """The value is valid, and there is enough time."""
     assert judged(field({"type": "array"}), "a", b"[" + b"[]," * 2_000_000 + b"1]")
