@@ -53,5 +53,5 @@ class CommandLine:
     def field(self, hint: Any, *prefixes: str) -> Any:
         """What live settings give to a field ``v`` of some type."""
         layers = Prefixes(prefixes or "app/")
-        keys = layers.merge(Remote(None, layers).read())
+        keys = layers.merge(Remote(None, layers).read().keys)
         return Model(make_dataclass("App", [("v", hint)])).parse(keys).v

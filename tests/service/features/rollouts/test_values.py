@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 import yaml
-from hypothesis import given, settings
+from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 from kvorum import Client
@@ -83,7 +83,7 @@ def test_random_documents_are_unchanged_after_apply_and_export(cli: CommandLine,
         max_leaves=15,
     )
 
-    @settings(max_examples=EXAMPLES, derandomize=True)
+    @settings(max_examples=EXAMPLES, derandomize=True, phases=[Phase.generate])
     @given(st.dictionaries(TEXTS.filter(lambda name: "/" not in name), data, max_size=3), data)
     def check(others: dict[str, Any], value: Any) -> None:
         document, prefix = {**others, "v": value}, f"app/{next(numbers)}/"
