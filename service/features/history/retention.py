@@ -51,7 +51,7 @@ def is_due(now_ms: int, connection: Connection, *, urgent: bool = False) -> bool
     :param urgent: ignore a small excess, such as a short burst of writes can cause.
     """
     ledger = rows.read_ledger(connection)
-    before_ms = now_ms - ledger.days * DAY_MS - (SLACK_MS if urgent else 0)
+    before_ms = max(0, now_ms - ledger.days * DAY_MS - (SLACK_MS if urgent else 0))
     other = connection.execute(_FIRST_OF_OTHER_KIND).fetchone()
     return (
         ledger.bytes > ledger.bytes_max + (SLACK_BYTES if urgent else 0)
@@ -79,6 +79,7 @@ def trim(connection: Connection, now_ms: int) -> None:
 
 def _trim_by_age(connection: Connection, before_ms: int) -> None:
     if rows.has_shares(connection):
+        before_ms = max(0, before_ms)  # a huge number of days would overflow SQLite's integers
         query = f"DELETE FROM attachments WHERE at IN ({_OLD_ATTACHMENTS})"
         connection.execute(query, (before_ms,))
     aged = rows.read_ledger(connection).aged

@@ -245,3 +245,10 @@ def test_times_stay_in_order_with_wrong_clocks(
         asyncio.run(task.step())
     found = query(node, "SELECT stamp_ms FROM changes ORDER BY at")
     assert found == [(NOW_MS - days * DAY_MS,) for days in recorded]
+
+
+def test_a_huge_number_of_days_does_not_stop_trims(node: Node) -> None:
+    """The route refuses such a number, but a faulty member can send it."""
+    apply(node, RaiseLevel(5), SetRetention(days=2**62))
+    assert not node.reader.tables(lambda connection: retention.is_due(NOW_MS, connection))[0]
+    assert b"Overflow" not in apply(node, TrimHistory(NOW_MS))[0]
