@@ -208,7 +208,7 @@ class WriteRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=8
     :param watched: only at feature level 4, the healthy instances that use the keys.
     :param acl_index: change nothing unless this is still the index of the ACL's last change.
     :param checks_version: change nothing unless the schemas still have this version.
-    :param origin: who has started the rollout.
+    :param origin: the token and the author that started the rollout.
     """
 
     id: Natural

@@ -144,7 +144,7 @@ def _trim_at_level_4(connection: Connection, ledger: Ledger) -> None:
 
 
 def _trim_step_at_level_4(connection: Connection, ledger: Ledger, excess: int, limit: int) -> int:
-    """Trim about ``excess`` bytes of history, whoever wrote them. Return the work done, in rows."""
+    """Trim about ``excess`` bytes of any writer's history. Return the work done, in rows."""
     count, last = removal.next_rows(connection, ledger.swept, excess, limit)
     if count:
         connection.execute("UPDATE history SET swept = ?", (last,))

@@ -292,7 +292,7 @@ class Reader:
             return _wrong(key, "must be text in UTF-8")
         if isinstance(value, Typed):
             return self._best(options, text, key) or _wrong(key, expected(options))
-        # A float would lose digits of a Decimal, and 0644 is seldom meant as 644.
+        # A float would lose digits of a Decimal, and 0644 usually means an octal number.
         reads_digits = any(one.get("format") in {"decimal", "duration"} for one in options)
         is_unsafe = type(data) in {int, float} and (reads_digits or _OCTAL.fullmatch(text))
         first = None
