@@ -13,8 +13,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 FIRST = 1
-FEATURE_LEVEL = 5
+FEATURE_LEVEL = 6
 """The highest level that this version supports."""
+
+FACTS_LEVEL = 6
+"""From this level on, results and rollouts are stored as codes and arguments, not as sentences."""
 
 COMMANDS = {
     "RaiseLevel": 2,
