@@ -13,14 +13,14 @@ from typing import Annotated
 import msgspec
 
 from service.domain.acl.records import Record
-from service.domain.autopilot import AutopilotConfiguration
+from service.domain.catalog.autopilot import AutopilotConfiguration
+from service.domain.catalog.servers import ServerRecord
 from service.domain.conditions import Condition
 from service.domain.entries import Row, Session
 from service.domain.history import Purge, Revert, Rollback, SetRetention, TrimHistory
 from service.domain.origin import NOBODY, Origin
 from service.domain.redaction import Redacted
 from service.domain.rollouts import PromoteRollout, RolloutCommand, SetProtection, StartRollout
-from service.domain.servers import ServerRecord
 
 
 class KvPut(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=1):

@@ -17,7 +17,7 @@ import pytest
 
 from service.domain import levels
 from service.domain.acl.records import Record
-from service.domain.autopilot import AutopilotConfiguration
+from service.domain.catalog.autopilot import AutopilotConfiguration
 from service.domain.commands import Command
 from service.domain.levels import FIRST
 from service.domain.results import Result

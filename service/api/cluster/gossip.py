@@ -4,7 +4,7 @@ clients expect these fields.
 
 from typing import Any
 
-from service.domain.servers import Server
+from service.domain.catalog.servers import Server
 from service.settings import Settings
 
 CONSUL_VERSION = "1.8.7"

@@ -14,7 +14,7 @@ from service.api.http.params import check_headers
 from service.api.http.responses import json, json_response
 from service.api.http.types import ResponseTuple
 from service.api.services import local_params, services
-from service.domain.servers import Server
+from service.domain.catalog.servers import Server
 from service.errors import BackendError
 from service.ipc.report import MemberReport, NodeReport
 from service.settings import SETTINGS, Settings

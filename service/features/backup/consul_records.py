@@ -23,7 +23,7 @@ from kvorum.archive.state_bin import (
     Piece,
     Record,
 )
-from service.domain.autopilot import AutopilotConfiguration
+from service.domain.catalog.autopilot import AutopilotConfiguration
 from service.domain.entries import Row, ServiceCheck, Session
 
 KVS_INDEX, SESSIONS_INDEX, TOMBSTONES_INDEX = b"kvs", b"sessions", b"tombstones"

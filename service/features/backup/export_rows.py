@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from service.domain.autopilot import AutopilotConfiguration, Stored
+from service.domain.catalog.autopilot import AutopilotConfiguration, Stored
 from service.domain.entries import Row
 from service.store import index_offset, statements
 from service.store.file_format import to_unsigned

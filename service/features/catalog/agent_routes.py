@@ -18,7 +18,7 @@ from service.api.http.types import ResponseTuple
 from service.api.reads.queries import Query
 from service.api.services import local_rights, request_params, services
 from service.domain.acl.rules import READ
-from service.domain.servers import Server
+from service.domain.catalog.servers import Server
 from service.features.catalog.queries import NODES
 
 NOT_HERE = 501

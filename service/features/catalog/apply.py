@@ -1,8 +1,8 @@
 """Applies the commands that record the members and configure the autopilot."""
 
-from service.domain.autopilot import Stored
+from service.domain.catalog.autopilot import Stored
+from service.domain.catalog.servers import Server
 from service.domain.commands import RecordServers, SetAutopilot
-from service.domain.servers import Server
 from service.features.catalog import rows
 from service.features.catalog.tables import TABLES
 from service.store.changes import Notice

@@ -7,7 +7,7 @@ from service.api.go.json import JsonRefused, Number, Pairs
 from service.api.go.numbers import format_duration, parse_duration
 from service.api.http.errors import RequestRefused
 from service.api.http.long_input import in_thread_when_long
-from service.domain.autopilot import AutopilotConfiguration, Stored
+from service.domain.catalog.autopilot import AutopilotConfiguration, Stored
 from service.domain.quoting import quote_start
 
 _STRUCT = "Go struct field AutopilotConfiguration"

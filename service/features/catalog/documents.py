@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from service.api.cluster.gossip import CONSUL_VERSION, COORDINATE, endpoint
-from service.domain.servers import Server
+from service.domain.catalog.servers import Server
 
 SERVICE = "consul"
 META = {"consul-network-segment": ""}

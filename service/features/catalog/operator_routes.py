@@ -24,7 +24,7 @@ from service.api.keys.conditions import written
 from service.api.reads.queries import Query
 from service.api.services import local_params, request_origin, services
 from service.domain.acl.rules import WRITE
-from service.domain.autopilot import DEFAULT, Stored
+from service.domain.catalog.autopilot import DEFAULT, Stored
 from service.domain.codec import encode
 from service.domain.commands import SetAutopilot
 from service.domain.quoting import quote

@@ -20,7 +20,7 @@ from service.api.http.types import ResponseTuple
 from service.api.reads.queries import Query, Source
 from service.api.services import request_params, services
 from service.domain.acl.rules import READ
-from service.domain.servers import Server
+from service.domain.catalog.servers import Server
 from service.features.catalog import agent_routes, operator_routes
 from service.features.catalog import documents as catalog
 from service.features.catalog.queries import CHECKS, HEALTH, NODES

@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from service.domain.autopilot import AutopilotConfiguration, Stored
-from service.domain.servers import Server
+from service.domain.catalog.autopilot import AutopilotConfiguration, Stored
+from service.domain.catalog.servers import Server
 
 SERVERS, AUTOPILOT = "servers", "autopilot"
 """The names of the tables."""

@@ -4,7 +4,7 @@ from sqlite3 import Connection
 
 from sqlalchemy import CheckConstraint, Column, Integer, LargeBinary, Text
 
-from service.domain.autopilot import AutopilotConfiguration, Stored
+from service.domain.catalog.autopilot import AutopilotConfiguration, Stored
 from service.features.catalog import rows
 from service.store.tables import Now, OnRestore, RecordKind, StateTable, strict_table
 
@@ -40,7 +40,7 @@ AUTOPILOT = StateTable(
     strict_table(
         rows.AUTOPILOT,
         Column("id", Integer, CheckConstraint("id = 1"), primary_key=True),
-        # An AutopilotConfiguration from service.domain.autopilot, in msgpack.
+        # An AutopilotConfiguration from service.domain.catalog.autopilot, in msgpack.
         Column("configuration", LargeBinary, nullable=False),
         Column("create_index", Integer, nullable=False),
         Column("modify_index", Integer, nullable=False),

@@ -16,9 +16,9 @@ from raft.core.membership import Remove
 from raft.core.model import Member
 from raft.core.status import PeerStatus, Status
 from service.agent.feature_context import FeatureContext
-from service.domain.autopilot import DEFAULT, AutopilotConfiguration, removable
+from service.domain.catalog.autopilot import DEFAULT, AutopilotConfiguration, removable
+from service.domain.catalog.servers import Server, ServerRecord
 from service.domain.commands import RecordServers, SetAutopilot
-from service.domain.servers import Server, ServerRecord
 from service.features.catalog import rows as catalog_rows
 from service.ipc.membership import Health
 

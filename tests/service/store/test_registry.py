@@ -9,7 +9,7 @@ import pytest
 from sqlalchemy import Column, Index, Integer, LargeBinary, MetaData, Table
 
 from service.domain import codec, commands, results
-from service.domain.autopilot import DEFAULT
+from service.domain.catalog.autopilot import DEFAULT
 from service.domain.commands import Command, KvDelete, KvLock, KvPut, Txn, TxnOperation
 from service.domain.entries import Session
 from service.features.backup import apply as backup

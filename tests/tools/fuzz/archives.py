@@ -13,7 +13,7 @@ from kvorum.archive.container import Writer
 from kvorum.archive.errors import ArchiveInvalid
 from kvorum.archive.msgpack import FALSE, NIL, TRUE, Unpacker, integer, mapping, sequence, text
 from service.domain.acl.records import Policy, Role, Token, secret_hash
-from service.domain.autopilot import AutopilotConfiguration
+from service.domain.catalog.autopilot import AutopilotConfiguration
 from service.domain.entries import Row, Session
 from service.features.backup import consul_acl_records, consul_records
 from tests.tools.fuzz.inputs import ARCHIVE, LEADER, Input

@@ -6,7 +6,7 @@ from typing import Any
 
 from service.domain import levels
 from service.domain.acl.records import NodeIdentity, Policy, Role, Token, row_id_of, secret_hash
-from service.domain.autopilot import DEFAULT
+from service.domain.catalog.autopilot import DEFAULT
 from service.domain.commands import (
     AclChange,
     BoundedTxn,

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from service.domain.autopilot import AutopilotConfiguration
+from service.domain.catalog.autopilot import AutopilotConfiguration
 from service.domain.codec import encode, stamp
 from service.domain.commands import (
     KvDelete,

@@ -17,7 +17,7 @@ from service.domain.acl.records import (
     Token,
     secret_hash,
 )
-from service.domain.autopilot import AutopilotConfiguration
+from service.domain.catalog.autopilot import AutopilotConfiguration
 from service.domain.entries import Row, ServiceCheck, Session
 from service.features.backup import consul_acl_records, consul_records
 

@@ -15,7 +15,7 @@ from raft.core.roles import Role
 from raft.core.status import PeerStatus, Status
 from raft.errors import NotLeader
 from service.domain import codec
-from service.domain.autopilot import DEFAULT, AutopilotConfiguration, removable
+from service.domain.catalog.autopilot import DEFAULT, AutopilotConfiguration, removable
 from service.domain.commands import SetAutopilot
 from service.features.catalog import rows as catalog_rows
 from service.features.catalog.tasks import DEAD_MS, FAILED_MS, Autopilot, register
