@@ -35,7 +35,7 @@ from service.agent.membership.shared_names import call_any
 from service.agent.membership.trust import Trust
 from service.agent.node_context import NodeContext
 from service.agent.reloading import Reloading
-from service.agent.tasks import tombstones
+from service.agent.tasks import old_entries, tombstones
 from service.agent.tasks.acl_maintenance import AclMaintenance
 from service.agent.tasks.acl_switch import AclSwitch
 from service.agent.tasks.feature_level import FeatureLevels, LevelledServer
@@ -247,6 +247,7 @@ class RaftLifecycle:
             self._acl.run(server, self._call),
             acl.run(),
             self._levels.run(server),
+            old_entries.compact(server, node.machine, self._settings.data_dir),
             tombstones.run(server, lambda: node.machine.store.data_index),
             self._failures.run(server, self._comparison.gather, self._scrubber.suspect),
             other.check_join(

@@ -53,6 +53,8 @@ COMMANDS = {
     "SetProtection": 5,
     "Trial": 5,
     "Protected": 5,
+    "OperationFailure": 6,
+    "FailureCode": 6,
 }
 """Maps the name of a command's class, or of a class that is used in commands or results, to the
 level that added the class.

@@ -9,14 +9,65 @@ from service.domain.redaction import Redacted
 from service.domain.rollouts import Trial
 
 
+class FailureCode(IntEnum):
+    """Why an operation has failed. :mod:`service.domain.stored_texts.failures` has the texts."""
+
+    NO_KEY = 1
+    UNKNOWN_VERB = 2
+    KEY_MISSING = 3
+    KEY_EXISTS = 4
+    SET_STALE = 5
+    DELETE_STALE = 6
+    INDEX_OF_MISSING_KEY = 7
+    OTHER_INDEX = 8
+    SESSION_OF_MISSING_KEY = 9
+    OTHER_SESSION = 10
+    LOCK_DELAYED = 11
+    LOCK_HELD = 12
+    LOCK_NOT_HELD = 13
+    NO_SESSION = 14
+    UNKNOWN_SESSION = 15
+    ID_LENGTH = 16
+    ID_HYPHENS = 17
+    ID_ODD_DIGITS = 18
+    ID_NOT_HEX = 19
+    VALUES_TOO_LONG = 20
+    ROWS_TOO_LONG = 21
+    RESTORE_OVERTAKEN = 22
+
+
+class OperationFailure(Redacted, msgspec.Struct, array_like=True, frozen=True):
+    """The facts of a failed operation. Below feature level 6, results contain its text instead.
+
+    :param key: the operation's key, or the start of a long one.
+    :param key_bytes: the length of the whole key.
+    :param wanted: the index, session or verb that the operation names, or a limit.
+    :param found: what was there instead. For ``ROWS_TOO_LONG``, the bytes that each row adds.
+    """
+
+    code: FailureCode
+    key: bytes = b""
+    key_bytes: int = 0
+    wanted: int | str = 0
+    found: int | str = 0
+
+
+class OperationFailed(Exception):
+    """An operation can't be applied. The arguments are those of :class:`OperationFailure`."""
+
+    def __init__(self, code: FailureCode, *, wanted: int | str = 0, found: int | str = 0) -> None:
+        super().__init__(code.name)
+        self.failure = OperationFailure(code, wanted=wanted, found=found)
+
+
 class WriteResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """The result of a write.
 
     :param ok: False if a condition did not hold, or if the request is impossible (see ``error``).
         In both cases, the command has changed nothing.
     :param index: the index of the write, as clients see it.
-    :param error: Consul's error text for an impossible request. Empty if the command was applied,
-        or if only a condition did not hold.
+    :param error: why the request is impossible. Empty if the command was applied, or if only a
+        condition did not hold.
     :param modify_index: the key's ModifyIndex after the command; 0 if the key does not exist, if
         the command concerns several keys, or if the ModifyIndex is unknown.
     :param unmet: True if a :class:`service.domain.conditions.Condition` did not hold. Conditions in
@@ -25,7 +76,7 @@ class WriteResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
 
     ok: bool
     index: int
-    error: str = ""
+    error: str | OperationFailure = ""
     modify_index: int = 0
     unmet: bool = False
 
@@ -73,7 +124,7 @@ class TxnResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """
 
     index: int
-    failures: list[tuple[int, str]] = []
+    failures: list[tuple[int, str | OperationFailure]] = []
     rows: list[Row] = []
 
 
@@ -158,7 +209,7 @@ class CommandFailed(msgspec.Struct, frozen=True):
     command has failed.
 
     :param index: the log index of the command.
-    :param reason: the reason, as text.
+    :param reason: a hint for people. No node stores it.
     """
 
     index: int

@@ -12,11 +12,14 @@ from bisect import insort
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
+from msgspec.structs import replace
+
 from service.domain.commands import TxnOperation
 from service.domain.entries import Row
 from service.domain.keys import Prefixes, range_of
 from service.domain.levels import FEATURE_LEVEL, FIRST, VERBS
-from service.domain.quoting import quote, quote_key, quote_start
+from service.domain.quoting import SHOWN_MAX
+from service.domain.results import FailureCode, OperationFailed, OperationFailure
 
 WRITING = frozenset({"set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree"})
 """The verbs that need a log entry. All others, even unknown ones, only read."""
@@ -57,8 +60,11 @@ class Base(Protocol):
         """
         ...
 
-    def session_problem(self, session: str) -> str:
-        """Return the reason why a session can't lock keys; empty if the session can lock keys."""
+    def require_session(self, session: str) -> None:
+        """Check that a session can lock keys.
+
+        :raises OperationFailed: when its id is malformed or unknown.
+        """
         ...
 
     def is_delayed(self, key: bytes) -> bool:
@@ -110,19 +116,9 @@ class Outcome(NamedTuple):
     write.
     """
 
-    failures: list[tuple[int, str]]
+    failures: list[tuple[int, OperationFailure]]
     rows: list[Row]
     effects: list[Effect]
-
-
-class OperationFailed(Exception):
-    """An operation failed. The message is returned to the client."""
-
-
-class LockRefused(OperationFailed):
-    """A key can't be locked, because another session holds it. Or it can't be unlocked, because the
-    given session does not hold it.
-    """
 
 
 def only_reads(operations: Sequence[TxnOperation]) -> bool:
@@ -137,45 +133,44 @@ def evaluate(
 
     :param index: the index of the transaction's log entry; 0 if the transaction only reads.
     :param level: the feature level of the command. Verbs that need a higher level fail as unknown.
-        Above level 1, long keys are shortened in error messages.
+        Above level 1, long keys are shortened in failures.
     :returns: all failures, or the rows to return and the effects to apply.
     """
-    show = quote_key if level == FIRST else quote_start
     failures = [
-        (number, text)
+        (number, with_key(OperationFailure(code), operation.key, level))
         for number, operation in enumerate(operations)
-        if (text := _objection(base, operation, show))
+        if (code := _objection(base, operation))
     ]
     if failures:
         return Outcome(failures, [], [])
-    workspace = Workspace(base, index, show)
+    workspace = Workspace(base, index)
     rows: list[Row] = []
     for number, operation in enumerate(operations):
         try:
             if VERBS.get(operation.verb, level) > level:
                 raise _unknown(operation)
             rows += workspace.execute(operation)
-        except OperationFailed as failure:
-            failures.append((number, str(failure)))
+        except OperationFailed as failed:
+            failures.append((number, with_key(failed.failure, operation.key, level)))
     if failures:
         return Outcome(failures, [], [])
     return Outcome([], rows, workspace.effects)
 
 
-def missing(key: bytes, show: Callable[[bytes], str] = quote_start) -> str:
-    """Return the error text for a ``get`` of a missing key."""
-    return f"key {show(key)} doesn't exist"
+def with_key(failure: OperationFailure, key: bytes, level: int = FEATURE_LEVEL) -> OperationFailure:
+    """Add the operation's key to a failure. For ``level``, see :func:`evaluate`."""
+    return replace(failure, key=key if level == FIRST else key[:SHOWN_MAX], key_bytes=len(key))
 
 
-def _objection(base: Base, operation: TxnOperation, show: Callable[[bytes], str]) -> str:
-    """Return the reason why an operation is impossible; empty if there is none. As in Consul, all
+def _objection(base: Base, operation: TxnOperation) -> FailureCode | None:
+    """Return the reason why an operation is impossible; None if there is none. As in Consul, all
     operations are checked before the first operation is evaluated.
     """
     if not operation.key and operation.verb != "delete-tree":
-        return "Must provide key"
+        return FailureCode.NO_KEY
     if operation.verb == "lock" and base.is_delayed(operation.key):
-        return f"failed to lock key {show(operation.key)} due to lock delay"
-    return ""
+        return FailureCode.LOCK_DELAYED
+    return None
 
 
 class Workspace:
@@ -184,15 +179,13 @@ class Workspace:
     The workspace keeps the changed keys in byte order, so that an operation on a prefix finds them
     quickly.
 
-    :param show: quotes a key for the text of a failure.
     :ivar effects: the effects of the operations, in order.
     """
 
-    def __init__(self, base: Base, index: int, show: Callable[[bytes], str] = quote_key) -> None:
+    def __init__(self, base: Base, index: int) -> None:
         self.effects: list[Effect] = []
         self._base = base
         self._index = index
-        self._show = show
         self._changed: dict[bytes, Row | None] = {}
         self._order: list[bytes] = []
         self._deleted = Prefixes()
@@ -201,7 +194,7 @@ class Workspace:
         """Evaluate an operation.
 
         :returns: the keys that the operation returns.
-        :raises OperationFailed: with Consul's message.
+        :raises OperationFailed: when the operation fails.
         """
         verb = _VERBS.get(operation.verb)
         if verb is None:
@@ -226,22 +219,17 @@ class Workspace:
         """
         old = self.row(operation.key)
         if (old.modify_index if old else 0) != operation.index:
-            raise OperationFailed(f"failed to set key {self._show(operation.key)}, index is stale")
+            raise OperationFailed(FailureCode.SET_STALE)
         return self._put(operation, old)
 
     def lock(self, operation: TxnOperation) -> list[Row]:
         """Set a key and lock it for a session."""
         old = self.row(operation.key)
-        if problem := (
-            self._base.session_problem(operation.session)
-            if operation.session
-            else "missing session"
-        ):
-            raise OperationFailed(problem)
+        if not operation.session:
+            raise OperationFailed(FailureCode.NO_SESSION)
+        self._base.require_session(operation.session)
         if old is not None and old.session not in {None, operation.session}:
-            raise LockRefused(
-                f"failed to lock key {self._show(operation.key)}, lock is already held"
-            )
+            raise OperationFailed(FailureCode.LOCK_HELD)
         lock_index = old.lock_index if old else 0
         if old is None or old.session is None:
             lock_index += 1
@@ -250,20 +238,17 @@ class Workspace:
     def unlock(self, operation: TxnOperation) -> list[Row]:
         """Set a key and unlock it."""
         if not operation.session:
-            raise OperationFailed("missing session")
+            raise OperationFailed(FailureCode.NO_SESSION)
         old = self.row(operation.key)
         if old is None or old.session != operation.session:
-            raise LockRefused(
-                f"failed to unlock key {self._show(operation.key)}, lock isn't held, or is held by"
-                " another session"
-            )
+            raise OperationFailed(FailureCode.LOCK_NOT_HELD)
         return self._put_lock(operation, old, old.lock_index, None)
 
     def get(self, operation: TxnOperation) -> list[Row]:
         """Return the key with its value."""
         row = self.row(operation.key)
         if row is None:
-            raise OperationFailed(missing(operation.key, self._show))
+            raise OperationFailed(FailureCode.KEY_MISSING)
         if operation.key not in self._changed:
             return [row._replace(value=self._base.value(operation.key))]
         self._base.count(row.key, row.value)
@@ -292,13 +277,10 @@ class Workspace:
         """Return the key without its value, if it has the given ModifyIndex. Otherwise fail."""
         row = self.row(operation.key)
         if row is None:
-            raise OperationFailed(
-                f"failed to check index, key {self._show(operation.key)} doesn't exist"
-            )
+            raise OperationFailed(FailureCode.INDEX_OF_MISSING_KEY)
         if row.modify_index != operation.index:
-            reason = f"current modify index {row.modify_index} != {operation.index}"
             raise OperationFailed(
-                f"failed index check for key {self._show(operation.key)}, {reason}"
+                FailureCode.OTHER_INDEX, wanted=operation.index, found=row.modify_index
             )
         return [_without_value(row)]
 
@@ -306,20 +288,17 @@ class Workspace:
         """Return the key without its value, if the given session holds the key. Otherwise fail."""
         row = self.row(operation.key)
         if row is None:
-            raise OperationFailed(
-                f"failed to check session, key {self._show(operation.key)} doesn't exist"
-            )
+            raise OperationFailed(FailureCode.SESSION_OF_MISSING_KEY)
         if (row.session or "") != operation.session:
-            reason = f"current session {quote(row.session or '')} != {quote(operation.session)}"
             raise OperationFailed(
-                f"failed session check for key {self._show(operation.key)}, {reason}"
+                FailureCode.OTHER_SESSION, wanted=operation.session, found=row.session or ""
             )
         return [_without_value(row)]
 
     def check_not_exists(self, operation: TxnOperation) -> list[Row]:
         """Fail if the key exists. Otherwise return an empty list."""
         if self.row(operation.key) is not None:
-            raise OperationFailed(f"key {self._show(operation.key)} exists")
+            raise OperationFailed(FailureCode.KEY_EXISTS)
         return []
 
     def delete(self, operation: TxnOperation) -> list[Row]:
@@ -335,9 +314,7 @@ class Workspace:
         """
         row = self.row(operation.key)
         if row is not None and row.modify_index != operation.index:
-            raise OperationFailed(
-                f"failed to delete key {self._show(operation.key)}, index is stale"
-            )
+            raise OperationFailed(FailureCode.DELETE_STALE)
         return self.delete(operation)
 
     def delete_tree(self, operation: TxnOperation) -> list[Row]:
@@ -393,7 +370,7 @@ class Workspace:
 
 
 def _unknown(operation: TxnOperation) -> OperationFailed:
-    return OperationFailed(f"unknown KV verb {quote(operation.verb)}")
+    return OperationFailed(FailureCode.UNKNOWN_VERB, wanted=operation.verb)
 
 
 def _without_value(row: Row) -> Row:

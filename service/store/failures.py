@@ -29,3 +29,6 @@ MemoryError, RecursionError and the other errors of SQLite depend on the machine
 the state file causes a ValueError, too, but is handled earlier, as damage
 (:func:`service.store.disk.engine.is_damage`).
 """
+
+HINT = "each node has logged the cause"
+"""The reason in a failed command's result. The error's own text differs between Pythons."""

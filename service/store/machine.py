@@ -90,7 +90,8 @@ class KvMachine(StateMachine):
         self.followed: deque[tuple[int, int, bytes | None]] | None = None
         self.level = FIRST
         self.acl_seen = (0, 0)
-        self.checks, self.offset_seen = NO_CHECKS, (0, 0)
+        self.checks = NO_CHECKS
+        self.offset_seen = (0, 0)
         self.on_failed: Callable[[CommandFailed], None] = lambda _: None
         with files.explained(f"the state in {data_dir} can't be prepared"):
             self._generation = find_or_create(data_dir, registry.tables, generation)
@@ -126,7 +127,7 @@ class KvMachine(StateMachine):
         new applied index.
 
         If a command fails in the same way on every node, the command changes nothing, and its
-        result contains the error (docs/design/consensus.md).
+        result says so (docs/design/consensus.md).
 
         :returns: the encoded result (:mod:`service.domain.results`) of each entry. The result is
             empty for the Raft library's own entries. The whole list is empty if ``awaited`` is
@@ -171,9 +172,9 @@ class KvMachine(StateMachine):
                 first = self._apply(entries[:middle], commands[:middle], awaited=awaited)
                 return first + self._apply(entries[middle:], commands[middle:], awaited=awaited)
             self._write(entries, [None], awaited=False)
-            failed = CommandFailed(entries[0][0], f"{type(error).__name__}: {error}")
-            self.on_failed(failed)
-            return [encode(failed)] if awaited else []
+            index = entries[0][0]
+            self.on_failed(CommandFailed(index, f"{type(error).__name__}: {error}"))
+            return [encode(CommandFailed(index, failures.HINT))] if awaited else []
         if not awaited:
             return []
         if unmoved:
@@ -221,8 +222,10 @@ class KvMachine(StateMachine):
         )
         if transaction.timers or transaction.sessions:
             self._changes.add_sessions(transaction.sessions, transaction.timers)
-        self._index, self._term, self.level = last_index, last_term, transaction.level
-        self.checks, self.offset_seen = transaction.checks, (last_index, transaction.offset)
+        self._index, self._term = last_index, last_term
+        self.level = transaction.level
+        self.checks = transaction.checks
+        self.offset_seen = (last_index, transaction.offset)
         if transaction.acl_found is not None:
             self.acl_seen = (last_index, transaction.acl_found)
         self._changed = self._connection.total_changes

@@ -12,7 +12,9 @@ from service.domain.acl.records import (
     ServiceIdentity,
 )
 from service.domain.quoting import quote
-from service.domain.sessions import SessionIdRefused, canonical_id
+from service.domain.results import OperationFailed
+from service.domain.sessions import canonical_id
+from service.domain.stored_texts.failures import text_of
 
 FAILED = 500
 
@@ -25,10 +27,8 @@ def check_id(id_: str, what: str) -> str:
     """
     try:
         return canonical_id(id_)
-    except SessionIdRefused as refused:
-        raise RequestRefused(
-            FAILED, str(refused).replace("failed session", f"failed acl {what}", 1)
-        ) from None
+    except OperationFailed as refused:
+        raise RequestRefused(FAILED, text_of(refused.failure, f"acl {what}")) from None
 
 
 def ids(

@@ -29,6 +29,7 @@ from service.domain.acl.rules import WRITE
 from service.domain.codec import encode
 from service.domain.commands import KvPut, Once, Permitted
 from service.domain.results import PROTECTED, UNCHECKED, WriteResult, acl_moved, decode
+from service.domain.stored_texts.failures import text_of
 from service.errors import BackendError
 from service.worker import parser
 from service.worker.response import EncodedResponse
@@ -157,7 +158,9 @@ class PlainWrites:
                 return self._response(caller, refused.response("PUT"))
         result = decode(outcome)
         if result.error:
-            return self._response(caller, RequestRefused(500, result.error).response("PUT"))
+            return self._response(
+                caller, RequestRefused(500, text_of(result.error)).response("PUT")
+            )
         if result.modify_index or headers or not result.ok:
             return self._response(caller, written(result, NO_PARAMS, headers))
         self._count("PUT", OK, monotonic() - caller.since)

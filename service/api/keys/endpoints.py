@@ -38,6 +38,7 @@ from service.domain.acl.rules import WRITE
 from service.domain.commands import KeyCommand, KvDelete, KvDeleteTree, KvLock, KvPut, TxnOperation
 from service.domain.origin import Origin
 from service.domain.results import WriteResult, decode
+from service.domain.stored_texts.failures import text_of
 from service.errors import BackendError
 from service.settings.reloadable import ReloadableSettings
 from service.store.reader import Reader
@@ -258,7 +259,7 @@ class KeyValue:
 
         result, headers = self._access.permissions.execute(environ, may, write)
         if result.error:
-            raise RequestRefused(500, result.error, tuple(headers))
+            raise RequestRefused(500, text_of(result.error), tuple(headers))
         return result, headers
 
 

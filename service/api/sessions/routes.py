@@ -23,8 +23,14 @@ from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import READ, WRITE
 from service.domain.codec import encode
 from service.domain.commands import SessionCreate, SessionDestroy, SessionRenew
-from service.domain.results import WriteResult, decode, decode_session
-from service.domain.sessions import SessionIdRefused, canonical_id
+from service.domain.results import (
+    OperationFailed,
+    WriteResult,
+    decode,
+    decode_session,
+)
+from service.domain.sessions import canonical_id
+from service.domain.stored_texts.failures import text_of
 from service.store.reader import Reader
 
 blueprint = Blueprint("sessions", __name__, url_prefix="/v1/session")
@@ -167,8 +173,8 @@ def _may_write(name: str, prefix: str = "") -> tuple[Authorizer, int]:
     who = permissions.fresh(request.environ)
     try:
         id_ = canonical_id(name)
-    except SessionIdRefused as refused:
-        raise RequestRefused(500, f"{prefix}{refused}") from None
+    except OperationFailed as refused:
+        raise RequestRefused(500, prefix + text_of(refused.failure)) from None
     found = services().access.reads.session(id_)
     if not all(who.may(WRITE, "session", session.node) for session in found.sessions):
         raise RequestRefused(FORBIDDEN, DENIED)
@@ -220,5 +226,5 @@ def _required(name: bytes, missing: str) -> str:
 def _canonical(name: str) -> str:
     try:
         return canonical_id(name)
-    except SessionIdRefused as refused:
-        raise RequestRefused(500, str(refused)) from None
+    except OperationFailed as refused:
+        raise RequestRefused(500, text_of(refused.failure)) from None

@@ -33,7 +33,8 @@ from service.domain.acl.rules import READ, WRITE
 from service.domain.commands import BoundedTxn, Txn, TxnOperation
 from service.domain.entries import Row
 from service.domain.quoting import SHOWN_MAX, quote_start
-from service.domain.results import decode_txn
+from service.domain.results import FailureCode, OperationFailure, decode_txn
+from service.domain.stored_texts.failures import text_of
 from service.domain.txn import GETTING, only_reads
 from service.errors import BackendError
 from service.ipc.client import REQUEST_SECONDS_MAX, AgentClient
@@ -72,7 +73,8 @@ class Transactions:
         self._backend = backend
         self._access = access
         self._live = live
-        self._few_values, self._many_values = Turns(16, 8), Turns(2, 1)
+        self._few_values = Turns(16, 8)
+        self._many_values = Turns(2, 1)
 
     def put(self, environ: Environ) -> LongResponse:
         """PUT: carry out a transaction, and return the results of all operations. If any operation
@@ -92,7 +94,7 @@ class Transactions:
             _check_values(operations, settings.kv_value_bytes_max)
             if only_reads(operations):
                 return self._read(operations, environ)
-            trees = [one.key for one in operations if one.verb == "delete-tree"]
+            trees = [operation.key for operation in operations if operation.verb == "delete-tree"]
             paced = self._access.paced(environ, len(body), len(operations), trees)
             with paced, self._turn(operations):
                 return self._write(operations, environ)
@@ -115,7 +117,9 @@ class Transactions:
     def _write(self, operations: list[TxnOperation], environ: Environ) -> LongResponse:
         params = parameters.parse_for_write(environ["QUERY_STRING"])
         self._access.check_datacenter(params)
-        if not all(self._access.resolver.switch) and any(one.verb in GETTING for one in operations):
+        if not all(self._access.resolver.switch) and any(
+            operation.verb in GETTING for operation in operations
+        ):
             self._access.reads.barrier()  # this node may not know yet that the cluster denies
 
         def write(who: Authorizer, seen_index: int | None) -> LongResponse:
@@ -195,7 +199,7 @@ def _evaluate(
     failures = [(narrowed.positions[number], what) for number, what in outcome.failures]
     # As in Consul, a forbidden ``get`` still fails if its key is missing.
     failures += [
-        (number, txn.missing(operations[number].key))
+        (number, txn.with_key(OperationFailure(FailureCode.KEY_MISSING), operations[number].key))
         for number in set(range(len(operations))).difference(narrowed.positions)
         if operations[number].verb == "get" and not state.exists(operations[number].key)
     ]
@@ -208,8 +212,10 @@ def _narrow(who: Authorizer, operations: list[TxnOperation]) -> _Narrowed:
     """Drop the forbidden reads, and restrict each ``get-tree`` to the permitted keys."""
     if who is EVERYTHING:
         return _Narrowed(operations, range(len(operations)), {}, [])
-    prefixes = {one.key for one in operations if one.verb == "get-tree" and one.key}
-    ranges = {one: who.ranges(one) for one in prefixes if not who.may_on_all(READ, one)}
+    prefixes = {
+        operation.key for operation in operations if operation.verb == "get-tree" and operation.key
+    }
+    ranges = {prefix: who.ranges(prefix) for prefix in prefixes if not who.may_on_all(READ, prefix)}
 
     def stays(operation: TxnOperation) -> bool:
         if operation.verb == "get-tree":
@@ -242,11 +248,12 @@ def _objections(who: Authorizer, operations: Sequence[TxnOperation]) -> list[tup
     if not any(denied):
         return []
     empty = [not operation.key and operation.verb != "delete-tree" for operation in operations]
-    told = (
-        ("Must provide key" if empty_one else DENIED if denied_one else "")
-        for empty_one, denied_one in zip(empty, denied, strict=True)
-    )
-    return [(number, text) for number, text in enumerate(told) if text]
+    no_key = text_of(OperationFailure(FailureCode.NO_KEY))
+    return [
+        (number, no_key if empty[number] else DENIED)
+        for number in range(len(operations))
+        if empty[number] or denied[number]
+    ]
 
 
 def _is_denied(who: Authorizer, operation: TxnOperation) -> bool:
@@ -282,7 +289,7 @@ def _check_values(operations: Iterable[TxnOperation], bytes_max: int) -> None:
 
 
 def _failures(
-    failures: Sequence[tuple[int, str]], positions: Sequence[int] | None = None
+    failures: Sequence[tuple[int, str | OperationFailure]], positions: Sequence[int] | None = None
 ) -> list[bytes]:
     """Encode the JSON fields ``Results`` and ``Errors`` of a failed transaction's response.
 
@@ -293,7 +300,7 @@ def _failures(
         b'{"OpIndex":%d,"What":%b}'
         % (
             positions[number] if positions else number,
-            text(what.encode("utf-8", "surrogateescape")),
+            text(text_of(what).encode("utf-8", "surrogateescape")),
         )
         for number, what in failures
     )

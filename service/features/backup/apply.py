@@ -16,7 +16,8 @@ from service.domain.commands import (
     RestorePart,
     SessionDestroy,
 )
-from service.domain.results import WriteResult
+from service.domain.results import FailureCode, OperationFailure, WriteResult
+from service.domain.stored_texts.failures import at_level
 from service.errors import CommandInvalid
 from service.features.backup import rows
 from service.features.backup.rows import Position
@@ -33,9 +34,7 @@ from service.store.transaction import Transaction
 
 ABANDONED_AFTER_MS = 60 * 60 * 1000
 """The stored parts are removed if no further part has arrived for this time."""
-OVERTAKEN = (
-    "another restore or a purge has ended this one, or it took too long; nothing was changed"
-)
+OVERTAKEN = OperationFailure(FailureCode.RESTORE_OVERTAKEN)
 
 
 def begin(transaction: Transaction, _index: int, stamp_ms: int, command: RestoreBegin) -> bool:
@@ -53,7 +52,7 @@ def stage(transaction: Transaction, index: int, stamp_ms: int, command: RestoreP
     connection = transaction.open()
     found = rows.position(connection)
     if found.restore != command.id or command.number > found.parts:
-        return WriteResult(ok=False, index=index, error=OVERTAKEN)
+        return WriteResult(ok=False, index=index, error=at_level(OVERTAKEN, transaction.level))
     if command.number == found.parts:
         rows.stage(connection, command.rows, command.records)
         rows.store_position(
@@ -71,7 +70,7 @@ def commit(
     if found.committed == command.id:
         return WriteResult(ok=True, index=index)
     if (found.restore, found.parts) != (command.id, command.parts):
-        return WriteResult(ok=False, index=index, error=OVERTAKEN)
+        return WriteResult(ok=False, index=index, error=at_level(OVERTAKEN, transaction.level))
     if (skipped := min(command.last_index, JUMP_INDEX_MAX) + 1 - index) > 0:
         transaction.skip_indexes(skipped)
         index += skipped

@@ -15,7 +15,9 @@ from service.api.go.numbers import parse_duration
 from service.domain.codec import encode
 from service.domain.commands import RestorePart
 from service.domain.entries import Row
-from service.domain.sessions import SessionIdRefused, canonical_id
+from service.domain.results import OperationFailed
+from service.domain.sessions import canonical_id
+from service.domain.stored_texts.failures import text_of
 from service.features.backup import consul_records, record_kinds, table_rows
 from service.features.backup.acl import AclOfArchive
 from service.features.backup.archived_tables import TablesOfArchive
@@ -198,10 +200,11 @@ class Parts:
                 id=canonical_id(session.id),
                 ttl_ns=parse_duration(session.ttl) if session.ttl else 0,
             )
-        except (SessionIdRefused, ValueError) as error:
+        except (OperationFailed, ValueError) as error:
+            reason = text_of(error.failure) if isinstance(error, OperationFailed) else error
             raise unreadable(
                 f'the session {session.id!r} at byte {record.position} of "state.bin" can\'t be'
-                f" used: {error}"
+                f" used: {reason}"
             ) from error
         if session.behavior not in _BEHAVIORS:
             raise unreadable(

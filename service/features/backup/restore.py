@@ -30,6 +30,7 @@ from service.domain.commands import RestoreAbandon, RestoreBegin, RestoreCommit
 from service.domain.levels import needed
 from service.domain.origin import Origin
 from service.domain.results import decode
+from service.domain.stored_texts.failures import text_of
 from service.errors import (
     BackendError,
     LevelTooLow,
@@ -277,7 +278,7 @@ class _Restore:
                 log.info("a step of a restore failed and is repeated: %s", error)
             else:
                 if not result.ok:
-                    raise RequestRefused(_FAILED, result.error)
+                    raise RequestRefused(_FAILED, text_of(result.error))
                 return
             if time.monotonic() > deadline:
                 raise unknown

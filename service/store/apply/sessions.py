@@ -8,8 +8,9 @@ from service.domain.commands import (
     SessionExpire,
     SessionRenew,
 )
-from service.domain.results import SessionResult, WriteResult
-from service.domain.txn import LockRefused, OperationFailed, PutLock, Rewrite, Workspace
+from service.domain.results import FailureCode, OperationFailed, SessionResult, WriteResult
+from service.domain.stored_texts.failures import at_level
+from service.domain.txn import PutLock, Rewrite, Workspace, with_key
 from service.store.apply import txn
 from service.store.transaction import Transaction
 
@@ -28,10 +29,11 @@ def lock(view: Transaction, index: int, _stamp_ms: int, command: KvLock) -> Writ
     workspace = Workspace(txn.Found(view, [operation]), index)
     try:
         workspace.execute(operation)
-    except LockRefused:
-        return WriteResult(ok=False, index=index)
-    except OperationFailed as failure:
-        return WriteResult(ok=False, index=index, error=str(failure))
+    except OperationFailed as failed:
+        if failed.failure.code in {FailureCode.LOCK_HELD, FailureCode.LOCK_NOT_HELD}:
+            return WriteResult(ok=False, index=index)
+        failure = with_key(failed.failure, operation.key)
+        return WriteResult(ok=False, index=index, error=at_level(failure, view.level))
     for effect in workspace.effects:
         if isinstance(effect, PutLock):
             view.put_lock(index, effect.row)

@@ -7,9 +7,10 @@ from collections.abc import Sequence
 from service.domain.commands import BoundedTxn, Txn, TxnOperation
 from service.domain.entries import Row
 from service.domain.levels import FIRST
-from service.domain.results import TxnResult
-from service.domain.sessions import SessionIdRefused, canonical_id, unknown
-from service.domain.txn import Delete, DeleteTree, OperationFailed, Put, PutLock, Rewrite, evaluate
+from service.domain.results import FailureCode, OperationFailed, TxnResult
+from service.domain.sessions import canonical_id
+from service.domain.stored_texts.failures import at_level
+from service.domain.txn import Delete, DeleteTree, Put, PutLock, Rewrite, evaluate
 from service.store.rows.txn_reads import Moment
 from service.store.transaction import Transaction
 
@@ -18,10 +19,6 @@ ANSWER_BYTES_MAX = 16 * 1024 * 1024
 workers send a transaction that returns values as a :class:`BoundedTxn`, which also counts rows.
 """
 
-_TOO_LONG = (
-    f"the results are longer than {ANSWER_BYTES_MAX} bytes, the limit for a transaction that also"
-    " writes"
-)
 _STORING = frozenset({"set", "cas", "lock", "unlock"})
 _TREES = frozenset({"get-tree", "delete-tree"})
 
@@ -53,7 +50,7 @@ class Found:
         """Read all keys with a prefix, in byte order. Fail if they are too large for a response."""
         rows = self._view.tree(prefix, self._bytes_left)
         if rows is None:
-            raise OperationFailed(_TOO_LONG)
+            raise OperationFailed(FailureCode.VALUES_TOO_LONG, wanted=ANSWER_BYTES_MAX)
         self._count(sum(len(row.key) + len(row.value) for row in rows))
         return rows
 
@@ -62,13 +59,10 @@ class Found:
         towards the response's size limit.
         """
 
-    def session_problem(self, session: str) -> str:
-        """Return the reason why a session can't lock keys; empty if it can."""
-        try:
-            found = self._view.session(canonical_id(session))
-        except SessionIdRefused as refused:
-            return str(refused)
-        return unknown(session) if found is None else ""
+    def require_session(self, session: str) -> None:
+        """Fail unless a session with this id exists."""
+        if self._view.session(canonical_id(session)) is None:
+            raise OperationFailed(FailureCode.UNKNOWN_SESSION, wanted=session)
 
     def is_delayed(self, key: bytes) -> bool:
         """Whether a key has a lock delay."""
@@ -77,7 +71,7 @@ class Found:
     def _count(self, size: int) -> None:
         self._bytes_left -= size
         if self._bytes_left < 0:
-            raise OperationFailed(_TOO_LONG)
+            raise OperationFailed(FailureCode.VALUES_TOO_LONG, wanted=ANSWER_BYTES_MAX)
 
 
 class Bounded(Found):
@@ -124,7 +118,8 @@ def execute(view: Transaction, index: int, stamp_ms: int, command: Txn) -> TxnRe
                 view.delete(index, stamp_ms, key)
             case DeleteTree(prefix):
                 view.delete_prefix(index, stamp_ms, prefix)
-    return TxnResult(index, outcome.failures, outcome.rows)
+    failures = [(number, at_level(failure, view.level)) for number, failure in outcome.failures]
+    return TxnResult(index, failures, outcome.rows)
 
 
 def _only_sets(operations: Sequence[TxnOperation]) -> bool:

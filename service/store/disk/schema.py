@@ -83,7 +83,8 @@ def _create_missing(connection: Connection, tables: Sequence[Table]) -> None:
     for table in sorted(tables, key=lambda table: table.name):
         if table.name not in present:
             connection.execute(creation(table))
-        for index in table.indexes:
+        # The set's order differs between processes, and can decide which index a query uses.
+        for index in sorted(table.indexes, key=lambda index: str(index.name)):
             if index.name not in present:
                 connection.execute(creation(index))
 

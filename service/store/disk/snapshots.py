@@ -136,8 +136,15 @@ def verify(path: Path, tables: Sequence[StateTable], index: int, term: int) -> N
 
 def _has_schema_of(connection: Connection, tables: Sequence[StateTable], level: int) -> bool:
     """Whether a state file has exactly the tables, indexes and triggers of a feature level."""
-    found = schema.schema_text(connection)
+    found = _without_layout(schema.schema_text(connection))
+    expected = _without_layout(schema.schema_text_of(tables, level))
     # The offset can be read safely only if its table is as expected.
-    if any(one not in found for one in schema.schema_text_of(tables, level) if one[0] == "table"):
+    if any(row not in found for row in expected if row[0] == "table"):
         return False
-    return found == schema.schema_text_of(tables, level, index_offset.read(connection))
+    offset = index_offset.read(connection)
+    return found == _without_layout(schema.schema_text_of(tables, level, offset))
+
+
+def _without_layout(rows: list[tuple[str, ...]]) -> list[tuple[object, ...]]:
+    """Split each SQL text into words, because its white space depends on SQLAlchemy's version."""
+    return [(*names, sql.split()) for *names, sql in rows]

@@ -145,7 +145,7 @@ class Requests:
         self._connection = connection
         self._new: set[str] = set()
         # Only a damaged command has other characters. Its key could be the id of another row.
-        if "".join(keys).isprintable():
+        if (joined := "".join(keys)).isascii() and joined.isprintable():
             self._new, listed = set(keys), json.encode(keys).decode()
             for table in _tables(level):
                 (used,) = connection.execute(_USED.format(table), (listed,)).fetchone()

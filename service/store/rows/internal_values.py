@@ -10,6 +10,8 @@ INVITATION = "invitation/"
 """The name of a used invitation begins with this text. The value identifies the new member."""
 NODE_KEY = "node-key/"
 """The name of a :class:`service.agent.membership.node_keys.Record` is this text and a number."""
+FACTS_SINCE = "facts-since"
+"""The log index, in decimal, at which a cluster that was already in use reached feature level 6."""
 
 
 def find(name: str, connection: Connection) -> bytes | None:

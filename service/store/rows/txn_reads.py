@@ -7,7 +7,7 @@ from sqlite3 import Connection
 from service.domain.acl.authorizer import Range
 from service.domain.entries import Row
 from service.domain.keys import upper_bound
-from service.domain.txn import OperationFailed
+from service.domain.results import FailureCode, OperationFailed
 from service.store import statements
 from service.store.file_format import to_unsigned
 
@@ -88,14 +88,11 @@ class Moment:
         self._bytes += ROW_BYTES + _size_in_json(key) + len(value)
         if self._bytes > self._bytes_max:
             raise OperationFailed(
-                f"the results are longer than {self._bytes_max} bytes, the limit for one"
-                f" transaction (each key counts {ROW_BYTES} more bytes); to read more, use"
-                " ?recurse or /v1/scan"
+                FailureCode.ROWS_TOO_LONG, wanted=self._bytes_max, found=ROW_BYTES
             )
 
-    def session_problem(self, _session: str) -> str:
+    def require_session(self, _session: str) -> None:
         """Never used, because a read-only transaction can't lock keys."""
-        return ""
 
     def is_delayed(self, _key: bytes) -> bool:
         """Never used, because a read-only transaction can't lock keys."""

@@ -37,9 +37,8 @@ class Nothing:
     def count(self, _key: bytes, _value: bytes) -> None:
         """There is no limit."""
 
-    def session_problem(self, _session: str) -> str:
+    def require_session(self, _session: str) -> None:
         """None."""
-        return ""
 
     def is_delayed(self, _key: bytes) -> bool:
         """No key is."""

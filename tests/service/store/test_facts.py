@@ -1,0 +1,123 @@
+"""From feature level 6 on, the state machine stores the facts of a failure, and not its text."""
+
+import asyncio
+from collections.abc import Callable
+from types import SimpleNamespace
+
+import pytest
+
+from service.agent.tasks import old_entries
+from service.domain import quoting
+from service.domain.commands import Command, KvLock, Once, RaiseLevel, Txn, TxnOperation
+from service.domain.results import FailureCode, OperationFailure
+from service.domain.stored_texts.failures import text_of
+from service.features.state import REGISTRY
+from service.store.disk import schema, snapshots
+from service.store.tables import creation
+from tests.support.state_node import Node, entry
+
+HEART = "\U0001fa77"
+"""Python prints this character from version 3.12 on."""
+STALE = Txn([TxnOperation("cas", HEART.encode(), index=7)])
+TEXTS = """\
+1 Must provide key
+2 unknown KV verb "w"
+3 key "k\\xff" doesn't exist
+4 key "k\\xff" exists
+5 failed to set key "k\\xff", index is stale
+6 failed to delete key "k\\xff", index is stale
+7 failed to check index, key "k\\xff" doesn't exist
+8 failed index check for key "k\\xff", current modify index 103 != "w"
+9 failed to check session, key "k\\xff" doesn't exist
+10 failed session check for key "k\\xff", current session 103 != "w"
+11 failed to lock key "k\\xff" due to lock delay
+12 failed to lock key "k\\xff", lock is already held
+13 failed to unlock key "k\\xff", lock isn't held, or is held by another session
+14 missing session
+15 invalid session "w"
+16 failed session lookup: index error: UUID must be "w" characters
+17 failed session lookup: index error: UUID should have maximum of "w" "-"; got 103
+18 failed session lookup: index error: Input (without hyphens) must be even length
+19 failed session lookup: index error: Invalid UUID: encoding/hex: invalid byte: U+0067 'g'
+20 the results are longer than "w" bytes, the limit for a transaction that also writes
+21 the results are longer than "w" bytes, the limit for one transaction (each key counts 103 more \
+bytes); to read more, use ?recurse or /v1/scan
+22 another restore or a purge has ended this one, or it took too long; nothing was changed
+"""
+
+
+def once(command: Txn | KvLock) -> Once:
+    """The command with an idempotency key, so that its result is stored."""
+    return Once(
+        key="id",
+        digest=b"d",
+        memo=b"",
+        since=None,
+        command=command,
+        entries_max=100,
+        bytes_max=10_000,
+    )
+
+
+def apply(node: Node, *commands: Command) -> None:
+    """Apply the first commands of a node."""
+    node.machine.apply([(index, 1, entry(command)) for index, command in enumerate(commands, 1)])
+
+
+def test_the_numbers_and_texts_of_failures_never_change() -> None:
+    """Earlier levels store the texts, and later ones store the numbers."""
+    failures = [OperationFailure(code, b"k\xff", 2, "w", 103) for code in FailureCode]
+    assert [f"{failure.code} {text_of(failure)}" for failure in failures] == TEXTS.splitlines()
+    shortened = OperationFailure(FailureCode.KEY_EXISTS, b"k", 600)
+    assert text_of(shortened) == 'key "k"... (length 600) exists'
+
+
+@pytest.mark.parametrize(("level", "states"), [(5, 2), (6, 1)])
+@pytest.mark.parametrize("command", [STALE, KvLock(TxnOperation(HEART, b"k"))])
+def test_unicode_tables_affect_the_state_only_below_level_6(
+    make_node: Callable[[str], Node],
+    monkeypatch: pytest.MonkeyPatch,
+    command: Txn | KvLock,
+    level: int,
+    states: int,
+) -> None:
+    """Two nodes quote the same character in different ways."""
+    digests = set()
+    for name, shown in (("old", "\\U0001fa77"), ("new", HEART)):
+        monkeypatch.setitem(quoting._SHOWN, ord(HEART), shown)
+        node = make_node(name)
+        apply(node, RaiseLevel(level), once(command))
+        digests.add(node.machine.digest())
+    assert len(digests) == states
+
+
+@pytest.mark.parametrize(
+    ("earlier", "expected"), [([], []), ([RaiseLevel(5)], [2, 2]), ([once(STALE)], [2, 2])]
+)
+def test_only_a_cluster_that_was_in_use_compacts_its_log_at_level_6(
+    node: Node, monkeypatch: pytest.MonkeyPatch, earlier: list[Command], expected: list[int]
+) -> None:
+    """A postponed compaction is repeated, and a finished one is not repeated after a restart."""
+    monkeypatch.setattr(old_entries, "POLL_SECONDS", 0)
+    apply(node, *earlier, RaiseLevel(6), RaiseLevel(6))
+    status = SimpleNamespace(boundary_index=0)
+    attempts = []
+
+    async def erase(index: int) -> bool:
+        status.boundary_index = index if attempts else 0
+        attempts.append(index)
+        return status.boundary_index > 0
+
+    server = SimpleNamespace(status=lambda: status, erase=erase)
+    machine = SimpleNamespace(store=node.machine)
+    for _ in range(2):
+        asyncio.run(old_entries.compact(server, machine, node.directory))
+    assert attempts == expected
+
+
+def test_a_snapshot_may_have_another_layout_of_its_sql(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Another version of SQLAlchemy may indent the same table differently."""
+    monkeypatch.setattr(schema, "creation", lambda item: creation(item).replace("\n\t", "\n  "))
+    assert snapshots._has_schema_of(node.machine._connection, REGISTRY.tables, 1)
