@@ -255,12 +255,6 @@ class Trial(Redacted, msgspec.Struct, array_like=True, frozen=True):
     confirm_ms: _DurationMs
     gates: GateNames = []
 
-    @property
-    def options(self) -> str:
-        """The same as options of the command line. The history stores this text."""
-        times = f"--bake {self.bake_ms / 1000:g}s --confirm {self.confirm_ms / 1000:g}s"
-        return " --gate ".join([f"--steps {','.join(self.steps)} {times}", *self.gates])
-
 
 class SetProtection(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=86):
     """Require a trial for each change below a prefix; None removes this rule."""

@@ -8,6 +8,7 @@ from hashlib import blake2b, sha256
 import msgspec
 
 from service.domain.redaction import Redacted
+from service.domain.stored_texts.changes import ANONYMOUS_DESCRIPTION, MANAGEMENT_DESCRIPTION
 
 MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"
 ANONYMOUS_ID = "00000000-0000-0000-0000-000000000002"
@@ -163,9 +164,7 @@ def management_policy() -> Policy:
     named["service_prefix"] = 'service_prefix "" {\n\tpolicy = "write"\n\tintentions = "write"\n}'
     plain = {resource: f'{resource} = "write"' for resource in ("acl", "keyring", "operator")}
     rules = "".join("\n" + text for _, text in sorted((named | plain).items()))
-    return Policy(
-        MANAGEMENT_ID, "global-management", "Builtin Policy that grants unlimited access", rules
-    )
+    return Policy(MANAGEMENT_ID, "global-management", MANAGEMENT_DESCRIPTION, rules)
 
 
 def anonymous_token() -> Token:
@@ -173,7 +172,7 @@ def anonymous_token() -> Token:
     token.
     """
     return made(
-        Token(ANONYMOUS_ID, secret_hash(ANONYMOUS_SECRET), ANONYMOUS_SECRET, "Anonymous Token")
+        Token(ANONYMOUS_ID, secret_hash(ANONYMOUS_SECRET), ANONYMOUS_SECRET, ANONYMOUS_DESCRIPTION)
     )
 
 

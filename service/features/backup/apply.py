@@ -17,6 +17,7 @@ from service.domain.commands import (
     SessionDestroy,
 )
 from service.domain.results import FailureCode, OperationFailure, WriteResult
+from service.domain.stored_texts import changes as texts
 from service.domain.stored_texts.failures import at_level
 from service.errors import CommandInvalid
 from service.features.backup import rows
@@ -95,8 +96,7 @@ def commit(
                     sessions.destroy(transaction, index, stamp_ms, SessionDestroy(session.id))
     if transaction.level >= ledger.RESTORES_LEVEL:
         ledger.record_restore(connection, index)
-    saved = f" that was saved at index {command.last_index}" if command.last_index else ""
-    transaction.notices.append(Notice(index, "restore", f"restored an archive{saved}"))
+    transaction.notices.append(Notice(index, "restore", texts.restored(command.last_index)))
     return WriteResult(ok=True, index=index)
 
 

@@ -3,6 +3,7 @@
 from service.domain.catalog.autopilot import Stored
 from service.domain.catalog.servers import Server
 from service.domain.commands import RecordServers, SetAutopilot
+from service.domain.stored_texts import changes as texts
 from service.features.catalog import rows
 from service.features.catalog.tables import TABLES
 from service.store.changes import Notice
@@ -29,9 +30,7 @@ def record_servers(
         if not (nodes_differ or checks_differ):
             continue
         if nodes_differ:
-            role = "voter" if one.voter else "learner"
-            verb = "added" if old is None else "changed"
-            text = f"{verb} {one.name}: a {role} at {one.address}"
+            text = texts.member_stored(one, is_new=old is None)
             transaction.notices.append(Notice(index, "members", text))
         created = index if old is None else old.create_index
         modified = index if old is None or nodes_differ else old.modify_index
@@ -42,7 +41,7 @@ def record_servers(
         )
         nodes, checks = nodes or nodes_differ, checks or checks_differ
     for gone in sorted(kept.keys() - wanted.keys()):
-        transaction.notices.append(Notice(index, "members", f"removed {kept[gone].name}"))
+        transaction.notices.append(Notice(index, "members", texts.member_removed(kept[gone].name)))
         rows.delete_server(connection, gone)
         nodes = checks = True
     if nodes or checks:

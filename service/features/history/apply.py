@@ -6,6 +6,7 @@ from typing import Any
 
 from service.domain.history import Purge, Revert, Rollback, SetRetention, TrimHistory
 from service.domain.results import HistoryResult
+from service.domain.stored_texts import changes as texts
 from service.errors import CommandInvalid
 from service.features.history import (
     changes,
@@ -71,9 +72,9 @@ def put_back(
     """Apply a revert or rollback as one new change. Return the number of keys that it changed."""
     if count := write_old_values(transaction, index, stamp_ms, command):
         summary = (
-            f"reverted change {command.change}"
+            texts.reverted(command.change)
             if isinstance(command, Revert)
-            else f"rolled back to index {command.to}"
+            else texts.rolled_back(command.to)
         )
         transaction.notices.append(Notice(index, rows.KEYS, summary))
     return count
@@ -86,7 +87,6 @@ def purge(transaction: Transaction, index: int, _stamp_ms: int, command: Purge) 
     """
     connection = transaction.open()
     condition, parameters = past.within([undo.keys_of(command.name, tree=command.tree)])
-    what = f"the old values {'below' if command.tree else 'of'}"
     if command.revision is not None:
         newest = next(changes.revisions(connection, command.name, index), None)
         if newest is not None and newest.index == command.revision and newest.content is not None:
@@ -97,13 +97,13 @@ def purge(transaction: Transaction, index: int, _stamp_ms: int, command: Purge) 
             f"SELECT 1 FROM revisions WHERE {condition}", parameters
         ).fetchall():
             raise Refused(errors.NO_SUCH_CHANGE)
-        what = f"revision {command.revision} of"
     count = removal.drop_values(connection, condition, parameters)
     for table in transaction.existing_tables():
         if table.purge is not None:
             table.purge(connection, command.name, command.tree)
     rows.store_last_purge(connection, index)
-    transaction.notices.append(Notice(index, "purge", f"purged {what} {shown(command.name)}"))
+    summary = texts.purged(command.name, command.revision, tree=command.tree)
+    transaction.notices.append(Notice(index, "purge", summary))
     return count
 
 
@@ -120,14 +120,12 @@ def set_retention(
         "UPDATE history SET days = coalesce(?, days), bytes_max = coalesce(?, bytes_max)",
         (command.days, command.bytes_max),
     )
-    limits = (("days", command.days), ("bytes", command.bytes_max))
-    done = [f"set the retention to {limit} {unit}" for unit, limit in limits if limit is not None]
+    done = texts.retention_set(command.days, command.bytes_max)
     for prefix, keep in command.rules.items():
         connection.execute("DELETE FROM value_rules WHERE prefix = ?", (prefix,))
         if keep is not None:
             connection.execute("INSERT INTO value_rules VALUES (?, ?)", (prefix, keep))
-        verb = {True: "turned on", False: "turned off", None: "removed the rule for"}[keep]
-        done.append(f"{verb} old values below {shown(prefix)}")
+        done.append(texts.value_rule_set(prefix, keep=keep))
     transaction.notices += [Notice(index, "purge", summary) for summary in done]
     return 0
 
@@ -139,14 +137,6 @@ def trim(transaction: Transaction, _index: int, stamp_ms: int, command: TrimHist
         times.correct(transaction.open(), max(command.now_ms, stamp_ms))
     retention.trim(transaction.open(), min(command.now_ms, stamp_ms))
     return 0
-
-
-def shown(name: bytes) -> str:
-    """Quote the first 200 bytes of a key for a message.
-
-    The message is replicated state, so it must not depend on a node's version of Unicode.
-    """
-    return f'"{name[:200].decode("utf-8", "backslashreplace")}"'
 
 
 STATE = StatePart(

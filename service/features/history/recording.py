@@ -11,6 +11,7 @@ from service.domain import commands
 from service.domain.acl.records import TOKENS, Token, row_id
 from service.domain.commands import Command, origin_of
 from service.domain.effects import effects
+from service.domain.stored_texts import changes as texts
 from service.features.history import rows, times
 from service.store.changes import Notice
 from service.store.registry import Entries
@@ -18,11 +19,10 @@ from service.store.rows import acl as acl_rows
 from service.store.transaction import Transaction
 
 ROWS_MAX = 128
-SUMMARY_CHARACTERS_MAX = 1_000
 _REASONS = {
-    commands.ExpireKeys: "the TTL has ended",
-    commands.SessionExpire: "the session has expired",
-    commands.ReapTokens: "the token has expired",
+    commands.ExpireKeys: texts.TTL_ENDED,
+    commands.SessionExpire: texts.SESSION_EXPIRED,
+    commands.ReapTokens: texts.TOKEN_EXPIRED,
 }
 """The reasons of changes that no client has asked for."""
 
@@ -161,7 +161,7 @@ def _add_notice(
 ) -> None:
     """Add a history row for a command that describes itself in text, as a rollout's start does."""
     index, kind, _, prefix = notices[0]
-    summary = "; ".join(notice.summary for notice in notices)[:SUMMARY_CHARACTERS_MAX]
+    summary = texts.summary_of(notice.summary for notice in notices)
     connection.execute(
         "INSERT INTO changes"
         " (at, stamp_ms, actor, author, address, reason, kind, summary, prefix, keys)"

@@ -11,6 +11,7 @@ from service.domain.acl.authorizer import Range
 from service.domain.commands import Command, KvPut, SetSchema, origin_of
 from service.domain.results import HistoryResult, Protected, Result
 from service.domain.rollouts import PromoteRollout, SetProtection, Trial, WriteRollout
+from service.domain.stored_texts import changes as texts
 from service.errors import CommandInvalid
 from service.features.history.rows import KEYS
 from service.features.protection import policy, rows
@@ -39,14 +40,14 @@ def set_protection(
         return HistoryResult(index, 0)
     if trial is None:
         connection.execute("DELETE FROM protections WHERE prefix = ?", (prefix,))
-        summary = "removed the protection"
+        summary = texts.PROTECTION_REMOVED
     elif obstacle := _obstacle(connection, prefix, trial, others):
         return obstacle
     else:
         row = prefix, index, msgspec.msgpack.encode(trial), msgspec.msgpack.encode([])
         insert = "INSERT INTO protections VALUES (?, ?, ?, ?) ON CONFLICT DO UPDATE"
         connection.execute(f"{insert} SET at = excluded.at, trial = excluded.trial", row)
-        summary = f"protected the prefix: {trial.options}"
+        summary = texts.protected(trial)
     transaction.notices.append(Notice(index, "protection", summary, prefix))
     return HistoryResult(index, 1)
 
@@ -96,7 +97,7 @@ def guard(
     if isinstance(command, PromoteRollout) or (isinstance(result, HistoryResult) and result.count):
         # The mark comes first, because the history cuts off a long summary.
         first = next(iter(transaction.notices[known:]), Notice(index, KEYS, ""))
-        transaction.notices.insert(known, first._replace(summary="emergency: skipped the trial"))
+        transaction.notices.insert(known, first._replace(summary=texts.EMERGENCY))
         rollout_rows.store_emergency(transaction.open(), stamp_ms)
         for rule in () if isinstance(command, WriteRollout) else skipped:
             rows.add_emergency(transaction.open(), rule, (index, stamp_ms, origin_of(command)))

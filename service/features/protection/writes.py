@@ -9,6 +9,7 @@ from service.api.native.problems import Problem, type_of_status
 from service.domain.acl.authorizer import Authorizer, Range
 from service.domain.results import Protected
 from service.domain.rollouts import StartRollout
+from service.domain.stored_texts.changes import options_of
 from service.features.clients.queries import current_view
 from service.features.history.web import queries
 from service.features.protection import policy, rows
@@ -37,7 +38,7 @@ def explain(refusal: Protected) -> Problem:
     """Put a refusal into words."""
     prefix, name = (one.decode(errors="replace") for one in (refusal.prefix, refusal.name))
     words = {"prefix": shlex.quote(prefix), "name": shlex.quote(name)}
-    text = _TEXTS[refusal.kind].format(**words, options=refusal.trial and refusal.trial.options)
+    text = _TEXTS[refusal.kind].format(**words, options=refusal.trial and options_of(refusal.trial))
     kind = type_of_status(_STATUSES.get(refusal.kind, 409), "protected")
     # Consul's clients look for the reason of a refused transaction in Errors.
     return Problem(kind, text, prefix=prefix, Errors=[{"OpIndex": 0, "What": text}])

@@ -20,8 +20,9 @@ from service.domain.rollouts import (
     WitnessRecord,
     WriteRollout,
 )
+from service.domain.stored_texts.changes import shown
 from service.features.history import rows as history_rows
-from service.features.history.apply import refusable, shown, write_old_values
+from service.features.history.apply import refusable, write_old_values
 from service.features.history.errors import LOCKED, Refused
 from service.features.rollouts import plan, rows
 from service.features.rollouts.rows import CONFIRMING, DONE, TRYING, UNCONFIRMED, WITHDRAWN, Rollout

@@ -2,6 +2,7 @@
 
 from service.domain.commands import SetSchema
 from service.domain.results import HistoryResult
+from service.domain.stored_texts import changes as texts
 from service.errors import CommandInvalid
 from service.features.schemas import rows
 from service.features.schemas.rows import Binding
@@ -25,7 +26,7 @@ def set_schema(
         if old is None:
             return HistoryResult(index, 0)
         connection.execute("DELETE FROM schemas WHERE prefix = ?", (prefix,))
-        summary = "removed the schema"
+        summary = texts.SCHEMA_REMOVED
     else:
         if old is None and len(transaction.checks.prefixes) >= rows.SCHEMAS_MAX:
             return HistoryResult(index, refusal=(rows.TOO_MANY, [], None))
@@ -33,7 +34,7 @@ def set_schema(
             return HistoryResult(old.at, 0)
         new = Binding(prefix, command.enforce, index, command.schema)
         connection.execute("REPLACE INTO schemas VALUES (?, ?, ?, ?)", new)
-        summary = f"{'replaced the' if old else 'bound a'} schema in the mode {new.mode}"
+        summary = texts.schema_bound(is_new=old is None, enforce=command.enforce)
     rows.store_version(connection, index)
     transaction.notices.append(Notice(index, "schema", summary, prefix))
     return HistoryResult(index, 1)

@@ -9,6 +9,7 @@ from sqlite3 import Connection
 import msgspec
 
 from service.domain.acl.records import (
+    Policy,
     Record,
     Token,
     anonymous_token,
@@ -18,6 +19,7 @@ from service.domain.acl.records import (
 )
 from service.domain.commands import AclChange, Command, Permitted, ReapTokens, SwitchAcl
 from service.domain.results import AclMoved, AclResult, Result
+from service.domain.stored_texts import changes as texts
 from service.store.changes import Notice
 from service.store.rows import acl as acl_rows
 from service.store.transaction import Transaction
@@ -70,9 +72,8 @@ def switch(view: Transaction, index: int, stamp_ms: int, command: SwitchAcl) -> 
     before = acl_rows.switch(connection)
     acl_rows.put_switch(connection, index, enabled=command.enabled, denies=command.denies)
     if not command.initial and (after := acl_rows.switch(connection)) and after != before:
-        policy = "deny" if after.denies else "allow"
-        text = f"on, with the default policy {policy}" if after.enabled else "off"
-        view.notices.append(Notice(index, acl_rows.TABLE, f"turned access control {text}"))
+        summary = texts.acl_switched(enabled=after.enabled, denies=after.denies)
+        view.notices.append(Notice(index, acl_rows.TABLE, summary))
     view.changed(acl_rows.SWITCH)
     if command.enabled:
         missing = (
@@ -95,20 +96,19 @@ def _notices(
     connection: Connection, index: int, puts: Sequence[Record], deletes: Sequence[str]
 ) -> list[Notice]:
     """Describe an ACL change in words, for the change history. Call this before applying it."""
-    verbs = [
-        ("changed" if acl_rows.find(connection, row_id_of(record)) else "created", record)
+    done = [
+        texts.acl_stored(_named(record), is_new=not acl_rows.find(connection, row_id_of(record)))
         for record in puts
     ]
-    verbs += [("deleted", found) for id_ in deletes if (found := acl_rows.find(connection, id_))]
-    return [Notice(index, acl_rows.TABLE, f"{verb} the {_named(record)}") for verb, record in verbs]
+    deleted = (acl_rows.find(connection, id_) for id_ in deletes)
+    done += [texts.acl_deleted(_named(record)) for record in deleted if record]
+    return [Notice(index, acl_rows.TABLE, summary) for summary in done]
 
 
 def _named(record: Record) -> str:
     if isinstance(record, Token):
-        return f"token {record.accessor}" + (
-            f" ({record.description})" if record.description else ""
-        )
-    return f"{type(record).__name__.lower()} {record.name}"
+        return texts.token(record.accessor, record.description)
+    return texts.policy(record.name) if isinstance(record, Policy) else texts.role(record.name)
 
 
 def _completed(connection: Connection, record: Record, index: int, stamp_ms: int) -> Record:
