@@ -2,15 +2,17 @@
 the time and the number of keys, so a backup can be chosen without opening it.
 """
 
-import calendar
 import re
-import time
 from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
 _TIME = "%Y%m%dT%H%M%SZ"
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+# Nodes parse names while they apply the log, so the result must not depend on the machine.
+# Platforms pad a year before 1000 differently, and gmtime counts leap seconds in some time zones.
 _NAME = re.compile(
-    r"kvorum-([0-9a-f]{12})-([0-9]{8}T[0-9]{6}Z)-index-([0-9]{1,19})-keys-([0-9]{1,19})\.snap"
+    r"kvorum-([0-9a-f]{12})-([1-9][0-9]{7}T[0-9]{6}Z)-index-([0-9]{1,19})-keys-([0-9]{1,19})\.snap"
 )
 
 
@@ -31,7 +33,7 @@ class Backup(NamedTuple):
     @property
     def name(self) -> str:
         """The name of the file."""
-        moment = time.strftime(_TIME, time.gmtime(self.seconds))
+        moment = (_EPOCH + timedelta(seconds=self.seconds)).strftime(_TIME)
         return f"kvorum-{self.cluster}-{moment}-index-{self.index}-keys-{self.keys}.snap"
 
 
@@ -49,7 +51,7 @@ def _parse(name: str) -> Backup | None:
     if (match := _NAME.fullmatch(name)) is None:
         return None
     try:
-        seconds = calendar.timegm(time.strptime(match[2], _TIME))
+        seconds = int(datetime.fromisoformat(match[2]).timestamp())
     except ValueError:
         return None
     found = Backup(match[1], int(match[3]), seconds, int(match[4]))

@@ -7,6 +7,7 @@ sends the same command again. This is harmless, because a repeated command has n
 """
 
 from contextlib import ExitStack
+from string import ascii_lowercase, ascii_uppercase
 
 from service.domain.commands import (
     RecordBackup,
@@ -16,6 +17,7 @@ from service.domain.commands import (
     RestorePart,
     SessionDestroy,
 )
+from service.domain.levels import FACTS_LEVEL
 from service.domain.results import FailureCode, OperationFailure, WriteResult
 from service.domain.stored_texts import changes as texts
 from service.domain.stored_texts.failures import at_level
@@ -33,6 +35,7 @@ from service.store.rows import sessions as session_rows
 from service.store.tables import Restore
 from service.store.transaction import Transaction
 
+_ASCII_LOWER = str.maketrans(ascii_uppercase, ascii_lowercase)
 ABANDONED_AFTER_MS = 60 * 60 * 1000
 """The stored parts are removed if no further part has arrived for this time."""
 OVERTAKEN = OperationFailure(FailureCode.RESTORE_OVERTAKEN)
@@ -90,14 +93,21 @@ def commit(
         rows.store_position(connection, Position("", 0, stamp_ms, command.id))
         transaction.replace_all(ended + session_rows.timers(connection))
         if command.members:
-            members = {name.lower() for name in command.members}
+            members = {_lower(name, transaction.level) for name in command.members}
             for session in session_rows.find_all(connection, None):
-                if session.node.lower() not in members:
+                if _lower(session.node, transaction.level) not in members:
                     sessions.destroy(transaction, index, stamp_ms, SessionDestroy(session.id))
     if transaction.level >= ledger.RESTORES_LEVEL:
         ledger.record_restore(connection, index)
     transaction.notices.append(Notice(index, "restore", texts.restored(command.last_index)))
     return WriteResult(ok=True, index=index)
+
+
+def _lower(name: str, level: int) -> str:
+    """Convert a node's name to lower case. From :data:`FACTS_LEVEL` on, only ASCII letters change,
+    because each version of Unicode adds letters.
+    """
+    return name.translate(_ASCII_LOWER) if level >= FACTS_LEVEL else name.lower()
 
 
 def abandon(transaction: Transaction, _index: int, stamp_ms: int, command: RestoreAbandon) -> bool:

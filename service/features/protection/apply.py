@@ -22,6 +22,13 @@ from service.store.changes import Notice
 from service.store.registry import Apply, StatePart
 from service.store.transaction import Transaction
 
+SPACES = (
+    "\t\n\v\f\r\x1c\x1d\x1e\x1f \x85\xa0\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007"
+    "\u2008\u2009\u200a\u2028\u2029\u202f\u205f\u3000"
+)
+"""These characters alone are no reason for an emergency. They are the white space of Python 3.11 to
+3.14. The list is fixed, so that a later version of Unicode changes no decision.
+"""
 _TEMPORARY_KEY = """
     SELECT 1 FROM kv LEFT JOIN deadlines USING (key)
     WHERE key >= ? AND key < ? AND (session IS NOT NULL OR at_ms IS NOT NULL) LIMIT 1
@@ -91,7 +98,7 @@ def guard(
         skipped = _skipped_by_promotion(transaction.open(), command)
     if not skipped:
         return apply(transaction, index, stamp_ms, command)
-    if not isinstance(command, WriteRollout) and not origin_of(command).reason.strip():
+    if not isinstance(command, WriteRollout) and not origin_of(command).reason.strip(SPACES):
         return Protected("reason", skipped[-1].prefix)
     known, result = len(transaction.notices), apply(transaction, index, stamp_ms, command)
     if isinstance(command, PromoteRollout) or (isinstance(result, HistoryResult) and result.count):

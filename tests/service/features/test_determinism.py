@@ -1,0 +1,99 @@
+"""What the features store and return depends only on the log, not on the node that applies it."""
+
+import struct
+import sys
+import time
+import zlib
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from kvorum.archive.names import backups_among
+from service.domain import results
+from service.domain.commands import RaiseLevel, RestoreBegin, RestoreCommit, RestorePart
+from service.domain.entries import Session
+from service.domain.levels import FACTS_LEVEL
+from service.features.backup import record_kinds
+from service.features.protection.apply import SPACES
+from tests.compat.test_log import RECORDED
+from tests.support.state_node import Node, entry
+
+SESSION = "11111111-aaaa-4aaa-8aaa-111111111111"
+
+
+def restore(node: Node, level: int, record: tuple[str, bytes], members: list[str]) -> bytes:
+    """Restore an archive with one record, and return the encoded result."""
+    node.apply(RaiseLevel(level), RestoreBegin("r"), RestorePart("r", 0, [], [record]))
+    return node.machine.apply([(4, 1, entry(RestoreCommit("r", 1, 0, 0, members=members)))])[0]
+
+
+@pytest.mark.parametrize(
+    ("level", "owner", "member", "survives"),
+    [
+        (FACTS_LEVEL, "NODE-a", "node-A", True),
+        (FACTS_LEVEL, "\ua7cb", "\u0264", False),  # a pair of letters only since Python 3.14
+        (FACTS_LEVEL, "\N{KELVIN SIGN}", "k", False),
+        (FACTS_LEVEL - 1, "\N{KELVIN SIGN}", "k", True),
+    ],
+)
+def test_a_restore_ignores_only_the_case_of_ascii_letters(
+    node: Node, level: int, owner: str, member: str, survives: bool
+) -> None:
+    """No table of Unicode decides whether a restored session belongs to a member."""
+    session = Session(SESSION, "", owner, 0, "release", "10s", 10**10, [], None, 1, 1)
+    record = record_kinds.SESSION, record_kinds.encode(session)
+    assert results.decode(restore(node, level, record, [member])).ok
+    assert bool(node.machine.timers()) == survives
+
+
+@pytest.mark.parametrize(
+    ("name", "ending"),
+    [("é\U0001fa77", r"the name '\xe9\U0001fa77'"), ("session", "'session' can't be decoded")],
+)
+def test_an_invalid_record_fails_with_a_fixed_text(node: Node, name: str, ending: str) -> None:
+    """The text depends neither on which characters are printable, nor on a library's message."""
+    failure = results.failure(restore(node, FACTS_LEVEL, (name, b"\xc1"), []))
+    assert failure is not None
+    assert failure.reason.endswith(ending)
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 15), reason="a later Unicode may have more spaces")
+def test_the_fixed_spaces_are_those_that_earlier_releases_stripped() -> None:
+    """The reason of an emergency is judged as at level 5, where ``str.strip`` decided."""
+    assert "".join(filter(str.isspace, map(chr, range(sys.maxunicode + 1)))) == SPACES
+
+
+@pytest.fixture
+def zone_with_a_leap_second(tmp_path: Path) -> Iterator[None]:
+    """Use a time zone like ``right/UTC``, from a file in the format of RFC 8536."""
+    header = struct.pack(">4s16x6l", b"TZif", 0, 0, 1, 0, 1, 4)
+    zone = tmp_path / "zone"
+    zone.write_bytes(header + struct.pack(">l2B4s2l", 0, 0, 0, b"UTC", 78_796_800, 1))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", str(zone))
+        time.tzset()
+        yield
+    time.tzset()
+
+
+@pytest.mark.usefixtures("zone_with_a_leap_second")
+def test_names_of_backups_are_parsed_alike_on_every_machine() -> None:
+    """Apply parses a backup's name, to find out whether the backup precedes the last restore."""
+    moments = "20231114T221320Z", "09991114T221320Z", "20231114T240000Z", "20231114T221360Z"
+    names = [f"kvorum-0123456789ab-{moment}-index-7-keys-1.snap" for moment in moments]
+    assert [backup.seconds for backup in backups_among(names)] == [1_700_000_000]
+
+
+@pytest.mark.slow
+def test_the_state_depends_neither_on_batches_nor_on_the_order_of_rows(node: Node) -> None:
+    """The newest recorded log keeps its digests if each entry is a batch of its own, and SQLite
+    reverses each query that has no ORDER BY.
+    """
+    machine = node.machine
+    machine._connection.execute("PRAGMA reverse_unordered_selects = ON")
+    for batch, digest in msgspec.msgpack.decode(zlib.decompress(RECORDED[-1].read_bytes())):
+        for term, data in batch:
+            machine.apply([(machine.applied_index + 1, term, data)])
+        assert machine.digest().sha256 == digest, f"index {machine.applied_index}"
