@@ -3,7 +3,7 @@
 from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field, fields
+from dataclasses import KW_ONLY, dataclass, field, fields
 from datetime import datetime
 from typing import Any
 
@@ -49,7 +49,11 @@ class Attribution:
     :ivar actor: None if access control was off, or the cluster itself made the change.
     :ivar author: the name that the client has sent. The cluster does not verify it.
     :ivar address: the network address of the client.
-    :ivar summary: a description of a special operation, such as ``reverted change 812``.
+    :ivar summary: a description of a special operation, such as ``reverted change 812``. It is for
+        people. Programs read the next three fields, which nodes up to release 1.2 leave unset.
+    :ivar emergency: whether the change has skipped the trial of a protected prefix.
+    :ivar reverts: the index of the change that it has reverted, or None.
+    :ivar rollout: the id of the rollout that it has started, promoted, written or ended, or None.
     """
 
     index: int
@@ -59,6 +63,10 @@ class Attribution:
     address: str
     reason: str
     summary: str
+    _: KW_ONLY
+    emergency: bool = False
+    reverts: int | None = None
+    rollout: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,6 +217,9 @@ def attribution_fields(row: Any) -> dict[str, Any]:
         "time": row["Time"] and datetime.fromisoformat(row["Time"]),
         "actor": row["Actor"] and Actor(row["Actor"]["Accessor"], row["Actor"]["Description"]),
         **{name.lower(): row.get(name, "") for name in ("Author", "Address", "Reason", "Summary")},
+        "emergency": row.get("Emergency", False),
+        "reverts": row.get("Reverts"),
+        "rollout": row.get("Rollout"),
     }
 
 

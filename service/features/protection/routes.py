@@ -139,7 +139,9 @@ def _with_emergencies(who: Authorizer, connection: Connection, rule: rows.Rule) 
     if who.may_on_all(READ, rule.prefix):
         for at, ms, by in rows.emergencies(connection, rule.prefix):
             change = Change(at, ms, "", 0, by.actor, "", by.author, by.address, by.reason, "")
-            document.setdefault("Emergencies", []).append(documents.attribution(at, change))
+            emergency = documents.attribution(at, change)
+            emergency["Emergency"] = True
+            document.setdefault("Emergencies", []).append(emergency)
     return document
 
 

@@ -8,6 +8,7 @@ import msgspec
 from service.api.http.responses import text
 from service.api.native.paging import Next
 from service.api.openapi.annotations import note, one_of
+from service.domain.stored_texts.changes import facts_of
 from service.features.history.changes import Change, Part, Revision
 from service.features.history.past import Content, Difference
 
@@ -34,6 +35,9 @@ class Attribution(TypedDict):
     Address: str
     Reason: str
     Summary: NotRequired[Annotated[str, note("What was done, if the keys don't tell.")]]
+    Emergency: NotRequired[Annotated[bool, note("Present if it has skipped a required trial.")]]
+    Reverts: NotRequired[Annotated[int, note("The index of the change that it has reverted.")]]
+    Rollout: NotRequired[Annotated[str, note("The ID of the rollout that it has affected.")]]
 
 
 class KeyDifference(TypedDict):
@@ -122,6 +126,13 @@ def attribution(index: int, change: Change | None) -> Attribution:
     )
     if change.summary:
         found["Summary"] = change.summary
+        facts = facts_of(change.kind, change.summary)
+        if facts.is_emergency:
+            found["Emergency"] = True
+        if facts.reverts is not None:
+            found["Reverts"] = facts.reverts
+        if facts.rollout is not None:
+            found["Rollout"] = str(facts.rollout)
     return found
 
 

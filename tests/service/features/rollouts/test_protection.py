@@ -1,11 +1,14 @@
 """Below a protected prefix, only a rollout or a marked emergency changes keys."""
 
+import json
 import re
 from contextlib import ExitStack
 from typing import Any, get_args
 
 import pytest
 
+from kvorum.cli.history.common import as_json
+from kvorum.history.records import Parts
 from service.api.acl.guard import requirements_of
 from service.domain import codec
 from service.domain.commands import Command
@@ -191,7 +194,10 @@ def test_emergency_needs_a_reason_and_is_marked(fleet: Fleet, route: str) -> Non
     undone = fleet.call("POST", "/v1/revert", {"Index": index, "DryRun": True})
     assert is_refused(undone) == (route != "rollouts")
     assert fleet.call("DELETE", "/v1/history/app/size")[0] == 200
-    assert fleet.call("GET", "/v1/changes?prefix=app/")[1]["changes"][0]["Summary"].startswith(MARK)
+    change = fleet.call("GET", "/v1/changes?prefix=app/")[1]["changes"][0]
+    assert change["Summary"].startswith(MARK)
+    assert change["Emergency"] is True
+    assert change.get("Reverts") == (body["Index"] if route == "revert" else None)
     assert (fleet.value(), fleet.read(rows.numbers)[-1] > 0) == (b"20", True)
 
 
@@ -208,6 +214,8 @@ def test_promotion_is_an_emergency_only_before_the_write(
     assert latest(fleet)["Summary"] == f"{MARK}; rollout {id_} was promoted"
     fleet.until(id_, "confirming")
     assert latest(fleet)["Summary"] == f"{MARK}; rollout {id_} wrote its keys"
+    printed = json.loads(as_json(Parts().add(latest(fleet))))
+    assert (printed["Emergency"], printed["Rollout"], printed["Reverts"]) == (True, str(id_), None)
     assert fleet.call("GET", "/v1/protection/app/")[1]["Emergencies"][0]["Reason"] == "fire"
     assert fleet.call("POST", path)[1]["State"] == "done"
     assert MARK not in latest(fleet)["Summary"]
