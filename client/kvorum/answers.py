@@ -15,6 +15,8 @@ from kvorum import errors
 from kvorum.errors import UNKNOWN, ClientError
 from kvorum.text import escaped
 
+NO_LEADER = "No cluster leader"
+"""Consul's fixed text, which is a part of the protocol."""
 REASON_HEADER = "X-Kvorum-Reason"
 OUTCOME_HEADER = "X-Kvorum-Outcome"
 INDEX_HEADER = "X-Kvorum-Index"

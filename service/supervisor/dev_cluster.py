@@ -121,7 +121,9 @@ def plan_cluster(
     _check_shape(root, nodes, port)
     # Several nodes can't share one socket path.
     shared = {name: value for name, value in environ.items() if name != "KVORUM_SOCKET_PATH"}
-    shared.setdefault("KVORUM_START_COMMAND", f"{restart_command()}  # this signal restarts NODE")
+    shared.setdefault(
+        "KVORUM_START_COMMAND", f"{restart_command()}  # stops nothing; restarts NODE"
+    )
     secure = "KVORUM_PEER_TLS_CERT" not in shared and shared.get("KVORUM_PEER_TLS") != "off"
     members = ",".join(
         f"n{i + 1}=http://{_HOST}:{port - PEER_PORT_DISTANCE + i}" for i in range(nodes)

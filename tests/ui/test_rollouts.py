@@ -59,7 +59,7 @@ def test_a_bad_rollout_started_in_the_editor_is_withdrawn(
     tab.audit()
     assert api.entry("shop/bad/pool_size")["Value"] == b"20"
     tab.follow("Changes")
-    tab.follow(f"Rollout {rollout['ID']}")
+    tab.page.get_by_role("link", name=f"Rollout {rollout['ID']} began").press("Enter")
     expect(tab.page.locator(".diff :is(del, ins)")).to_have_text(["20", "2"])
 
 

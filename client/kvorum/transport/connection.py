@@ -400,9 +400,8 @@ class Connection:
             reason = f"a redirect to {response.headers['Location']}; the client follows no redirect"
         text = reason or problem.get("detail") or answers.text(response) or response.reason
         if details := response.headers.get(answers.REASON_HEADER):
-            # The header replaces a body that it rewords, for example to name a setting of kvorum.
-            rewords = status == 413 or details.startswith(text.partition(":")[0])
-            text = details if rewords else f"{text} ({details})"
+            # The header explains two fixed texts of Consul, and replaces any other body.
+            text = f"{text} ({details})" if status == 403 or text == answers.NO_LEADER else details
         if response.headers.get(answers.DENIED_HEADER) == "missing-token" and not problem:
             text += "; the request has no token, so set one, for example in KVORUM_HTTP_TOKEN"
         kind = answers.error_class(status, problem) if told == REJECTED else ClientError

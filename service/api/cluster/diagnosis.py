@@ -98,7 +98,7 @@ def outages(down: Sequence[str], left: Margin, start_command: str) -> list[Probl
         "This node can't save changes",
         f"A change needs {spell(left.quorum)} of {spell(left.voters)} voting nodes.",
         "Start or reconnect enough nodes for a majority. If most nodes have lost their data for"
-        " good, follow docs/operations/recovery.md.",
+        " good, follow docs/operations/recovery.md in kvorum's documentation.",
     )
     return [lost, *found]
 
@@ -158,24 +158,24 @@ def low_disk(name: str, free_bytes: int) -> Problem:
 
 
 def wrong_address(warning: str) -> Problem:
-    """Convert a warning about a member's address (``cause; remedy``) to a problem."""
-    cause, _, remedy = warning.partition("; ")
+    """Convert a warning about a member's address to a problem. The warning names the remedy."""
     title = "A node has a wrong address"
-    return Problem("address", BEHIND, None, title, f"Reason: {cause}.", f"To fix it, {remedy}.")
+    detail = "Other nodes may be unable to reach it."
+    return Problem("address", BEHIND, None, title, detail, f"Reason: {warning}.")
 
 
 def certificate(name: str, warning: str) -> Problem:
-    """Convert a warning about a node's certificate (``cause; remedy``) to a problem."""
-    cause, _, remedy = warning.rpartition("; ")
+    """Convert a warning about a node's certificate to a problem. The warning names the remedy."""
     title = f"A certificate of {name} needs attention"
-    return Problem("certificate", BEHIND, name, title, f"Reason: {cause}.", f"To fix it, {remedy}.")
+    detail = "Connections fail without a valid certificate."
+    return Problem("certificate", BEHIND, name, title, detail, f"Reason: {warning}.")
 
 
 def replication(name: str, warning: str) -> Problem:
-    """Convert a warning about log replication (``cause; remedy``) to a problem."""
-    cause, _, remedy = warning.rpartition("; ")
+    """Convert a warning about log replication to a problem. The warning names the remedy."""
     title = f"{name} had trouble with writes"
-    return Problem("replication", BEHIND, name, title, f"Reason: {cause}.", f"To fix it, {remedy}.")
+    detail = "Changes may be slow or fail if this happens again."
+    return Problem("replication", BEHIND, name, title, detail, f"Reason: {warning}.")
 
 
 def wrong_clock(warning: str) -> Problem:

@@ -10,6 +10,7 @@ import msgspec
 from service.api.openapi.annotations import note, one_of
 from service.domain.acl.authorizer import Authorizer, Range
 from service.domain.acl.rules import READ
+from service.features.clients import wording
 from service.features.clients.model import UNKNOWN_MAX, Fetcher
 from service.features.clients.states import (
     BEHIND,
@@ -65,6 +66,7 @@ class Instances(TypedDict):
     """The clients that use some keys, the worst state first."""
 
     Index: Annotated[int, note("The last change of the keys.")]
+    Headline: Annotated[str, note("How many instances are current, for people.")]
     Summary: Annotated[str, note("A sentence for people. It can contain text from a client.")]
     Unreachable: Annotated[list[str], note("The nodes whose clients are missing.")]
     Clients: list[Instance]
@@ -109,9 +111,11 @@ class Listing:
         instances = [*self.instances(view), *self._fetchers(view.fetchers)]
         index = self._revisions.of([self._keys])
         gates = (one.process.report for one in view.gates.values() if one.is_running())
+        headline = _headline(instances, index)
         return {
             "Index": index,
-            "Summary": _summary(instances, index, view.unreachable),
+            "Headline": headline,
+            "Summary": _summary(instances, headline, view.unreachable),
             "Unreachable": view.unreachable,
             "Clients": instances,
             "Gates": sorted({one.name for one in gates if self._shared(ranges_of(one.prefixes))}),
@@ -185,8 +189,8 @@ def _joined(processes: list[Instance]) -> Instance:
     )
 
 
-def _revision(instances: list[Instance], last_change: int) -> str:
-    """Return "revision N" for the summary, or "their newest revision" if no single N fits.
+def _revision(instances: list[Instance], last_change: int) -> int | None:
+    """Return the revision that the current instances use; None if no single one fits.
 
     Instances can watch different prefixes, so their newest revisions can differ.
     """
@@ -194,7 +198,7 @@ def _revision(instances: list[Instance], last_change: int) -> str:
     newest = max([last_change, *current])
     others = (one.index for one in instances if one.state in (REJECTED, BEHIND))
     fits = current <= {newest} and all(index < newest for index in others)
-    return f"revision {newest}" if fits else "their newest revision"
+    return newest if fits else None
 
 
 def _note(processes: list[Instance]) -> str:
@@ -225,26 +229,17 @@ def _note(processes: list[Instance]) -> str:
     return "; ".join(parts)
 
 
-def _summary(instances: list[Instance], index: int, unreachable: list[str]) -> str:
-    """Create a sentence such as "38 of 40 use revision 812; 2 rejected it: x is missing"."""
-    states = Counter(one.state for one in instances)
-    parts = ["No instance reports on these keys"]
-    if reporting := len(instances) - states[FETCHED]:
-        parts = [f"{states[CURRENT]} of {reporting} use {_revision(instances, index)}"]
-    if states[REJECTED]:
-        reasons = Counter(one.reason for one in instances if one.state == REJECTED and one.reason)
-        why = "".join(f": {reason}" for reason, _ in reasons.most_common(1))
-        more = " (and other reasons)" if len(reasons) > 1 else ""
-        parts.append(f"{states[REJECTED]} rejected it{why}{more}")
-    states[UNHEALTHY] = sum(not one.healthy and one.state != LOST for one in instances)
-    for state, one, several in (
-        (UNHEALTHY, "is unhealthy", "are unhealthy"),
-        (BEHIND, "is behind", "are behind"),
-        (LOST, "is lost", "are lost"),
-        (FETCHED, "client fetches without reporting", "clients fetch without reporting"),
-    ):
-        if count := states[state]:
-            parts.append(f"{count} {one if count == 1 else several}")
-    if unreachable:
-        parts.append(f"{', '.join(unreachable)} could not be asked, so clients may be missing")
-    return "; ".join(parts)
+def _headline(instances: list[Instance], last_change: int) -> str:
+    states = Counter(instance.state for instance in instances)
+    reporting = len(instances) - states[FETCHED]
+    return wording.headline(states[CURRENT], reporting, _revision(instances, last_change))
+
+
+def _summary(instances: list[Instance], headline: str, unreachable: list[str]) -> str:
+    states = Counter(instance.state for instance in instances)
+    states[UNHEALTHY] = sum(
+        not instance.healthy and instance.state != LOST for instance in instances
+    )
+    rejecting = (instance for instance in instances if instance.state == REJECTED)
+    reasons = Counter(instance.reason for instance in rejecting if instance.reason)
+    return wording.summary(headline, states, reasons, unreachable)

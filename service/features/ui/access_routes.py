@@ -22,11 +22,6 @@ from service.domain.acl.rules import LEVELS, READ, WRITE, Rule
 from service.features.ui import documents
 from service.store.rows.grants import find_by_accessor
 
-_VERDICTS = {
-    (True, True): "The token may read and change this key.",
-    (True, False): "The token may read this key, but not change it.",
-    (False, False): "The token may neither read nor change this key.",
-}
 _OFF = "Access control is off, so every client may read and change this key."
 
 
@@ -119,7 +114,7 @@ def _decision(grants: Grants, key: bytes, default_policy: str) -> documents.Acce
         "read": may[0],
         "write": may[1],
         "decided_by": "rule" if matching else "default-policy",
-        "explanation": f"{_VERDICTS[may]} {reason}",
+        "explanation": reason,
         "rules": [
             {"policy": policy, "rule": _spelled(rule), "level": rule.policy, "decides": not place}
             for place, (rule, policy) in enumerate(matching)

@@ -30,6 +30,11 @@ TOML_DOTS_MAX = 64
 """The most dots in a line. The memory of tomllib grows with the square of the dots in a key."""
 
 _TOML_PLACE = re.compile(r" \(at line (\d+), column (\d+)\)\Z")
+_JSON_MISSING = {
+    "Expecting ',' delimiter": "a comma or a closing bracket",
+    "Expecting ':' delimiter": "a colon",
+}
+"""Python's parser has no codes for its errors. Any other message is shown as it is."""
 _MESSAGE_CHARACTERS_MAX = 300
 
 
@@ -70,6 +75,12 @@ def _json(text: str) -> SyntaxResult:
             object_pairs_hook=without_duplicates,
         )
     except json.JSONDecodeError as error:
+        if missing := _JSON_MISSING.get(error.msg):
+            # The parser points at the next word, but the character belongs after the previous one.
+            before = text[: error.pos].rstrip()
+            line = before.count("\n") + 1
+            column = len(before) - before.rfind("\n")
+            return SyntaxResult(False, f"{missing} is missing in line {line}.", line, column)
         message = error.msg.removesuffix(" at").removesuffix(" starting")
         return SyntaxResult(False, message, error.lineno, error.colno)
     return SyntaxResult(True)

@@ -33,10 +33,9 @@ export async function accessCheck(query, tokens) {
     answer);
 }
 
-function verdict(subject, { key, read, write, explanation, rules }) {
+function verdict(subject, { key, read, write, explanation: why, rules }) {
   const row = ({ policy, rule, level, decides }) =>
     [h("code", rule), policy, level, decides ? h("strong", "decides") : quiet("is overruled")];
-  const why = explanation.replace(/^The token may [^.]*\. /, ""); // The title says this.
   return [
     write && notice("good", `${subject} may read and change ${key}`, why),
     !write && read && notice("warning", `${subject} may read ${key}, but not change it`, why),

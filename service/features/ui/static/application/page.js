@@ -2,7 +2,7 @@
 
 import { followed } from "../history/follow.js";
 import { changeList, changesHref, effect } from "../history/list.js";
-import { isRecent, revertHref, revertedIndex, when, who } from "../history/parts.js";
+import { isRecent, revertHref, when, who } from "../history/parts.js";
 import { filterOf, readChanges } from "../history/record.js";
 import { instancePanel } from "../instances/panel.js";
 import { canonical, folderHref, nameOf, pathOfExact } from "../keys/paths.js";
@@ -54,7 +54,7 @@ async function valuesPage(application, visit) {
   function drawPast([page, rollouts]) {
     const last = page.changes.find(({ Kind }) => Kind === "keys");
     // Instances need time to recover after an undo, and a rollout undoes its change by itself.
-    const mayBeCause = last && isRecent(last) && !revertedIndex(last) && rollouts.length === 0;
+    const mayBeCause = last && isRecent(last) && !last.Reverts && rollouts.length === 0;
     patch(status, rollouts.map(rolloutNotice), mayBeCause && suspect(last, writable));
     return section("History", h("a", { href: changesHref(path) }, "All changes"), changeList(page));
   }

@@ -9,12 +9,12 @@ import { field, form, input, linkButton } from "../parts/form.js";
 import { pageHead, section, separated } from "../parts/layout.js";
 import { failure } from "../parts/notice.js";
 import { prefixLink } from "../rollouts/parts.js";
-import { rolloutOf, rolloutsHref } from "../rollouts/record.js";
+import { rolloutsHref } from "../rollouts/record.js";
 import { changes as changedLines, splitLines } from "../values/diff.js";
 import { followed } from "./follow.js";
 import {
-  changeHref, changeLink, isEmergency, isSecret, keyLink, revertHref, revertedIndex, summaryOf,
-  textIn, untrusted, valuesOffNotice, when, who,
+  changeHref, changeLink, isSecret, keyLink, revertHref, summaryOf, textIn, untrusted,
+  valuesOffNotice, when, who,
 } from "./parts.js";
 import { differenceOf, filterOf, readChanges } from "./record.js";
 
@@ -87,13 +87,13 @@ function filterForm(path, author) {
 
 export function changeList({ changes }) {
   if (changes.length === 0) return h("p.empty", "No changes to show.");
-  const reverts = new Map(changes.map((change) => [revertedIndex(change), change.Index]));
+  const reverts = new Map(changes.map((change) => [change.Reverts, change.Index]));
   return h("ol.changes", changes.map((change) => row(change, reverts.get(change.Index))));
 }
 
 /** `revert` is the index of a later change that has reverted this one. */
 function row(change, revert) {
-  const { Index, Kind, Reason, Summary, Time } = change;
+  const { Index, Kind, Reason, Summary, Time, Emergency, Rollout } = change;
   const name = `Change ${number(Index)}`;
   function showAge({ target }) {
     target.title = `${duration(Math.max(1000, Date.now() - Date.parse(Time)))} ago`;
@@ -104,8 +104,7 @@ function row(change, revert) {
       h("p", Kind === "keys" ? [who(change), " ", effect(change)] : event(change)),
       Boolean(Reason) && h("p.reason", "“", untrusted(Reason), "”"),
       Kind === "keys" && Summary
-        && h("p.reason", !rolloutOf(change) && "This ", isEmergency(change) && "was an ",
-          summaryOf(change), "."),
+        && h("p.reason", Emergency ? "This was an " : !Rollout && "This ", summaryOf(change), "."),
       revert && h("p.reason", h("strong", "Reverted"), " by ", changeLink(revert), ".")),
     h("div.actions",
       h("a", { href: changeHref(Index) }, name),

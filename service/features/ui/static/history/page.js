@@ -8,7 +8,7 @@ import { linkButton } from "../parts/form.js";
 import { pageHead } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
 import { listPage } from "./list.js";
-import { changeFacts, differenceList, revertHref, revertedIndex, when, who, why } from "./parts.js";
+import { changeFacts, differenceList, revertHref, when, who, why } from "./parts.js";
 import { differenceOf, readChange } from "./record.js";
 import { revertPage } from "./revert.js";
 
@@ -33,7 +33,7 @@ export async function changesPage(visit) {
 function changePage(change, hasKeys) {
   const { Keys, More, Trimmed, Index } = change;
   const keys = hasKeys && ` changed ${More ? "over " : ""}${counted(Keys.length, "key")}`;
-  const label = revertedIndex(change) ? "Undo this revert…" : "Revert this change…";
+  const label = change.Reverts ? "Undo this revert…" : "Revert this change…";
   return [
     pageHead(why(change), [who(change), keys, `, ${when(change)}.`],
       hasKeys && !Trimmed && linkButton(label, revertHref(Index))),

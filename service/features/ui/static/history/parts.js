@@ -7,7 +7,7 @@ import { counted, moment, number, size } from "../lib/words.js";
 import { command, shellWord } from "../parts/command.js";
 import { facts, quiet } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
-import { rolloutHref, rolloutOf } from "../rollouts/record.js";
+import { rolloutHref } from "../rollouts/record.js";
 import { diffView } from "../values/diff-view.js";
 import { textOf } from "../values/formats.js";
 import { concealed, looksSecret } from "../values/secrets.js";
@@ -21,27 +21,20 @@ export const revertHref = (index) => `changes/${index}?do=revert`;
 
 export const changeLink = (index) => h("a", { href: changeHref(index) }, `change ${number(index)}`);
 
-/** The index of the change that a change has reverted, or null. Only the node writes a summary. */
-export const revertedIndex = ({ Summary }) =>
-  Number(Summary?.match(/^(?:rollout \d+ was withdrawn(?:, and|;) |emergency[^;]*; )*reverted change (\d+)$/)?.[1]) || null;
-
 /** Whether a change is new enough to be a likely cause of present trouble. */
 export const isRecent = ({ Time }) => Date.now() - Date.parse(Time) < RECENT_MS;
-
-export const isEmergency = ({ Summary }) => Boolean(Summary?.startsWith("emergency"));
 
 /** A bare accessor looks like a secret, so this labels and shortens those in a text. */
 export const withPublicIds = (text) =>
   text.replace(/token ([\da-f]{8})-[\da-f-]{27}/g, "token with the public id $1…");
 
-/** The summary of a change, with a link to the change or the rollout that it names. */
-export function summaryOf(change) {
-  if (isEmergency(change)) return h("strong", change.Summary);
-  const [id, reverted] = [rolloutOf(change), revertedIndex(change)];
-  if (!id) return reverted ? ["reverted ", changeLink(reverted)] : untrusted(change.Summary);
-  const name = `Rollout ${id}`;
-  const rest = withPublicIds(change.Summary.slice(name.length));
-  return [h("a", { href: rolloutHref(id) }, name), untrusted(rest)];
+const capitalized = (text) => text[0].toUpperCase() + text.slice(1);
+
+/** The summary of a change, with a link to its rollout or to the change that it has reverted. */
+export function summaryOf({ Summary, Emergency, Reverts, Rollout }) {
+  if (Emergency) return h("strong", untrusted(Summary));
+  if (Rollout) return h("a", { href: rolloutHref(Rollout) }, untrusted(capitalized(Summary)));
+  return Reverts ? ["reverted ", changeLink(Reverts)] : untrusted(Summary);
 }
 
 export const notVerified = () => h("span.explained", { title: UNVERIFIED }, "not verified");
@@ -63,9 +56,9 @@ export function who({ Actor, Author, Address }) {
   return [first, quiet(" (", second, ")")];
 }
 
-export function why({ Reason, Summary }) {
-  if (Reason && isEmergency({ Summary })) return [h("strong", "Emergency: "), untrusted(Reason)];
-  const summary = Summary && untrusted(Summary[0].toUpperCase() + Summary.slice(1));
+export function why({ Reason, Summary, Emergency }) {
+  if (Reason && Emergency) return [h("strong", "Emergency: "), untrusted(Reason)];
+  const summary = Summary && untrusted(capitalized(Summary));
   return Reason ? untrusted(Reason) : summary ?? quiet("No reason given");
 }
 

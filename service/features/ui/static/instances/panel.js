@@ -62,7 +62,7 @@ function view(kind, list, isUnfolded, toggle) {
   return h("section", { "aria-label": "Who runs what", class: isOld && "outdated" },
     reporting.length > 0 && [
       h("small", `Instances that use ${keys}`),
-      h("h2", list.Summary.split("; ")[0]),
+      h("h2", list.Headline ?? list.Summary),
       groupMarks(reporting.map(withShownState), ({ length }) => counted(length, "instance")),
     ],
     h("div.groups", groups.map(groupView)),

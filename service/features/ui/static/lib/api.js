@@ -8,6 +8,7 @@ import { token } from "./token.js";
 const API = new URL("../v1/", ROOT);
 const TIMEOUT_MS = 60_000;
 const CLUSTER = "X-Kvorum-Cluster";
+const NO_LEADER = "No cluster leader";
 const WITH_INDEX = /[?&](since|start|at|from|to)=\d/;
 
 /** The cluster whose indexes this tab shows. Another one refuses them, and all changes. */
@@ -96,8 +97,9 @@ async function errorOf(response, changes) {
   const problem = isJson ? await response.json().catch(() => null) : null;
   const detail = isJson ? problem?.detail : await response.text().catch(() => "");
   const [text, reason] = [detail ?? "", headers.get("X-Kvorum-Reason")];
-  // The header replaces a body that it rewords.
-  const parts = [!reason?.startsWith(text.split(":")[0]) && text, reason].filter(Boolean);
+  // The header explains two fixed texts of Consul, and replaces any other body.
+  const keepsBody = !reason || status === 403 || text === NO_LEADER;
+  const parts = [keepsBody && text, reason].filter(Boolean);
   // The error of a proxy has no outcome, and the node may have received the request.
   const outcome = headers.get("X-Kvorum-Outcome") ?? (status >= 500 ? "unknown" : "rejected");
   return new ApiError(parts.join(": ") || `The response has the status ${status}.`, {

@@ -4,7 +4,7 @@ import { isAnonymous, signInHint, signInPage } from "../access/sign-in.js";
 import { cluster, watch } from "../cluster/connection.js";
 import { changesHref } from "../history/list.js";
 import {
-  changeHref, isRecent, revertHref, revertedIndex, untrusted, when, who, why,
+  changeHref, isRecent, revertHref, untrusted, when, who, why,
 } from "../history/parts.js";
 import { instanceMarks } from "../instances/marks.js";
 import { nameOf, pathOfExact } from "../keys/paths.js";
@@ -162,7 +162,7 @@ function trouble(application) {
       h("p", "Last changed by ", who(Change), `, ${when(Change)}: `, why(Change)),
       h("div.actions",
         // Instances need a moment to recover after a revert. Undoing it would harm them again.
-        !revertedIndex(Change) && (isRecent(Change) || Instances.rejected > 0)
+        !Change.Reverts && (isRecent(Change) || Instances.rejected > 0)
           && linkButton("Revert this change…", revertHref(Change.Index)),
         linkButton("Earlier changes", changesHref(application.path))),
     ];

@@ -50,18 +50,11 @@ export function problemNotice({ kind, severity, node, title, detail, remedy, com
   const href = withQuery("members/replace", { member: node });
   const canReplace = kind === "down" && cluster.overview.leader;
   return notice(toneOf(severity), title, detail, [
-    h("p", withFileNames(remedy)),
+    h("p", remedy),
     text && command(text),
-    text?.startsWith("kill -USR1 ")
-      && h("small", "This signal stops nothing. It makes kvorum dev restart its stopped nodes."),
     canReplace && h("p", "If it is lost for good: ", h("a", { href }, `Replace ${node}`)),
   ]);
 }
-
-/** A node names a document by its path in the project. Say where that path leads. */
-const withFileNames = (text) =>
-  text.split(/(docs\/[\w/-]+\.md)/).map((part, place) =>
-    (place % 2 ? ["the file ", h("code", part), " in kvorum's documentation"] : part));
 
 function charts(overview, milestones) {
   const data = {

@@ -15,9 +15,6 @@ export const newestHref = (path) => `rollouts/newest${path && `?prefix=${path}`}
 
 export const isActive = ({ State }) => State === "trying" || State === "confirming";
 
-/** The id of the rollout to which a change belongs, or undefined. Only the node writes a summary. */
-export const rolloutOf = ({ Summary }) => Summary?.match(/^rollout (\d+) /)?.[1];
-
 /** The parts of a reason such as "web-3 turned unhealthy: no database (token 5b1f…)". */
 export function endingOf({ Reason }) {
   const [, cause, detail] = Reason.replace(TOKEN, "").match(/^(.*?)\.?(?:[:;] (.*))?$/s);

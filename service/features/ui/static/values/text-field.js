@@ -8,10 +8,6 @@ import { restoreLineEnds, splitLines } from "./diff.js";
 import { FORMATS, guessFormat } from "./formats.js";
 
 const CHECK_AFTER_MS = 400;
-const MISSING = new Map([
-  ["Expecting ',' delimiter", "a comma or a closing bracket"],
-  ["Expecting ':' delimiter", "a colon"],
-]);
 
 const LINE_ENDS = { lf: "LF (Unix)", crlf: "CRLF (Windows)", mixed: "Mixed, as stored" };
 
@@ -102,8 +98,7 @@ export class TextField {
     return result.valid !== false;
   }
 
-  #describe(result, format) {
-    const { valid, message, line, column } = explained(result, this.area.value);
+  #describe({ valid, message, line, column }, format) {
     // The editor removes this mark when it draws the next change.
     this.element.querySelectorAll(".line")[line - 1]?.classList.add("faulty");
     if (valid) return [mark("good"), `Valid ${format}`];
@@ -122,15 +117,6 @@ export class TextField {
 function lineEndsOf(text) {
   if (!text.includes("\r")) return "lf";
   return /[\r\n]/.test(text.replaceAll("\r\n", "")) ? "mixed" : "crlf";
-}
-
-/** The JSON parser reports a missing character at the next word. Report it where it belongs. */
-function explained(result, text) {
-  const missing = MISSING.get(result.message);
-  if (!missing) return result;
-  const before = splitLines(text.slice(0, placeIn(text, result.line, result.column)).trimEnd());
-  const [line, column] = [before.length, before.at(-1).length + 1];
-  return { ...result, line, column, message: `${missing} is missing in line ${line}.` };
 }
 
 const placeIn = (text, line, column) =>

@@ -1,0 +1,85 @@
+"""The UI takes its links and marks from fields, so it keeps them if all sentences are nonsense."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from playwright.sync_api import Locator, Route, expect
+
+from kvorum import Client
+from tests.support import nonsense
+from tests.support.cluster import Cluster
+from tests.support.ui.fleet import Fleet
+from tests.support.ui.shop import Api
+from tests.support.ui.tab import Tab
+
+pytestmark = pytest.mark.processes
+
+
+@pytest.fixture(scope="module")
+def api(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Api]:
+    """One node whose wording modules contain nonsense."""
+    directory = tmp_path_factory.mktemp("nonsense")
+    single = Cluster(directory, 1, nonsense.environ(directory))
+    try:
+        single.start_all()
+        made = Api(single.nodes[0])
+        made.wait_for_history()
+        yield made
+    finally:
+        single.kill_all()
+
+
+def garble_summaries(route: Route) -> None:
+    """Replace the summaries in a list of changes. They come from no wording module."""
+    response = route.fetch()
+    document: Any = response.json()
+    for change in document["changes"]:
+        if "Summary" in change:
+            change["Summary"] = nonsense.garbled(change["Summary"])
+    route.fulfill(response=response, json=document)
+
+
+def row(tab: Tab, index: int) -> Locator:
+    """The listed change with an index."""
+    return tab.page.locator(f".changes li:has(.actions a[href='changes/{index}'])")
+
+
+def test_changes_keep_their_links_and_marks(tab: Tab, api: Api) -> None:
+    """A revert, an emergency and a rollout are recognized without their summaries."""
+    api.put({"shop/size": b"1"})
+    api.put({"shop/size": b"2"})
+    mistake = api.revision("shop/")
+    with Client(api.url) as client:
+        revert = client.revert(mistake).index
+        client.protect("shop/", [1], bake="1h")
+        client.apply("shop/", {"shop/size": "3"}, emergency=True, reason="fire")
+    emergency = api.revision("shop/")
+    with Fleet(api, "shop/", ["a", "b"]).running() as fleet:
+        rollout = fleet.roll_out(api, "size", b"4", ["1"], "1h")
+        api.call("POST", f"rollouts/{rollout}/withdraw")
+    tab.page.route("**/v1/changes?*", garble_summaries)
+    tab.open("changes")
+    expect(row(tab, mistake)).to_contain_text(f"Reverted by change {revert}")
+    expect(row(tab, revert).locator(f"a[href='changes/{mistake}']")).to_be_visible()
+    expect(row(tab, emergency).locator(".reason strong")).to_contain_text(nonsense.garbled("trial"))
+    expect(tab.page.locator(f".changes a[href='rollouts/{rollout}']")).to_have_count(2)
+    tab.follow(f"Change {emergency}")
+    tab.sees("Emergency: fire")
+    tab.open(f"changes/{revert}")
+    tab.sees("Undo this revert")
+    tab.page.unroute_all(behavior="wait")
+
+
+def test_instances_keep_their_headline_and_groups(tab: Tab, api: Api) -> None:
+    """The panel shows the node's nonsense as its headline, and still names the rejection."""
+    api.put({"mail/size": b"1"})
+    old = api.revision("mail/")
+    api.put({"mail/size": b"2"})
+    new = api.revision("mail/")
+    api.report("web-1", "mail/", new)
+    api.report("web-2", "mail/", old, "size is too large")
+    tab.open("keys/mail/size")
+    panel = tab.page.get_by_label("Who runs what")
+    expect(panel.locator("h2")).to_have_text(nonsense.garbled(f"1 of 2 use revision {new}"))
+    expect(panel).to_contain_text("1 rejected it: size is too large")
