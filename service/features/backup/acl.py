@@ -154,8 +154,8 @@ def _named(kind: str, name: str, record: Record) -> str:
 
 
 def _check_identities(holder: Token | Role, what: str) -> None:
-    for name in [one.service_name for one in holder.service_identities] + [
-        one.node_name for one in holder.node_identities
+    for name in [identity.service_name for identity in holder.service_identities] + [
+        identity.node_name for identity in holder.node_identities
     ]:
         if not IDENTITY_NAME.fullmatch(name):
             raise unreadable(

@@ -160,13 +160,16 @@ def _links_field(ids: Sequence[str], names: Names) -> object:
 
 def _services_field(identities: Sequence[ServiceIdentity]) -> object:
     return [
-        {"Datacenters": one.datacenters or None, "ServiceName": one.service_name}
-        for one in identities
+        {"Datacenters": identity.datacenters or None, "ServiceName": identity.service_name}
+        for identity in identities
     ] or None
 
 
 def _nodes_field(identities: Sequence[NodeIdentity]) -> object:
-    return [{"Datacenter": one.datacenter, "NodeName": one.node_name} for one in identities] or None
+    return [
+        {"Datacenter": identity.datacenter, "NodeName": identity.node_name}
+        for identity in identities
+    ] or None
 
 
 def _time_field(nanoseconds: int) -> bytes:
@@ -210,15 +213,15 @@ def _ids(given: Given, name: bytes) -> list[str]:
 
 def _services(given: Given) -> list[ServiceIdentity]:
     return [
-        ServiceIdentity(one.text(b"ServiceName"), one.texts(b"Datacenters") or [])
-        for one in given.records(b"ServiceIdentities") or ()
+        ServiceIdentity(identity.text(b"ServiceName"), identity.texts(b"Datacenters") or [])
+        for identity in given.records(b"ServiceIdentities") or ()
     ]
 
 
 def _nodes(given: Given) -> list[NodeIdentity]:
     return [
-        NodeIdentity(one.text(b"NodeName"), one.text(b"Datacenter"))
-        for one in given.records(b"NodeIdentities") or ()
+        NodeIdentity(identity.text(b"NodeName"), identity.text(b"Datacenter"))
+        for identity in given.records(b"NodeIdentities") or ()
     ]
 
 

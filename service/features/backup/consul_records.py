@@ -42,8 +42,8 @@ def _pack(value: Any) -> bytes:
     if isinstance(value, str):
         return text(value.encode("utf-8", "surrogateescape"))
     if isinstance(value, dict):
-        return mapping([(name.encode(), _pack(one)) for name, one in value.items()])
-    return text(value) if isinstance(value, bytes) else sequence([_pack(one) for one in value])
+        return mapping([(name.encode(), _pack(item)) for name, item in value.items()])
+    return text(value) if isinstance(value, bytes) else sequence([_pack(item) for item in value])
 
 
 def pack_header(last_index: int, left_out: str = "", level: int = 0, saved_ms: int = 0) -> bytes:
@@ -112,7 +112,8 @@ def pack_session(session: Session) -> bytes:
         Name=session.name,
         Node=session.node,
         NodeChecks=session.node_checks,
-        ServiceChecks=checks and [{"ID": one.id, "Namespace": one.namespace} for one in checks],
+        ServiceChecks=checks
+        and [{"ID": check.id, "Namespace": check.namespace} for check in checks],
         TTL=session.ttl,
     )
 

@@ -240,7 +240,7 @@ class _Restore:
         commit = structs.replace(
             plain,
             last_index=parts.last_index,
-            members=[one.name for one in node.members],
+            members=[member.name for member in node.members],
             tables=list(parts.tables),
             saved_ms=parts.saved_ms,
         )

@@ -48,7 +48,8 @@ def insert(connection: Connection, table: StateTable, piece: bytes) -> int:
     :raises IntegrityError: when a row violates a constraint of the table.
     """
     columns = table.table.columns
-    rows = _decoder(tuple((one.type.python_type, one.nullable) for one in columns)).decode(piece)
+    types = tuple((column.type.python_type, column.nullable) for column in columns)
+    rows = _decoder(types).decode(piece)
     marks = ", ".join("?" * len(columns))
     connection.executemany(f"INSERT INTO {table.name} VALUES ({marks})", rows)  # noqa: S608  # no user input
     return len(rows)

@@ -45,9 +45,13 @@ def list_members() -> ResponseTuple:
     if params.query.get("segment", ("",))[0] not in ("", "_all"):
         raise RequestRefused(500, "Network segments are not supported in this version of Consul")
     who = local_rights()
-    listed = [member(one, settings) for one in _servers() if who.may(READ, "node", one.name)]
+    listed = [
+        member(server, settings) for server in _servers() if who.may(READ, "node", server.name)
+    ]
     if params.query.get("wan", ("",))[0]:
-        listed = [one | {"Name": f"{one['Name']}.{settings.datacenter}"} for one in listed]
+        listed = [
+            document | {"Name": f"{document['Name']}.{settings.datacenter}"} for document in listed
+        ]
     return json_response(json(listed), indent=params.pretty)
 
 
@@ -57,8 +61,8 @@ def _servers() -> list[Server]:
     """
     recorded: list[Server] = services().access.read(Query(NODES), Params({}, stale=True)).found
     return recorded or [
-        Server(one.id, one.name, one.peer, one.voter, alive=True)
-        for one in services().report().members
+        Server(peer.id, peer.name, peer.peer, peer.voter, alive=True)
+        for peer in services().report().members
     ]
 
 

@@ -17,27 +17,36 @@ def record_servers(
     """Store the members. If no member has changed, the indexes of the list stay unchanged."""
     connection = transaction.open()
     kept = {server.id: server for server in rows.read_servers(connection).servers}
-    wanted = {one.id: one for one in command.servers}
+    wanted = {member.id: member for member in command.servers}
     nodes = checks = False
-    for one in wanted.values():
-        old = kept.get(one.id)
+    for member in wanted.values():
+        old = kept.get(member.id)
         nodes_differ = old is None or (old.name, old.address, old.voter) != (
-            one.name,
-            one.address,
-            one.voter,
+            member.name,
+            member.address,
+            member.voter,
         )
-        checks_differ = old is None or old.alive != one.alive
+        checks_differ = old is None or old.alive != member.alive
         if not (nodes_differ or checks_differ):
             continue
         if nodes_differ:
-            text = texts.member_stored(one, is_new=old is None)
+            text = texts.member_stored(member, is_new=old is None)
             transaction.notices.append(Notice(index, "members", text))
         created = index if old is None else old.create_index
         modified = index if old is None or nodes_differ else old.modify_index
         checked = index if old is None or checks_differ else old.check_index
         rows.put_server(
             connection,
-            Server(one.id, one.name, one.address, one.voter, one.alive, created, modified, checked),
+            Server(
+                member.id,
+                member.name,
+                member.address,
+                member.voter,
+                member.alive,
+                created,
+                modified,
+                checked,
+            ),
         )
         nodes, checks = nodes or nodes_differ, checks or checks_differ
     for gone in sorted(kept.keys() - wanted.keys()):

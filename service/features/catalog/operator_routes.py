@@ -103,9 +103,9 @@ def remove_peer() -> ResponseTuple:
         500, f"{given[0]} {quote(wanted)} was not found in the Raft configuration"
     )
     members = [
-        one
-        for one in services().report().members
-        if wanted == (one.id if given[0] == "id" else one.peer)
+        member
+        for member in services().report().members
+        if wanted == (member.id if given[0] == "id" else member.peer)
     ]
     if not members:
         raise unknown
@@ -138,24 +138,24 @@ def _health(fields: dict[str, Any]) -> dict[str, Any]:
         "FailureTolerance": fields["failure_tolerance"],
         "Servers": [
             {
-                "ID": one["id"],
-                "Name": one["name"],
-                "Address": one["address"],
-                "SerfStatus": "alive" if one["alive"] else "failed",
+                "ID": server["id"],
+                "Name": server["name"],
+                "Address": server["address"],
+                "SerfStatus": "alive" if server["alive"] else "failed",
                 "Version": CONSUL_VERSION,
-                "Leader": one["leader"],
+                "Leader": server["leader"],
                 "LastContact": (
                     _FAILED_CONTACT
-                    if one["last_contact_ms"] is None
-                    else format_duration(one["last_contact_ms"] * _NANOSECONDS)
+                    if server["last_contact_ms"] is None
+                    else format_duration(server["last_contact_ms"] * _NANOSECONDS)
                 ),
-                "LastTerm": one["last_term"],
-                "LastIndex": one["last_index"],
-                "Healthy": one["healthy"],
-                "Voter": one["voter"],
-                "StableSince": _time(one["stable_since_ms"]) if one["alive"] else _NEVER,
+                "LastTerm": server["last_term"],
+                "LastIndex": server["last_index"],
+                "Healthy": server["healthy"],
+                "Voter": server["voter"],
+                "StableSince": _time(server["stable_since_ms"]) if server["alive"] else _NEVER,
             }
-            for one in fields["servers"]
+            for server in fields["servers"]
         ],
     }
 

@@ -57,17 +57,17 @@ class _Found:
         self.result = services().access.read(Query(source), self.params)
         self.who = services().permissions.for_read(request.environ)
         self.servers: list[Server] = [
-            one for one in self.result.found if self.who.may(READ, "node", one.name)
+            server for server in self.result.found if self.who.may(READ, "node", server.name)
         ]
         self.sees_service = self.who.may(READ, "service", catalog.SERVICE)
 
     def named(self, name: str) -> list[Server]:
         """Return the servers with this name."""
-        return [one for one in self.servers if one.name == name]
+        return [server for server in self.servers if server.name == name]
 
     def has_meta(self) -> bool:
         """Whether the servers have the metadata in ``?node-meta=name:value``."""
-        wanted = dict(one.partition(":")[::2] for one in self.params.query.get("node-meta", ()))
+        wanted = dict(pair.partition(":")[::2] for pair in self.params.query.get("node-meta", ()))
         return catalog.has_meta(wanted)
 
     def providing(self, service: str) -> list[Server]:
@@ -109,7 +109,7 @@ def list_nodes() -> ResponseTuple:
     """List the nodes."""
     found = _Found(NODES)
     servers = found.servers if found.has_meta() else []
-    return found.response([catalog.node(one, found.datacenter) for one in servers])
+    return found.response([catalog.node(server, found.datacenter) for server in servers])
 
 
 @blueprint.get("/v1/catalog/services")
@@ -156,7 +156,7 @@ def list_nodes_of_service(name: str) -> ResponseTuple:
     _require(name, _MISSING_SERVICE)
     found = _Found(NODES)
     return found.response(
-        [catalog.service_node(one, found.datacenter) for one in found.providing(name)]
+        [catalog.service_node(server, found.datacenter) for server in found.providing(name)]
     )
 
 
@@ -176,9 +176,11 @@ def show_health_of_service(name: str) -> ResponseTuple:
     _require(name, _MISSING_SERVICE)
     found = _Found(HEALTH)
     servers = [
-        one for one in found.providing(name) if one.alive or "passing" not in found.params.query
+        server
+        for server in found.providing(name)
+        if server.alive or "passing" not in found.params.query
     ]
-    return found.response([catalog.health(one, found.datacenter) for one in servers])
+    return found.response([catalog.health(server, found.datacenter) for server in servers])
 
 
 @blueprint.get("/v1/health/checks/<text:name>")
@@ -205,7 +207,7 @@ def list_checks_in_state(name: str) -> ResponseTuple:
     """List the checks that have a state, such as ``passing`` or ``any``."""
     _require(name, "Missing check state")
     found = _Found(CHECKS)
-    servers = [one for one in found.servers if name in ("any", catalog.status(one))]
+    servers = [server for server in found.servers if name in ("any", catalog.status(server))]
     return found.response(list(map(catalog.check, servers)))
 
 

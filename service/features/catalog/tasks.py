@@ -67,7 +67,7 @@ class Autopilot:
             await self._context.propose(SetAutopilot(DEFAULT, cas=0))
         status = self._context.server.status()
         records = self.records(status, recorded)
-        if records != [ServerRecord(*one[:5]) for one in recorded]:
+        if records != [ServerRecord(*server[:5]) for server in recorded]:
             await self._context.propose(RecordServers(records))
         self.health()
         if configuration is not None and configuration.cleanup_dead_servers:
@@ -78,10 +78,10 @@ class Autopilot:
         :data:`FAILED_MS` counts as failed. A new leader does not change the status of a failed
         member until this member has responded.
         """
-        known = {one.id: one.alive for one in recorded}
+        known = {server.id: server.alive for server in recorded}
         found = []
         for member in status.configuration.members:
-            peer = next((one for one in status.peers if one.peer == member.id), None)
+            peer = next((progress for progress in status.peers if progress.peer == member.id), None)
             alive = True
             if peer is not None:
                 alive = self._silent_ms(peer) < FAILED_MS and (
@@ -96,7 +96,7 @@ class Autopilot:
                     alive,
                 )
             )
-        return sorted(found, key=lambda one: (one.name, one.id))
+        return sorted(found, key=lambda record: (record.name, record.id))
 
     def health(self) -> dict[str, Any]:
         """The health of the servers, as the leader sees it. ``last_contact_ms`` is None for a
@@ -109,10 +109,10 @@ class Autopilot:
             self._server_health(member, status, configuration or DEFAULT)
             for member in status.configuration.members
         ]
-        voters = [one for one in servers if one["voter"]]
-        tolerance = max(0, sum(one["healthy"] for one in voters) - (len(voters) // 2 + 1))
+        voters = [server for server in servers if server["voter"]]
+        tolerance = max(0, sum(server["healthy"] for server in voters) - (len(voters) // 2 + 1))
         return {
-            "healthy": all(one["healthy"] for one in servers),
+            "healthy": all(server["healthy"] for server in servers),
             "failure_tolerance": tolerance,
             "servers": servers,
         }
@@ -120,7 +120,7 @@ class Autopilot:
     def _server_health(
         self, member: Member, status: Status, configuration: AutopilotConfiguration
     ) -> dict[str, Any]:
-        peer = next((one for one in status.peers if one.peer == member.id), None)
+        peer = next((progress for progress in status.peers if progress.peer == member.id), None)
         silent_ms = self._silent_ms(peer) if peer else 0
         last_index = peer.match_index if peer else status.last_index
         threshold_ms = max(configuration.last_contact_threshold_ns / 1_000_000, self._election_ms)
@@ -169,7 +169,11 @@ class Autopilot:
         if chosen:
             log.warning(
                 "the leader removes the member %s, which has been silent for %d ms",
-                next(one.name for one in status.configuration.members if one.id == chosen[0].peer),
+                next(
+                    member.name
+                    for member in status.configuration.members
+                    if member.id == chosen[0].peer
+                ),
                 self._silent_ms(chosen[0]),
             )
             await self._context.server.change(Remove(chosen[0].peer))

@@ -48,9 +48,14 @@ class Event(NamedTuple):
 
 def fits(event: FireEvent) -> bool:
     """Whether the size of an event is at most :data:`BYTES_MAX`."""
-    filters = [one for one in (event.node_filter, event.service_filter, event.tag_filter) if one]
+    filters = [
+        pattern
+        for pattern in (event.node_filter, event.service_filter, event.tag_filter)
+        if pattern
+    ]
     filter_bytes = sum(
-        len(one.encode("utf-8", "surrogateescape")) + _FILTER_OVERHEAD_BYTES for one in filters
+        len(pattern.encode("utf-8", "surrogateescape")) + _FILTER_OVERHEAD_BYTES
+        for pattern in filters
     )
     return 2 * len(event.name) + len(event.payload) + filter_bytes <= BYTES_MAX
 

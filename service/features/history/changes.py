@@ -88,7 +88,7 @@ class Selection(NamedTuple):
         if self.other_kinds or change.prefix is None or change.prefix in self.folders:
             return True
         folder = Range.below(change.prefix)
-        return any(one.shared_with(folder) == folder for one in self.ranges)
+        return any(keys.shared_with(folder) == folder for keys in self.ranges)
 
 
 class Revision(NamedTuple):
@@ -200,8 +200,8 @@ def differences(
     connection: Connection, index: int, ranges: Sequence[Range]
 ) -> Iterator[Difference]:
     """What a change has done to the keys in some ranges, in byte order."""
-    for one in ranges:
-        condition, parameters = past.within([one], "this.key")
+    for keys in ranges:
+        condition, parameters = past.within([keys], "this.key")
         found = connection.execute(
             _DIFFERENCES + f"{condition} ORDER BY this.key", parameters | {"at": index}
         )

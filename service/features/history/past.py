@@ -46,7 +46,7 @@ class Difference(NamedTuple):
     @property
     def size(self) -> int:
         """The approximate size of the key and its two values, in bytes."""
-        values = (len(one.value or b"") for one in (self.old, self.new) if one)
+        values = (len(side.value or b"") for side in (self.old, self.new) if side)
         return 64 + len(self.key) + sum(values)
 
 
@@ -95,7 +95,7 @@ def within(ranges: Sequence[Range], column: str = "key") -> tuple[str, dict[str,
 def merged(cursors: Iterable[Cursor], *, reverse: bool = False) -> Iterator[Any]:
     """Merge the rows of several sorted SQL cursors into one sorted iterator."""
     # The merge would close a cursor when it is discarded, which fails if the connection is closed.
-    return iter(heapq.merge(*(iter(one.fetchone, None) for one in cursors), reverse=reverse))
+    return iter(heapq.merge(*(iter(cursor.fetchone, None) for cursor in cursors), reverse=reverse))
 
 
 def starting_at(ranges: Iterable[Range], start: bytes) -> list[Range]:
@@ -229,8 +229,8 @@ def _floor(connection: Connection, ranges: Sequence[Range]) -> int:
 
 def _oldest_complete(connection: Connection, ranges: Sequence[Range]) -> int:
     oldest = _floor(connection, ranges)
-    for one in ranges:
-        condition, parameters = within([one])
+    for keys in ranges:
+        condition, parameters = within([keys])
         query = f"SELECT max(trimmed) FROM heads WHERE {condition}"
         oldest = max(oldest, connection.execute(query, parameters).fetchone()[0] or 0)
     return oldest
@@ -250,7 +250,7 @@ def oldest_readable(connection: Connection, ranges: Sequence[Range], refused: in
         " AND old_flags IS NOT NULL ORDER BY at DESC",
         parameters | {"oldest": oldest},
     )
-    visible = (at for at, key in without_value if any(one.includes(key) for one in ranges))
+    visible = (at for at, key in without_value if any(keys.includes(key) for keys in ranges))
     return next(visible, oldest)
 
 
@@ -263,8 +263,8 @@ def keys_at(
 
     :param changed_after: leave out the keys that have no revision after this index.
     """
-    for one in ranges:
-        condition, parameters = within([one])
+    for keys in ranges:
+        condition, parameters = within([keys])
         parameters |= {"at": index, "changed": changed_after}
         replaced = connection.execute(_REPLACED.format(condition), parameters)
         unchanged = connection.execute(_UNCHANGED.format(condition), parameters)

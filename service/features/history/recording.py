@@ -45,7 +45,11 @@ def observe(transaction: Transaction, entries: Entries) -> Iterator[None]:
     connection = transaction.open()
     origins = [origin_of(entry[2]) for entry in entries]
     # An entry can delete its own token, so the descriptions are read first.
-    actors = {one: _actor(connection, one) for one in {origin.actor for origin in origins} if one}
+    actors = {
+        accessor: _actor(connection, accessor)
+        for accessor in {origin.actor for origin in origins}
+        if accessor
+    }
     before = {key: _fingerprint(connection, key) for key in _keys_written_twice(command)}
     known = len(transaction.notices)
     yield
@@ -54,8 +58,8 @@ def observe(transaction: Transaction, entries: Entries) -> Iterator[None]:
         _keep_net_effect(connection, first, key, fingerprint)
     ids = {accessor: actor[0] for accessor, actor in actors.items()} | {"": _NO_ACTOR}
     found = [
-        (index, at_ms, ids[one.actor], one.author, one.address, one.reason)
-        for (index, at_ms, _), one in zip(entries, origins, strict=True)
+        (index, at_ms, ids[origin.actor], origin.author, origin.address, origin.reason)
+        for (index, at_ms, _), origin in zip(entries, origins, strict=True)
     ]
     if type(command) in _REASONS:
         found[0] = (*found[0][:-1], _REASONS[type(command)])

@@ -60,7 +60,7 @@ _ALL_ROWS = Selection()
 
 def surplus_of(*conditions: str) -> list[str]:
     """Extend each SQL condition so that it excludes every key's newest :data:`SPARED` revisions."""
-    return [f"{one} AND {_IS_SURPLUS}" for one in conditions]
+    return [f"{condition} AND {_IS_SURPLUS}" for condition in conditions]
 
 
 def earlier(window: str, condition: str) -> str:

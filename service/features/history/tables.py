@@ -96,7 +96,9 @@ ledger = strict_table(
 
 
 def _numbers(name: str, key: str, *columns: str) -> Table:
-    others = (Column(one, Integer, nullable=False, server_default=text("0")) for one in columns)
+    others = (
+        Column(column, Integer, nullable=False, server_default=text("0")) for column in columns
+    )
     return strict_table(name, Column(key, Integer, primary_key=True), *others)
 
 
@@ -181,5 +183,5 @@ TABLES = [
     _table(restores, archived=restoring.RESTORES),
     _table(forgotten, level=SHARES_LEVEL, archived=restoring.FORGOTTEN),
     StateTable(attachments, SHARES_LEVEL, OnRestore.EMPTY, triggers=_ATTACHED),
-    *(StateTable(one, SHARES_LEVEL, OnRestore.EMPTY) for one in (writers, charges, own_times)),
+    *(StateTable(table, SHARES_LEVEL, OnRestore.EMPTY) for table in (writers, charges, own_times)),
 ]

@@ -42,7 +42,7 @@ def set_protection(
     if transaction.level < rows.LEVEL or not command.prefix.endswith(b"/"):
         raise CommandInvalid(f"a protection needs a folder, and feature level {rows.LEVEL}")
     connection, prefix, trial = transaction.open(), command.prefix, command.trial
-    others = {one.prefix: one.trial for one in rows.overlapping(connection)}
+    others = {rule.prefix: rule.trial for rule in rows.overlapping(connection)}
     if trial == others.pop(prefix, None):
         return HistoryResult(index, 0)
     if trial is None:
@@ -112,7 +112,7 @@ def guard(
 
 
 def _refuse_write(connection: Connection, command: Command, name: bytes) -> Protected:
-    rules = [one.prefix for one in rows.overlapping(connection, name)]
+    rules = [rule.prefix for rule in rows.overlapping(connection, name)]
     prefix = max(filter(name.startswith, rules), default=rules[0])
     kind = "put" if isinstance(command, KvPut) and b"=" not in name else "write"
     return Protected(kind, prefix, name.removeprefix(prefix)[:200])

@@ -31,7 +31,7 @@ def rules_of(connection: Connection, command: Change) -> list[Rule]:
     elif rules := rows.overlapping(connection):
         with suppress(Refused):  # the command will fail for the same reason
             keys = [step.key for step in undo.plan(connection, command)]
-    return [one for one in rules if range(*range_of(keys, one.prefix))]
+    return [rule for rule in rules if range(*range_of(keys, rule.prefix))]
 
 
 def refusal(connection: Connection, command: Change, rules: list[Rule]) -> Protected | None:
@@ -46,8 +46,10 @@ def refusal(connection: Connection, command: Change, rules: list[Rule]) -> Prote
             if not _follows(command, required := strictest(rules)):
                 return Protected("trial", rule.prefix, trial=required)
             # Rollouts of two subfolders would exceed a step, and could hide each other's values.
-            below = (one for one in active(connection) if one.prefix.startswith(rule.prefix))
-            if any(not overlap(one.prefix, command.prefix) for one in below):
+            below = (
+                rollout for rollout in active(connection) if rollout.prefix.startswith(rule.prefix)
+            )
+            if any(not overlap(rollout.prefix, command.prefix) for rollout in below):
                 return Protected("active", rule.prefix)
         elif not (command.is_unused and is_new(connection, rule)):
             return Protected("write", rule.prefix)
@@ -57,17 +59,19 @@ def refusal(connection: Connection, command: Change, rules: list[Rule]) -> Prote
 def outdated_trials(connection: Connection, command: Change, rules: list[Rule]) -> list[Rollout]:
     """Return the trials that a revert ends, because its keys may have hidden their values."""
     found = active(connection) if isinstance(command, Revert) and not command.emergency else []
-    prefixes = tuple(one.prefix for one in rules)
-    return [one for one in found if not one.written and one.prefix.startswith(prefixes)]
+    prefixes = tuple(rule.prefix for rule in rules)
+    return [
+        rollout for rollout in found if not rollout.written and rollout.prefix.startswith(prefixes)
+    ]
 
 
 def strictest(rules: list[Rule]) -> Trial:
     """Combine the rules of nested prefixes. The steps of the last one include all other steps."""
     return Trial(
         rules[-1].trial.steps,
-        max(one.trial.bake_ms for one in rules),
-        max(one.trial.confirm_ms for one in rules),
-        sorted({gate for one in rules for gate in one.trial.gates}),
+        max(rule.trial.bake_ms for rule in rules),
+        max(rule.trial.confirm_ms for rule in rules),
+        sorted({gate for rule in rules for gate in rule.trial.gates}),
     )
 
 

@@ -73,8 +73,10 @@ def list_protections(params: Params, *, prefix: bytes = b"") -> JsonResponse[Pro
     """
 
     def query(who: Authorizer, connection: Connection) -> Protections:
-        found = (one for one in rows.overlapping(connection, prefix) if _may_see(who, one.prefix))
-        return {"Protections": [_with_emergencies(who, connection, one) for one in found]}
+        found = (
+            rule for rule in rows.overlapping(connection, prefix) if _may_see(who, rule.prefix)
+        )
+        return {"Protections": [_with_emergencies(who, connection, rule) for rule in found]}
 
     return queries.show(params, [prefix], query)
 
@@ -105,7 +107,7 @@ def protect(prefix: bytes, body: ProtectionRequest) -> Protection:
     used = sorted(writes.prefixes_of_clients(folder))
 
     def unprotected(who: Authorizer, connection: Connection) -> list[str]:
-        protected = folder, *(one.prefix for one in rows.overlapping(connection))
+        protected = folder, *(rule.prefix for rule in rows.overlapping(connection))
         return [x.decode() for x in used if not x.startswith(protected) and who.may_on_all(READ, x)]
 
     document = _shown(folder, trial)

@@ -40,7 +40,7 @@ def overlapping(connection: Connection, prefix: bytes = b"") -> list[Rule]:
 
 def covering(connection: Connection, prefix: bytes) -> list[Rule]:
     """Read the rules that protect all keys of a prefix. The shortest prefix comes first."""
-    return [one for one in overlapping(connection, prefix) if prefix.startswith(one.prefix)]
+    return [rule for rule in overlapping(connection, prefix) if prefix.startswith(rule.prefix)]
 
 
 def emergencies(connection: Connection, prefix: bytes) -> list[Emergency]:
@@ -58,7 +58,7 @@ def add_emergency(connection: Connection, rule: Rule, new: Emergency) -> None:
 
 def checks(connection: Connection) -> Checks:
     """Read the protected prefixes, with which the nodes compare each write."""
-    prefixes = [one.prefix for one in overlapping(connection)]
+    prefixes = [rule.prefix for rule in overlapping(connection)]
     return Checks(protected=Prefixes(prefixes) if prefixes else None)
 
 

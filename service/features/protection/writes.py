@@ -36,7 +36,7 @@ _STATUSES = {"reason": 400, "schema": 403}
 
 def explain(refusal: Protected) -> Problem:
     """Put a refusal into words."""
-    prefix, name = (one.decode(errors="replace") for one in (refusal.prefix, refusal.name))
+    prefix, name = (part.decode(errors="replace") for part in (refusal.prefix, refusal.name))
     words = {"prefix": shlex.quote(prefix), "name": shlex.quote(name)}
     text = _TEXTS[refusal.kind].format(**words, options=refusal.trial and options_of(refusal.trial))
     kind = type_of_status(_STATUSES.get(refusal.kind, 409), "protected")
@@ -55,7 +55,7 @@ def complete(command: StartRollout) -> StartRollout | None:
 
     def read(_who: Authorizer, connection: Connection) -> tuple[list[rows.Rule], bool]:
         rules = rows.covering(connection, command.prefix)
-        return rules, all(policy.is_new(connection, one) for one in rules)
+        return rules, all(policy.is_new(connection, rule) for rule in rules)
 
     rules, is_new = queries.read_fresh(read)
     if not rules or command.emergency:
@@ -72,9 +72,9 @@ def complete(command: StartRollout) -> StartRollout | None:
 def prefixes_of_clients(prefix: bytes) -> set[bytes]:
     """Return all prefixes that the running clients of one prefix read; empty if none runs."""
     view, keys = current_view(), Range.below(prefix)
-    found = {prefix for one in view.fetchers if any(map(keys.shared_with, one.ranges))}
-    reports = (one.process.report for one in view.processes.values())
-    for prefixes in {one.prefixes for one in reports if not one.goodbye}:
-        if any(overlap(one.encode(), prefix) for one in prefixes):
-            found.update(one.encode() for one in prefixes)
+    found = {prefix for fetcher in view.fetchers if any(map(keys.shared_with, fetcher.ranges))}
+    reports = (latest.process.report for latest in view.processes.values())
+    for prefixes in {report.prefixes for report in reports if not report.goodbye}:
+        if any(overlap(used.encode(), prefix) for used in prefixes):
+            found.update(used.encode() for used in prefixes)
     return found

@@ -69,7 +69,7 @@ class Rules(NamedTuple):
         checks = rows.checks(connection)
         prefixes = sorted({_longest(checks, key) for key in keys} - {b""})
         found = (rows.find(connection, prefix) for prefix in prefixes)
-        return cls(checks, {one.prefix: one for one in found if one})
+        return cls(checks, {binding.prefix: binding for binding in found if binding})
 
     def of(self, key: bytes) -> Binding | None:
         """Return the schema bound to the longest prefix of ``key``; None if there is none."""
@@ -84,14 +84,17 @@ class Rules(NamedTuple):
             where the schema expects a list or a map.
         """
         verdict, budget = CheckResult([], []), Budget(WRITE_SECONDS)
-        bound = [(binding, one) for one in values if (binding := self.of(one[0]))]
+        bound = [(binding, written) for written in values if (binding := self.of(written[0]))]
         # A costly schema that only warns must not use up the time of one that refuses.
-        for binding, one in sorted(bound, key=lambda pair: not pair[0].enforce):
-            verdict.add(binding, _violations(binding, [one], None, budget))
+        for binding, written in sorted(bound, key=lambda pair: not pair[0].enforce):
+            verdict.add(binding, _violations(binding, [written], None, budget))
         for key in doubled:
             if binding := self.of(key):
                 found = _violations(binding, [(key, b""), (key + b"/0", b"")], None, budget)
-                verdict.add(binding, (one for one in found if one == (key, fields.KEY_AND_FOLDER)))
+                verdict.add(
+                    binding,
+                    (violation for violation in found if violation == (key, fields.KEY_AND_FOLDER)),
+                )
         return verdict
 
 
@@ -138,7 +141,7 @@ def check_result(
     """
     rules, verdict = Rules.read(connection, changes), CheckResult([], [])
     budget = budget or Budget(FOLDER_SECONDS)
-    for binding in sorted(rules.bindings.values(), key=lambda one: not one.enforce):
+    for binding in sorted(rules.bindings.values(), key=lambda binding: not binding.enforce):
         folder = max(prefix, binding.prefix, key=len)
         try:
             budget.spend()
@@ -156,10 +159,10 @@ def changes_of(
 ) -> dict[bytes, bytes | None]:
     """Map the full name of each key in a rollout to its new value, or to None for a deletion."""
     return {
-        prefix + one.name: None
-        if one.value is None
-        else marked(one.value, one.flags or 0, typed=typed)
-        for one in keys
+        prefix + new_value.name: None
+        if new_value.value is None
+        else marked(new_value.value, new_value.flags or 0, typed=typed)
+        for new_value in keys
     }
 
 
@@ -226,11 +229,15 @@ def _together(
     # A JSON value above such a prefix is not one of these keys.
     present = {key for key, _ in values}
     inner = tuple(
-        _relative(binding, one)
-        for one in stored.checks.prefixes
-        if one != binding.prefix
-        and one.startswith(binding.prefix)
-        and not any(one[:place] in present for place, byte in enumerate(one) if byte == ord("/"))
+        _relative(binding, bound_prefix)
+        for bound_prefix in stored.checks.prefixes
+        if bound_prefix != binding.prefix
+        and bound_prefix.startswith(binding.prefix)
+        and not any(
+            bound_prefix[:place] in present
+            for place, byte in enumerate(bound_prefix)
+            if byte == ord("/")
+        )
     )
     yield from _violations(binding, values, None if changes is None else folder, budget, inner)
 

@@ -24,7 +24,10 @@ class BrokenRule(TypedDict):
 
 def broken_rules(violations: Iterable[Violation]) -> list[BrokenRule]:
     """Convert schema violations to JSON objects with the fields ``Key`` and ``Rule``."""
-    return [BrokenRule(Key=one.key.decode(errors="replace"), Rule=one.rule) for one in violations]
+    return [
+        BrokenRule(Key=violation.key.decode(errors="replace"), Rule=violation.rule)
+        for violation in violations
+    ]
 
 
 def sentence(violations: Sequence[Violation]) -> str:

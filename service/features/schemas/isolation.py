@@ -112,7 +112,7 @@ def _spawn(work: Callable[[Budget], Result], seconds: float, slot: Slot) -> tupl
     ):
         pickle.dump(work, given)
         given.seek(0)
-        files = [(os.POSIX_SPAWN_DUP2, one.fileno(), to) for to, one in enumerate((given, taken))]
+        files = [(os.POSIX_SPAWN_DUP2, file.fileno(), to) for to, file in enumerate((given, taken))]
         limits = map(str, (seconds, slot.bytes_max, slot.niceness))
         argv = [sys.executable, "-P", "-m", __name__, *limits]
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}

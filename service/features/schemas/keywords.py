@@ -116,7 +116,9 @@ def _pattern_properties(validator: Any, patterns: Any, value: Any, _schema: Any)
 def _additional_properties(validator: Any, part: Any, value: Any, schema: Any) -> _Errors:
     known, patterns = schema.get("properties", ()), schema.get("patternProperties", ())
     for name in value if isinstance(value, dict) else ():
-        if name not in known and not any(_reader.get().matches(one, name) for one in patterns):
+        if name not in known and not any(
+            _reader.get().matches(pattern, name) for pattern in patterns
+        ):
             if part is False:
                 yield ValidationError("", path=[name])
             else:

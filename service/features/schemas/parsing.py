@@ -156,7 +156,7 @@ def _collect_nested_definitions(root: Any, parts: list[tuple[str, dict[str, Any]
         if (
             is_definition
             and isinstance(target, dict)
-            and all(target is not one for _, one in parts)
+            and all(target is not subschema for _, subschema in parts)
         ):
             _collect(target, reference[:300], 1, parts)
             root.setdefault("$defs", {})[reference] = target  # so that the metaschema checks it
@@ -205,6 +205,6 @@ def _follow(
                 f"the $ref of {place} must name a part of this schema, like #/$defs/Name"
             )
         following.append(target)
-    for one in following:
-        _follow(root, one, places, [*path, id(part)], finished)
+    for successor in following:
+        _follow(root, successor, places, [*path, id(part)], finished)
     finished.add(id(part))

@@ -51,9 +51,9 @@ def problems(
         read = reader.read_keys(keys)
         with closing(reader.errors(read.value)) as errors:
             worded = () if read.value is None else _Wording(parsed, reader, read.value).all(errors)
-            for one in chain(read.problems, worded):
-                if not one.key.startswith(ignored):
-                    found.setdefault(one.key, one.rule[:RULE_CHARACTERS_MAX])
+            for problem in chain(read.problems, worded):
+                if not problem.key.startswith(ignored):
+                    found.setdefault(problem.key, problem.rule[:RULE_CHARACTERS_MAX])
                 if len(found) == VIOLATIONS_MAX:
                     break
         return sorted(found.items())
@@ -73,9 +73,9 @@ def describe(text: bytes, key: str, budget: Budget) -> tuple[str, str]:
     with suppress(Exception):  # as above
         reader = KeyReader(_parsed(text).root, None, budget)
         options = _options_of(reader, reader.options(reader.root), key)
-        about = next((one["description"] for one in options if "description" in one), "")
-        if options and len({one["type"] for one in options}) < len(TYPES):
-            words = [_in_words(one) for one in options]
+        about = next((option["description"] for option in options if "description" in option), "")
+        if options and len({option["type"] for option in options}) < len(TYPES):
+            words = [_in_words(option) for option in options]
             return f"must be {' or '.join(dict.fromkeys(words))}"[:RULE_CHARACTERS_MAX], about
         return "", about
     return "", ""
@@ -145,7 +145,7 @@ class _Wording:
                 yield from self.all(_closest(error))
             elif name in {"required", "dependentRequired"}:
                 yield from (
-                    Invalid(fields.below(key, one), fields.MISSING) for one in _lacks(error)
+                    Invalid(fields.below(key, missing), fields.MISSING) for missing in _lacks(error)
                 )
             else:
                 yield Invalid(key, self._rule(name, error.schema))
@@ -176,12 +176,12 @@ class _Wording:
 def _closest(error: ValidationError) -> list[ValidationError]:
     """For a failed ``anyOf`` or ``oneOf``, return the errors of the branch that fits best."""
     alternatives: dict[object, list[ValidationError]] = {}
-    for one in error.context:
-        alternatives.setdefault(one.relative_schema_path[0], []).append(one)
+    for cause in error.context:
+        alternatives.setdefault(cause.relative_schema_path[0], []).append(cause)
 
     def distance(errors: list[ValidationError]) -> tuple[bool, int, int]:
-        wrong = [one for one in errors if one.validator in _OF_TYPES]
-        return any(not one.relative_path for one in wrong), len(wrong), len(errors)
+        wrong = [cause for cause in errors if cause.validator in _OF_TYPES]
+        return any(not cause.relative_path for cause in wrong), len(wrong), len(errors)
 
     return min(alternatives.values(), key=distance)
 
@@ -189,5 +189,7 @@ def _closest(error: ValidationError) -> list[ValidationError]:
 def _lacks(error: Any) -> list[str]:
     names, present = error.validator_value, error.instance
     if isinstance(names, dict):
-        names = [one for name, needed in names.items() if name in present for one in needed]
+        names = [
+            required for name, needed in names.items() if name in present for required in needed
+        ]
     return [name for name in names if name not in present]

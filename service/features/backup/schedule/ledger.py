@@ -53,4 +53,4 @@ def is_before_restore(connection: Connection, name: str) -> bool:
     """Whether the backup with a file name was saved before the last restore."""
     query = "SELECT modify_index FROM table_indexes WHERE name = 'restores'"
     found = connection.execute(query).fetchone()
-    return found is not None and any(one.index < found[0] for one in backups_among([name]))
+    return found is not None and any(backup.index < found[0] for backup in backups_among([name]))

@@ -17,17 +17,19 @@ def surplus(names: Iterable[str], new: Backup, keep: Keep) -> list[Backup]:
         cluster are removed.
     :param new: the backup that was just verified.
     """
-    earlier = [one for one in backups_among(names) if one.cluster == new.cluster and one < new]
+    earlier = [
+        backup for backup in backups_among(names) if backup.cluster == new.cluster and backup < new
+    ]
     newest_first = [new, *reversed(earlier)]
     days: dict[int, Backup] = {}
     weeks: dict[int, Backup] = {}
-    for one in newest_first:
-        day = one.seconds // _DAY_SECONDS
-        days.setdefault(day, one)
-        weeks.setdefault((day + _DAYS_SINCE_MONDAY) // 7, one)
+    for backup in newest_first:
+        day = backup.seconds // _DAY_SECONDS
+        days.setdefault(day, backup)
+        weeks.setdefault((day + _DAYS_SINCE_MONDAY) // 7, backup)
     kept = {
         *newest_first[: keep.last],
         *list(days.values())[: keep.daily],
         *list(weeks.values())[: keep.weekly],
     }
-    return [one for one in earlier if one not in kept]
+    return [backup for backup in earlier if backup not in kept]

@@ -110,15 +110,15 @@ def _examined(connection: Connection, ranges: Sequence[Range]) -> tuple[list[Ran
     :returns: the shortened ranges, and the first key that was cut off (None if none was).
     """
     budget = EXAMINED_MAX
-    for place, one in enumerate(ranges):
-        condition, parameters = past.within([one])
+    for place, keys in enumerate(ranges):
+        condition, parameters = past.within([keys])
         count, last = connection.execute(
             "SELECT count(*), max(key) FROM"
             f" (SELECT key FROM heads WHERE {condition} ORDER BY key LIMIT :limit)",
             parameters | {"limit": budget + 1},
         ).fetchone()
         if count > budget:
-            return [*ranges[:place], Range(one.first, last)], last
+            return [*ranges[:place], Range(keys.first, last)], last
         budget -= count
     return list(ranges), None
 
@@ -161,9 +161,11 @@ def _kept_values(connection: Connection, who: Authorizer, prefix: bytes) -> str:
     Retention rules for keys that the client may not read are ignored.
     """
     rules = {
-        one: keep for one, keep in rows.read_rules(connection).items() if not one or who.ranges(one)
+        ruled: keep
+        for ruled, keep in rows.read_rules(connection).items()
+        if not ruled or who.ranges(ruled)
     }
-    own = rules.get(max((one for one in rules if prefix.startswith(one)), default=b""), True)
-    if any(keep != own for one, keep in rules.items() if one.startswith(prefix)):
+    own = rules.get(max((ruled for ruled in rules if prefix.startswith(ruled)), default=b""), True)
+    if any(keep != own for ruled, keep in rules.items() if ruled.startswith(prefix)):
         return "some"
     return "all" if own else "none"

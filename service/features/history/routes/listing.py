@@ -42,7 +42,7 @@ def list_revisions(
             raise denied(READ, "key", key)
         found, following = page(changes.revisions(connection, key, newest), limit, _size)
         return {
-            "revisions": [documents.revision(one) for one in found],
+            "revisions": [documents.revision(revision) for revision in found],
             "next": None if following is None else str(following.index),
         }
 
@@ -82,7 +82,7 @@ def list_changes(
         found, following = page(parts, limit, _size)
         unsearched = str(end) if end > after else None
         return {
-            "changes": [documents.part(one, exact=params.exact_keys) for one in found],
+            "changes": [documents.part(part, exact=params.exact_keys) for part in found],
             "next": unsearched if following is None else _start_of(following, found[-1]),
         }
 
@@ -94,7 +94,7 @@ def _size(item: Part | Revision) -> int:
         return 256 + (len(item.content.value or b"") if item.content else 0)
     if item.next is not None:
         return PAGE_BYTES  # a page has only one part of a change
-    return 256 + len(item.change.reason) + sum(one.size for one in item.differences)
+    return 256 + len(item.change.reason) + sum(difference.size for difference in item.differences)
 
 
 def _start_of(part: Part, before: Part) -> str | None:

@@ -124,14 +124,18 @@ def diff(
     def query(who: Authorizer, connection: Connection) -> DifferencePage:
         if not who.ranges(prefix):
             return {"Keys": [], "next": None}
-        indexes = [one.resolve(connection) if one else past.now(connection) for one in (from_, to)]
+        indexes = [
+            moment.resolve(connection) if moment else past.now(connection) for moment in (from_, to)
+        ]
         if other is not None:
             found = _between_prefixes(connection, who, prefixes, indexes, start)
         else:
             found = _between_moments(connection, who.ranges(prefix), indexes, start)
-        taken, following = page(found, limit, lambda one: one.size)
+        taken, following = page(found, limit, lambda difference: difference.size)
         return {
-            "Keys": [documents.difference(one, exact=params.exact_keys) for one in taken],
+            "Keys": [
+                documents.difference(difference, exact=params.exact_keys) for difference in taken
+            ],
             "next": next_text(following and following.key),
         }
 
@@ -169,7 +173,7 @@ def _between_prefixes(
         found = past.keys_at(connection, past.starting_at(ranges, prefix + start), index)
         for row in past.with_values(connection, ranges, found):
             name = row.key.removeprefix(prefix)
-            if all(who.may(READ, "key", one + name) for one in prefixes):
+            if all(who.may(READ, "key", folder + name) for folder in prefixes):
                 yield row._replace(key=name)
 
     return past.differences(past.pairs(*map(side, prefixes, indexes)))

@@ -260,9 +260,9 @@ def _report(index: int, count: int, exact: bool) -> JsonResponse[Undone]:
 
 def _first(found: Iterable[Difference]) -> list[Difference]:
     # Values of a usual size must not shorten the list, so it can be as long as a part of a change.
-    return page(found, KEYS_SHOWN_MAX, lambda one: one.size, changes.PART_BYTES)[0]
+    return page(found, KEYS_SHOWN_MAX, lambda difference: difference.size, changes.PART_BYTES)[0]
 
 
 def _document(index: int, count: int, shown: list[Difference], exact: bool) -> Undone:
-    keys = [documents.difference(one, exact=exact) for one in shown]
+    keys = [documents.difference(difference, exact=exact) for difference in shown]
     return Undone(Index=index, Count=count, Keys=keys)

@@ -77,7 +77,7 @@ def watch(
     create = partial(Stream, topic, address, token, who, Cursor(after), outlet, reports)
     pieces = _pieces(shared.access.blocking, shared.instance(Feeds), create)
     headers = stream_headers(MEDIA)
-    is_whole = all(who.may_on_all(READ, one) for one in prefixes)
+    is_whole = all(who.may_on_all(READ, watched) for watched in prefixes)
     return pieces, 200, headers if is_whole else [*headers, FILTERED]
 
 

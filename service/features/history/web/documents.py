@@ -149,7 +149,7 @@ def part(found: Part, *, exact: bool) -> ChangePart:
     made: dict[str, Any] = {
         **attribution(found.change.index, found.change),
         "Kind": found.change.kind,
-        "Keys": [difference(one, exact=exact) for one in found.differences],
+        "Keys": [difference(changed, exact=exact) for changed in found.differences],
     }
     if found.change.prefix is not None:
         made["Prefix"] = key_text(found.change.prefix, exact=exact)

@@ -58,8 +58,8 @@ class Topic(NamedTuple):
     def of(cls, who: Authorizer, prefixes: tuple[bytes, ...], *, exact: bool) -> "Topic":
         """Describe what a client may see below ``prefixes``, which must be sorted and disjoint."""
         parts = [select(who, prefix) for prefix in prefixes]
-        ranges = tuple(one for part in parts for one in part.ranges)
-        folders = tuple(one for part in parts for one in part.folders)
+        ranges = tuple(keys for part in parts for keys in part.ranges)
+        folders = tuple(folder for part in parts for folder in part.folders)
         return cls(prefixes, parts[0]._replace(ranges=ranges, folders=folders), exact)
 
 
@@ -222,7 +222,7 @@ class _Feed:
         """
         if was_dirty := self._dirty:
             self._advance()
-        behind = next((one for one in self._ready if one.after < self._head.after), None)
+        behind = next((cursor for cursor in self._ready if cursor.after < self._head.after), None)
         if behind is not None and (found := self._read(behind, self._head.after)):
             self._deliver(behind, found.found)
         return was_dirty or behind is not None
@@ -259,7 +259,7 @@ class _Feed:
         """Send a heartbeat to each ready stream, unless it is midway through a large change."""
         self._skip()
         self._dirty = self._dirty or self._offset is None
-        for cursor in [one for one in self._ready if not one.key]:
+        for cursor in [ready for ready in self._ready if not ready.key]:
             self._deliver(cursor, Batch(events.heartbeat(cursor.after), cursor))
 
     def _read(self, cursor: Cursor | None, until: int | None = None) -> Result | None:
@@ -287,7 +287,7 @@ class _Feed:
 
         waiting = self._ready[cursor] if cursor else self.streams
         # The work counts as that of a waiting client.
-        gevent.getcurrent().client = next((one.address for one in waiting), "")  # type: ignore[attr-defined]  # gevent allows further attributes
+        gevent.getcurrent().client = next((stream.address for stream in waiting), "")  # type: ignore[attr-defined]  # gevent allows further attributes
         try:
             return self._access.reads.local(Query(Source(read, KEYS_TABLE)))
         except Refused as refused:

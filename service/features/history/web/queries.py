@@ -132,7 +132,7 @@ def select(who: Authorizer, prefix: bytes) -> Selection:
     restores, are included only for a management token and the empty prefix.
     """
     around = (prefix[: slash.end()] for slash in re.finditer(b"/", prefix[:FOLDER_BYTES_MAX]))
-    folders = tuple(one for one in around if who.may_on_all(READ, one))
+    folders = tuple(folder for folder in around if who.may_on_all(READ, folder))
     return Selection(who.ranges(prefix), not prefix and who.may_manage(), folders=folders)
 
 

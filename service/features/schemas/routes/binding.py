@@ -78,9 +78,11 @@ def list_schemas(params: Params, *, prefix: bytes = b"") -> JsonResponse[SchemaL
     """
 
     def query(who: Authorizer, connection: Connection) -> SchemaList:
-        found = (one for one in rows.overview(connection) if one.prefix.startswith(prefix))
+        found = (
+            binding for binding in rows.overview(connection) if binding.prefix.startswith(prefix)
+        )
         return SchemaList(
-            Schemas=[_shown(one) for one in found if who.may_on_all(READ, one.prefix)]
+            Schemas=[_shown(binding) for binding in found if who.may_on_all(READ, binding.prefix)]
         )
 
     return queries.show(params, [prefix], query)
@@ -161,7 +163,7 @@ def _admit(who: Authorizer, prefix: bytes, schema: bytes) -> None:
     if mistake := checker().run(who.accessor, partial(checking.mistake, schema)):
         raise Problem(400, f"the schema can't be used: {mistake}")
     bound = services().access.reads.in_transaction(rows.checks, Freshness(fresh=True)).prefixes
-    taken = [who.may_on_all(WRITE, one) for one in bound]
+    taken = [who.may_on_all(WRITE, bound_prefix) for bound_prefix in bound]
     if prefix not in bound and not shares.has_place(who, taken, rows.SCHEMAS_MAX):
         raise _too_many()
 

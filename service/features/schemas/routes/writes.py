@@ -110,12 +110,12 @@ class Checker:
         passed, so each gets a check and a message of its own.
         """
         batch = [queue.popitem(last=False)[0] for _ in range(min(len(queue), BATCH_MAX))]
-        values = (value for one in batch for value in unchecked_values(one.command))
+        values = (value for waiting in batch for value in unchecked_values(waiting.command))
         together = Txn([TxnOperation("set", *value) for value in values])
         checks, verdict = self._verdict(actor, together, Freshness(fresh=False))
         if not (verdict.refusals or verdict.warnings):
-            for one in batch:
-                one.passed = checks
+            for waiting in batch:
+                waiting.passed = checks
 
     def _verdict(
         self, actor: str, command: Write, freshness: Freshness
@@ -136,8 +136,10 @@ def _newly_doubled(connection: Connection, rules: Rules, command: Write) -> Iter
     this check. So can a key that the same transaction both deletes and writes.
     """
     operations = command.operations if isinstance(command, Txn) else []
-    deleted = {one.key for one in operations if one.verb in {"delete", "delete-cas"}}
-    trees = tuple(one.key for one in operations if one.verb == "delete-tree")
+    deleted = {
+        operation.key for operation in operations if operation.verb in {"delete", "delete-cas"}
+    }
+    trees = tuple(operation.key for operation in operations if operation.verb == "delete-tree")
 
     def staying(keys: Iterable[bytes]) -> set[bytes]:
         return {key for key in keys if key not in deleted and not key.startswith(trees)}
