@@ -129,7 +129,8 @@ class TablesOfArchive:
                 continue
             if table.archived.has_rows and not self._has(table, "1"):
                 return _invalid(table, "is empty")
-            query, decodes = f"SELECT * FROM {table.name}", table.archived.decodes  # noqa: S608  # no user input
+            query = f"SELECT * FROM {table.name}"  # noqa: S608  # no user input
+            decodes = table.archived.decodes
             if decodes and not all(map(decodes, self._open().execute(query))):
                 return _invalid(table, "has a row that can't be decoded")
             outside = (f"{column} NOT BETWEEN 0 AND {last:d}" for column in table.archived.indexes)

@@ -19,12 +19,10 @@ from service.domain.acl.records import (
 )
 from service.features.backup.consul_records import pack_record
 
-TOKENS_INDEX, POLICIES_INDEX, ROLES_INDEX, BOOTSTRAP_INDEX = (
-    b"acl-tokens",
-    b"acl-policies",
-    b"acl-roles",
-    b"acl-token-bootstrap",
-)
+TOKENS_INDEX = b"acl-tokens"
+POLICIES_INDEX = b"acl-policies"
+ROLES_INDEX = b"acl-roles"
+BOOTSTRAP_INDEX = b"acl-token-bootstrap"
 Names = Mapping[str, str]
 """Maps the ids of policies or roles to their names."""
 
@@ -187,10 +185,8 @@ def _time(given: Given, name: bytes, record: Record) -> int:
     data = given.data(name)
     if not data or data[:-2] == _NO_TIME[:-2]:
         return 0
-    seconds, rest = (
-        int.from_bytes(data[1:9], "big", signed=True) - _YEAR_1,
-        int.from_bytes(data[9:13], "big"),
-    )
+    seconds = int.from_bytes(data[1:9], "big", signed=True) - _YEAR_1
+    rest = int.from_bytes(data[9:13], "big")
     found = seconds * _NANOSECONDS + rest
     if len(data) != _TIME_BYTES or data[0] != 1 or rest >= _NANOSECONDS or not 0 < found < 1 << 63:
         raise _wrong(record, f"{name.decode()} is {told(data)}, which is not a time")

@@ -26,7 +26,9 @@ from kvorum.archive.state_bin import (
 from service.domain.catalog.autopilot import AutopilotConfiguration
 from service.domain.entries import Row, ServiceCheck, Session
 
-KVS_INDEX, SESSIONS_INDEX, TOMBSTONES_INDEX = b"kvs", b"sessions", b"tombstones"
+KVS_INDEX = b"kvs"
+SESSIONS_INDEX = b"sessions"
+TOMBSTONES_INDEX = b"tombstones"
 
 
 def pack_record(number: int, **fields: object) -> bytes:
@@ -60,13 +62,13 @@ def pack_piece(piece: Piece) -> bytes:
     )
 
 
-_CREATE, _FLAGS, _KEY = text(b"CreateIndex"), text(b"Flags"), text(b"Key")
-_LOCK, _MODIFY, _SESSION, _VALUE = (
-    text(b"LockIndex"),
-    text(b"ModifyIndex"),
-    text(b"Session"),
-    text(b"Value"),
-)
+_CREATE = text(b"CreateIndex")
+_FLAGS = text(b"Flags")
+_KEY = text(b"Key")
+_LOCK = text(b"LockIndex")
+_MODIFY = text(b"ModifyIndex")
+_SESSION = text(b"Session")
+_VALUE = text(b"Value")
 
 
 def pack_key(row: Row, number: int = KEY) -> bytes:

@@ -154,7 +154,10 @@ class Parts:
         data = encode(RestorePart(self.id, self.count, self._rows, self._records))
         self._spool.write(len(data).to_bytes(_LENGTH_BYTES, "big") + data)
         self.count += 1
-        self._rows, self._records, self._tombstones, self._bytes = [], [], [], 0
+        self._rows = []
+        self._records = []
+        self._tombstones = []
+        self._bytes = 0
 
     def written(self) -> Iterator[bytes]:
         """Read the encoded restore commands back from the temporary file, in order."""

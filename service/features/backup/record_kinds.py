@@ -15,8 +15,11 @@ from service.errors import CommandInvalid
 if TYPE_CHECKING:  # web workers import this module, and must not load SQLAlchemy
     from service.store.tables import RecordKind
 
-SESSION, TOMBSTONES, AUTOPILOT = "session", "tombstones", "autopilot"
-ACL, ACL_INDEXES = "acl", "acl-indexes"
+SESSION = "session"
+TOMBSTONES = "tombstones"
+AUTOPILOT = "autopilot"
+ACL = "acl"
+ACL_INDEXES = "acl-indexes"
 NAMES = (SESSION, TOMBSTONES, AUTOPILOT, ACL, ACL_INDEXES)
 
 Tombstones = list[tuple[bytes, int]]

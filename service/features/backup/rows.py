@@ -148,12 +148,15 @@ def swap_in(
 
 def _move(connection: Connection, index: int) -> None:
     """Copy the archive's staged keys into the table ``kv``, about :data:`MOVED_BYTES` at a time."""
-    first, total = None, 0
+    first = None
+    total = 0
     for key, size in connection.execute(_SIZES):
-        first, total = key if first is None else first, total + size
+        first = key if first is None else first
+        total = total + size
         if total >= MOVED_BYTES:
             connection.execute(_MOVE, (index, first, key))
-            first, total = None, 0
+            first = None
+            total = 0
     if first is not None:
         connection.execute(_MOVE, (index, first, key))
 

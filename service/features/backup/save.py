@@ -108,7 +108,8 @@ def write_state(
         spool.seek(0)
         spool.truncate()
         writer = Writer(spool)
-        heads, acl = export_rows.heads(connection), acl_rows.everything(connection)
+        heads = export_rows.heads(connection)
+        acl = acl_rows.everything(connection)
         left_out = archived_acl.left_out(acl, may_tell_secrets=may_tell_secrets)
         tables = archived_tables.at_level(engine.level(connection)) if with_tables else []
         level = engine.level(connection) if tables else 0

@@ -35,7 +35,8 @@ def pieces(connection: Connection, table: StateTable) -> Iterator[tuple[int, byt
         data = msgspec.msgpack.encode(row)
         if rows and (size + len(data) > PIECE_BYTES or len(rows) == ROWS_MAX):
             yield len(rows), msgspec.msgpack.encode(rows)
-            rows, size = [], 0
+            rows = []
+            size = 0
         rows.append(msgspec.Raw(data))
         size += len(data)
     yield len(rows), msgspec.msgpack.encode(rows)

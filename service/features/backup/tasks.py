@@ -53,7 +53,10 @@ class Schedule:
         wall: Callable[[], float] = time.time,
         steady: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._context, self._run, self._wall, self._steady = context, run, wall, steady
+        self._context = context
+        self._run = run
+        self._wall = wall
+        self._steady = steady
         self._seen: tuple[int, str] | None = None
         self._seen_at = 0.0
         self._retry_at = steady()
@@ -68,8 +71,10 @@ class Schedule:
         await context.server.barrier()
         if not self._is_due():
             return
-        settings, at_ms = context.settings, max(1, int(self._wall() * 1000))
-        place, shown = settings.backup_to, settings.acl_secrets == "shown"
+        settings = context.settings
+        at_ms = max(1, int(self._wall() * 1000))
+        place = settings.backup_to
+        shown = settings.acl_secrets == "shown"
         pause = min(self._retry_seconds, parse_interval(settings.backup_every))
         self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS_MAX)
         try:
@@ -85,7 +90,8 @@ class Schedule:
             _log(outcome, place)
             await context.propose(RecordBackup(at_ms, place, outcome.name, outcome.failure))
             if outcome.name:
-                pause, self._retry_seconds = 0, RETRY_SECONDS_MIN
+                pause = 0
+                self._retry_seconds = RETRY_SECONDS_MIN
         finally:
             self._retry_at = self._steady() + pause
 
@@ -132,7 +138,8 @@ class Schedule:
         first saw that backup's record.
         """
         if self._seen != (found.at_ms, found.name):
-            self._seen, self._seen_at = (found.at_ms, found.name), self._steady()
+            self._seen = (found.at_ms, found.name)
+            self._seen_at = self._steady()
         by_clock = self._wall() - found.at_ms / 1000 if found.at_ms else 0
         return round(max(by_clock, self._steady() - self._seen_at), 3)
 

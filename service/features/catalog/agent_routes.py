@@ -41,7 +41,8 @@ blueprint = Blueprint("agent", __name__)
 @permission(view_checks("Shows only the members for which the token has node:read."))
 def list_members() -> ResponseTuple:
     """List the members."""
-    params, settings = request_params(parse_for_write), services().settings
+    params = request_params(parse_for_write)
+    settings = services().settings
     if params.query.get("segment", ("",))[0] not in ("", "_all"):
         raise RequestRefused(500, "Network segments are not supported in this version of Consul")
     who = local_rights()

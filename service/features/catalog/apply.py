@@ -48,7 +48,8 @@ def record_servers(
                 checked,
             ),
         )
-        nodes, checks = nodes or nodes_differ, checks or checks_differ
+        nodes = nodes or nodes_differ
+        checks = checks or checks_differ
     for gone in sorted(kept.keys() - wanted.keys()):
         transaction.notices.append(Notice(index, "members", texts.member_removed(kept[gone].name)))
         rows.delete_server(connection, gone)

@@ -13,7 +13,8 @@ from service.domain.catalog.servers import Server
 
 SERVICE = "consul"
 META = {"consul-network-segment": ""}
-PASSING, CRITICAL = "passing", "critical"
+PASSING = "passing"
+CRITICAL = "critical"
 
 Document = dict[str, Any]
 

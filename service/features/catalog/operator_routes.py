@@ -68,7 +68,8 @@ def show_autopilot() -> dict[str, Any]:
 @permission(view_checks("Needs operator:write."))
 def configure_autopilot() -> ResponseTuple:
     """Change the configuration of the autopilot."""
-    params, environ = local_params(parameters.parse_for_write), request.environ
+    params = local_params(parameters.parse_for_write)
+    environ = request.environ
     actor = services().permissions.require(environ, WRITE, "operator").accessor
     wanted = autopilot_body.parse(read_body(environ, BODY_BYTES_MAX))
     cas = None

@@ -25,7 +25,8 @@ from service.features.catalog import agent_routes, operator_routes
 from service.features.catalog import documents as catalog
 from service.features.catalog.queries import CHECKS, HEALTH, NODES
 
-_MISSING_NODE, _MISSING_SERVICE = "Missing node name", "Missing service name"
+_MISSING_NODE = "Missing node name"
+_MISSING_SERVICE = "Missing service name"
 _FILTERED = view_checks("Shows only what the token's node:read and service:read permit.")
 
 blueprint = Blueprint("catalog", __name__)

@@ -56,7 +56,8 @@ def fire(name: bytes) -> ResponseTuple:
     """Fire an event, and return the event."""
     if not name:
         raise RequestRefused(400, "Missing name")
-    params, environ = local_params(parameters.parse_for_write), request.environ
+    params = local_params(parameters.parse_for_write)
+    environ = request.environ
     body = _read_payload(environ)
     node, service, tag = (params.query.get(filter_, ("",))[0] for filter_ in _FILTERS)
     event = FireEvent(str(uuid.uuid4()), name, body, node, service, tag, request_origin(""))

@@ -145,7 +145,8 @@ def parts(
         for difference in differences(connection, index, ranges):
             if len(found) == PART_KEYS_MAX or size >= PART_BYTES:
                 yield Part(change, found, difference.key, trimmed)
-                found, size = [], 0
+                found = []
+                size = 0
             found.append(difference)
             size += difference.size
         if found or change.kind != rows.KEYS:
@@ -229,7 +230,8 @@ def revisions(connection: Connection, key: bytes, start: int) -> Iterator[Revisi
         if row is None:
             break
         yield Revision(index, Change(*row[3:]), content)
-        index, content = row[0], past.content(row[1], row[2])
+        index = row[0]
+        content = past.content(row[1], row[2])
     if content is not None and (index > trimmed or _is_current(connection, key, index)):
         yield Revision(index, None, content)
 

@@ -68,7 +68,8 @@ def _unfinished(context: FeatureContext) -> int:
 
 
 async def _erase(context: FeatureContext, purge: int) -> None:
-    data_dir, began = context.settings.data_dir, time.monotonic()
+    data_dir = context.settings.data_dir
+    began = time.monotonic()
     (data_dir / DONE_FILE).unlink(missing_ok=True)
     if context.node.machine.free_bytes() < context.read(_used_bytes) + 2 * ROOM_BYTES:
         raise StateUnreadable(f"the disk of {data_dir} has no room for a copy of the state")
@@ -89,7 +90,8 @@ async def _erase(context: FeatureContext, purge: int) -> None:
 
 async def _rewrite_state(context: FeatureContext) -> int:
     """Rewrite the state file without traces of deleted data, and return its applied index."""
-    machine, driver = context.node.machine, context.server.driver
+    machine = context.node.machine
+    driver = context.server.driver
     rewrite = Rewrite(machine.store, context.settings.data_dir)
     outcomes: asyncio.Queue[object] = asyncio.Queue()
 

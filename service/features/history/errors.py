@@ -28,4 +28,6 @@ class Refused(Exception):
 
     def __init__(self, kind: str, keys: Sequence[bytes] = (), index: int | None = None) -> None:
         super().__init__(kind)
-        self.kind, self.keys, self.index = kind, list(keys[:KEYS_NAMED_MAX]), index
+        self.kind = kind
+        self.keys = list(keys[:KEYS_NAMED_MAX])
+        self.index = index

@@ -173,7 +173,8 @@ def check_complete(connection: Connection, ranges: Sequence[Range], index: int) 
     An index before the last restore is always refused, because a restore does not list the keys
     that it changes.
     """
-    ledger, restored = rows.read_ledger(connection), last_restore(connection)
+    ledger = rows.read_ledger(connection)
+    restored = last_restore(connection)
     if index < max(ledger.floor, ledger.trimmed, restored):
         oldest = max(_oldest_complete(connection, ranges), restored)
         if index < oldest:

@@ -144,7 +144,8 @@ def _keep_net_effect(connection: Connection, index: int, key: bytes, before: obj
 
     If the key ends up as it was before, remove the revision.
     """
-    after, where = _fingerprint(connection, key), {"at": index, "key": key}
+    after = _fingerprint(connection, key)
+    where = {"at": index, "key": key}
     if after != before:
         connection.execute(
             "UPDATE revisions SET deleted = :deleted WHERE at = :at AND key = :key",

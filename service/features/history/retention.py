@@ -114,7 +114,9 @@ def _last_older(connection: Connection, after: int, before_ms: int, limit: int) 
 
 def _trim_shares(connection: Connection, bytes_max: int) -> None:
     """Trim the tokens that use the most history, until it fits or one batch of work is done."""
-    end, budget, target = shares.count(connection, 4 * ROWS_MAX), ROWS_MAX, bytes_max
+    end = shares.count(connection, 4 * ROWS_MAX)
+    budget = ROWS_MAX
+    target = bytes_max
     connection.execute("DELETE FROM writers WHERE id AND NOT record_bytes")
     while budget > 0:
         found = connection.execute(
@@ -137,7 +139,8 @@ def _trim_shares(connection: Connection, bytes_max: int) -> None:
 
 
 def _trim_at_level_4(connection: Connection, ledger: Ledger) -> None:
-    target, budget = max(ledger.bytes_max, ledger.bytes - BYTES_MAX), ROWS_MAX
+    target = max(ledger.bytes_max, ledger.bytes - BYTES_MAX)
+    budget = ROWS_MAX
     while budget > 0 and ledger.bytes > target:
         budget -= _trim_step_at_level_4(connection, ledger, ledger.bytes - target, budget)
         ledger = rows.read_ledger(connection)

@@ -15,7 +15,8 @@ OTHER_KINDS = "changes"
 """The table that is reported to the workers after a change of another kind."""
 OF_FOLDERS = "changes-of-folders"
 """The same for such a change with a prefix."""
-DAYS_DEFAULT, BYTES_DEFAULT = 90, 256 * 1024 * 1024
+DAYS_DEFAULT = 90
+BYTES_DEFAULT = 256 * 1024 * 1024
 
 RECORD_BYTES = "40 + 2 * length(key)"
 REVISION_BYTES = f"{RECORD_BYTES} + coalesce(length(old), 0)"

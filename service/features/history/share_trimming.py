@@ -36,17 +36,23 @@ class Share:
     def __init__(
         self, connection: Connection, writer: int, end: int, limit: int, *, is_alone: bool
     ) -> None:
-        self._connection, self._writer, self._end, self._limit = connection, writer, end, limit
+        self._connection = connection
+        self._writer = writer
+        self._end = end
+        self._limit = limit
         self._is_alone = is_alone
         # Three forms of SQL for the writer's revisions: a test of one, all, and those of a step.
         self._is_own = f"coalesce((SELECT writer FROM charges WHERE id = older.id), 0) = {writer:d}"
         self._own = f"charges CROSS JOIN revisions USING (id) WHERE writer = {writer:d}"
         self._window = f"id IN (SELECT id FROM charges WHERE writer = {writer:d} AND {WINDOW})"
         if is_alone:
-            self._is_own, self._own, self._window = "1", "revisions WHERE 1", WINDOW
+            self._is_own = "1"
+            self._own = "revisions WHERE 1"
+            self._window = WINDOW
         elif not writer:  # the writer 0 has no charges
             free = "id NOT IN (SELECT id FROM charges)"
-            self._own, self._window = f"revisions WHERE {free}", f"{WINDOW} AND {free}"
+            self._own = f"revisions WHERE {free}"
+            self._window = f"{WINDOW} AND {free}"
 
     def trim_values(self, excess: int) -> int:
         """Remove up to about ``excess`` bytes of old values, but keep the record of each change."""
@@ -136,7 +142,8 @@ class Share:
             id.
         :returns: the number of selected revisions, and the cursor's old and new value.
         """
-        connection, where = self._connection, f"WHERE id = {self._writer:d}"
+        connection = self._connection
+        where = f"WHERE id = {self._writer:d}"
         after, end = connection.execute(
             f"SELECT {cursor}, min(?, (SELECT coalesce(max(id), 0) FROM revisions))"
             f" FROM writers {where}",

@@ -143,7 +143,8 @@ def _recording(*, deleted: bool, old: str | None) -> str:
         "coalesce((SELECT keep FROM value_rules WHERE prefix <= NEW.key"
         " AND prefix = substr(NEW.key, 1, length(prefix)) ORDER BY prefix DESC LIMIT 1), 1)"
     )
-    since, before = "0", "NULL, NULL, NULL"
+    since = "0"
+    before = "NULL, NULL, NULL"
     if old is not None:
         since = f"min({old}.modify_index, (SELECT floor FROM history))"
         before = f"{old}.flags, {old}.create_index, iif({keeps}, {old}.value, NULL)"

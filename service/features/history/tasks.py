@@ -29,7 +29,9 @@ class FutureTimes:
     """The leader's task that repairs timestamps which a wrong clock has put into the future."""
 
     def __init__(self, context: FeatureContext) -> None:
-        self._context, self._newest_ms, self._waited_ms = context, 0, 0.0
+        self._context = context
+        self._newest_ms = 0
+        self._waited_ms = 0.0
 
     async def step(self) -> None:
         """Propose a correction if the newest change's timestamp stays in the future.
@@ -37,7 +39,8 @@ class FutureTimes:
         This node's own clock may be the wrong one. So the further apart the affected timestamps
         are, the longer the node waits before it overwrites them.
         """
-        context, now_ms = self._context, time.time_ns() // 1_000_000
+        context = self._context
+        now_ms = time.time_ns() // 1_000_000
         _, newest_ms = context.read(partial(times.last_until, math.inf))
         is_ahead = newest_ms > now_ms + times.PATIENCE_MS and context.clock_agrees()
         stays = is_ahead and newest_ms == self._newest_ms

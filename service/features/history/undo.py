@@ -18,7 +18,8 @@ from service.features.history.past import Content
 KEYS_MAX = 100_000
 NAME_BYTES = 256
 """A change that may have N keys may have N times this for their names. All nodes load the names."""
-SMALL_KEYS_MAX, SMALL_BYTES_MAX = 100, 1024 * 1024
+SMALL_KEYS_MAX = 100
+SMALL_BYTES_MAX = 1024 * 1024
 
 
 class Size(NamedTuple):
@@ -72,10 +73,12 @@ def plan(connection: Connection, command: Revert | Rollback) -> list[Step]:
 def measure(connection: Connection, command: Revert | Rollback, limit: int = -1) -> Size:
     """Measure the first ``limit`` keys that :func:`plan` would compare; by default all of them."""
     if isinstance(command, Revert):
-        query, parameters = _REVERTED, dict[str, object](at=command.change)
+        query = _REVERTED
+        parameters = dict[str, object](at=command.change)
     else:
         condition, bounds = past.within([keys_of(command.name, tree=command.tree)])
-        query, parameters = _ROLLED_BACK.format(condition), {**bounds, "at": command.to}
+        query = _ROLLED_BACK.format(condition)
+        parameters = {**bounds, "at": command.to}
     unsorted = query.rpartition("ORDER BY")[0]  # sorting would load the names
     sizes = unsorted.replace(_COLUMNS, "length(revisions.key) AS name, length(old) AS value")
     totals = f"SELECT count(*), total(name), total(value) FROM ({sizes} LIMIT {limit})"
@@ -99,7 +102,8 @@ def explained(connection: Connection, command: Revert | Rollback, refused: Refus
 
 def check_change(connection: Connection, index: int) -> None:
     """Raise ``Refused`` unless ``index`` is a change of keys that is still fully in the history."""
-    change, ledger = changes.find(connection, index), rows.read_ledger(connection)
+    change = changes.find(connection, index)
+    ledger = rows.read_ledger(connection)
     if change is None or change.kind != rows.KEYS:
         raise unknown_change(connection, index)
     restored = connection.execute(

@@ -41,7 +41,9 @@ def set_protection(
     """Set or remove a rule. If nothing changes, the count of the result is 0."""
     if transaction.level < rows.LEVEL or not command.prefix.endswith(b"/"):
         raise CommandInvalid(f"a protection needs a folder, and feature level {rows.LEVEL}")
-    connection, prefix, trial = transaction.open(), command.prefix, command.trial
+    connection = transaction.open()
+    prefix = command.prefix
+    trial = command.trial
     others = {rule.prefix: rule.trial for rule in rows.overlapping(connection)}
     if trial == others.pop(prefix, None):
         return HistoryResult(index, 0)
@@ -100,7 +102,8 @@ def guard(
         return apply(transaction, index, stamp_ms, command)
     if not isinstance(command, WriteRollout) and not origin_of(command).reason.strip(SPACES):
         return Protected("reason", skipped[-1].prefix)
-    known, result = len(transaction.notices), apply(transaction, index, stamp_ms, command)
+    known = len(transaction.notices)
+    result = apply(transaction, index, stamp_ms, command)
     if isinstance(command, PromoteRollout) or (isinstance(result, HistoryResult) and result.count):
         # The mark comes first, because the history cuts off a long summary.
         first = next(iter(transaction.notices[known:]), Notice(index, KEYS, ""))

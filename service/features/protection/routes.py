@@ -61,7 +61,9 @@ class Protections(TypedDict):
 @on_start(blueprint)
 def _set_up(shared: Services) -> None:
     hooks = shared.access.writes
-    hooks.complete, hooks.admit, hooks.explain = writes.complete, writes.admit, writes.explain
+    hooks.complete = writes.complete
+    hooks.admit = writes.admit
+    hooks.explain = writes.explain
 
 
 @blueprint.get("/v1/protections")
@@ -101,7 +103,8 @@ def show_protection(prefix: bytes, params: Params) -> JsonResponse[Protection]:
 @permission(may_write("operator"))
 def protect(prefix: bytes, body: ProtectionRequest) -> Protection:
     """Let only rollouts with these steps change the keys of a prefix."""
-    folder, bake_ms = folder_of("the prefix", prefix), duration_ms("Bake", body.bake)
+    folder = folder_of("the prefix", prefix)
+    bake_ms = duration_ms("Bake", body.bake)
     confirm_ms = duration_ms("Confirm", body.confirm) or bake_ms
     trial = Trial(steps_of(body.steps), bake_ms, confirm_ms, sorted(set(body.gates)))
     used = sorted(writes.prefixes_of_clients(folder))

@@ -63,7 +63,8 @@ def complete(command: StartRollout) -> StartRollout | None:
     if is_new and not prefixes_of_clients(rules[0].prefix):
         return replace(command, steps=[], is_unused=True)
     trial = policy.strictest(rules)
-    steps, bake_ms = command.steps or trial.steps, command.bake_ms or trial.bake_ms
+    steps = command.steps or trial.steps
+    bake_ms = command.bake_ms or trial.bake_ms
     confirm_ms = command.confirm_ms or trial.confirm_ms
     gates = sorted({*command.gates, *trial.gates})
     return replace(command, steps=steps, bake_ms=bake_ms, confirm_ms=confirm_ms, gates=gates)
@@ -71,7 +72,8 @@ def complete(command: StartRollout) -> StartRollout | None:
 
 def prefixes_of_clients(prefix: bytes) -> set[bytes]:
     """Return all prefixes that the running clients of one prefix read; empty if none runs."""
-    view, keys = current_view(), Range.below(prefix)
+    view = current_view()
+    keys = Range.below(prefix)
     found = {prefix for fetcher in view.fetchers if any(map(keys.shared_with, fetcher.ranges))}
     reports = (latest.process.report for latest in view.processes.values())
     for prefixes in {report.prefixes for report in reports if not report.goodbye}:

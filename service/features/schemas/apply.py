@@ -20,7 +20,8 @@ def set_schema(
     """
     if transaction.level < rows.LEVEL:
         raise CommandInvalid(f"schemas need feature level {rows.LEVEL}")
-    connection, prefix = transaction.open(), command.prefix
+    connection = transaction.open()
+    prefix = command.prefix
     old = rows.find(connection, prefix)
     if command.schema is None:
         if old is None:

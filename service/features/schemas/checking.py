@@ -83,7 +83,8 @@ class Rules(NamedTuple):
         :param doubled: names that the write would make both a key and a folder. This is a violation
             where the schema expects a list or a map.
         """
-        verdict, budget = CheckResult([], []), Budget(WRITE_SECONDS)
+        verdict = CheckResult([], [])
+        budget = Budget(WRITE_SECONDS)
         bound = [(binding, written) for written in values if (binding := self.of(written[0]))]
         # A costly schema that only warns must not use up the time of one that refuses.
         for binding, written in sorted(bound, key=lambda pair: not pair[0].enforce):
@@ -113,7 +114,9 @@ class Stored(NamedTuple):
         """Load the keys and values below ``folder`` for validation, unless they exceed the size
         limit.
         """
-        checks, found, size = rows.checks(connection), {}, 0
+        checks = rows.checks(connection)
+        found = {}
+        size = 0
         query = "SELECT key, value, flags FROM kv WHERE key >= ? AND key < ?"
         with closing(connection.execute(query, (folder, upper_bound(folder)))) as cursor:
             for key, value, flags in cursor:
@@ -139,7 +142,8 @@ def check_result(
     :param prefix: the folder.
     :param changes: maps whole keys in the folder to their new values; None deletes a key.
     """
-    rules, verdict = Rules.read(connection, changes), CheckResult([], [])
+    rules = Rules.read(connection, changes)
+    verdict = CheckResult([], [])
     budget = budget or Budget(FOLDER_SECONDS)
     for binding in sorted(rules.bindings.values(), key=lambda binding: not binding.enforce):
         folder = max(prefix, binding.prefix, key=len)

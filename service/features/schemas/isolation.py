@@ -24,10 +24,13 @@ from service.ipc.shared_memory import memfd_create
 from service.process.memory_limit import limit_bytes
 
 MIB = 1024 * 1024
-QUICK_SECONDS, QUICK_BYTES_MAX = 0.1, MIB
+QUICK_SECONDS = 0.1
+QUICK_BYTES_MAX = MIB
 MEMORY_BYTES_MAX = (32 if (limit_bytes() or math.inf) < 320 * MIB else 80) * MIB
 """A busy node in a container of 256 MB has no room for more."""
-SMALL_SECONDS, SMALL_BYTES_MAX, SMALL_MEMORY_BYTES_MAX = 0.5, 8 * MIB, 24 * MIB
+SMALL_SECONDS = 0.5
+SMALL_BYTES_MAX = 8 * MIB
+SMALL_MEMORY_BYTES_MAX = 24 * MIB
 
 Result = TypeVar("Result")
 
@@ -40,7 +43,8 @@ class Slot:
     """
 
     def __init__(self, bytes_max: int, niceness: int) -> None:
-        self.bytes_max, self.niceness = bytes_max, niceness
+        self.bytes_max = bytes_max
+        self.niceness = niceness
         self.directory: Path | None = None
         self._lock = _thread.RLock()  # gevent does not replace this lock
 
@@ -56,14 +60,16 @@ class Slot:
             yield
 
 
-LARGE, SMALL = Slot(MEMORY_BYTES_MAX, niceness=10), Slot(SMALL_MEMORY_BYTES_MAX, niceness=0)
+LARGE = Slot(MEMORY_BYTES_MAX, niceness=10)
+SMALL = Slot(SMALL_MEMORY_BYTES_MAX, niceness=0)
 
 
 def share_slots(data_dir: Path) -> None:
     """Make the limit on concurrent validation subprocesses apply to the whole node, via
     file locks.
     """
-    LARGE.directory, SMALL.directory = data_dir, data_dir / "snapshots"
+    LARGE.directory = data_dir
+    SMALL.directory = data_dir / "snapshots"
 
 
 def run(work: Callable[[Budget], Result], size: int, budget: Budget) -> Result:

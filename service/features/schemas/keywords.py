@@ -48,7 +48,8 @@ class KeyReader(fields.Reader):
 
     def __init__(self, root: Schema, scope: str | None, budget: Budget) -> None:
         self.folders: dict[int, Gathered] = {}
-        self._scope, self._budget = scope, budget
+        self._scope = scope
+        self._budget = budget
         super().__init__(root)
 
     def spend(self, alternatives: int = 1) -> None:
@@ -114,7 +115,8 @@ def _pattern_properties(validator: Any, patterns: Any, value: Any, _schema: Any)
 
 
 def _additional_properties(validator: Any, part: Any, value: Any, schema: Any) -> _Errors:
-    known, patterns = schema.get("properties", ()), schema.get("patternProperties", ())
+    known = schema.get("properties", ())
+    patterns = schema.get("patternProperties", ())
     for name in value if isinstance(value, dict) else ():
         if name not in known and not any(
             _reader.get().matches(pattern, name) for pattern in patterns
@@ -136,7 +138,8 @@ def _items(validator: Any, _part: Any, value: Any, schema: Any) -> _Errors:
 
     If only some keys of a list are given, each key's name is its position in the list.
     """
-    reader, fixed = _reader.get(), schema.get("prefixItems", ())
+    reader = _reader.get()
+    fixed = schema.get("prefixItems", ())
     names = reader.folders[id(value)].names if reader.lacks_keys(value) else None
     for count, item in enumerate(value if isinstance(value, list) else ()):
         place = count if names is None else int(names[count])
@@ -192,7 +195,9 @@ class _Alternatives:
     """Wraps the validator to limit the errors that ``anyOf`` and ``oneOf`` collect per branch."""
 
     def __init__(self, validator: Any, keyword: Any) -> None:
-        self._validator, self._keyword, self.evolve = validator, keyword, validator.evolve
+        self._validator = validator
+        self._keyword = keyword
+        self.evolve = validator.evolve
 
     def descend(self, value: Any, part: Any, schema_path: int) -> _Errors:
         count = 0
@@ -210,7 +215,8 @@ def _count(error: ValidationError) -> int:
 
 def _guarded(name: str, keyword: _Keyword) -> _Keyword:
     def run(validator: Any, given: Any, value: Any, schema: Any) -> _Errors:
-        reader, check = _reader.get(), keyword
+        reader = _reader.get()
+        check = keyword
         reader.spend()
         if reader.lacks_keys(value):
             if name in _ACROSS_KEYS and (name, given) != ("not", {}):

@@ -132,7 +132,8 @@ def _collect(part: Any, place: str, depth: int, parts: list[tuple[str, dict[str,
         raise Unusable(f"it has more than {DEPTH_MAX} levels or {PARTS_MAX} parts")
     _check_keywords(part, place)
     if isinstance(part.get("items"), list):  # a tuple of draft 7
-        part["prefixItems"], part["items"] = part["items"], part.pop("additionalItems", True)
+        part["prefixItems"] = part["items"]
+        part["items"] = part.pop("additionalItems", True)
     parts.append((place, part))
     # With "$schema", the library would change to a validator that has none of our limits.
     part.pop("$schema", None)
@@ -151,7 +152,8 @@ def _collect_nested_definitions(root: Any, parts: list[tuple[str, dict[str, Any]
     ``#/definitions/net/port``.
     """
     for _, part in parts:  # the list grows
-        reference, target = str(part.get("$ref")), _target(root, part)
+        reference = str(part.get("$ref"))
+        target = _target(root, part)
         is_definition = reference.startswith(("#/definitions/", "#/$defs/"))
         if (
             is_definition

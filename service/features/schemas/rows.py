@@ -6,7 +6,8 @@ from typing import NamedTuple
 from service.domain.effects import NO_CHECKS, Checks
 from service.store.disk import engine
 
-LEVEL, DIGESTS_LEVEL = 4, 5
+LEVEL = 4
+DIGESTS_LEVEL = 5
 SCHEMAS_MAX = 256
 """Each write is compared with all bound prefixes. A change needs a new feature level."""
 SCHEMA_BYTES_MAX = 128 * 1024

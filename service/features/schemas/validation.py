@@ -31,7 +31,8 @@ _RULES = {
 }
 _OF_TYPES = frozenset({"type", "enum", "const"})
 _SHORT_BYTES_MAX = 16 * 1024
-_parse_short, _parse_long = lru_cache(maxsize=32)(parse), lru_cache(maxsize=2)(parse)
+_parse_short = lru_cache(maxsize=32)(parse)
+_parse_long = lru_cache(maxsize=2)(parse)
 
 
 def problems(
@@ -46,7 +47,8 @@ def problems(
     :returns: the first (key, broken rule) pairs, or a message if the validation could not run.
     """
     try:
-        parsed, found = _parsed(text), dict[str, str]()
+        parsed = _parsed(text)
+        found = dict[str, str]()
         reader = KeyReader(parsed.root, scope, budget)
         read = reader.read_keys(keys)
         with closing(reader.errors(read.value)) as errors:
@@ -98,7 +100,8 @@ def _options_of(reader: KeyReader, options: list[Schema], key: str) -> list[Sche
         else:
             continue
         if part is not None:
-            inner, rest = reader.options(part), key[len(name) + 1 :]
+            inner = reader.options(part)
+            rest = key[len(name) + 1 :]
             found += _options_of(reader, inner, rest) if rest else inner
             reader.spend(len(found))
     return found
@@ -135,12 +138,15 @@ class _Wording:
     """Writes messages for jsonschema's errors, whose own messages would reveal secret values."""
 
     def __init__(self, parsed: Parsed, reader: KeyReader, content: Any) -> None:
-        self._names, self._reader, self._content = parsed.names, reader, content
+        self._names = parsed.names
+        self._reader = reader
+        self._content = content
 
     def all(self, errors: Iterable[ValidationError]) -> Iterator[Invalid]:
         for error in errors:
             self._reader.spend()
-            name, key = str(error.validator), self._key(error)
+            name = str(error.validator)
+            key = self._key(error)
             if error.context:
                 yield from self.all(_closest(error))
             elif name in {"required", "dependentRequired"}:
@@ -160,7 +166,8 @@ class _Wording:
         return _RULES.get(name, f"breaks the schema's rule {name}")
 
     def _key(self, error: ValidationError) -> str:
-        key, value = "", self._content
+        key = ""
+        value = self._content
         for step in error.absolute_path:
             folder = self._reader.folders.get(id(value))
             if isinstance(step, int):
@@ -169,7 +176,8 @@ class _Wording:
                 name = escape(step) if escape(step) in folder.names else step
             else:
                 name = step if step in self._names else fields.HIDDEN
-            key, value = fields.below(key, name), value[step]
+            key = fields.below(key, name)
+            value = value[step]
         return key
 
 
@@ -187,7 +195,8 @@ def _closest(error: ValidationError) -> list[ValidationError]:
 
 
 def _lacks(error: Any) -> list[str]:
-    names, present = error.validator_value, error.instance
+    names = error.validator_value
+    present = error.instance
     if isinstance(names, dict):
         names = [
             required for name, needed in names.items() if name in present for required in needed

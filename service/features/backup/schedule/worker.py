@@ -69,7 +69,8 @@ def _remove_unfinished(place: Place, present: dict[str, int], cluster: str) -> N
 
 def _save(job: Job, archive: IO[bytes]) -> tuple[Backup, str]:
     """Write the archive into a file. Return its description, and a note for the log."""
-    directory, now_ms = Path(job.data_dir), time.time_ns() // 1_000_000
+    directory = Path(job.data_dir)
+    now_ms = time.time_ns() // 1_000_000
     if (generation := files.read_current(directory)) is None:
         raise StateUnreadable(f"{directory} has no state")
     with open_spool(directory) as spool:

@@ -20,7 +20,8 @@ from service.domain.keys import fold, upper_bound
 from service.features.history import changes, past, rows
 from service.features.history.web import documents, queries
 
-LIMIT_DEFAULT, LIMIT_MAX = 100, 500
+LIMIT_DEFAULT = 100
+LIMIT_MAX = 500
 EXAMINED_MAX = 20_000
 SEARCH_BYTES_MAX = 256
 
@@ -69,7 +70,8 @@ def list_heads(
     separator = b"" if q else b"/"
 
     def query(who: Authorizer, connection: Connection) -> HeadPage:
-        ranges, end = past.starting_at(who.ranges(prefix), start), None
+        ranges = past.starting_at(who.ranges(prefix), start)
+        end = None
         source = "kv WHERE"
         if q or deleted:
             ranges, end = _examined(connection, ranges)

@@ -21,7 +21,8 @@ from service.features.history.web import queries
 from service.features.history.web.queries import Moment
 
 DAYS_MAX = 36_500
-BYTES_MIN, BYTES_MAX = 64 * 1024, 2**40
+BYTES_MIN = 64 * 1024
+BYTES_MAX = 2**40
 PREFIX_CHARACTERS_MAX = 512
 
 

@@ -154,7 +154,8 @@ def _check_change(who: Authorizer, connection: Connection, index: int) -> None:
     """
     if who.may_on_all(WRITE, b""):
         return
-    is_visible, is_writable = False, True
+    is_visible = False
+    is_writable = True
     for (key,) in connection.execute("SELECT key FROM revisions WHERE at = ?", (index,)):
         is_visible = is_visible or who.may(READ, "key", key)
         is_writable = is_writable and who.may(WRITE, "key", key)
@@ -211,7 +212,8 @@ def _current(connection: Connection, key: bytes) -> past.Content | None:
 
 
 def _execute(prepare: Prepare, exact: bool) -> JsonResponse[Undone]:
-    shared, environ = services(), request.environ
+    shared = services()
+    environ = request.environ
 
     def check(who: Authorizer, connection: Connection) -> tuple[Revert | Rollback, str, int, bool]:
         acl_index = acl_rows.indexes(connection).get(acl_rows.TABLE, 0)

@@ -47,8 +47,11 @@ def watch(
     :param since: only later changes; Last-Event-ID overrides it.
     :param cluster: the id of the cluster. Any other cluster responds with 410.
     """
-    shared, environ, params = services(), request.environ, request_params()
-    prefixes, token = prefix, shared.permissions.token(environ)
+    shared = services()
+    environ = request.environ
+    params = request_params()
+    prefixes = prefix
+    token = shared.permissions.token(environ)
     if params.index:
         raise Problem(400, "this request has no parameter index; use since")
     cluster_id.check(cluster, shared.backend.node_state.cluster_id)
@@ -73,7 +76,8 @@ def watch(
     topic = topic_of(who)
     shared.access.blocking.make_room()
     address = client_of(gevent.getcurrent())
-    outlet, reports = environ.get(OUTLET), "HTTP_X_KVORUM_PROCESS" in environ
+    outlet = environ.get(OUTLET)
+    reports = "HTTP_X_KVORUM_PROCESS" in environ
     create = partial(Stream, topic, address, token, who, Cursor(after), outlet, reports)
     pieces = _pieces(shared.access.blocking, shared.instance(Feeds), create)
     headers = stream_headers(MEDIA)

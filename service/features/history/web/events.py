@@ -59,7 +59,8 @@ def read(
     found = bytearray()
     indexes = cursor.after + 1, until
     for part in changes.parts(connection, selection, indexes, cursor.key, newest_first=False):
-        index, is_last = part.change.index, part.next is None
+        index = part.change.index
+        is_last = part.next is None
         found += encode("change", documents.part(part, exact=exact), index if is_last else None)
         if part.next is not None:
             return bytes(found), Cursor(index - 1, part.next)

@@ -229,8 +229,10 @@ class _Feed:
 
     def _advance(self) -> None:
         """Read the next new changes, and send them to the streams that are up to date."""
-        head, reported = self._head, self._access.blocking.reported
-        self._dirty, self._offset = False, None
+        head = self._head
+        reported = self._access.blocking.reported
+        self._dirty = False
+        self._offset = None
         is_wanted = head in self._ready
         found = self._read(head if is_wanted else None)
         if found is None or found.found.next != Cursor(found.index):
@@ -298,7 +300,8 @@ class _Feed:
     def _deliver(self, cursor: Cursor, batch: Batch) -> None:
         """Send a batch to the streams at a cursor, unless their permissions have changed."""
         data, following = batch
-        is_allowed, still_ready = self._checker(), []
+        is_allowed = self._checker()
+        still_ready = []
         for number, stream in enumerate(self._ready.pop(cursor), 1):
             if number % SENT_AT_ONCE == 0:
                 gevent.sleep(0)
@@ -320,7 +323,8 @@ class _Feed:
         return partial(self._is_allowed, {})
 
     def _is_allowed(self, checked: dict[str, bool], stream: Stream) -> bool:
-        token, enabled = stream.token, self._access.permissions.enabled
+        token = stream.token
+        enabled = self._access.permissions.enabled
         if token is None or not enabled:
             return token is None and not enabled
         if token not in checked:

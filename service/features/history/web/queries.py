@@ -160,7 +160,8 @@ def read(
         except Refused as refused:
             raise problem_of(refused) from None
 
-    access, token = shared.access, partial(shared.permissions.token, environ)
+    access = shared.access
+    token = partial(shared.permissions.token, environ)
     run = partial(access.reads.in_transaction_as, token, checked, name=name)
     (found, index), local = evaluate(shared.backend, params, run)
     # These responses name their cluster even if the client has not asked.

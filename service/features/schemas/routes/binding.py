@@ -116,7 +116,8 @@ def bind_schema(
 
     :param mode: with warn, bad values are written.
     """
-    folder, enforce = folder_of("the prefix", prefix), mode == "enforce"
+    folder = folder_of("the prefix", prefix)
+    enforce = mode == "enforce"
     who = local_rights()
     with shares.turn(who.accessor, "schemas"):
         result, headers = _propose(SetSchema(folder, body, enforce))
@@ -140,7 +141,8 @@ def remove_schema(prefix: bytes) -> JsonResponse[documents.Removal]:
 
 
 def _propose(command: SetSchema) -> tuple[HistoryResult, Headers]:
-    access, environ = services().access, request.environ
+    access = services().access
+    environ = request.environ
 
     def may(who: Authorizer) -> bool:
         return who.may_on_all(WRITE, command.prefix)
@@ -150,7 +152,8 @@ def _propose(command: SetSchema) -> tuple[HistoryResult, Headers]:
             raise denied(WRITE, "key_prefix", command.prefix)
         if command.schema is not None:
             _admit(who, command.prefix, command.schema)
-        origin, by_operator = request_origin(who.accessor), who.may(WRITE, "operator")
+        origin = request_origin(who.accessor)
+        by_operator = who.may(WRITE, "operator")
         signed = msgspec.structs.replace(command, origin=origin, by_operator=by_operator)
         done = access.writes.propose(signed, environ, seen_index=seen_index)
         return msgspec.msgpack.decode(done.result, type=HistoryResult), done.headers

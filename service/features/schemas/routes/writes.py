@@ -87,7 +87,8 @@ class Checker:
         The switch to a thread costs more than an ordinary check. So the writes of single keys that
         wait for the same token's turn are checked in batches.
         """
-        actor, own = origin_of(command).actor, _Waiting(command)
+        actor = origin_of(command).actor
+        own = _Waiting(command)
         queue = self._queues.setdefault(shares.holder(actor), OrderedDict())
         if not (freshness.fresh or isinstance(command, Txn)):
             queue[own] = None
@@ -197,7 +198,8 @@ class CheckResult(TypedDict):
 @permission(view_checks("Needs the right to read the key.", first=local_rights))
 def check_value(body: Annotated[CheckRequest, _BODY], params: Params) -> CheckResult:
     """Check a value without writing it, and describe the rule for its key."""
-    actor, key = local_rights().accessor, body.key.encode()
+    actor = local_rights().accessor
+    key = body.key.encode()
 
     def read(who: Authorizer, connection: Connection) -> Rules:
         if not who.may(READ, "key", key):
