@@ -33,7 +33,9 @@ const capitalized = (text) => text[0].toUpperCase() + text.slice(1);
 /** The summary of a change, with a link to its rollout or to the change that it has reverted. */
 export function summaryOf({ Summary, Emergency, Reverts, Rollout }) {
   if (Emergency) return h("strong", untrusted(Summary));
-  if (Rollout) return h("a", { href: rolloutHref(Rollout) }, untrusted(capitalized(Summary)));
+  if (Rollout) {
+    return h("a", { href: rolloutHref(Rollout) }, untrusted(withPublicIds(capitalized(Summary))));
+  }
   return Reverts ? ["reverted ", changeLink(Reverts)] : untrusted(Summary);
 }
 
