@@ -46,4 +46,4 @@ def decode(kind: RecordKind, body: bytes) -> Any:
     try:
         return msgspec.msgpack.decode(body, type=kind.type)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise CommandInvalid(f"the record {kind.name!r} can't be decoded") from error
+        raise CommandInvalid(f"the record {kind.name!r} can't be decoded: {error}") from error

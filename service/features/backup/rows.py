@@ -140,7 +140,7 @@ def swap_in(
         elif name in archived:
             table_rows.insert(connection, archived[name], body)
         elif name not in record_kinds.NAMES:  # otherwise this build lacks the record's feature
-            raise CommandInvalid(f"an archive can't have a record with the name {name!a}")
+            raise CommandInvalid(f"an archive can't have a record with the name {name!r}")
     connection.execute(_RELEASE_LOST)
     session_rows.set_table_index(connection, min(sessions_index, now.index))
     connection.execute("UPDATE meta SET kv_index = ? WHERE id = 1", (min(kv_index, now.index),))

@@ -48,15 +48,12 @@ def test_a_restore_ignores_only_the_case_of_ascii_letters(
     assert bool(node.machine.timers()) == survives
 
 
-@pytest.mark.parametrize(
-    ("name", "ending"),
-    [("é\U0001fa77", r"the name '\xe9\U0001fa77'"), ("session", "'session' can't be decoded")],
-)
-def test_an_invalid_record_fails_with_a_fixed_text(node: Node, name: str, ending: str) -> None:
+@pytest.mark.parametrize("name", ["\U0001fa77", record_kinds.SESSION])
+def test_an_invalid_record_fails_with_a_fixed_text(node: Node, name: str) -> None:
     """The text depends neither on which characters are printable, nor on a library's message."""
     failure = results.failure(restore(node, FACTS_LEVEL, (name, b"\xc1"), []))
     assert failure is not None
-    assert failure.reason.endswith(ending)
+    assert failure.reason == "each node has logged the cause"
 
 
 @pytest.mark.skipif(sys.version_info >= (3, 15), reason="a later Unicode may have more spaces")
