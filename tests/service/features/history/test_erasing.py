@@ -177,7 +177,8 @@ def test_a_purge_ends_an_unfinished_restore(machine: KvMachine, directory: Path)
     part = RestorePart("r", 0, [Row(b"app/1", SECRET, 0, 0, None, 1, 1)])
     assert results.decode(apply(machine, RestoreBegin("r"), part)).ok
     apply(machine, Purge(b"app/1"))
-    assert "a purge has ended" in results.decode(apply(machine, RestorePart("r", 1))).error
+    error = results.decode(apply(machine, RestorePart("r", 1))).error
+    assert error.code is results.FailureCode.RESTORE_OVERTAKEN
     with closing(Rewrite(machine, directory)) as rewrite:
         rewrite.prepare()
         assert traces(files.rewrite_path(directory)) == []
