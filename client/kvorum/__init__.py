@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from kvorum.once import Once
     from kvorum.operations.clients import Instance, Instances
     from kvorum.operations.protection import Protection
-    from kvorum.operations.rollouts import Plan, Rollout
+    from kvorum.operations.rollouts import Plan, Rollout, RolloutCause
     from kvorum.operations.schemas import Binding
 
 __all__ = [
@@ -90,6 +90,7 @@ __all__ = [
     "Retention",
     "Revision",
     "Rollout",
+    "RolloutCause",
     "SchemaViolated",
     "Settings",
     "Timings",
@@ -122,6 +123,7 @@ _LOADED_WHEN_USED = {
     "Retention": "kvorum.history.records",
     "Revision": "kvorum.history.records",
     "Rollout": "kvorum.operations.rollouts",
+    "RolloutCause": "kvorum.operations.rollouts",
     "Settings": "kvorum.live.typed",
     "Timings": "kvorum.live.start",
     "Undone": "kvorum.history.records",

@@ -1,6 +1,9 @@
 """The replicated commands of rollouts. A rollout tries new values on a few application instances
 before it writes them to the keys that all clients read. Its id is the index of its
 :class:`StartRollout`, as clients see it.
+
+From feature level 6 on, a :class:`Failure`, a :class:`Wait` and a :class:`Cause` are stored as
+codes and arguments. Earlier levels store a sentence in their place, which no rule reads.
 """
 
 import enum
@@ -54,25 +57,49 @@ class TrialRole(enum.IntEnum):
     FIRST = 2
 
 
-class Standing(enum.IntEnum):
+class Blame(enum.IntEnum):
     """Whether a rollout blames an instance's failures on the change. For example, it does not if
     the instance was already unhealthy before.
     """
 
     NEW = 0  # it has been neither healthy nor unhealthy yet
     COUNTS = 1
-    SICK = 2  # it counts once it has been healthy
+    NEVER_HEALTHY = 2  # it counts once it has been healthy
     OLD_FAILURE = 3  # it counts once it has been healthy with the change
 
 
-class WitnessRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=0):
+class FailureKind(enum.StrEnum):
+    """How an instance has failed."""
+
+    REJECTED = "rejected"
+    NOT_STARTED = "not-started"
+    UNHEALTHY = "unhealthy"
+    CRASHED = "crashed"
+    SILENT = "silent"
+    UNKNOWN = "unknown"  # feature level 5 has stored only a sentence, which is now the detail
+
+
+class Failure(Redacted, msgspec.Struct, array_like=True, frozen=True):
+    """Why an instance is failing.
+
+    :param detail: the instance's own words, such as the problem that its health check has found.
+    :param accessor: of the token that has sent the report, so that a false one can be traced.
+    :param seconds: for ``UNHEALTHY``, for how long the instance had been watched or been a canary.
+    """
+
+    kind: FailureKind
+    detail: str = ""
+    accessor: str = ""
+    seconds: int = 0
+
+
+class InstanceRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=0):
     """What a rollout stores about one application instance that uses the changed keys.
 
     :param group: the id of the group of instances that are configured like this one.
     :param process: a hash of the id of the instance's oldest process; empty if none runs. It lets a
         new leader notice that the instance has vanished.
-    :param failure: why the instance is failing, as a sentence without its subject; empty if the
-        instance is not failing.
+    :param failure: why the instance is failing; empty if it is not.
     :param failures: how often it has recently begun to fail.
     :param crashes: how often it has crashed with the change.
     """
@@ -82,8 +109,8 @@ class WitnessRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=
     group: bytes
     process: bytes
     role: TrialRole
-    standing: Standing
-    failure: str = ""
+    blame: Blame
+    failure: str | Failure = ""
     failures: Natural = 0
     crashes: Natural = 0
 
@@ -116,7 +143,139 @@ class GroupRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=1)
     tries: Natural = 0
 
 
-FleetRecord = WitnessRecord | GroupRecord
+FleetRecord = InstanceRecord | GroupRecord
+
+
+class Stage(enum.StrEnum):
+    """The stages of a rollout, in their order. The keys are written before the last one."""
+
+    FIRST_INSTANCES = "first-instances"
+    STEPS = "steps"
+    BATCHES = "batches"
+    CONFIRMATION = "confirmation"
+
+
+class Names(Redacted, msgspec.Struct, array_like=True, frozen=True):
+    """The first names of a list that can be long, and the number of the others."""
+
+    first: tuple[str, ...] = ()
+    more: Natural = 0
+
+
+class GateStatus(Redacted, msgspec.Struct, array_like=True, frozen=True):
+    """What a gate says about a rollout.
+
+    :param output: the last line of its last run; None if it has given no verdict.
+    :param accessor: of the token that has sent the verdict.
+    """
+
+    name: str
+    is_running: bool = True
+    output: str | None = None
+    accessor: str = ""
+
+
+class WaitKind(enum.StrEnum):
+    """What a rollout can wait for. The comments name the arguments in :class:`Wait`."""
+
+    REPORT = "report"  # instances
+    APPLY = "apply"  # instances
+    BAKE = "bake"  # instances
+    RESTART = "restart"  # instances
+    OTHER_TRIAL = "other-trial"  # instances
+    RECOVERY = "recovery"  # instances, failure
+    ANY_INSTANCE = "any-instance"
+    FREE_INSTANCE = "free-instance"  # group
+    REPLACEMENT = "replacement"  # group
+    LASTING_INSTANCE = "lasting-instance"  # group, count of the first instances that have left
+    GATE = "gate"  # gate
+    CONFIRM_TIME = "confirm-time"
+    HEALTH = "health"  # instances; if one of them is failing, its name and its failure
+    MORE_INSTANCES = "more-instances"  # count of the healthy instances, baseline
+
+
+class Wait(Redacted, msgspec.Struct, array_like=True, frozen=True):
+    """What a rollout waits for, and in which stage. :class:`WaitKind` explains the arguments."""
+
+    kind: WaitKind
+    instances: Names = Names()
+    stage: Stage = Stage.FIRST_INSTANCES
+    group: str = ""
+    gate: GateStatus | None = None
+    failing: str = ""
+    failure: Failure | None = None
+    count: Natural = 0
+    baseline: Natural = 0
+
+
+class CauseKind(enum.StrEnum):
+    """Why a rollout can end. The comments name the arguments in :class:`Cause`."""
+
+    NO_TRIAL = "no-trial"
+    CONFIRMED = "confirmed"  # gates
+    PROMOTED = "promoted"
+    INSTANCE_FAILED = "instance-failed"  # instance, failure, count of total, is_written
+    GATE_FAILED = "gate-failed"  # gates
+    OVERDUE = "overdue"  # wait
+    REQUESTED = "requested"  # author, accessor, detail
+    KEY_CHANGED = "key-changed"  # key, which only the nodes fill in
+    SUPERSEDED = "superseded"  # change
+    RESTORED = "restored"
+    VALUES_NOT_KEPT = "values-not-kept"  # key
+    PERMISSION_LOST = "permission-lost"
+    SCHEMA_REFUSED = "schema-refused"  # detail
+    SCHEMA_TOO_COSTLY = "schema-too-costly"
+    TOO_MANY_PROCESSES = "too-many-processes"  # count, which is the limit
+
+
+class RevertObstacle(enum.StrEnum):
+    """Why the keys of a rollout could not be reverted."""
+
+    LOCKED = "locked"
+    VALUES_NOT_KEPT = "values-not-kept"
+
+
+class Remarks(Redacted, msgspec.Struct, array_like=True, frozen=True):
+    """What an ended rollout has not tested, and what it has done besides writing its keys.
+
+    :param skipped: the groups that had no trial. ``more_skipped`` counts those that are left out.
+    :param excused: the instances whose failures were older than the rollout.
+    :param untried: the number of clients that take no part in trials.
+    :param unread: the changed keys that no running program reads.
+    :param deadlines: the number of keys that have kept their values, but no longer expire.
+    :param withdrew: the ids of the rollouts that this change has superseded.
+    """
+
+    skipped: tuple[GroupRecord, ...] = ()
+    more_skipped: Natural = 0
+    excused: Names = Names()
+    untried: Natural = 0
+    unread: Names = Names()
+    deadlines: Natural = 0
+    withdrew: tuple[Natural, ...] = ()
+
+
+class Cause(Redacted, msgspec.Struct, array_like=True, frozen=True):
+    """Why a rollout has ended. :class:`CauseKind` explains the arguments.
+
+    :param not_reverted: set if the keys stay although this cause demands a revert.
+    """
+
+    kind: CauseKind
+    instance: str = ""
+    failure: Failure | None = None
+    count: Natural = 0
+    total: Natural = 0
+    is_written: bool = False
+    gates: tuple[GateStatus, ...] = ()
+    wait: Wait | None = None
+    author: str = ""
+    accessor: str = ""
+    detail: str = ""
+    key: bytes | None = None
+    change: Natural = 0
+    remarks: Remarks = Remarks()
+    not_reverted: RevertObstacle | None = None
 
 
 class Progress(Redacted, msgspec.Struct, array_like=True, frozen=True):
@@ -126,7 +285,7 @@ class Progress(Redacted, msgspec.Struct, array_like=True, frozen=True):
     :param baseline: the number of healthy instances at the start; None until they are counted.
     :param passed: the number of steps that have passed.
     :param total: the number of instances that use the changed keys now.
-    :param waiting: what the rollout waits for, as the text that follows "waiting for".
+    :param waiting: what the rollout waits for.
     :param gates: the names of the gates that must pass each step.
     :param is_protected: whether the prefix was protected at the start.
     """
@@ -135,7 +294,7 @@ class Progress(Redacted, msgspec.Struct, array_like=True, frozen=True):
     baseline: Natural | None = None
     passed: Natural = 0
     total: Natural = 0
-    waiting: str = ""
+    waiting: str | Wait = ""
     gates: list[str] = []
     is_protected: bool = False
 
@@ -166,7 +325,7 @@ class StartRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=7
     total: Natural = 0
     origin: Origin = NOBODY
     confirm_ms: Natural = 0
-    first: WitnessRecord | None = None
+    first: InstanceRecord | None = None
     withdraws: list[Natural] = []
     emergency: bool = False
     is_unused: bool = False
@@ -232,7 +391,7 @@ class EndRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=83)
     """End a rollout, either by cancelling (withdrawing) it or by keeping its written values.
 
     :param withdraws: True cancels the rollout, and reverts its keys if they were already written.
-    :param reason: why the rollout was cancelled; users see this text after "withdrawn:".
+    :param reason: why the rollout ends.
     :param failed: the names of the application instances whose failures have ended the rollout.
     :param expected: change nothing unless the rollout still has this state and this step.
     :param confirms: if the values are kept: True sets the state "done", and False "unconfirmed".
@@ -240,7 +399,7 @@ class EndRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=83)
 
     id: Natural
     withdraws: bool
-    reason: str = ""
+    reason: str | Cause = ""
     failed: list[str] = []
     expected: tuple[str, Natural] | None = None
     origin: Origin = NOBODY

@@ -7,6 +7,7 @@ release that brings a new one keeps it.
 """
 
 import enum
+import re
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -27,6 +28,13 @@ from service.store.disk import schema
 
 HERE = Path(__file__).parent
 LATER_FIELDS = levels.FIELDS | levels.IGNORED_FIELDS
+RELEASED_NAMES = {
+    "InstanceRecord": "WitnessRecord",
+    "Blame": "Standing",
+    "blame": "standing",
+    "NEVER_HEALTHY": "SICK",
+}
+"""The names under which the listings know what was renamed since. No such name is ever encoded."""
 HELP = """
 Nodes of earlier versions take part in rolling upgrades, so what they know can't change. What is
 new needs a feature level: name it in service/domain/levels.py (CONTRIBUTING.md says how). What the
@@ -64,7 +72,7 @@ def _classes(kinds: Sequence[Any], level: int, fields: dict[str, int]) -> list[s
         known = [one for one in node.fields if fields.get(f"{name}.{one.name}", FIRST) <= level]
         told = [_field(field, level) for field in known]
         lines.append(f"{name} {getattr(node, 'tag', None)}: {', '.join(told)}")
-    return lines
+    return [re.sub(r"\w+", lambda word: RELEASED_NAMES.get(word[0], word[0]), x) for x in lines]
 
 
 def _field(field: msgspec.inspect.Field, level: int) -> str:

@@ -57,6 +57,28 @@ class Plan:
 
 
 @dataclass(frozen=True, slots=True)
+class RolloutCause:
+    """Why a rollout has ended (docs/guides/rollouts.md). Fields that don't apply are empty.
+
+    :ivar kind: a code such as ``instance-failed``, ``gate-failed`` or ``overdue``.
+    :ivar instance: the instance that has failed first, or for which the rollout has waited.
+    :ivar failure: how this instance has failed, such as ``rejected`` or ``crashed``.
+    :ivar gate: the gate that has failed, or for which the rollout has waited.
+    :ivar detail: what the instance, the gate, the person or the schema has said, or the key.
+    :ivar actor: the accessor of the token of that instance, gate or person.
+    :ivar title: the cause in a few words, for people.
+    """
+
+    kind: str
+    instance: str
+    failure: str
+    gate: str
+    detail: str
+    actor: str
+    title: str
+
+
+@dataclass(frozen=True, slots=True)
 class Rollout:
     """A change of keys that is first tried on some application instances, and its progress. Text
     fields can contain untrusted input from the instances, so escape them before printing.
@@ -78,6 +100,10 @@ class Rollout:
     :ivar purpose: the reason that its author gave.
     :ivar keys: the old and new values of the changed keys; None if they were not requested, or are
         no longer kept.
+    :ivar stage: the current or last stage: ``first-instances``, ``steps``, ``batches`` or
+        ``confirmation``; None without steps, or if the cluster has not recorded it.
+    :ivar cause: ``reason`` for programs; None while the rollout is active, and if it has ended
+        below feature level 6.
     """
 
     id: str
@@ -103,6 +129,8 @@ class Rollout:
     step_started: datetime | None
     ended: datetime | None
     keys: list[Difference] | None
+    stage: str | None = None
+    cause: RolloutCause | None = None
 
     @property
     def is_active(self) -> bool:
@@ -283,6 +311,9 @@ def _rollout(row: Any) -> Rollout:
     row = {"Confirm": row["Bake"], "Waiting": "", "Gates": [], **row}
     if row["State"] == "done" and row["Failed"]:
         row["State"] = "unconfirmed"
+    row = {"Stage": None, "Cause": None, **row}  # release 1.2 lacks these
+    if cause := row["Cause"]:
+        row["Cause"] = RolloutCause(*(cause[own.name.title()] for own in fields(RolloutCause)))
     names = {one.name: one.name.title().replace("_", "") for one in fields(Rollout)} | {"id": "ID"}
     found = {own: row[name] for own, name in names.items() if own != "keys"}
     for name in ("started", "step_started", "ended"):

@@ -37,10 +37,6 @@ class LatestReport(NamedTuple):
         report = self.process.report
         return self.silent_seconds < silent_seconds_max and not (report.goodbye or report.crash)
 
-    def signed(self, text: str) -> str:
-        """Append the accessor of the process's token to a text, so false reports can be traced."""
-        return f"{text} (token {self.process.accessor})" if self.process.accessor else text
-
 
 class ClusterReports:
     """The clients of the whole cluster.

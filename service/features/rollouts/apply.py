@@ -11,16 +11,23 @@ from msgspec.structs import replace
 from service.domain.history import Revert
 from service.domain.rollouts import (
     AdvanceRollout,
+    Cause,
+    CauseKind,
     EndRollout,
     Instance,
+    InstanceRecord,
     NewValue,
     PromoteRollout,
+    Remarks,
+    RevertObstacle,
+    Stage,
     StartRollout,
     UpdateRollout,
-    WitnessRecord,
+    Wait,
+    WaitKind,
     WriteRollout,
 )
-from service.domain.stored_texts.changes import shown
+from service.domain.stored_texts import rollouts as stored_texts
 from service.features.history import rows as history_rows
 from service.features.history.apply import refusable, write_old_values
 from service.features.history.errors import LOCKED, Refused
@@ -30,6 +37,9 @@ from service.features.rollouts.tables import TABLES
 from service.store.changes import Notice
 from service.store.registry import StatePart
 from service.store.transaction import Transaction
+
+KEY_BYTES_MAX = 200
+"""How much of a key a cause stores. A change needs a new feature level."""
 
 
 @refusable
@@ -44,21 +54,22 @@ def start(transaction: Transaction, index: int, stamp_ms: int, command: StartRol
         rollout = replace(rollout, progress=replace(rollout.progress, is_protected=True))
     # No instance can notice that a deadline is removed, so this needs no trial.
     expiring = plan.expiring(connection, command.prefix, command.keys)
-    deadlines = "1 deadline" if len(expiring) == 1 else f"{len(expiring)} deadlines"
-    effects = [f"it removed {deadlines}"] if expiring else []
+    withdrew = []
     for other in rows.active(connection) if command.withdraws else ():
         if other.id in command.withdraws and other.state == TRYING:
             kind = history_rows.KEYS if rollout.written else "rollout"
             withdraw_trial(transaction, index, stamp_ms, other, kind)
-            effects.append(f"it withdrew rollout {other.id}")
+            withdrew.append(other.id)
     _write(transaction, index, stamp_ms, rollout.prefix, expiring)
     if rollout.is_active:
         rows.store_candidate(connection, index, keys)
         rows.store_fleet(connection, index, [command.first] if command.first else [])
-        _store(transaction, index, rollout, f"began, with the steps {', '.join(rollout.steps)}")
+        _store(transaction, index, rollout, stored_texts.began(rollout.id, rollout.steps))
     else:
         _write(transaction, index, stamp_ms, rollout.prefix, keys)
-        rows.store(connection, index, replace(rollout, reason="; ".join(effects)))
+        remarks = Remarks(deadlines=len(expiring), withdrew=tuple(withdrew))
+        cause = Cause(CauseKind.NO_TRIAL, remarks=remarks)
+        rows.store(connection, index, replace(rollout, reason=cause))
     return len(keys)
 
 
@@ -69,7 +80,7 @@ def update(transaction: Transaction, index: int, stamp_ms: int, command: UpdateR
     if command.version != rollout.version or transaction.level < rows.EVIDENCE_LEVEL:
         return 0
     if rollout.state == TRYING:
-        chosen = [one for one in command.changed if isinstance(one, WitnessRecord) and one.role]
+        chosen = [one for one in command.changed if isinstance(one, InstanceRecord) and one.role]
         others = (one for one in rows.active(connection) if one.id != rollout.id)
         if chosen and not plan.busy(connection, others).isdisjoint(one.id for one in chosen):
             return 0  # another rollout has just begun, so the leader chooses again
@@ -108,16 +119,17 @@ def write(transaction: Transaction, index: int, stamp_ms: int, command: WriteRol
         return 0
     keys = rows.candidate(transaction.open(), rollout.id) or []
     if (key := plan.without_old_value(transaction.open(), rollout.prefix, keys)) is not None:
-        reason = f"the history no longer keeps old values of {shown(key)}"
-        _end(transaction, index, rollout.ended(WITHDRAWN, reason, stamp_ms))
+        cause = Cause(CauseKind.VALUES_NOT_KEPT, key=key[:KEY_BYTES_MAX])
+        _end(transaction, index, rollout.ended(WITHDRAWN, cause, stamp_ms))
         return 0
     _write(transaction, index, stamp_ms, rollout.prefix, keys)
     rollout = replace(
         rollout, state=CONFIRMING, step_ms=stamp_ms, watched=command.watched, written=index
     )
     if progress := rollout.progress:
-        rollout = replace(rollout, progress=replace(progress, waiting=rows.CONFIRM_TIME))
-    _store(transaction, index, rollout, "wrote its keys", history_rows.KEYS)
+        wait = Wait(WaitKind.CONFIRM_TIME, stage=Stage.CONFIRMATION)
+        rollout = replace(rollout, progress=replace(progress, waiting=wait))
+    _store(transaction, index, rollout, stored_texts.wrote(rollout.id), history_rows.KEYS)
     return len(keys)
 
 
@@ -126,9 +138,10 @@ def promote(transaction: Transaction, index: int, stamp_ms: int, command: Promot
     """Let a rollout skip its remaining steps. If its keys are already written, end it as done."""
     rollout = _active(transaction, command.id)
     if rollout.state == CONFIRMING:
-        _end(transaction, index, rollout.ended(DONE, "it was promoted by hand", stamp_ms))
+        _end(transaction, index, rollout.ended(DONE, Cause(CauseKind.PROMOTED), stamp_ms))
     elif not rollout.promoted:
-        _store(transaction, index, replace(rollout, promoted=True), "was promoted")
+        rollout = replace(rollout, promoted=True)
+        _store(transaction, index, rollout, stored_texts.promoted(rollout.id))
     return 0
 
 
@@ -148,12 +161,11 @@ def end(transaction: Transaction, index: int, stamp_ms: int, command: EndRollout
     try:
         count = write_old_values(transaction, index, stamp_ms, Revert(rollout.written))
     except Refused as refused:
-        why = "a key is locked" if refused.kind == LOCKED else "the old values are no longer kept"
-        reason = f"{command.reason}, but the change could not be reverted: {why}"
+        reason = _not_reverted(command.reason, refused)
         state = rows.cut_short(rollout, transaction.level)
         _end(transaction, index, replace(ended, state=state, reason=reason))
         return 0
-    text = f"was withdrawn, and reverted change {rollout.written}"
+    text = stored_texts.reverted(rollout.id, rollout.written)
     _store(transaction, index, ended, text, history_rows.KEYS)
     return count
 
@@ -162,8 +174,15 @@ def withdraw_trial(
     transaction: Transaction, index: int, stamp_ms: int, rollout: Rollout, kind: str
 ) -> None:
     """Withdraw a rollout before its write, as part of a change of the given kind in the history."""
-    reason = f"someone applied the old values again, in change {index}"
-    _store(transaction, index, rollout.ended(WITHDRAWN, reason, stamp_ms), "was withdrawn", kind)
+    ended = rollout.ended(WITHDRAWN, Cause(CauseKind.SUPERSEDED, change=index), stamp_ms)
+    _store(transaction, index, ended, stored_texts.ended(rollout.id, WITHDRAWN), kind)
+
+
+def _not_reverted(reason: str | Cause, refused: Refused) -> str | Cause:
+    obstacle = RevertObstacle.LOCKED if refused.kind == LOCKED else RevertObstacle.VALUES_NOT_KEPT
+    if isinstance(reason, Cause):
+        return replace(reason, not_reverted=obstacle)
+    return stored_texts.not_reverted(reason, obstacle)
 
 
 def _active(transaction: Transaction, id_: int, expected: tuple[str, int] | None = None) -> Rollout:
@@ -180,13 +199,14 @@ def _gives_way(transaction: Transaction, index: int, stamp_ms: int, rollout: Rol
     if (key := plan.overwritten(transaction.open(), rollout)) is None:
         return False
     state = rows.cut_short(rollout, transaction.level)
-    _end(transaction, index, rollout.ended(state, f"someone changed {shown(key)}", stamp_ms))
+    cause = Cause(CauseKind.KEY_CHANGED, key=key[:KEY_BYTES_MAX])
+    _end(transaction, index, rollout.ended(state, cause, stamp_ms))
     return True
 
 
 def _end(transaction: Transaction, index: int, rollout: Rollout) -> None:
-    outcome = "was withdrawn" if rollout.state == WITHDRAWN else f"is {rollout.state}"
-    _store(transaction, index, rollout, ": ".join(filter(None, (outcome, rollout.reason))))
+    reason = rows.reason_at(transaction.level, rollout.reason)
+    _store(transaction, index, rollout, stored_texts.ended(rollout.id, rollout.state, reason))
 
 
 def _store(
@@ -194,7 +214,7 @@ def _store(
 ) -> None:
     """Store a rollout.
 
-    :param news: the text for the history, such as "was promoted"; empty to add nothing there.
+    :param news: the summary for the history; empty to add nothing there.
     """
     connection = transaction.open()
     if not rollout.is_active and transaction.level >= history_rows.SHARES_LEVEL:
@@ -205,7 +225,7 @@ def _store(
     transaction.changed(rows.TABLE)
     if news:
         prefix = None if kind == history_rows.KEYS else rollout.prefix
-        transaction.notices.append(Notice(index, kind, f"rollout {rollout.id} {news}", prefix))
+        transaction.notices.append(Notice(index, kind, news, prefix))
 
 
 def _write(

@@ -15,7 +15,7 @@ from service.features.clients.model import Report, digest
 from service.features.clients.states import ClusterReports, LatestReport
 from service.features.history import past
 from service.features.rollouts import rows
-from service.features.rollouts.fleet import OLD_SECONDS, Background
+from service.features.rollouts.judge.fleet import OLD_SECONDS, Background
 from service.features.rollouts.rows import Rollout
 
 NAMES_MAX = 200_000

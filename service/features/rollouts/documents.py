@@ -10,15 +10,28 @@ from service.api.go.numbers import format_duration
 from service.api.native.paging import page
 from service.api.openapi.annotations import note, one_of
 from service.domain.acl.authorizer import Range
-from service.domain.rollouts import Progress, WitnessRecord
+from service.domain.rollouts import Cause, CauseKind, FailureKind, InstanceRecord, Progress, Stage
 from service.features.history import changes, past
 from service.features.history.past import Content, Difference
 from service.features.history.rows import has_shares
 from service.features.history.web.documents import KeyDifference, difference, key_text, time_text
-from service.features.rollouts import rows
-from service.features.rollouts.rows import CONFIRMING, DONE, STATES, TRYING, UNCONFIRMED, Rollout
+from service.features.rollouts import rows, wording
+from service.features.rollouts.rows import DONE, STATES, UNCONFIRMED, Rollout
 
 KEYS_MAX = 10_000
+_StageName = Annotated[str, one_of(*(stage.value for stage in Stage))]
+
+
+class RolloutCause(TypedDict):
+    """Why a rollout has ended. Fields that don't apply are empty. Later releases can add kinds."""
+
+    Kind: Annotated[str, one_of(*(kind.value for kind in CauseKind))]
+    Instance: Annotated[str, note("The instance that has failed first, or was waited for.")]
+    Failure: Annotated[str, one_of("", *(kind.value for kind in FailureKind))]
+    Gate: Annotated[str, note("The gate that has failed, or was waited for.")]
+    Detail: Annotated[str, note("What the instance, gate, person or schema has said, or the key.")]
+    Actor: Annotated[str, note("The accessor of the token of that instance, gate or person.")]
+    Title: Annotated[str, note("The cause in a few words, for people.")]
 
 
 class RolloutDocument(TypedDict):
@@ -26,9 +39,11 @@ class RolloutDocument(TypedDict):
 
     ID: str
     State: Annotated[str, one_of(*STATES)]
+    Stage: Annotated[_StageName | None, note("The current or last one; null if none is recorded.")]
     Step: Annotated[int, note("Counts from 1; 0 without steps.")]
     Instances: Annotated[list[str], note("The names of the instances that were chosen so far.")]
     Reason: Annotated[str, note("Why the rollout has ended, and what it could not try.")]
+    Cause: Annotated[RolloutCause | None, note("Null if active, or ended below feature level 6.")]
     Waiting: Annotated[str, note('Continues "waiting for"; empty after the end.')]
     Index: Annotated[int, note("The change that has written the keys; 0 if there is none.")]
     Prefix: str
@@ -54,16 +69,18 @@ def describe(rollout: Rollout) -> RolloutDocument:
     """Build the JSON object with a rollout's state and progress, without its list of
     changed keys.
     """
-    progress = rollout.progress or Progress(rollout.bake_ms, waiting="the reports of the instances")
+    progress = rollout.progress or Progress(rollout.bake_ms)
     if rollout.state == DONE and rollout.failed:  # level 4 has no other way to say this
         rollout = replace(rollout, state=UNCONFIRMED)
     return RolloutDocument(
         ID=str(rollout.id),
         State=rollout.state,
+        Stage=rollout.stage,
         Step=rollout.step,
         Instances=[one.name for one in rollout.chosen],
-        Reason=rollout.reason,
-        Waiting=progress.waiting if rollout.is_active else "",
+        Reason=wording.reason(rollout.reason),
+        Cause=_cause(rollout.reason) if isinstance(rollout.reason, Cause) else None,
+        Waiting=wording.waiting(rollout),
         Index=rollout.written,
         Prefix=key_text(rollout.prefix, exact=False),
         Steps=rollout.steps,
@@ -74,13 +91,38 @@ def describe(rollout: Rollout) -> RolloutDocument:
         Total=rollout.total,
         Failed=rollout.failed,
         Count=rollout.count,
-        Summary=summary(rollout),
+        Summary=wording.summary(rollout),
         Started=time_text(rollout.started_ms),
         StepStarted=time_text(rollout.step_ms),
         Ended=None if rollout.is_active else time_text(rollout.ended_ms),
         Actor=rollout.origin.actor,
         Author=rollout.origin.author,
         Purpose=rollout.origin.reason,
+    )
+
+
+def _cause(cause: Cause) -> RolloutCause:
+    instance = cause.instance
+    failure = cause.failure
+    gate = cause.gates[0] if cause.gates and cause.kind is CauseKind.GATE_FAILED else None
+    if wait := cause.wait:
+        instance = wait.failing or next(iter(wait.instances.first), "")
+        failure = wait.failure
+        gate = wait.gate
+    if gate:
+        detail = gate.output or ""
+    elif cause.key is not None:
+        detail = key_text(cause.key, exact=False)
+    else:
+        detail = (failure or cause).detail
+    return RolloutCause(
+        Kind=cause.kind.value,
+        Instance=instance,
+        Failure=failure.kind.value if failure else "",
+        Gate=gate.name if gate else "",
+        Detail=detail,
+        Actor=(gate or failure or cause).accessor,
+        Title=wording.title(cause),
     )
 
 
@@ -96,7 +138,7 @@ class GateStep(TypedDict):
 def gate_step(connection: Connection, rollout: Rollout) -> GateStep:
     """Describe the present step of an active rollout for its gates."""
     records = rows.fleet(connection, rollout).values()
-    instances = [one for one in records if isinstance(one, WitnessRecord)]
+    instances = [one for one in records if isinstance(one, InstanceRecord)]
     trying = {one.name for one in instances if one.role or rollout.written}
     return GateStep(
         Rollout=str(rollout.id),
@@ -113,37 +155,8 @@ def for_release_1_1(document: RolloutDocument) -> RolloutDocument:
     """
     if document["State"] == UNCONFIRMED:
         document["State"], document["Failed"] = DONE, document["Failed"] or document["Instances"]
-        document["Summary"] = f"The rollout is unconfirmed. {document['Summary']}"
+        document["Summary"] = wording.unconfirmed(document["Summary"])
     return document
-
-
-def summary(rollout: Rollout) -> str:
-    """The state or the outcome of a rollout in a sentence or two."""
-    names, reason = [one.name for one in rollout.chosen], rollout.reason.removesuffix(".")
-    if reason.startswith(("a ", "it ", "its ", "no ", "someone ", "the ")):  # a name stays as it is
-        reason = reason[:1].upper() + reason[1:]
-    if rollout.state == TRYING:
-        total = max(len(names), rollout.total)  # the names include instances that have left
-        who = names[0] if len(names) == 1 else f"{len(names)} of {total} instances"
-        return f"Step {rollout.step} of {len(rollout.steps)}: trying on {who}."
-    if rollout.state == CONFIRMING:
-        return "The keys are written. They are reverted if a tenth of a group fails."
-    if rollout.state == DONE:
-        written = f"{_counted(rollout.count, 'key was', 'keys were')} written."
-        if not rollout.count:
-            written = "No stored value has changed." if reason else "No key differed."
-        return f"{reason}. {written}" if reason else written
-    if rollout.written:
-        fate = "is written, and was not" if rollout.state == UNCONFIRMED else "was"
-        return f"{reason}. The change {fate} reverted."
-    if (others := rollout.total - len(names)) > 0:
-        who = "instance" if others == 1 else f"{others} instances"
-        return f"{reason}. The other {who} never saw the change."
-    return f"{reason}. No key was written."
-
-
-def _counted(count: int, one: str, several: str) -> str:
-    return f"{count} {one if count == 1 else several}"
 
 
 def keys_of(connection: Connection, rollout: Rollout) -> list[KeyDifference] | None:

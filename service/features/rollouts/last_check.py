@@ -7,18 +7,19 @@ from functools import partial
 from pathlib import Path
 from sqlite3 import Connection
 
+from service.domain.rollouts import Cause, CauseKind
 from service.features.rollouts.rows import Rollout, overlap
 from service.features.schemas import checking, isolation
 from service.features.schemas import rows as schema_rows
-from service.features.schemas.limits import TOO_COSTLY, Budget, TooCostly
+from service.features.schemas.limits import Budget, TooCostly
 from service.store.disk import engine
 
 WAIT_SECONDS = 0.05
 THREADS = 4
 
 Changes = Mapping[bytes, bytes | None]
-Outcome = tuple[int, str]
-"""The version of the schemas, and why they refuse the result; empty if they don't."""
+Outcome = tuple[int, Cause | None]
+"""The version of the schemas, and why they refuse the result; None if they don't."""
 
 
 class LastChecks:
@@ -36,7 +37,7 @@ class LastChecks:
         """Start a rollout's schema check, or fetch its result. None means to call again later."""
         checks, actor = schema_rows.checks(connection), rollout.origin.actor
         if not any(overlap(one, rollout.prefix) for one in checks.prefixes):
-            return checks.version_for([rollout.prefix]), ""
+            return checks.version_for([rollout.prefix]), None
         self._wanted.add(rollout.id)
         if actor not in self._begun:
             state = Path(connection.execute("PRAGMA database_list").fetchone()[2])
@@ -63,15 +64,15 @@ def _isolated(state: Path, prefix: bytes, changes: Changes) -> Outcome:
         brief = Budget(isolation.SMALL_SECONDS)
         version, problem = isolation.run_in_child(work, brief, isolation.SMALL)
         if not problem:  # a refusal can be due to the small limits
-            return version, ""
+            return version, None
     try:
         return isolation.run_in_child(work, Budget(checking.FOLDER_SECONDS))
     except TooCostly:
-        return 0, f"the result {TOO_COSTLY}"
+        return 0, Cause(CauseKind.SCHEMA_TOO_COSTLY)
 
 
 def _check(state: Path, prefix: bytes, changes: Changes, budget: Budget) -> Outcome:
-    """Validate a rollout's changes. Return the schemas' version, and the error (empty if none).
+    """Validate a rollout's changes. Return the schemas' version, and their refusal, if any.
 
     The check uses no transaction, because a long one would block log compaction. Instead, it reads
     the version first, and the nodes refuse the write if a schema has changed since.
@@ -79,5 +80,6 @@ def _check(state: Path, prefix: bytes, changes: Changes, budget: Budget) -> Outc
     with closing(engine.open_reader(state)) as connection:
         version = schema_rows.checks(connection).version_for([prefix])
         refusals = checking.check_result(connection, prefix, changes, budget).refusals
-        problem = f"the schema now refuses the result: {refusals[0]}" if refusals else ""
-        return version, problem
+        if refusals:
+            return version, Cause(CauseKind.SCHEMA_REFUSED, detail=str(refusals[0]))
+        return version, None

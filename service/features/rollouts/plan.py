@@ -10,7 +10,16 @@ from sqlite3 import Connection
 from msgspec.structs import replace
 
 from service.domain.acl.authorizer import Range
-from service.domain.rollouts import NewValue, Progress, StartRollout
+from service.domain.rollouts import (
+    Cause,
+    CauseKind,
+    Names,
+    NewValue,
+    Progress,
+    StartRollout,
+    Wait,
+    WaitKind,
+)
 from service.features.history import past, undo
 from service.features.history import rows as history_rows
 from service.features.history.errors import Refused
@@ -161,7 +170,7 @@ def overwritten(connection: Connection, rollout: Rollout) -> bytes | None:
 def started(command: StartRollout, index: int, stamp_ms: int, count: int) -> Rollout:
     """Create the initial :class:`Rollout` for a start command that changes ``count`` keys."""
     steps, chosen = (command.steps, command.chosen) if count else ([], [])
-    waiting = f"{', '.join(one.name for one in chosen)} to apply the change"
+    waiting = Wait(WaitKind.APPLY, Names(tuple(canary.name for canary in chosen)))
     progress = Progress(command.confirm_ms or command.bake_ms, total=command.total, waiting=waiting)
     rollout = Rollout(
         *(index, command.prefix, steps, command.bake_ms, count, command.origin, stamp_ms),
@@ -173,4 +182,4 @@ def started(command: StartRollout, index: int, stamp_ms: int, count: int) -> Rol
         progress=replace(progress, gates=command.gates) if steps and command.first else None,
         written=index if count and not steps else 0,
     )
-    return rollout if steps else rollout.ended(rows.DONE, "", stamp_ms)
+    return rollout if steps else rollout.ended(rows.DONE, Cause(CauseKind.NO_TRIAL), stamp_ms)

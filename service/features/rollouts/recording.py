@@ -1,21 +1,32 @@
-"""Turns a rollout's progress into log commands, so that the next leader can continue it."""
+"""Turns a rollout's progress and its end into log commands, as the feature level allows."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 from typing import TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
+from service.domain.origin import Origin
+from service.domain.quoting import SHOWN_MAX
 from service.domain.rollouts import (
     AdvanceRollout,
+    Cause,
+    EndRollout,
     FleetRecord,
     Instance,
     RolloutCommand,
     UpdateRollout,
 )
-from service.features.rollouts.evaluation import Evaluator
-from service.features.rollouts.rows import EVIDENCE_LEVEL, TRYING, Rollout
-from service.features.rollouts.witnesses import Witness
+from service.domain.stored_texts import rollouts as stored_texts
+from service.features.rollouts import rows
+from service.features.rollouts.judge.evaluator import Decision, Evaluator
+from service.features.rollouts.judge.instance import TrackedInstance
+from service.features.rollouts.rows import EVIDENCE_LEVEL, TRYING, UNCONFIRMED, WITHDRAWN, Rollout
+
+REASON_CHARACTERS_MAX = 10_000
+FAILED_NAMED_MAX = 250
+SKIPPED_NAMED_MAX = 20
 
 Item = TypeVar("Item")
 
@@ -40,13 +51,15 @@ class Recorder:
         :param level: the feature level of the cluster.
         :param room: the most bytes of records in one command.
         """
-        progress = self.evaluator.progress
+        progress = rows.progress_at(level, self.evaluator.progress)
         if level < EVIDENCE_LEVEL:
             if rollout.state == TRYING and rollout.step <= progress.passed < len(rollout.steps):
                 chosen = _instances(self.chosen(), room)
                 yield AdvanceRollout(rollout.id, rollout.step, chosen, progress.total)
             return
-        before, now = self._stored, self.evaluator.records()
+        before = self._stored
+        records = self.evaluator.records()
+        now = {id_: rows.record_at(level, record) for id_, record in records.items()}
         new = (one for id_, one in now.items() if before.get(id_) != one)
         items: Iterable[FleetRecord | bytes] = chain(new, before.keys() - now.keys())
         parts, self._stored = list(_parts(items, room)), now
@@ -58,21 +71,59 @@ class Recorder:
             self.version += 1
             yield UpdateRollout(rollout.id, self.version - 1, reached, changed, removed)
 
-    def chosen(self) -> list[Witness]:
+    def chosen(self) -> list[TrackedInstance]:
         """The instances that were chosen to try the change."""
-        return [one for one in self.evaluator.fleet.witnesses.values() if one.role]
+        return [one for one in self.evaluator.fleet.instances.values() if one.is_canary]
 
     def watched(self, room: int) -> list[Instance]:
         """List the running instances without problems, in at most ``room`` bytes.
 
         If a node of release 1.1 becomes the leader, it watches them after the keys are written.
         """
-        witnesses = self.evaluator.fleet.witnesses.values()
-        return _instances((one for one in witnesses if one.processes and not one.problem), room)
+        instances = self.evaluator.fleet.instances.values()
+        return _instances((one for one in instances if one.processes and not one.problem), room)
 
 
-def _instances(witnesses: Iterable[Witness], room: int) -> list[Instance]:
-    return next(_parts((Instance(one.name, sorted(one.processes)) for one in witnesses), room))
+def end_command(rollout: Rollout, decision: Decision, level: int) -> EndRollout:
+    """Return the command for a decision with a final state, at a feature level."""
+    reason = _bounded(rows.reason_at(level, decision.cause or ""))
+    withdraws = decision.state == WITHDRAWN
+    confirms = decision.state != UNCONFIRMED
+    failed = list(decision.failed[:FAILED_NAMED_MAX])
+    if not confirms and level < EVIDENCE_LEVEL:  # there, this is "done" with failed instances
+        confirms = True
+        failed = failed or [canary.name for canary in rollout.chosen[:1]]
+    # For the list of changes. The summary of a revert is shown to more clients than the rollout.
+    is_revert = withdraws and rollout.written
+    why = stored_texts.INSTANCES_FAILED if failed else stored_texts.GATE_FAILED
+    origin = Origin(reason=why if is_revert else "")
+    if actor := rollout.origin.actor:  # its share of the history pays for the end, too
+        origin = Origin(actor, author=stored_texts.LEADER, reason=origin.reason)
+    expected = rollout.state, rollout.step
+    return EndRollout(rollout.id, withdraws, reason, failed, expected, origin, confirms)
+
+
+def _bounded(reason: str | Cause) -> str | Cause:
+    """Cut off what clients can make long, so that the end of a rollout fits into a log entry."""
+    if isinstance(reason, str):
+        return _cut(reason)
+    skipped = reason.remarks.skipped
+    unread = reason.remarks.unread
+    remarks = replace(
+        reason.remarks,
+        skipped=skipped[:SKIPPED_NAMED_MAX],
+        more_skipped=len(skipped[SKIPPED_NAMED_MAX:]),
+        unread=replace(unread, first=tuple(key[:SHOWN_MAX] for key in unread.first)),
+    )
+    return replace(reason, detail=_cut(reason.detail), remarks=remarks)
+
+
+def _cut(text: str) -> str:
+    return text.encode(errors="replace").decode()[:REASON_CHARACTERS_MAX]
+
+
+def _instances(instances: Iterable[TrackedInstance], room: int) -> list[Instance]:
+    return next(_parts((Instance(one.name, sorted(one.processes)) for one in instances), room))
 
 
 def _parts(items: Iterable[Item], room: int) -> Iterator[list[Item]]:

@@ -11,27 +11,31 @@ from typing import Any, AnyStr
 import msgspec
 from msgspec.structs import replace
 
+from service.domain.levels import FACTS_LEVEL
 from service.domain.origin import Origin
 from service.domain.redaction import Redacted
 from service.domain.rollouts import (
+    Cause,
+    Failure,
     FleetRecord,
     Instance,
+    InstanceRecord,
     NewValue,
     Progress,
+    Stage,
     TrialRole,
-    WitnessRecord,
+    Wait,
 )
+from service.domain.stored_texts import rollouts as stored_texts
 from service.features.history.rows import LEVEL, has_shares
 from service.store.disk import engine
 from service.store.file_format import TIME_MS_MAX
 
 TABLE = "rollouts"
 EVIDENCE_LEVEL = 5
-"""The feature level from which the state has the witnesses and the groups of a rollout."""
+"""The feature level from which the state has the instances and the groups of a rollout."""
 STATES = "trying", "confirming", "done", "withdrawn", "unconfirmed"
 TRYING, CONFIRMING, DONE, WITHDRAWN, UNCONFIRMED = STATES
-CONFIRM_TIME = "the end of the confirm time"
-"""What a rollout waits for after the write."""
 ENDED_MAX = 1_000
 """The number of rollouts without steps that are kept. Level 4 keeps as many with steps."""
 CANDIDATES_MAX = 32
@@ -51,6 +55,7 @@ class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
     :param watched: the instances that were healthy when the keys were written (feature level 4).
     :param promoted: whether the remaining steps shall be skipped.
     :param written: the index of the change that has written the keys; 0 if there is none.
+    :param reason: why it has ended; a sentence if that was below feature level 6.
     :param failed: the names of the instances that have caused the outcome.
     :param progress: what a new leader needs to continue the rollout; None at feature level 4.
     :param version: the number of ``UpdateRollout`` commands that were applied to the rollout.
@@ -71,7 +76,7 @@ class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
     watched: list[Instance] = []
     promoted: bool = False
     written: int = 0
-    reason: str = ""
+    reason: str | Cause = ""
     failed: list[str] = []
     ended_ms: int = 0
     progress: Progress | None = None
@@ -87,12 +92,40 @@ class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
         """The names of the gates that must pass each step."""
         return self.progress.gates if self.progress else []
 
-    def ended(self, state: str, reason: str, stamp_ms: int) -> "Rollout":
+    @property
+    def stage(self) -> Stage | None:
+        """The current or last stage; None without steps, and for a trial below feature level 6."""
+        if self.steps and self.written:
+            return Stage.CONFIRMATION
+        waiting = self.progress and self.progress.waiting
+        return waiting.stage if isinstance(waiting, Wait) else None
+
+    def ended(self, state: str, reason: str | Cause, stamp_ms: int) -> "Rollout":
         """Return a copy that is marked as ended, without the data for tracking its instances."""
         chosen = [Instance(one.name, []) for one in self.chosen]
         return replace(
             self, state=state, reason=reason, ended_ms=stamp_ms, chosen=chosen, watched=[]
         )
+
+
+def reason_at(level: int, reason: str | Cause) -> str | Cause:
+    """Return the reason for an end in the form that a feature level stores."""
+    return reason if level >= FACTS_LEVEL else stored_texts.reason(reason)
+
+
+def progress_at(level: int, progress: Progress) -> Progress:
+    """Return a rollout's progress in the form that a feature level stores."""
+    if level >= FACTS_LEVEL:
+        return progress
+    return replace(progress, waiting=stored_texts.waiting(progress.waiting))
+
+
+def record_at(level: int, record: FleetRecord) -> FleetRecord:
+    """Return the record of an instance or a group in the form that a feature level stores."""
+    failure = record.failure if isinstance(record, InstanceRecord) else None
+    if level < FACTS_LEVEL and isinstance(failure, Failure):
+        return replace(record, failure=stored_texts.failed(failure))
+    return record
 
 
 def cut_short(rollout: Rollout, level: int) -> str:
@@ -251,7 +284,7 @@ def store_fleet(
     """Add, replace and remove the records of a rollout's groups and instances."""
     start = id_.to_bytes(8)
     for one in changed:
-        is_chosen = isinstance(one, WitnessRecord) and bool(one.role)
+        is_chosen = isinstance(one, InstanceRecord) and bool(one.role)
         row = start + one.id, id_, is_chosen, msgspec.msgpack.encode(one)
         connection.execute("REPLACE INTO rollout_fleets VALUES (?, ?, ?, ?)", row)
     for gone in removed:
@@ -271,6 +304,9 @@ def store_candidate(connection: Connection, id_: int, keys: list[NewValue]) -> N
 
 def store(connection: Connection, index: int, rollout: Rollout) -> None:
     """Store a rollout. If it has ended, delete its working data, and prune older ended rollouts."""
+    level = engine.level(connection)
+    progress = rollout.progress and progress_at(level, rollout.progress)
+    rollout = replace(rollout, reason=reason_at(level, rollout.reason), progress=progress)
     fields = msgspec.structs.astuple(rollout)
     record = msgspec.msgpack.encode(fields if rollout.progress else fields[:-2])
     has_steps = bool(rollout.steps)

@@ -4,14 +4,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from sqlite3 import Connection
 
-from sqlalchemy import (
-    Column,
-    Index,
-    Integer,
-    LargeBinary,
-    Text,
-)
+from sqlalchemy import Column, Index, Integer, LargeBinary, Text
 
+from service.domain.rollouts import Cause, CauseKind
 from service.features.history.rows import LEVEL, SHARES_LEVEL, has_shares
 from service.features.rollouts import rows
 from service.store.disk import engine
@@ -40,7 +35,7 @@ def _end_all(connection: Connection, restore: Restore) -> list[rows.Rollout]:
     ended = []
     for rollout in rows.active(connection):
         state = rows.cut_short(rollout, engine.level(connection))
-        ended.append(rollout.ended(state, "a restore has replaced the keys", restore.stamp_ms))
+        ended.append(rollout.ended(state, Cause(CauseKind.RESTORED), restore.stamp_ms))
         rows.store(connection, restore.index, ended[-1])
     return ended
 

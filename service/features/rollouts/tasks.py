@@ -9,24 +9,32 @@ from contextlib import suppress
 from functools import partial
 from sqlite3 import Connection
 
+from msgspec.structs import replace
+
 from service.agent.feature_context import FeatureContext
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.records import ANONYMOUS_ID
 from service.domain.acl.rules import WRITE
-from service.domain.origin import Origin
-from service.domain.quoting import quote_start
-from service.domain.rollouts import EndRollout, NewValue, RolloutCommand, WriteRollout
+from service.domain.rollouts import (
+    Cause,
+    CauseKind,
+    EndRollout,
+    Names,
+    NewValue,
+    RolloutCommand,
+    WriteRollout,
+)
 from service.errors import StateUnreadable
 from service.features.clients.model import AskGoodbyes
 from service.features.clients.states import ClusterReports
 from service.features.clients.tasks import view_of_cluster
 from service.features.history.rows import LEVEL
-from service.features.rollouts import audience, plan, rows
+from service.features.rollouts import audience, plan, rows, wording
 from service.features.rollouts.audience import Audience
-from service.features.rollouts.evaluation import Decision, Evaluator
-from service.features.rollouts.fleet import FleetSnapshot
+from service.features.rollouts.judge.evaluator import Decision, Evaluator
+from service.features.rollouts.judge.fleet import FleetSnapshot
 from service.features.rollouts.last_check import LastChecks
-from service.features.rollouts.recording import Recorder
+from service.features.rollouts.recording import Recorder, end_command
 from service.features.rollouts.rows import CONFIRMING, DONE, TRYING, UNCONFIRMED, WITHDRAWN, Rollout
 from service.features.schemas import isolation
 from service.features.schemas.checking import changes_of
@@ -48,7 +56,6 @@ GAP_SECONDS_MAX = 15.0
 """A leader that has not looked for longer was paused, so it begins again like a new leader."""
 FOLLOWED_MAX = 50_000
 """The processes that all rollouts together follow. Each needs memory, and a record in the log."""
-REASON_CHARACTERS_MAX, FAILED_NAMED_MAX = 10_000, 250
 
 
 def register(context: FeatureContext) -> None:
@@ -133,7 +140,8 @@ class Driver:
         for command in commands:
             await self._context.propose(command)
             if isinstance(command, EndRollout) and (command.withdraws or not command.confirms):
-                log.warning("the leader ends rollout %d: %s", command.id, command.reason)
+                reason = wording.reason(command.reason)
+                log.warning("the leader ends rollout %d: %s", command.id, reason)
 
     def _decide(
         self, view: ClusterReports, common: FleetSnapshot, now_ms: int, connection: Connection
@@ -159,9 +167,9 @@ class Driver:
                 rollout, snapshot
             )
             if plan.overwritten(connection, rollout) is not None:
-                decision = Decision(UNCONFIRMED, "someone changed one of its keys")
+                decision = Decision(UNCONFIRMED, Cause(CauseKind.KEY_CHANGED))
             elif not (rollout.written or _may_write(connection, rollout, keys, settings)):
-                decision = Decision(WITHDRAWN, "its token may no longer write the keys")
+                decision = Decision(WITHDRAWN, Cause(CauseKind.PERMISSION_LOST))
             if decision is None or decision.state == CONFIRMING:
                 commands += recorder.updates(rollout, level, room)
                 if rollout.state == TRYING:
@@ -169,7 +177,7 @@ class Driver:
                 if decision and (last := self._write(connection, rollout, keys, room)):
                     commands.append(last)
             else:
-                commands.append(_end(rollout, _with_limits(decision, users, view), level))
+                commands.append(end_command(rollout, _with_limits(decision, users, view), level))
         self._checks.end_look()
         return commands
 
@@ -187,8 +195,8 @@ class Driver:
         if held[rollout.origin.actor] < max(held.values()):
             return None
         del self._sizes[rollout.id]
-        reason = f"all rollouts together can follow at most {FOLLOWED_MAX} processes"
-        return Decision(UNCONFIRMED if rollout.written else WITHDRAWN, reason)
+        cause = Cause(CauseKind.TOO_MANY_PROCESSES, count=FOLLOWED_MAX)
+        return Decision(UNCONFIRMED if rollout.written else WITHDRAWN, cause)
 
     def _recorder(
         self, connection: Connection, rollout: Rollout, now: float, now_ms: int
@@ -215,9 +223,10 @@ class Driver:
         changes = changes_of(rollout.prefix, keys)
         if (checked := self._checks.outcome(connection, rollout, changes)) is None:
             return None
-        level, (version, problem) = engine.level(connection), checked
+        level = engine.level(connection)
+        version, problem = checked
         if problem:
-            return _end(rollout, Decision(WITHDRAWN, problem), level)
+            return end_command(rollout, Decision(WITHDRAWN, problem), level)
         return WriteRollout(
             rollout.id,
             rollout.step,
@@ -229,35 +238,17 @@ class Driver:
 
 
 def _with_limits(decision: Decision, users: Audience, view: ClusterReports) -> Decision:
-    """Append warnings to the message that explains a rollout's outcome.
+    """Add remarks to the cause of a rollout's end.
 
     They mention clients that got the change without trying it first, and changed keys that no
     running program reads.
     """
-    parts = [decision.reason]
-    if decision.state != WITHDRAWN and (count := users.count_untried(view)):
-        clients = "1 more client" if count == 1 else f"{count} more clients"
-        parts.append(f"the change reached {clients} without a trial")
+    if decision.cause is None or decision.state == WITHDRAWN:
+        return decision
+    remarks = replace(decision.cause.remarks, untried=users.count_untried(view))
     if decision.state == DONE and (unread := users.unread_keys()):
-        more = f" and {len(unread) - 1} more" if len(unread) > 1 else ""
-        parts.append(f"no running program reads {quote_start(unread[0])}{more}")
-    return decision._replace(reason="; ".join(filter(None, parts)))
-
-
-def _end(rollout: Rollout, decision: Decision, level: int) -> EndRollout:
-    reason = decision.reason.encode(errors="replace").decode()[:REASON_CHARACTERS_MAX]
-    withdraws, confirms = decision.state == WITHDRAWN, decision.state != UNCONFIRMED
-    failed = list(decision.failed[:FAILED_NAMED_MAX])
-    if not confirms and level < rows.EVIDENCE_LEVEL:  # there, this is "done" with failed instances
-        confirms, failed = True, failed or [one.name for one in rollout.chosen[:1]]
-    # For the list of changes. The summary of a revert is shown to more clients than the rollout.
-    is_revert = withdraws and rollout.written
-    cause = "too many instances have failed" if failed else "a gate has failed"
-    origin = Origin(reason=cause if is_revert else "")
-    if actor := rollout.origin.actor:  # its share of the history pays for the end, too
-        origin = Origin(actor, author="the leader", reason=origin.reason)
-    expected = rollout.state, rollout.step
-    return EndRollout(rollout.id, withdraws, reason, failed, expected, origin, confirms)
+        remarks = replace(remarks, unread=Names((unread[0],), len(unread) - 1))
+    return decision._replace(cause=replace(decision.cause, remarks=remarks))
 
 
 def _may_write(

@@ -10,7 +10,7 @@ from service.domain import rollouts
 from service.domain.commands import Checked, Command, KvExpiring, KvPut
 from service.domain.history import Purge, Revert, SetRetention
 from service.domain.origin import NOBODY, Origin
-from service.domain.rollouts import Instance, NewValue, Progress, Trial, TrialRole, WitnessRecord
+from service.domain.rollouts import Instance, InstanceRecord, NewValue, Progress, Trial, TrialRole
 from service.features.protection import policy
 from service.features.protection import rows as protection_rows
 from service.features.rollouts import rows
@@ -82,7 +82,7 @@ class RolloutAuthor:
         return Trial(steps, self._choose([1_000, 1_500]), self._choose([1_000, 60_000]), gates)
 
     def _start(self, withdraws: list[int]) -> Command:
-        prefix, first = self._choose(PREFIXES), self._witness(TrialRole.FIRST)
+        prefix, first = self._choose(PREFIXES), self._instance(TrialRole.FIRST)
         rules, _ = self._reader.tables(partial(protection_rows.covering, prefix=prefix))
         trial = policy.strictest(rules) if rules and self._chance(0.7) else self._trial()
         keys = [
@@ -101,17 +101,17 @@ class RolloutAuthor:
                 start = replace(start, first=first, confirm_ms=trial.confirm_ms, gates=trial.gates)
         return Checked(self.checks_version(prefix), replace(start, withdraws=withdraws))
 
-    def _witness(self, role: TrialRole) -> WitnessRecord:
-        name, standing = self._choose(NAMES), self._choose(list(rollouts.Standing))
+    def _instance(self, role: TrialRole) -> InstanceRecord:
+        name, blame = self._choose(NAMES), self._choose(list(rollouts.Blame))
         failures = self._choose([("", 0, 0), ("crashed", 2, 1)])
-        return WitnessRecord(name.encode(), name, b"group", b"process", role, standing, *failures)
+        return InstanceRecord(name.encode(), name, b"group", b"process", role, blame, *failures)
 
     def _update(self, one: rows.Rollout) -> Command:
         before = one.progress or Progress(one.bake_ms)
         passed, total = before.passed + self._chance(0.5), self._choose([0, 4])
         progress = replace(before, baseline=3, passed=passed, total=total, waiting="a report")
         group = rollouts.GroupRecord(b"group", "web", self._choose(list(rollouts.GroupState)), 1)
-        witness = self._witness(self._choose(list(TrialRole)))
+        instance = self._instance(self._choose(list(TrialRole)))
         removed = [name.encode() for name in NAMES if self._chance(0.1)]
         version = one.version + self._chance(0.1)
-        return rollouts.UpdateRollout(one.id, version, progress, [group, witness], removed)
+        return rollouts.UpdateRollout(one.id, version, progress, [group, instance], removed)

@@ -13,8 +13,8 @@ from service.domain.rollouts import FleetRecord, StartRollout, TrialRole
 from service.features.clients.model import LOST_SECONDS, GateVerdict, Process, Report
 from service.features.clients.states import LatestReport
 from service.features.rollouts import plan
-from service.features.rollouts.evaluation import Decision, Evaluator
-from service.features.rollouts.fleet import Background, Fleet, FleetSnapshot
+from service.features.rollouts.judge.evaluator import Decision, Evaluator
+from service.features.rollouts.judge.fleet import Background, Fleet, FleetSnapshot
 from service.features.rollouts.rows import CONFIRMING, WITHDRAWN
 from tests.tools.rollouts.scenario import Scenario
 
@@ -82,7 +82,7 @@ class Cluster:
         self._background = Background("", self.now, list(self._attempts))
         fleet, id_ = Fleet(self._background, (), self.now), next(self.numbers)
         fleet.observe(plan.started(command, id_, 0, 1), self._snapshot())
-        if not (free := [one for one in fleet.witnesses.values() if one.can_begin(self.now)]):
+        if not (free := [one for one in fleet.instances.values() if one.can_begin(self.now)]):
             return False
         first = min(free, key=lambda one: (not one.is_healthy(self.now), one.rank(self.now)))
         first.choose(TrialRole.FIRST, self.now)
@@ -108,8 +108,8 @@ class Cluster:
         elif decision and decision.state == WITHDRAWN:
             self.revision, self.written_at = next(self.numbers), math.inf
             self._attempts.append((self._background.started_at, self.now))
-        witnesses = {} if decision or self.rollout.written else self.evaluator.fleet.witnesses
-        self.chosen = {id_ for id_, one in witnesses.items() if one.role}
+        instances = {} if decision or self.rollout.written else self.evaluator.fleet.instances
+        self.chosen = {id_ for id_, one in instances.items() if one.role}
         return decision
 
     def _gate(self) -> LatestReport:

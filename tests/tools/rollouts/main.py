@@ -9,7 +9,8 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from service.domain.rollouts import GroupRecord, GroupState
-from service.features.rollouts.evaluation import Decision
+from service.features.rollouts import wording
+from service.features.rollouts.judge.evaluator import Decision
 from service.features.rollouts.rows import DONE, WITHDRAWN
 from tests.tools.rollouts.scenario import BREAKS, CHURN, GATE_TROUBLES, Scenario, draw
 from tests.tools.rollouts.world import ENDLESS, REFUSED, World
@@ -86,7 +87,8 @@ def main() -> int:
     for promise, is_kept, scenario, outcome in play(map(draw, seeds)):
         results[promise].append(is_kept)
         if not is_kept:
-            print(f"exception to '{promise.text}': {scenario}: {outcome.state} {outcome.reason}")
+            reason = wording.reason(outcome.cause or "")
+            print(f"exception to '{promise.text}': {scenario}: {outcome.state} {reason}")
     for (text, percent), kept in sorted(results.items()):
         print(f"{sum(kept):6} of {len(kept):6} (needs {percent:3} %): {text}")
     return int(any(100 * sum(kept) < one.percent * len(kept) for one, kept in results.items()))

@@ -26,16 +26,17 @@ from service.domain.acl.rules import READ, WRITE
 from service.domain.codec import encode
 from service.domain.history import Revert
 from service.domain.quoting import quote_start
-from service.domain.rollouts import EndRollout, PromoteRollout
+from service.domain.rollouts import Cause, CauseKind, EndRollout, PromoteRollout
 from service.errors import BackendError, OutcomeUnknown
 from service.features.clients.model import VERDICTS_MAX
 from service.features.history import undo
 from service.features.history.errors import Refused
 from service.features.history.web import queries
-from service.features.rollouts import documents, plan, rows
+from service.features.rollouts import documents, plan, rows, wording
 from service.features.rollouts.documents import GateStep, RolloutDocument
 from service.features.rollouts.routes.refusals import problem_of
 from service.features.rollouts.rows import TRYING, WITHDRAWN, Rollout
+from service.store.disk import engine
 
 LIMIT_DEFAULT = 20
 PROMOTION_SECONDS = 5.0
@@ -160,7 +161,7 @@ def promote_rollout(rollout: str) -> RolloutDocument:
     :param rollout: its id.
     """
     id_, deadline = _id(rollout), time.monotonic() + PROMOTION_SECONDS
-    found = _propose(id_, lambda actor: PromoteRollout(id_, request_origin(actor)))
+    found = _propose(id_, lambda actor, _: PromoteRollout(id_, request_origin(actor)))
     while found.state == TRYING and time.monotonic() < deadline:
         gevent.sleep(0.1)
         found = _afterwards(id_)
@@ -170,10 +171,12 @@ def promote_rollout(rollout: str) -> RolloutDocument:
 
 
 def _withdraw(id_: int) -> Rollout:
-    def command(actor: str) -> EndRollout:
+    def command(actor: str, level: int) -> EndRollout:
         origin = request_origin(actor)
-        who = " ".join(filter(None, (origin.author or "someone", actor and f"(token {actor})")))
-        reason = ": ".join(filter(None, (f"{who} asked for it", origin.reason)))
+        cause = Cause(
+            CauseKind.REQUESTED, author=origin.author, accessor=actor, detail=origin.reason
+        )
+        reason = rows.reason_at(level, cause)
         return EndRollout(id_, withdraws=True, reason=reason, origin=origin)
 
     return _propose(id_, command)
@@ -186,15 +189,19 @@ def _newest_withdrawn(rollouts: list[Rollout]) -> RolloutDocument:
     return documents.describe(withdrawn[-1])
 
 
-def _propose(id_: int, command: Callable[[str], EndRollout | PromoteRollout]) -> Rollout:
+def _propose(id_: int, command: Callable[[str, int], EndRollout | PromoteRollout]) -> Rollout:
     """Replicate a command unless the rollout has ended, and return the rollout afterwards.
 
-    :param command: creates the command, given the accessor of the request's token.
+    :param command: creates the command, given the token's accessor and the feature level.
     """
-    found, actor, is_paced = queries.read_fresh(partial(_check_writer, id_))
+
+    def query(who: Authorizer, connection: Connection) -> tuple[Rollout, str, bool, int]:
+        return *_check_writer(id_, who, connection), engine.level(connection)
+
+    found, actor, is_paced, level = queries.read_fresh(query)
     if not found.is_active:
         return found
-    if isinstance(made := command(actor), PromoteRollout):
+    if isinstance(made := command(actor, level), PromoteRollout):
         # Without its idempotency key, a repeated promotion would also skip the time for confirming.
         services().access.writes.propose(made, request.environ)
     else:
@@ -247,4 +254,4 @@ def _check_writer(id_: int, who: Authorizer, connection: Connection) -> tuple[Ro
 
 
 def _too_late(rollout: Rollout) -> Problem:
-    return problem_of(Refused(plan.ROLLOUT_ENDED, index=rollout.id), documents.summary(rollout))
+    return problem_of(Refused(plan.ROLLOUT_ENDED, index=rollout.id), wording.summary(rollout))

@@ -39,8 +39,9 @@ from service.features.history.web import queries
 from service.features.history.web.documents import KeyDifference
 from service.features.rollouts import audience, documents, plan, rows
 from service.features.rollouts.documents import KEYS_MAX, RolloutDocument
-from service.features.rollouts.fleet import Fleet, FleetSnapshot
-from service.features.rollouts.gates import Gate
+from service.features.rollouts.judge.fleet import Fleet, FleetSnapshot
+from service.features.rollouts.judge.gates import Gate
+from service.features.rollouts.judge.instance import TrackedInstance
 from service.features.rollouts.routes import refusals
 from service.features.rollouts.routes.body import (
     BYTES_MAX,
@@ -49,7 +50,6 @@ from service.features.rollouts.routes.body import (
     check_names,
     command_of,
 )
-from service.features.rollouts.witnesses import Witness
 from service.features.schemas import checking
 from service.features.schemas import rows as schema_rows
 from service.features.schemas.checking import Violation
@@ -156,7 +156,7 @@ class _Planned(NamedTuple):
     warnings: list[Violation]
     expiring: list[NewValue]
     reversals: list[Difference]
-    members: list[Witness]
+    members: list[TrackedInstance]
     untried: int
 
 
@@ -250,7 +250,7 @@ class _Planner:
 
     def _plan(self, connection: Connection) -> _Planned:
         command, checks, now = self.last, schema_rows.checks(connection), past.now(connection)
-        prefix, members, untried = command.prefix, list[Witness](), 0
+        prefix, members, untried = command.prefix, list[TrackedInstance](), 0
         if command.seen is not None:
             queries.Moment("Seen", command.seen).resolve(connection)
         command = replace(command, keys=[self._unmarked(connection, one) for one in command.keys])
@@ -298,13 +298,13 @@ class _Planner:
             raise Refused(plan.ROLLOUT_ACTIVE, index=newest)  # the plan has not shown it
         return found
 
-    def _members(self, connection: Connection, users: audience.Audience) -> list[Witness]:
+    def _members(self, connection: Connection, users: audience.Audience) -> list[TrackedInstance]:
         """Return the running application instances that use the changed keys."""
         now_ms = time.time_ns() // 10**6
         rollout = plan.started(self.last, past.now(connection) + 1, now_ms, 1)
         fleet = Fleet(audience.background(connection, rollout, self._cluster, 0, now_ms), (), 0)
         fleet.observe(rollout, FleetSnapshot(0, users.processes))
-        return [one for one in fleet.witnesses.values() if one.is_present]
+        return [one for one in fleet.instances.values() if one.is_present]
 
     def _unmarked(self, connection: Connection, new: NewValue) -> NewValue:
         """Return ``new`` with adjusted flags, so that a new value does not inherit the old value's
@@ -352,7 +352,7 @@ def _check_share(who: Authorizer, connection: Connection, prefix: bytes) -> None
 
 
 def _with_first_instance(
-    connection: Connection, command: StartRollout, members: list[Witness]
+    connection: Connection, command: StartRollout, members: list[TrackedInstance]
 ) -> StartRollout:
     """Return ``command`` with the application instance that will try the change first.
 

@@ -5,17 +5,19 @@ from typing import Any
 
 import pytest
 
-from service.domain.rollouts import GroupState
-from service.features.rollouts.evaluation import Evaluator
-from service.features.rollouts.fleet import Fleet
-from service.features.rollouts.witnesses import Witness
+from service.domain.rollouts import Failure, FailureKind, GroupState
+from service.features.rollouts import wording
+from service.features.rollouts.judge.fleet import Fleet
+from service.features.rollouts.judge.groups import Groups
+from service.features.rollouts.judge.instance import TrackedInstance
+from service.features.rollouts.judge.stages import Stages
 from tests.tools.rollouts.instances import Instance
 from tests.tools.rollouts.main import CONTAINED, PASSES, STOPPED, Promise, play
 from tests.tools.rollouts.scenario import BREAKS, FAULTS, GATE_TROUBLES, Scenario, draw
 from tests.tools.rollouts.world import JOB, World
 
 SMALL = [one for one in map(draw, range(1, 501)) if sum(one.groups) <= 25]
-FAIL, CHECK_PRESENCE = Witness.fail, Fleet._check_presence
+FAIL, CHECK_PRESENCE = TrackedInstance.fail, Fleet._check_presence
 
 
 def chosen(world: World) -> Instance:
@@ -30,31 +32,31 @@ def test_rollout_invariants_hold_for_random_fleets() -> None:
     assert [one for one in broken if one[0].percent >= PASSES.percent] == []
 
 
-def no_first_instance(self: Evaluator, group: Any) -> None:
+def no_first_instance(self: Stages, group: Any) -> None:
     """Removes "one at first"."""
-    self._set(group.id, GroupState.BAKED)
+    self._groups.mark(group.id, GroupState.BAKED)
 
 
-def only_the_chosen_fail(self: Witness, *arguments: Any, is_exposed: bool) -> bool:
-    """Removes "everyone is a witness"."""
+def only_the_chosen_fail(self: TrackedInstance, *arguments: Any, is_exposed: bool) -> bool:
+    """Removes "every instance counts"."""
     if not self.role:
-        self.standing = type(self.standing).SICK
+        self.blame = type(self.blame).NEVER_HEALTHY
     return FAIL(self, *arguments, is_exposed=is_exposed)
 
 
-def leaving_fails(self: Fleet, witness: Witness) -> None:
+def leaving_fails(self: Fleet, instance: TrackedInstance) -> None:
     """Removes "leaving is no failure"."""
-    if not witness.processes:
-        witness.fail("left", self._now, is_exposed=True)
-    CHECK_PRESENCE(self, witness)
+    if not instance.processes:
+        instance.fail(Failure(FailureKind.SILENT), self._now, is_exposed=True)
+    CHECK_PRESENCE(self, instance)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("patch", "promise"),
     [
-        ((Evaluator, "_first_instance", no_first_instance), CONTAINED),
-        ((Witness, "fail", only_the_chosen_fail), STOPPED),
+        ((Stages, "_first_instance", no_first_instance), CONTAINED),
+        ((TrackedInstance, "fail", only_the_chosen_fail), STOPPED),
         ((Fleet, "_check_presence", leaving_fails), PASSES),
         ((Fleet, "_crash", lambda *_: None), STOPPED),
     ],
@@ -107,7 +109,7 @@ def test_rollout_ends_unconfirmed_if_one_of_25_healthy_instances_dies(is_old: bo
     world.after(100, victim.end, "exit")
     outcome = world.roll_out()
     assert outcome.state == ("done" if is_old else "unconfirmed")
-    assert victim.name in outcome.reason
+    assert victim.name in wording.reason(outcome.cause or "")
 
 
 def test_restart_of_another_instance_does_not_mask_a_dead_instance() -> None:
@@ -155,7 +157,10 @@ def test_rollout_skips_and_reports_short_lived_instances() -> None:
     for seconds in range(0, 400, 5):
         world.after(seconds, lambda: world.after(20, world.remove, world.add(JOB)))
     outcome = world.roll_out()
-    assert (outcome.state, "ended too soon" in outcome.reason) == ("done", True)
+    assert (outcome.state, "ended too soon" in wording.reason(outcome.cause or "")) == (
+        "done",
+        True,
+    )
 
 
 @pytest.mark.parametrize(("size", "most"), [(3, 1), (4, 1), (21, 5)])
@@ -224,8 +229,8 @@ def test_an_old_failure_does_not_excuse_the_rejection_of_a_change(steps: str) ->
 @pytest.mark.slow
 def test_skipping_many_groups_takes_linear_work(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each host is a group, and all leave before one has baked."""
-    world, scans, scan = World(Scenario((1,) * 500)), [], Evaluator._in
-    monkeypatch.setattr(Evaluator, "_in", lambda *given: (scans.append(1), scan(*given))[1])
+    world, scans, scan = World(Scenario((1,) * 500)), [], Groups.in_state
+    monkeypatch.setattr(Groups, "in_state", lambda *given: (scans.append(1), scan(*given))[1])
     for one in world.instances:
         world.after(10, world.remove, one)
     assert world.roll_out().state == "withdrawn"
@@ -239,4 +244,7 @@ def test_a_gate_that_does_not_pass_ends_the_rollout(gate: str, is_late: bool) ->
     world = World(Scenario((8, 3), events=FAULTS, gate=gate, needs_write=is_late))
     outcome = world.roll_out()
     assert outcome.state == ("unconfirmed" if is_late and gate != "fails" else "withdrawn")
-    assert ("the gate" in outcome.reason, bool(world.cluster.rollout.written)) == (True, is_late)
+    assert (
+        "the gate" in wording.reason(outcome.cause or ""),
+        bool(world.cluster.rollout.written),
+    ) == (True, is_late)

@@ -5,8 +5,6 @@ import { get, request, send } from "../lib/api.js";
 
 const OPTIONS = "consistency=available";
 const TIMEOUT_MS = 10_000;
-/** A reason names the token of the report or the request that has ended the rollout. */
-const TOKEN = / \(token ([\da-f-]{36})\)/g;
 const UNIT_MS = { h: 3_600_000, m: 60_000, s: 1000, ms: 1 };
 
 export const rolloutHref = (id) => `rollouts/${id}`;
@@ -15,15 +13,11 @@ export const newestHref = (path) => `rollouts/newest${path && `?prefix=${path}`}
 
 export const isActive = ({ State }) => State === "trying" || State === "confirming";
 
-/** The parts of a reason such as "web-3 turned unhealthy: no database (token 5b1f…)". */
-export function endingOf({ Reason }) {
-  const [, cause, detail] = Reason.replace(TOKEN, "").match(/^(.*?)\.?(?:[:;] (.*))?$/s);
-  return { cause, detail, token: [...Reason.matchAll(TOKEN)].at(-1)?.[1] };
-}
-
-/** The instance whose failure has ended a step, or undefined. The reason speaks of it. */
-export const culpritOf = ({ Failed, Index }) =>
-  (Index === 0 && Failed.length === 1 ? Failed[0] : undefined);
+/** The single instance whose failure has ended a step, or undefined. */
+export const culpritOf = ({ Cause, Failed, Index }) =>
+  (Cause?.Kind === "instance-failed" && Index === 0 && Failed.length === 1
+    ? Cause.Instance
+    : undefined);
 
 /** Convert a duration such as "2m0s". */
 export const toMs = (text) =>

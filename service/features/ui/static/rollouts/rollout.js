@@ -1,6 +1,8 @@
 // The page of one rollout. It follows the rollout and its instances until the rollout has ended.
 
-import { changeLink, differenceList, revertHref, untrusted, when } from "../history/parts.js";
+import {
+  changeLink, differenceList, revertHref, untrusted, when, withPublicIds,
+} from "../history/parts.js";
 import { differenceOf } from "../history/record.js";
 import { reasonInput } from "../keys/parts.js";
 import { pathOfExact } from "../keys/paths.js";
@@ -14,9 +16,7 @@ import { actions, button, field, form, linkButton, submitButton } from "../parts
 import { facts, pageHead } from "../parts/layout.js";
 import { failure, notice } from "../parts/notice.js";
 import { STATES, prefixLink } from "./parts.js";
-import {
-  culpritOf, endRollout, endingOf, isActive, readRollout, rolloutsHref, toMs,
-} from "./record.js";
+import { culpritOf, endRollout, isActive, readRollout, rolloutsHref, toMs } from "./record.js";
 import { track } from "./track.js";
 
 const PAUSE_MS = 1000;
@@ -101,7 +101,7 @@ class LiveRollout {
       button(isWritten ? "Withdraw and revert" : "Withdraw", run("withdraw"), "button bad"),
       button(isWritten ? "Promote: finish now" : "Promote: write the keys now", run("promote")),
     ];
-    for (const one of buttons) one.ariaDisabled = this.#isBusy ? "true" : null;
+    for (const control of buttons) control.ariaDisabled = this.#isBusy ? "true" : null;
     return buttons;
   }
 
@@ -130,30 +130,38 @@ class LiveRollout {
   }
 }
 
-/** Divide the node's summary into the largest line, what it means, and details. */
+/** The largest line, what it means, and details. */
 function wordsOf(rollout) {
-  const { State, Summary, Reason, Promoted, Steps } = rollout;
+  const { State, Summary, Reason, Cause, Promoted, Steps } = rollout;
   if (State === "trying") {
     return { title: untrusted(Summary), lead: "A change that fails is withdrawn by itself." };
   }
   if (State === "confirming") {
-    const [title, ...rest] = Summary.split(/(?<=\.) /);
-    return { title, lead: rest.join(" ") };
+    const lead = "They are reverted if a tenth of a group fails.";
+    return { title: "The keys are written.", lead };
   }
-  // The summary of an ended rollout begins with the reason, if there is one.
-  const outcome = Summary.slice(Reason && Reason.replace(/\.$/, "").length + 2);
-  if (State === "done") {
-    const usual = Promoted ? "It was promoted by hand." : "The change has passed every step.";
-    const lead = Reason ? untrusted(Summary.slice(0, -outcome.length)) : Steps.length > 0 && usual;
-    return { title: [h("span.good", "Done: "), outcome], lead };
-  }
-  const { cause, detail } = endingOf(rollout);
   const { word, tone } = STATES[State];
-  return {
-    title: [h(`span.${tone}`, `${word}: `), untrusted(cause), "."],
-    lead: outcome,
-    detail: !culpritOf(rollout) && detail,
-  };
+  // A rollout that has ended below feature level 6 has only sentences.
+  if (!Cause) return { title: h(`span.${tone}`, word), lead: untrusted(withPublicIds(Summary)) };
+  const state = h(`span.${tone}`, `${word}: `);
+  const detail = Reason !== Cause.Title && !culpritOf(rollout) && withPublicIds(Reason);
+  if (State === "done") {
+    const isPromoted = Promoted || Cause.Kind === "promoted";
+    const lead = isPromoted ? "It was promoted by hand." : "The change has passed every step.";
+    return { title: [state, effectOf(rollout)], lead: Steps.length > 0 && lead, detail };
+  }
+  return { title: [state, untrusted(Cause.Title), "."], lead: effectOf(rollout), detail };
+}
+
+/** What has become of the change of an ended rollout. */
+function effectOf({ State, Count, Index, Total, Instances }) {
+  if (Count === 0) return "No stored value has changed.";
+  if (State === "done") return `${counted(Count, "key")} ${Count === 1 ? "was" : "were"} written.`;
+  if (State === "unconfirmed") return "The change is written, and was not reverted.";
+  if (Index > 0) return "The change was reverted.";
+  const others = Total - Instances.length;
+  if (others < 1) return "No key was written.";
+  return `The other ${others > 1 ? counted(others, "instance") : "instance"} never saw the change.`;
 }
 
 function head(rollout, buttons) {
@@ -163,7 +171,7 @@ function head(rollout, buttons) {
     h("p.origin", all, ` › ${rollout.ID} in `, prefixLink(rollout)),
     pageHead(title, lead, ...buttons),
     Boolean(rollout.Waiting) && h("p.detail", "Waiting for ", untrusted(rollout.Waiting), "."),
-    detail && h("p.detail", "Reason: ", untrusted(detail)),
+    Boolean(detail) && h("p.detail", "Details: ", untrusted(detail)),
     rollout.State === "unconfirmed" && notice("warning", "The change is not proven to be good",
       "The rollout no longer watches the instances. Check them, and revert if they fail.",
       h("div.actions", linkButton("Revert this change…", revertHref(rollout.Index)))),
@@ -187,7 +195,7 @@ function factsOf(rollout) {
     Started: [
       when({ Time: Started }, "medium"), Author && [" by ", untrusted(Author)], token(Actor),
     ],
-    ...(Ended && { Ended: [when({ Time: Ended }, "medium"), token(endingOf(rollout).token)] }),
+    ...(Ended && { Ended: [when({ Time: Ended }, "medium"), token(rollout.Cause?.Actor)] }),
     "Bake time": period(toMs(rollout.Bake) / 1000),
     "Confirm time": period(toMs(rollout.Confirm ?? rollout.Bake) / 1000),
     Keys: Index > 0 ? ["written in ", written] : `${Ended ? "never" : "not yet"} written`,

@@ -6,9 +6,7 @@
 //   share      the part of the bake time that has passed, from 0 to 1
 //   instances  those that get the change in this stage, as `{ Name, Group, State, Reason }`
 
-import { culpritOf, endingOf, isActive, watchMs } from "./record.js";
-
-const PROMOTED = "it was promoted by hand";
+import { culpritOf, isActive, watchMs } from "./record.js";
 
 /** `clients` are those of /v1/clients, or null. Only an active rollout uses them. */
 export function stagesOf(rollout, clients) {
@@ -31,7 +29,7 @@ export function stagesOf(rollout, clients) {
     if (place < present && place > lastTried) return "skipped";
     if (place < present) return place === lastTried && rollout.Promoted ? "cut" : "passed";
     if (place > present) return isActive(rollout) ? "ahead" : "unreached";
-    if (rollout.State === "done") return rollout.Reason === PROMOTED ? "cut" : "passed";
+    if (rollout.State === "done") return rollout.Cause?.Kind === "promoted" ? "cut" : "passed";
     return isActive(rollout) ? "running" : "stopped";
   }
 
@@ -63,27 +61,28 @@ function instancesOf(rollout, clients) {
 
   // The rollout has only names, and several groups can use the same name.
   function clientsNamed(Name) {
-    const namesakes = byName.get(Name)?.filter((one) => others.has(one));
+    const namesakes = byName.get(Name)?.filter((client) => others.has(client));
     if (!namesakes) return [{ Name, hasLeft: Boolean(clients) }];
     const trying = namesakes.filter(({ Rollout }) => Rollout === ID);
     const found = trying.length > 0 ? trying : namesakes.slice(0, 1);
-    for (const one of found) others.delete(one);
+    for (const client of found) others.delete(client);
     return found;
   }
 
   function shown(client, isChosen) {
     const { Name, Group, Reason, Crash } = client;
     const State = failed.delete(Name) ? "failed" : stateOf(rollout, isChosen, client);
-    const cause = State === "failed" && Name === culpritOf(rollout) && endingOf(rollout).detail;
+    const cause = State === "failed" && Name === culpritOf(rollout) && rollout.Cause?.Detail;
     return { Name, Group, State, isChosen, Reason: cause || Reason || Crash };
   }
 
-  const chosen = Instances.flatMap(clientsNamed).map((one) => shown(one, true));
+  const chosen = Instances.flatMap(clientsNamed).map((client) => shown(client, true));
   const rest = clients
     ? [...others].filter(({ State }) => State !== "lost" || Index > 0)
     : [...failed].map((Name) => ({ Name }));
   const unnamed = clients ? 0 : Math.max(0, Total - chosen.length - rest.length);
-  return [...chosen, ...[...rest, ...Array(unnamed).fill({})].map((one) => shown(one, false))];
+  const unchosen = [...rest, ...Array(unnamed).fill({})].map((client) => shown(client, false));
+  return [...chosen, ...unchosen];
 }
 
 function stateOf({ ID, State, Index }, isChosen, client) {

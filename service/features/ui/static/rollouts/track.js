@@ -37,8 +37,9 @@ function groups(instances) {
 }
 
 function gates(rollout, list) {
+  const { Cause } = rollout;
   function stateOf(name) {
-    if (rollout.Reason.startsWith(`the gate ${name} failed`)) return ["bad", "failed"];
+    if (Cause?.Kind === "gate-failed" && Cause.Gate === name) return ["bad", "failed"];
     if (!isActive(rollout)) return ["unknown", "had to pass each step"];
     if (list && !list.Gates.includes(name)) return ["warning", "is not running"];
     return ["unknown", "must pass each step"];

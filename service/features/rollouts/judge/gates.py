@@ -1,14 +1,15 @@
 """Reads the verdicts of gates: commands that judge a rollout from outside (docs/guides/gates.md).
 
 Several processes can report under one gate's name. One failure among them fails the rollout, and
-otherwise one pass is enough. This module does no I/O.
+otherwise one pass is enough.
 """
 
 from collections.abc import Iterable
 
+from service.domain.rollouts import GateStatus
 from service.features.clients.model import GateVerdict
 from service.features.clients.states import LatestReport
-from service.features.rollouts.witnesses import FRESH_SECONDS
+from service.features.rollouts.judge.instance import FRESH_SECONDS
 
 
 class Gate:
@@ -18,13 +19,15 @@ class Gate:
         because only then is its token known to be allowed to write the rollout's keys.
     :param reports: the last reports of all gates' processes.
     :param rollout: the rollout's id; 0 before its start.
-    :ivar failure: a sentence that says why the gate has failed the rollout; empty if it has not.
+    :ivar failure: the verdict with which the gate has failed the rollout; None if it has not.
     """
 
     def __init__(
         self, name: str, prefix: bytes, reports: Iterable[LatestReport], rollout: int = 0
     ) -> None:
-        self.name, self.failure, self.is_running = name, "", False
+        self.name = name
+        self.failure: GateStatus | None = None
+        self.is_running = False
         self._verdicts: list[tuple[GateVerdict, LatestReport]] = []
         folder = prefix.decode(errors="replace")
         for seen in reports:
@@ -33,9 +36,13 @@ class Gate:
                 continue
             is_running = seen.is_running(FRESH_SECONDS)
             self.is_running |= is_running
-            for verdict in (one for one in report.verdicts if int(one.rollout) == rollout):
+            for verdict in report.verdicts:
+                if int(verdict.rollout) != rollout:
+                    continue
                 if verdict.failed:
-                    self.failure = f"the gate {name} failed: {_quoted(verdict, seen)}"
+                    self.failure = GateStatus(
+                        name, is_running, verdict.output, seen.process.accessor
+                    )
                 elif is_running:
                     self._verdicts.append((verdict, seen))
 
@@ -46,13 +53,10 @@ class Gate:
             for verdict, seen in self._verdicts
         )
 
-    def __str__(self) -> str:
-        """Name the gate, and quote its last line of output."""
-        if self._verdicts:
-            return f"the gate {self.name}, which says {_quoted(*self._verdicts[0])}"
-        state = "has not judged yet" if self.is_running else "is not running"
-        return f"the gate {self.name}, which {state}"
-
-
-def _quoted(verdict: GateVerdict, seen: LatestReport) -> str:
-    return seen.signed(f'"{verdict.output}"')
+    @property
+    def status(self) -> GateStatus:
+        """Whether the gate runs, and its last line of output."""
+        if not self._verdicts:
+            return GateStatus(self.name, self.is_running)
+        verdict, seen = self._verdicts[0]
+        return GateStatus(self.name, self.is_running, verdict.output, seen.process.accessor)

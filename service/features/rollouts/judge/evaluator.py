@@ -1,0 +1,106 @@
+"""Decides whether a rollout advances, waits or ends.
+
+An :class:`Evaluator` lives in the leader's memory. A new leader rebuilds it from replicated
+records, and restarts the current stage.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from service.domain.rollouts import (
+    Cause,
+    CauseKind,
+    FleetRecord,
+    GroupRecord,
+    InstanceRecord,
+    Progress,
+    Remarks,
+)
+from service.features.rollouts.judge import failures
+from service.features.rollouts.judge.fleet import Background, Fleet, FleetSnapshot
+from service.features.rollouts.judge.gates import Gate
+from service.features.rollouts.judge.groups import Groups
+from service.features.rollouts.judge.instance import NEVER, names_of
+from service.features.rollouts.judge.stages import Pending, Stages
+from service.features.rollouts.rows import CONFIRMING, DONE, UNCONFIRMED, WITHDRAWN, Rollout
+
+
+class Decision(NamedTuple):
+    """The next state of a rollout.
+
+    :param state: ``confirming`` to write the keys, or a final state such as ``withdrawn``.
+    :param cause: why the rollout ends; None for ``confirming``.
+    :param failed: the names of the instances that have caused the outcome.
+    """
+
+    state: str
+    cause: Cause | None = None
+    failed: Sequence[str] = ()
+
+
+class Evaluator:
+    """Judges one rollout.
+
+    :param stored: the replicated records of the rollout's instances and groups, by id.
+    :param now: the time of the first evaluation.
+    """
+
+    def __init__(
+        self,
+        rollout: Rollout,
+        stored: Mapping[bytes, FleetRecord],
+        background: Background,
+        now: float,
+    ) -> None:
+        if rollout.progress and rollout.progress.baseline is not None:
+            background = background._replace(started_at=NEVER)
+        instances = (record for record in stored.values() if isinstance(record, InstanceRecord))
+        groups = (record for record in stored.values() if isinstance(record, GroupRecord))
+        self.fleet = Fleet(background, instances, now)
+        self._groups = Groups(self.fleet, groups)
+        self._stages = Stages(rollout, self.fleet, self._groups, now)
+
+    @property
+    def progress(self) -> Progress:
+        """How far the rollout has come. It is replicated, so a new leader can continue."""
+        return self._stages.progress
+
+    def records(self) -> dict[bytes, FleetRecord]:
+        """Return the records of all groups and instances by their ids, for replication."""
+        instances = {id_: instance.record for id_, instance in self.fleet.instances.items()}
+        return {**self._groups.records, **instances}
+
+    def evaluate(self, rollout: Rollout, snapshot: FleetSnapshot) -> Decision | None:
+        """Process the latest reports, and return the rollout's next state; None if it stays."""
+        gates = [Gate(name, rollout.prefix, snapshot.gates, rollout.id) for name in rollout.gates]
+        self.fleet.observe(rollout, snapshot)
+        self._stages.observe(rollout, snapshot, gates)
+
+        if failed_gates := tuple(gate.failure for gate in gates if gate.failure):
+            return Decision(WITHDRAWN, Cause(CauseKind.GATE_FAILED, gates=failed_gates))
+        failing = failures.significant(self.fleet)
+        if failing and not failures.may_be_chance(failing, self.fleet, self._groups, snapshot.now):
+            cause = failures.cause(failing, self.fleet, is_written=bool(rollout.written))
+            return Decision(WITHDRAWN, cause, [instance.name for instance in failing])
+        if rollout.promoted and not rollout.written:
+            return Decision(CONFIRMING)
+
+        if pending := self._stages.pause_for(failing[0]) if failing else self._stages.advance():
+            return self._overdue(rollout, pending) if self._stages.is_overdue() else None
+        if not rollout.written:
+            return Decision(CONFIRMING)
+        passed = tuple(gate.status for gate in gates)
+        return Decision(DONE, Cause(CauseKind.CONFIRMED, gates=passed, remarks=self._remarks()))
+
+    def _overdue(self, rollout: Rollout, pending: Pending) -> Decision:
+        cause = Cause(CauseKind.OVERDUE, wait=pending.wait)
+        lacking = [instance.name for instance in pending.lacking]
+        if rollout.written:
+            return Decision(UNCONFIRMED, replace(cause, remarks=self._remarks()), lacking)
+        return Decision(WITHDRAWN, cause, lacking)
+
+    def _remarks(self) -> Remarks:
+        excused = [instance for instance in self.fleet.instances.values() if instance.is_excused]
+        return Remarks(skipped=self._groups.skipped(), excused=names_of(excused))

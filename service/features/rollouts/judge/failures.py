@@ -1,0 +1,62 @@
+"""Decides which failures of instances end a rollout."""
+
+from collections.abc import Sequence
+
+from service.domain.rollouts import Cause, CauseKind, Failure, FailureKind
+from service.features.rollouts.judge.fleet import PAUSE_SECONDS, Fleet
+from service.features.rollouts.judge.groups import Groups, share
+from service.features.rollouts.judge.instance import TrackedInstance
+
+FAILING_PERCENT = 10
+
+
+def significant(fleet: Fleet) -> list[TrackedInstance]:
+    """Return the instances whose failures are a reason to withdraw the rollout, the earliest first.
+
+    Instances that have crashed but recovered come last.
+    """
+    found = []
+    for members in fleet.groups.values():
+        failed = _significant_in_group(fleet, members)
+        if len(failed) > 1 or (failed and failed[0].failure):  # a single one may have recovered
+            found += failed
+    return sorted(found, key=lambda instance: (not instance.failure, instance.failed_at))
+
+
+def _significant_in_group(fleet: Fleet, members: list[TrackedInstance]) -> list[TrackedInstance]:
+    """Failures count in a tenth of a group, a tenth of its canaries, or its first instance."""
+    if not (failed := [member for member in members if member.failure or member.crashes]):
+        return []
+    counted = [member for member in members if not member.is_excused]
+    if len(failed) >= share(len(counted), FAILING_PERCENT):
+        return failed
+    exposed = list(filter(fleet.is_exposed, failed))
+    if len(exposed) >= share(sum(map(fleet.is_exposed, counted)), FAILING_PERCENT):
+        return exposed
+    return [member for member in exposed if member.is_first and member.failure]
+
+
+def may_be_chance(
+    failing: Sequence[TrackedInstance], fleet: Fleet, groups: Groups, now: float
+) -> bool:
+    """Whether only a single instance is failing, and the rollout should wait for its recovery."""
+    instance = failing[0]
+    return (
+        len(failing) == 1
+        and (groups.has_baked(instance.group) or not instance.is_first)
+        and any(other is not instance for other in fleet.present())
+        and not instance.is_hopeless
+        and now - instance.failed_at < PAUSE_SECONDS
+    )
+
+
+def cause(failing: Sequence[TrackedInstance], fleet: Fleet, *, is_written: bool) -> Cause:
+    """Return the cause of a withdrawal for these instances. It names the first of them."""
+    return Cause(
+        CauseKind.INSTANCE_FAILED,
+        instance=failing[0].name,
+        failure=failing[0].failure or Failure(FailureKind.CRASHED),
+        count=len(failing),
+        total=len({*fleet.present(), *failing}),
+        is_written=is_written,
+    )

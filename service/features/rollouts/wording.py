@@ -1,0 +1,97 @@
+"""Words rollouts for people. No sentence from here is stored, and no rule or program reads one.
+
+Most causes and waits are still worded as feature level 5 stores them. To reword one, give it a
+sentence here, because those in :mod:`service.domain.stored_texts.rollouts` are frozen.
+"""
+
+from service.domain.rollouts import Cause, CauseKind, FailureKind
+from service.domain.stored_texts import rollouts as stored_texts
+from service.features.rollouts.rows import CONFIRMING, DONE, TRYING, UNCONFIRMED, Rollout
+
+_FAILURES = {
+    FailureKind.REJECTED: "{} rejected the change",
+    FailureKind.NOT_STARTED: "{} could not start",
+    FailureKind.UNHEALTHY: "{} turned unhealthy",
+    FailureKind.CRASHED: "{} crashed",
+    FailureKind.SILENT: "{} fell silent",
+    FailureKind.UNKNOWN: "{} failed",
+}
+_TITLES = {
+    CauseKind.NO_TRIAL: "it had no trial",
+    CauseKind.CONFIRMED: "the instances are healthy",
+    CauseKind.OVERDUE: "it has waited too long",
+    CauseKind.SCHEMA_REFUSED: "the schema now refuses the result",
+}
+
+
+def waiting(rollout: Rollout) -> str:
+    """Return the text that follows "waiting for"; empty after the end."""
+    if not rollout.is_active:
+        return ""
+    if rollout.progress is None:
+        return "the reports of the instances"
+    return stored_texts.waiting(rollout.progress.waiting)
+
+
+def reason(cause: str | Cause) -> str:
+    """Say why a rollout has ended, and what it could not try. A stored sentence stays as it is."""
+    text = stored_texts.reason(cause)
+    if isinstance(cause, Cause) and (more := cause.remarks.more_skipped):
+        return f"{text}; the trial skipped {_counted(more, 'more group', 'more groups')}"
+    return text
+
+
+def title(cause: Cause) -> str:
+    """Say in a few words why a rollout has ended, without details, tokens and remarks."""
+    match cause.kind:
+        case CauseKind.INSTANCE_FAILED if cause.count > 1:
+            return f"{cause.count} of {cause.total} instances failed"
+        case CauseKind.INSTANCE_FAILED if cause.failure:
+            return _FAILURES[cause.failure.kind].format(cause.instance)
+        case CauseKind.GATE_FAILED if cause.gates:
+            return f"the gate {cause.gates[0].name} failed"
+        case CauseKind.REQUESTED:
+            return f"{cause.author or 'someone'} asked for it"
+    bare = Cause(cause.kind, key=cause.key, change=cause.change, count=cause.count)
+    return _TITLES.get(cause.kind) or reason(bare)
+
+
+def summary(rollout: Rollout) -> str:
+    """The state or the outcome of a rollout in a sentence or two."""
+    if rollout.state == TRYING:
+        count = len(rollout.chosen)
+        total = max(count, rollout.total)  # the canaries include instances that have left
+        who = rollout.chosen[0].name if count == 1 else f"{count} of {total} instances"
+        return f"Step {rollout.step} of {len(rollout.steps)}: trying on {who}."
+    if rollout.state == CONFIRMING:
+        return "The keys are written. They are reverted if a tenth of a group fails."
+    why = reason(rollout.reason).removesuffix(".")
+    if why.startswith(("a ", "it ", "its ", "no ", "someone ", "the ")):  # a name stays as it is
+        why = why[:1].upper() + why[1:]
+    if not why:
+        return _effect(rollout) if rollout.count else "No key differed."
+    return f"{why}. {_effect(rollout)}"
+
+
+def unconfirmed(text: str) -> str:
+    """Put the state before a summary, for a client that does not know this state."""
+    return f"The rollout is unconfirmed. {text}"
+
+
+def _effect(rollout: Rollout) -> str:
+    """Say what has become of the change of an ended rollout."""
+    if not rollout.count:
+        return "No stored value has changed."
+    if rollout.state == DONE:
+        return f"{_counted(rollout.count, 'key was', 'keys were')} written."
+    if rollout.written:
+        is_kept = rollout.state == UNCONFIRMED
+        return f"The change {'is written, and was not' if is_kept else 'was'} reverted."
+    if (others := rollout.total - len(rollout.chosen)) > 0:
+        who = "instance" if others == 1 else f"{others} instances"
+        return f"The other {who} never saw the change."
+    return "No key was written."
+
+
+def _counted(count: int, singular: str, plural: str) -> str:
+    return f"{count} {singular if count == 1 else plural}"
