@@ -298,7 +298,7 @@ def _plan(row: Any) -> Plan:
     return Plan(
         row["Index"],
         row["Count"],
-        [difference(one) for one in row["Keys"]],
+        [difference(key) for key in row["Keys"]],
         violations(row["Warnings"]),
         *(row.get(name, 0) for name in ("Instances", "Unchecked", "Groups", "Untried")),
         *(row.get(name, []) for name in ("Deadlines", "Withdraws", "Active")),
@@ -314,9 +314,9 @@ def _rollout(row: Any) -> Rollout:
     row = {"Stage": None, "Cause": None, **row}  # release 1.2 lacks these
     if cause := row["Cause"]:
         row["Cause"] = RolloutCause(*(cause[own.name.title()] for own in fields(RolloutCause)))
-    names = {one.name: one.name.title().replace("_", "") for one in fields(Rollout)} | {"id": "ID"}
+    names = {own.name: own.name.title().replace("_", "") for own in fields(Rollout)} | {"id": "ID"}
     found = {own: row[name] for own, name in names.items() if own != "keys"}
     for name in ("started", "step_started", "ended"):
         found[name] = found[name] and datetime.fromisoformat(found[name])
-    keys = None if row.get("Keys") is None else [difference(one) for one in row["Keys"]]
+    keys = None if row.get("Keys") is None else [difference(key) for key in row["Keys"]]
     return Rollout(**found, keys=keys)

@@ -76,15 +76,22 @@ def start(transaction: Transaction, index: int, stamp_ms: int, command: StartRol
 @refusable
 def update(transaction: Transaction, index: int, stamp_ms: int, command: UpdateRollout) -> int:
     """Store a rollout's progress, and which instances the leader has chosen to try the change."""
-    rollout, connection = _active(transaction, command.id), transaction.open()
+    rollout = _active(transaction, command.id)
+    connection = transaction.open()
     if command.version != rollout.version or transaction.level < rows.EVIDENCE_LEVEL:
         return 0
     if rollout.state == TRYING:
-        chosen = [one for one in command.changed if isinstance(one, InstanceRecord) and one.role]
-        others = (one for one in rows.active(connection) if one.id != rollout.id)
-        if chosen and not plan.busy(connection, others).isdisjoint(one.id for one in chosen):
+        chosen = [
+            record
+            for record in command.changed
+            if isinstance(record, InstanceRecord) and record.role
+        ]
+        others = (other for other in rows.active(connection) if other.id != rollout.id)
+        if chosen and not plan.busy(connection, others).isdisjoint(record.id for record in chosen):
             return 0  # another rollout has just begun, so the leader chooses again
-        names = dict.fromkeys([one.name for one in rollout.chosen] + [one.name for one in chosen])
+        names = dict.fromkeys(
+            [canary.name for canary in rollout.chosen] + [record.name for record in chosen]
+        )
         rollout = replace(rollout, chosen=[Instance(name, []) for name in names])
         if (step := min(command.progress.passed + 1, len(rollout.steps))) != rollout.step:
             rollout = replace(rollout, step=step, step_ms=stamp_ms)
@@ -99,9 +106,9 @@ def advance(transaction: Transaction, index: int, stamp_ms: int, command: Advanc
     """Begin the next step of a rollout. Only feature level 4 uses this command."""
     rollout = _active(transaction, command.id, (TRYING, command.step))
     if rollout.step < len(rollout.steps) and not _gives_way(transaction, index, stamp_ms, rollout):
-        others = (one for one in rows.active(transaction.open()) if one.id != rollout.id)
+        others = (other for other in rows.active(transaction.open()) if other.id != rollout.id)
         busy = plan.busy_names(others)
-        chosen = [one for one in command.chosen if one.name not in busy]
+        chosen = [canary for canary in command.chosen if canary.name not in busy]
         step = rollout.step + 1
         rollout = replace(rollout, step=step, step_ms=stamp_ms, chosen=chosen, total=command.total)
         _store(transaction, index, rollout)
@@ -231,11 +238,11 @@ def _store(
 def _write(
     transaction: Transaction, index: int, stamp_ms: int, prefix: bytes, keys: Sequence[NewValue]
 ) -> None:
-    for one in keys:
-        if one.value is None:
-            transaction.delete(index, stamp_ms, prefix + one.name)
+    for new in keys:
+        if new.value is None:
+            transaction.delete(index, stamp_ms, prefix + new.name)
         else:
-            transaction.put(index, prefix + one.name, one.value, one.flags or 0)
+            transaction.put(index, prefix + new.name, new.value, new.flags or 0)
 
 
 STATE = StatePart(

@@ -49,7 +49,7 @@ def background(
 
     since_ms = rollout.started_ms - int(2 * OLD_SECONDS * 1000)
     earlier = rows.failed_since(connection, rollout.prefix, since_ms)
-    attempts = [(moment(one.started_ms), moment(one.ended_ms)) for one in earlier]
+    attempts = [(moment(attempt.started_ms), moment(attempt.ended_ms)) for attempt in earlier]
     return Background(cluster, moment(rollout.started_ms), attempts)
 
 
@@ -63,34 +63,39 @@ class Audience:
     def __init__(
         self, connection: Connection, known: ByPrefixes, prefix: bytes, keys: Sequence[NewValue]
     ) -> None:
-        self._prefix, self._layers = prefix, _Layers(connection, prefix, keys)
+        self._prefix = prefix
+        self._layers = _Layers(connection, prefix, keys)
         self._all: dict[bytes, LatestReport] = {}
         is_asked = cache(self._layers.is_asked)
         for prefixes in filter(self._layers.overlap, known):
             is_affected = self._layers.are_affected(prefixes)
-            for key, one in known[prefixes].items():
-                asked = one.process.report.asked
+            for key, seen in known[prefixes].items():
+                asked = seen.process.report.asked
                 if is_affected if asked is None else is_asked(prefixes, asked):
-                    self._all[key] = one
-        self.processes = {key: one for key, one in self._all.items() if one.process.report.rollouts}
+                    self._all[key] = seen
+        self.processes = {
+            key: seen for key, seen in self._all.items() if seen.process.report.rollouts
+        }
 
     def count_untried(self, view: ClusterReports) -> int:
         """Count the clients that can't try the change: they send no status reports, or opt out."""
         keys = Range.below(self._prefix)
-        fetchers = (one for one in view.fetchers if any(map(keys.shared_with, one.ranges)))
-        opted_out = {one.instance_id for one in self._running() if not one.rollouts}
-        return len({(one.address, one.accessor) for one in fetchers}) + len(opted_out)
+        fetchers = (
+            fetcher for fetcher in view.fetchers if any(map(keys.shared_with, fetcher.ranges))
+        )
+        opted_out = {report.instance_id for report in self._running() if not report.rollouts}
+        return len({(fetcher.address, fetcher.accessor) for fetcher in fetchers}) + len(opted_out)
 
     def unread_keys(self) -> list[str]:
         """Return the changed keys that no running process uses, according to their reports."""
         unread = self._layers.keys
-        for prefixes, unknown in {(one.prefixes, one.unknown) for one in self._running()}:
+        for prefixes, unknown in {(report.prefixes, report.unknown) for report in self._running()}:
             ignored = {prefix + name for prefix in prefixes for name in unknown}
             unread = [key for key in unread if key in ignored or not key.startswith(prefixes)]
         return unread
 
     def _running(self) -> list[Report]:
-        return [one.process.report for one in self._all.values() if one.is_running()]
+        return [seen.process.report for seen in self._all.values() if seen.is_running()]
 
 
 def _extra_cost(keys: Iterable[str]) -> int:
@@ -106,16 +111,20 @@ class _Layers:
 
     def __init__(self, connection: Connection, prefix: bytes, keys: Sequence[NewValue]) -> None:
         self._connection = connection
-        self.keys = sorted((prefix + one.name).decode(errors="replace") for one in keys)
+        self.keys = sorted((prefix + new.name).decode(errors="replace") for new in keys)
         self._budget = NAMES_MAX
         self._stored: dict[str, dict[str, bytes]] = {}
 
     def overlap(self, prefixes: tuple[str, ...]) -> bool:
-        return any(self._changes(f"{one}*") for one in prefixes)
+        return any(self._changes(f"{prefix}*") for prefix in prefixes)
 
     def is_asked(self, prefixes: tuple[str, ...], asked: tuple[str, ...]) -> bool:
         """Whether a program has asked for a changed key. It may ask only below its prefixes."""
-        return any(self._changes(x) for x in asked if x.removesuffix("*").startswith(prefixes))
+        return any(
+            self._changes(pattern)
+            for pattern in asked
+            if pattern.removesuffix("*").startswith(prefixes)
+        )
 
     def _changes(self, pattern: str) -> bool:
         """Whether the change has a key. With a final ``*``, any key with this prefix counts."""
@@ -124,18 +133,20 @@ class _Layers:
         return any(key == start if pattern == start else key.startswith(start) for key in found)
 
     def are_affected(self, prefixes: tuple[str, ...]) -> bool:
-        for place, one in enumerate(prefixes):
-            if not self._changes(f"{one}*"):
+        for place, prefix in enumerate(prefixes):
+            if not self._changes(f"{prefix}*"):
                 continue
             self._budget -= len(self.keys)
             if self._budget < 0:
                 return True
             # A key belongs to the longest prefix that it has.
-            longer = tuple(other for other in prefixes if other != one and other.startswith(one))
+            longer = tuple(
+                other for other in prefixes if other != prefix and other.startswith(prefix)
+            )
             changed = {
-                key.removeprefix(one): b"changed"
+                key.removeprefix(prefix): b"changed"
                 for key in self.keys
-                if key.startswith(one) and not key.startswith(longer)
+                if key.startswith(prefix) and not key.startswith(longer)
             }
             self._budget -= _extra_cost(changed)
             later = []
@@ -152,7 +163,8 @@ class _Layers:
         budget, the result ends with the first name that does so.
         """
         condition, parameters = past.within([Range.below(prefix.encode())])
-        names, left = {}, self._budget
+        names = {}
+        left = self._budget
         query = f"SELECT key, flags FROM kv WHERE {condition}"
         for key, flags in self._connection.execute(query, parameters):
             if left < 0:

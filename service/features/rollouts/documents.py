@@ -77,7 +77,7 @@ def describe(rollout: Rollout) -> RolloutDocument:
         State=rollout.state,
         Stage=rollout.stage,
         Step=rollout.step,
-        Instances=[one.name for one in rollout.chosen],
+        Instances=[canary.name for canary in rollout.chosen],
         Reason=wording.reason(rollout.reason),
         Cause=_cause(rollout.reason) if isinstance(rollout.reason, Cause) else None,
         Waiting=wording.waiting(rollout),
@@ -138,12 +138,12 @@ class GateStep(TypedDict):
 def gate_step(connection: Connection, rollout: Rollout) -> GateStep:
     """Describe the present step of an active rollout for its gates."""
     records = rows.fleet(connection, rollout).values()
-    instances = [one for one in records if isinstance(one, InstanceRecord)]
-    trying = {one.name for one in instances if one.role or rollout.written}
+    instances = [record for record in records if isinstance(record, InstanceRecord)]
+    trying = {instance.name for instance in instances if instance.role or rollout.written}
     return GateStep(
         Rollout=str(rollout.id),
         Trying=sorted(trying),
-        Others=sorted({one.name for one in instances} - trying),
+        Others=sorted({instance.name for instance in instances} - trying),
         StepStarted=rollout.step_ms // 1000,
     )
 
@@ -154,7 +154,8 @@ def for_release_1_1(document: RolloutDocument) -> RolloutDocument:
     These clients don't know that state and would wait for ever. This way, they exit with an error.
     """
     if document["State"] == UNCONFIRMED:
-        document["State"], document["Failed"] = DONE, document["Failed"] or document["Instances"]
+        document["State"] = DONE
+        document["Failed"] = document["Failed"] or document["Instances"]
         document["Summary"] = wording.unconfirmed(document["Summary"])
     return document
 
@@ -171,15 +172,17 @@ def keys_of(connection: Connection, rollout: Rollout) -> list[KeyDifference] | N
 
     def compared(key: bytes, value: bytes | None, flags: int | None) -> Difference:
         new = None if value is None else Content(value, flags or 0)
-        if not past.is_readable(connection, one := [Range.only(key)], rollout.id):
+        if not past.is_readable(connection, only_key := [Range.only(key)], rollout.id):
             return Difference(key, Content(None, 0), new)
-        found = (Content(row.value, row.flags) for row in past.keys_at(connection, one, rollout.id))
+        found = (
+            Content(row.value, row.flags) for row in past.keys_at(connection, only_key, rollout.id)
+        )
         return Difference(key, next(found, None), new)
 
-    return shown(compared(rollout.prefix + one.name, one.value, one.flags) for one in candidate)
+    return shown(compared(rollout.prefix + new.name, new.value, new.flags) for new in candidate)
 
 
 def shown(found: Iterable[Difference]) -> list[KeyDifference]:
     """Convert keys' old and new values to JSON objects, up to the size limit of a response."""
-    first, _ = page(found, KEYS_MAX, lambda one: one.size, changes.PART_BYTES)
-    return [difference(one, exact=False) for one in first]
+    first, _ = page(found, KEYS_MAX, lambda changed: changed.size, changes.PART_BYTES)
+    return [difference(changed, exact=False) for changed in first]

@@ -35,8 +35,9 @@ class LastChecks:
 
     def outcome(self, connection: Connection, rollout: Rollout, changes: Changes) -> Outcome | None:
         """Start a rollout's schema check, or fetch its result. None means to call again later."""
-        checks, actor = schema_rows.checks(connection), rollout.origin.actor
-        if not any(overlap(one, rollout.prefix) for one in checks.prefixes):
+        checks = schema_rows.checks(connection)
+        actor = rollout.origin.actor
+        if not any(overlap(folder, rollout.prefix) for folder in checks.prefixes):
             return checks.version_for([rollout.prefix]), None
         self._wanted.add(rollout.id)
         if actor not in self._begun:

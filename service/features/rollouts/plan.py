@@ -52,11 +52,11 @@ def differences(
     connection: Connection, prefix: bytes, keys: Iterable[NewValue]
 ) -> Iterator[Difference]:
     """Compare new values with the stored ones. Keys that would stay as they are are left out."""
-    for one in keys:
-        key = prefix + one.name
+    for wanted in keys:
+        key = prefix + wanted.name
         old = stored(connection, key)
-        flags = (old.flags if old else 0) if one.flags is None else one.flags
-        if (new := None if one.value is None else Content(one.value, flags)) != old:
+        flags = (old.flags if old else 0) if wanted.flags is None else wanted.flags
+        if (new := None if wanted.value is None else Content(wanted.value, flags)) != old:
             yield Difference(key, old, new)
 
 
@@ -74,11 +74,11 @@ def expiring(connection: Connection, prefix: bytes, keys: Iterable[NewValue]) ->
     """Return the keys that already have the requested value, but have a TTL to remove."""
     if engine.level(connection) < rows.EVIDENCE_LEVEL:
         return []
-    dated = (one for one in keys if ttl_rows.has_deadline(connection, prefix + one.name))
+    dated = (new for new in keys if ttl_rows.has_deadline(connection, prefix + new.name))
     return [
-        NewValue(one.name, *(stored(connection, prefix + one.name) or (None,)))
-        for one in dated
-        if not changing(connection, prefix, [one])
+        NewValue(new.name, *(stored(connection, prefix + new.name) or (None,)))
+        for new in dated
+        if not changing(connection, prefix, [new])
     ]
 
 
@@ -95,7 +95,7 @@ def contradicted(
     for rollout in rows.active(connection):
         if rollout.state == rows.TRYING and rows.overlap(rollout.prefix, prefix):
             tried = rows.candidate(connection, rollout.id) or []
-            kept = (one for one in tried if is_kept(rollout.prefix + one.name))
+            kept = (new for new in tried if is_kept(rollout.prefix + new.name))
             for key, old, new in differences(connection, rollout.prefix, kept):
                 found.setdefault(rollout.id, []).append(back := Difference(key, new, old))
                 size += back.size + 256  # Python's objects
@@ -114,7 +114,7 @@ def check_start(connection: Connection, command: StartRollout, keys: Sequence[Ne
         undo.refuse_later_changes(connection, prefix, Range.below(prefix), command.seen)
     if not (command.steps and keys):
         return
-    others = [one for one in rows.active(connection) if one.id not in command.withdraws]
+    others = [other for other in rows.active(connection) if other.id not in command.withdraws]
     for other in others:
         if rows.overlap(other.prefix, prefix):
             raise Refused(ROLLOUT_ACTIVE, index=other.id)
@@ -125,19 +125,21 @@ def check_start(connection: Connection, command: StartRollout, keys: Sequence[Ne
     if command.first is not None:
         is_free = command.first.id not in busy(connection, others)
     else:
-        is_free = busy_names(others).isdisjoint(one.name for one in command.chosen)
+        is_free = busy_names(others).isdisjoint(canary.name for canary in command.chosen)
     if not (command.chosen and is_free):
         raise Refused(NO_INSTANCES)
 
 
 def busy(connection: Connection, rollouts: Iterable[Rollout]) -> set[bytes]:
     """The ids of the instances that try a rollout's change. Each can try only one at a time."""
-    return {id_ for one in rollouts for id_ in rows.trying(connection, one)}
+    return {id_ for rollout in rollouts for id_ in rows.trying(connection, rollout)}
 
 
 def busy_names(rollouts: Iterable[Rollout]) -> set[str]:
     """Return the names of the instances that are now trying the change of any of these rollouts."""
-    return {one.name for other in rollouts if other.state == rows.TRYING for one in other.chosen}
+    return {
+        canary.name for other in rollouts if other.state == rows.TRYING for canary in other.chosen
+    }
 
 
 def without_old_value(
@@ -147,9 +149,11 @@ def without_old_value(
     values of it.
     """
     rules = history_rows.read_rules(connection)
-    longest_first = sorted((one for one in rules if rows.overlap(one, prefix)), reverse=True)
-    for key in (prefix + one.name for one in keys):
-        if not next((rules[one] for one in longest_first if key.startswith(one)), True):
+    longest_first = sorted(
+        (folder for folder in rules if rows.overlap(folder, prefix)), reverse=True
+    )
+    for key in (prefix + new.name for new in keys):
+        if not next((rules[folder] for folder in longest_first if key.startswith(folder)), True):
             return key
     return None
 
@@ -159,10 +163,11 @@ def overwritten(connection: Connection, rollout: Rollout) -> bytes | None:
 
     At feature level 4, a change of any key below the rollout's prefix counts.
     """
-    since, prefix = rollout.written or rollout.id, rollout.prefix
+    since = rollout.written or rollout.id
+    prefix = rollout.prefix
     if engine.level(connection) < rows.EVIDENCE_LEVEL:
         return next(iter(undo.changed_since(connection, [Range.below(prefix)], since)), None)
-    keys = (prefix + one.name for one in rows.candidate(connection, rollout.id) or ())
+    keys = (prefix + new.name for new in rows.candidate(connection, rollout.id) or ())
     query = "SELECT 1 FROM heads WHERE key = ? AND at > ?"
     return next((key for key in keys if connection.execute(query, (key, since)).fetchall()), None)
 

@@ -41,7 +41,9 @@ class Recorder:
     def __init__(
         self, evaluator: Evaluator, stored: Mapping[bytes, FleetRecord], version: int
     ) -> None:
-        self.evaluator, self.version, self._stored = evaluator, version, stored
+        self.evaluator = evaluator
+        self.version = version
+        self._stored = stored
 
     def updates(self, rollout: Rollout, level: int, room: int) -> Iterator[RolloutCommand]:
         """Return the commands that replicate what the last evaluation has changed.
@@ -60,12 +62,13 @@ class Recorder:
         before = self._stored
         records = self.evaluator.records()
         now = {id_: rows.record_at(level, record) for id_, record in records.items()}
-        new = (one for id_, one in now.items() if before.get(id_) != one)
+        new = (record for id_, record in now.items() if before.get(id_) != record)
         items: Iterable[FleetRecord | bytes] = chain(new, before.keys() - now.keys())
-        parts, self._stored = list(_parts(items, room)), now
+        parts = list(_parts(items, room))
+        self._stored = now
         for part in parts if parts[0] or progress != rollout.progress else ():
-            changed = [one for one in part if not isinstance(one, bytes)]
-            removed = [one for one in part if isinstance(one, bytes)]
+            changed = [item for item in part if not isinstance(item, bytes)]
+            removed = [item for item in part if isinstance(item, bytes)]
             # If the last part is lost, the next leader must not believe that it knows everything.
             reached = progress if part is parts[-1] else rollout.progress or progress
             self.version += 1
@@ -73,7 +76,9 @@ class Recorder:
 
     def chosen(self) -> list[TrackedInstance]:
         """The instances that were chosen to try the change."""
-        return [one for one in self.evaluator.fleet.instances.values() if one.is_canary]
+        return [
+            instance for instance in self.evaluator.fleet.instances.values() if instance.is_canary
+        ]
 
     def watched(self, room: int) -> list[Instance]:
         """List the running instances without problems, in at most ``room`` bytes.
@@ -81,7 +86,10 @@ class Recorder:
         If a node of release 1.1 becomes the leader, it watches them after the keys are written.
         """
         instances = self.evaluator.fleet.instances.values()
-        return _instances((one for one in instances if one.processes and not one.problem), room)
+        return _instances(
+            (instance for instance in instances if instance.processes and not instance.problem),
+            room,
+        )
 
 
 def end_command(rollout: Rollout, decision: Decision, level: int) -> EndRollout:
@@ -123,17 +131,23 @@ def _cut(text: str) -> str:
 
 
 def _instances(instances: Iterable[TrackedInstance], room: int) -> list[Instance]:
-    return next(_parts((Instance(one.name, sorted(one.processes)) for one in instances), room))
+    return next(
+        _parts(
+            (Instance(instance.name, sorted(instance.processes)) for instance in instances), room
+        )
+    )
 
 
 def _parts(items: Iterable[Item], room: int) -> Iterator[list[Item]]:
     """Split items into at least one list, each of at most ``room`` bytes."""
-    part, used = list[Item](), 0
+    part = list[Item]()
+    used = 0
     for item in items:
         size = len(msgspec.msgpack.encode(item))
         if part and used + size > room:
             yield part
-            part, used = [], 0
+            part = []
+            used = 0
         part.append(item)
         used += size
     yield part

@@ -102,7 +102,7 @@ class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
 
     def ended(self, state: str, reason: str | Cause, stamp_ms: int) -> "Rollout":
         """Return a copy that is marked as ended, without the data for tracking its instances."""
-        chosen = [Instance(one.name, []) for one in self.chosen]
+        chosen = [Instance(canary.name, []) for canary in self.chosen]
         return replace(
             self, state=state, reason=reason, ended_ms=stamp_ms, chosen=chosen, watched=[]
         )
@@ -135,9 +135,9 @@ def cut_short(rollout: Rollout, level: int) -> str:
     return UNCONFIRMED if level >= EVIDENCE_LEVEL else DONE
 
 
-def overlap(one: AnyStr, other: AnyStr) -> bool:
+def overlap(prefix: AnyStr, other: AnyStr) -> bool:
     """Whether two prefixes have keys in common."""
-    return one.startswith(other) or other.startswith(one)
+    return prefix.startswith(other) or other.startswith(prefix)
 
 
 def purge(connection: Connection, name: bytes, tree: bool) -> None:
@@ -147,7 +147,7 @@ def purge(connection: Connection, name: bytes, tree: bool) -> None:
     )
 
     def has_key(id_: int, prefix: bytes) -> bool:
-        keys = (prefix + one.name for one in candidate(connection, id_) or ())
+        keys = (prefix + new.name for new in candidate(connection, id_) or ())
         return any(key.startswith(name) if tree else key == name for key in keys)
 
     near = [row for row in found if overlap(row[1], name)]
@@ -164,14 +164,17 @@ _KEYS = msgspec.msgpack.Decoder(list[NewValue])
 def is_rollout(row: Any) -> bool:
     """Whether an archive's row of the table of rollouts is valid."""
     try:
-        one = _RECORD.decode(row[-1])
+        rollout = _RECORD.decode(row[-1])
     except ValueError:
         return False
     return (
-        row[:-1] == (one.id, one.prefix, one.state, bool(one.steps), one.ended_ms)
-        and one.state in STATES
-        and 0 <= one.written < 1 << 63
-        and all(0 <= ms <= TIME_MS_MAX for ms in (one.started_ms, one.step_ms, one.ended_ms))
+        row[:-1]
+        == (rollout.id, rollout.prefix, rollout.state, bool(rollout.steps), rollout.ended_ms)
+        and rollout.state in STATES
+        and 0 <= rollout.written < 1 << 63
+        and all(
+            0 <= ms <= TIME_MS_MAX for ms in (rollout.started_ms, rollout.step_ms, rollout.ended_ms)
+        )
     )
 
 
@@ -190,14 +193,14 @@ def attach(connection: Connection, first: int = 0, last: int = 1 << 62) -> None:
     """
     query = f"SELECT record FROM rollouts WHERE id BETWEEN ? AND ? AND has_steps AND NOT {_ACTIVE}"
     for (record,) in connection.execute(query, (first, last)):
-        one = _RECORD.decode(record)
+        rollout = _RECORD.decode(record)
         connection.execute(
             """INSERT INTO attachments VALUES (?1, coalesce(
                 (SELECT actor FROM changes WHERE at = ?1),
                 (SELECT min(id) FROM actors WHERE accessor = ?2), 0
             ), ?3, ?4, coalesce((SELECT length(keys) FROM candidates WHERE id = ?1), 0))
             ON CONFLICT DO NOTHING""",
-            (one.id, one.origin.actor, one.ended_ms, len(record) + OVERHEAD_BYTES),
+            (rollout.id, rollout.origin.actor, rollout.ended_ms, len(record) + OVERHEAD_BYTES),
         )
 
 
@@ -259,7 +262,8 @@ def fleet(connection: Connection, rollout: Rollout) -> dict[bytes, FleetRecord]:
     """Read the records of an active rollout's groups and instances, by their ids."""
     query = "SELECT record FROM rollout_fleets WHERE rollout = ?"
     found = connection.execute(query, (rollout.id,)) if rollout.progress else ()
-    return {one.id: one for one in (_FLEET_RECORD.decode(record) for (record,) in found)}
+    records = (_FLEET_RECORD.decode(encoded) for (encoded,) in found)
+    return {record.id: record for record in records}
 
 
 def trying(connection: Connection, rollout: Rollout) -> set[bytes]:
@@ -275,7 +279,7 @@ def first_instances(connection: Connection, rollout: Rollout) -> frozenset[bytes
     query = "SELECT record FROM rollout_fleets WHERE rollout = ? AND is_chosen = 1"
     found = connection.execute(query, (rollout.id,)) if rollout.progress else ()
     chosen = (_FLEET_RECORD.decode(record) for (record,) in found)
-    return frozenset(one.id for one in chosen if one.role is TrialRole.FIRST)
+    return frozenset(record.id for record in chosen if record.role is TrialRole.FIRST)
 
 
 def store_fleet(
@@ -283,9 +287,9 @@ def store_fleet(
 ) -> None:
     """Add, replace and remove the records of a rollout's groups and instances."""
     start = id_.to_bytes(8)
-    for one in changed:
-        is_chosen = isinstance(one, InstanceRecord) and bool(one.role)
-        row = start + one.id, id_, is_chosen, msgspec.msgpack.encode(one)
+    for record in changed:
+        is_chosen = isinstance(record, InstanceRecord) and bool(record.role)
+        row = start + record.id, id_, is_chosen, msgspec.msgpack.encode(record)
         connection.execute("REPLACE INTO rollout_fleets VALUES (?, ?, ?, ?)", row)
     for gone in removed:
         connection.execute("DELETE FROM rollout_fleets WHERE key = ?", (start + gone,))

@@ -50,7 +50,8 @@ PAUSE_SECONDS = 0.25
 PAUSE_SECONDS_MAX = 3.0
 BUSY_SHARE = 0.1
 """With many instances the pause is longer, so that the looks take only this share of the time."""
-PROMPT_SECONDS, BUSY_SHARE_MAX = 1.0, 0.5
+PROMPT_SECONDS = 1.0
+BUSY_SHARE_MAX = 0.5
 """A longer pause delays a withdrawal noticeably. To avoid it, the looks may take a larger share."""
 GAP_SECONDS_MAX = 15.0
 """A leader that has not looked for longer was paused, so it begins again like a new leader."""
@@ -104,10 +105,13 @@ class Driver:
     def __init__(
         self, context: FeatureContext, clock: Callable[[], float] = time.monotonic
     ) -> None:
-        self._context, self._clock = context, clock
+        self._context = context
+        self._clock = clock
         self._recorders: dict[int, Recorder] = {}
-        self._checks, self._sizes = LastChecks(), Counter[int]()
-        self._term, self._looked_at = 0, 0.0
+        self._checks = LastChecks()
+        self._sizes = Counter[int]()
+        self._term = 0
+        self._looked_at = 0.0
 
     async def step(self) -> float | None:
         """Evaluate all active rollouts once. Return the seconds until the next evaluation."""
@@ -115,13 +119,18 @@ class Driver:
         if not context.read(rows.numbers)[0]:
             self._recorders = {}
             return None
-        worked_at, term = time.process_time(), context.server.status().term
+        worked_at = time.process_time()
+        term = context.server.status().term
         # The moment comes first, so that no report seems newer than it is.
-        now, now_ms = self._clock(), time.time_ns() // 10**6
+        now = self._clock()
+        now_ms = time.time_ns() // 10**6
         if term != self._term or now - self._looked_at > GAP_SECONDS_MAX:
-            self._term, self._recorders = term, {}
+            self._term = term
+            self._recorders = {}
         view = await view_of_cluster(context)
-        missing = [key for one in self._recorders.values() for key in one.evaluator.fleet.missing]
+        missing = [
+            key for recorder in self._recorders.values() for key in recorder.evaluator.fleet.missing
+        ]
         goodbyes = await context.ask(AskGoodbyes(missing))
         unreachable = frozenset(view.unreachable)
         common = FleetSnapshot(now, {}, goodbyes, unreachable, gates=view.gates.values())
@@ -146,16 +155,20 @@ class Driver:
     def _decide(
         self, view: ClusterReports, common: FleetSnapshot, now_ms: int, connection: Connection
     ) -> list[RolloutCommand]:
-        active, known = rows.active(connection), audience.by_prefixes(view)
+        active = rows.active(connection)
+        known = audience.by_prefixes(view)
         self._recorders = {
-            one.id: self._recorder(connection, one, common.now, now_ms) for one in active
+            rollout.id: self._recorder(connection, rollout, common.now, now_ms)
+            for rollout in active
         }
-        self._sizes = Counter({one.id: self._sizes[one.id] for one in active})
+        self._sizes = Counter({rollout.id: self._sizes[rollout.id] for rollout in active})
         # A process that is known but not in a rollout's audience no longer uses its keys.
         gone = set(common.goodbyes).union(*known.values())
-        busy, commands = plan.busy(connection, active), list[RolloutCommand]()
+        busy = plan.busy(connection, active)
+        commands = list[RolloutCommand]()
         settings = self._context.settings
-        level, room = engine.level(connection), settings.raft_proposal_bytes_max // 2
+        level = engine.level(connection)
+        room = settings.raft_proposal_bytes_max // 2
         for rollout in active:
             recorder = self._recorders[rollout.id]
             keys = rows.candidate(connection, rollout.id) or []
@@ -173,7 +186,7 @@ class Driver:
             if decision is None or decision.state == CONFIRMING:
                 commands += recorder.updates(rollout, level, room)
                 if rollout.state == TRYING:
-                    busy |= {one.id for one in recorder.chosen()}
+                    busy |= {canary.id for canary in recorder.chosen()}
                 if decision and (last := self._write(connection, rollout, keys, room)):
                     commands.append(last)
             else:
@@ -190,8 +203,8 @@ class Driver:
         if self._sizes.total() <= FOLLOWED_MAX:
             return None
         held = Counter[str]()
-        for one in active:
-            held[one.origin.actor] += self._sizes[one.id]
+        for other in active:
+            held[other.origin.actor] += self._sizes[other.id]
         if held[rollout.origin.actor] < max(held.values()):
             return None
         del self._sizes[rollout.id]
@@ -209,7 +222,8 @@ class Driver:
         known = self._recorders.get(rollout.id)
         if known is not None and known.version == rollout.version:
             return known
-        stored, cluster = rows.fleet(connection, rollout), self._context.node.cluster_id
+        stored = rows.fleet(connection, rollout)
+        cluster = self._context.node.cluster_id
         background = audience.background(connection, rollout, cluster, now, now_ms)
         return Recorder(Evaluator(rollout, stored, background, now), stored, rollout.version)
 
@@ -263,5 +277,5 @@ def _may_write(
         return False
     who = Authorizer(grants.all_rules(settings.datacenter, found), default_allows=not switch.denies)
     return who.may_on_all(WRITE, rollout.prefix) or all(
-        who.may(WRITE, "key", rollout.prefix + one.name) for one in keys
+        who.may(WRITE, "key", rollout.prefix + new.name) for new in keys
     )

@@ -29,9 +29,12 @@ class Cluster:
     """
 
     def __init__(self, scenario: Scenario) -> None:
-        self.scenario, self.random = scenario, Random(f"events {scenario.seed}")
+        self.scenario = scenario
+        self.random = Random(f"events {scenario.seed}")
         self.now = self.elected_at = self._deaf_seconds = self._unreachable_until = 0.0
-        self.revision, self.chosen, self.written_at = 1, set[bytes](), math.inf
+        self.revision = 1
+        self.chosen = set[bytes]()
+        self.written_at = math.inf
         self.numbers = itertools.count(2)
         self.timers: list[tuple[float, int, Callable[[], object]]] = []
         self.evaluator: Evaluator | None = None
@@ -65,13 +68,14 @@ class Cluster:
         """Elect a leader that knows only the replicated state."""
         if self.now >= self.elected_at:
             self._stored = self.evaluator.records() if self.evaluator else self._stored
-            self.evaluator, self.elected_at = None, self.now + seconds
+            self.evaluator = None
+            self.elected_at = self.now + seconds
             self._deaf_seconds += seconds
 
     def lose_node(self) -> set[bytes]:
         """Forget a third of the reports, and return their processes."""
         lost = {key for key in self._entries if self.random.random() < 1 / 3}
-        self._entries = {key: one for key, one in self._entries.items() if key not in lost}
+        self._entries = {key: entry for key, entry in self._entries.items() if key not in lost}
         self._unreachable_until = self.now + self.random.choice([0, 60])
         return lost
 
@@ -80,17 +84,25 @@ class Cluster:
         scenario = self.scenario
         command = StartRollout(b"app/", [], scenario.steps.split(","), int(scenario.bake * 1000))
         self._background = Background("", self.now, list(self._attempts))
-        fleet, id_ = Fleet(self._background, (), self.now), next(self.numbers)
+        fleet = Fleet(self._background, (), self.now)
+        id_ = next(self.numbers)
         fleet.observe(plan.started(command, id_, 0, 1), self._snapshot())
-        if not (free := [one for one in fleet.instances.values() if one.can_begin(self.now)]):
+        if not (
+            free := [
+                instance for instance in fleet.instances.values() if instance.can_begin(self.now)
+            ]
+        ):
             return False
-        first = min(free, key=lambda one: (not one.is_healthy(self.now), one.rank(self.now)))
+        first = min(
+            free, key=lambda instance: (not instance.is_healthy(self.now), instance.rank(self.now))
+        )
         first.choose(TrialRole.FIRST, self.now)
         command = replace(command, first=first.record, confirm_ms=int(scenario.confirm * 1000))
         command = replace(command, gates=["gate"] if scenario.gate else [])
         self._stored: dict[bytes, FleetRecord] = {first.id: first.record}
         self.rollout = plan.started(command, id_, 0, 1)
-        self.evaluator, self.chosen = None, {first.id}
+        self.evaluator = None
+        self.chosen = {first.id}
         return True
 
     def look(self) -> Decision | None:
@@ -103,13 +115,16 @@ class Cluster:
         decision = self.evaluator.evaluate(self.rollout, snapshot)
         self.rollout = replace(self.rollout, progress=self.evaluator.progress)
         if decision and decision.state == CONFIRMING:
-            self.revision, self.written_at, decision = next(self.numbers), self.now, None
+            self.revision = next(self.numbers)
+            self.written_at = self.now
+            decision = None
             self.rollout = replace(self.rollout, state=CONFIRMING, written=self.revision)
         elif decision and decision.state == WITHDRAWN:
-            self.revision, self.written_at = next(self.numbers), math.inf
+            self.revision = next(self.numbers)
+            self.written_at = math.inf
             self._attempts.append((self._background.started_at, self.now))
         instances = {} if decision or self.rollout.written else self.evaluator.fleet.instances
-        self.chosen = {id_ for id_, one in instances.items() if one.role}
+        self.chosen = {id_ for id_, instance in instances.items() if instance.role}
         return decision
 
     def _gate(self) -> LatestReport:
@@ -123,11 +138,12 @@ class Cluster:
         return LatestReport(Process("", "", "", 0, 0, report), "", age, age)
 
     def _snapshot(self) -> FleetSnapshot:
-        now, heard = self.now, self.now - self._deaf_seconds
+        now = self.now
+        heard = self.now - self._deaf_seconds
         processes = {
-            key: LatestReport(one, "", now - one.received_at, heard - one.heard_at)
-            for key, one in self._entries.items()
-            if not (one.report.goodbye and now - one.received_at > LOST_SECONDS)
+            key: LatestReport(entry, "", now - entry.received_at, heard - entry.heard_at)
+            for key, entry in self._entries.items()
+            if not (entry.report.goodbye and now - entry.received_at > LOST_SECONDS)
         }
         unreachable = frozenset(["n1"] if now < self._unreachable_until else [])
         return FleetSnapshot(now, processes, self._goodbyes, unreachable)

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from service.features.clients.model import HealthCheck, Rejection, Report, Trial
 from tests.tools.rollouts.cluster import Cluster
 
-CHECK_SECONDS, START_PERIOD_SECONDS = 2, 30
+CHECK_SECONDS = 2
+START_PERIOD_SECONDS = 30
 
 
 @dataclass(eq=False)
@@ -37,8 +38,11 @@ class Instance:
     def __init__(
         self, cluster: Cluster, machine: tuple[int, int], on_change: Callable[["Instance"], None]
     ) -> None:
-        self.cluster, self.machine, self._on_change = cluster, machine, on_change
-        self.name, self.group = f"app@{cluster.random.getrandbits(32):x}", f"group-{machine[0]}"
+        self.cluster = cluster
+        self.machine = machine
+        self._on_change = on_change
+        self.name = f"app@{cluster.random.getrandbits(32):x}"
+        self.group = f"group-{machine[0]}"
         self.id = Report(self.name, ("app/",), 0, group=self.group).instance_id
         self.processes: list[Process] = []
         self.illnesses: dict[str, float] = {}
@@ -48,9 +52,11 @@ class Instance:
 
     def start(self) -> None:
         """Start the missing processes, with the stored keys."""
-        cluster, scenario = self.cluster, self.cluster.scenario
+        cluster = self.cluster
+        scenario = self.cluster.scenario
         while not self.is_down and len(self.processes) < max(1, scenario.workers):
-            key, is_written = next(cluster.numbers).to_bytes(8), cluster.written_at <= cluster.now
+            key = next(cluster.numbers).to_bytes(8)
+            is_written = cluster.written_at <= cluster.now
             process = Process(key, 0, cluster.revision, is_written and not self.rejects)
             process.index -= is_written and self.rejects  # it starts from the history
             self.processes.append(process)
@@ -69,11 +75,13 @@ class Instance:
 
     def follow(self) -> None:
         """Apply the stored keys, and the candidate in the last receipt."""
-        cluster, now = self.cluster, self.cluster.now
+        cluster = self.cluster
+        now = self.cluster.now
         if (wait := max(self.muted_until, cluster.elected_at) - now) > 0:
             cluster.after(wait + 0.1, self.follow)
             return
-        is_chosen, is_written = self.id in cluster.chosen, cluster.written_at <= now
+        is_chosen = self.id in cluster.chosen
+        is_written = cluster.written_at <= now
         rejection = Rejection(cluster.revision, "size", "is too large") if self.rejects else None
         for process in self.processes:
             process.trial = Trial(str(cluster.rollout.id), rejection) if is_chosen else None
@@ -122,19 +130,23 @@ class Instance:
         self._on_change(self)
 
     def _send(self, process: Process, at: float, end: str = "") -> None:
-        process.sent_at, report = at, self._compose(process, at)
-        report.goodbye, report.crash = end == "goodbye", "exit code 1" if end == "exit" else ""
+        process.sent_at = at
+        report = self._compose(process, at)
+        report.goodbye = end == "goodbye"
+        report.crash = "exit code 1" if end == "exit" else ""
         if at >= self.muted_until or report.goodbye:  # without its goodbye, it would be a kill
             self.cluster.receive(process.key, report, at)
 
     def _compose(self, process: Process, at: float) -> Report:
-        scenario, passed = self.cluster.scenario, None
+        scenario = self.cluster.scenario
+        passed = None
         start_period = START_PERIOD_SECONDS if scenario.restart else 0
         if at >= process.ready_at:
             checked_at = at - (at - process.ready_at) % CHECK_SECONDS
             ill_from = min(self.illnesses.values()) if self.illnesses else math.inf
             if checked_at < ill_from:
-                passed, process.is_failing = at - checked_at, False
+                passed = at - checked_at
+                process.is_failing = False
             elif ill_from <= process.ready_at:
                 ill_from = process.ready_at - scenario.restart + start_period
             process.is_failing |= checked_at >= ill_from + 2 * CHECK_SECONDS

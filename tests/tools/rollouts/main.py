@@ -31,10 +31,17 @@ PASSES = Promise("a harmless change is done", 99)
 
 def judge(world: World, outcome: Decision) -> Iterator[tuple[Promise, bool]]:
     """Yield each promise that applies to an attempt, and whether it was kept."""
-    scenario, cluster, is_done = world.scenario, world.cluster, outcome.state == DONE
-    sizes, is_still = scenario.groups, {*CHURN, "flapping"}.isdisjoint(scenario.events)
+    scenario = world.scenario
+    cluster = world.cluster
+    is_done = outcome.state == DONE
+    sizes = scenario.groups
+    is_still = {*CHURN, "flapping"}.isdisjoint(scenario.events)
     records = cluster.evaluator.records().values() if cluster.evaluator else ()
-    skipped = {x.name for x in records if isinstance(x, GroupRecord) and x.state > GroupState.BAKED}
+    skipped = {
+        record.name
+        for record in records
+        if isinstance(record, GroupRecord) and record.state > GroupState.BAKED
+    }
     yield ENDS, outcome.state != ENDLESS
     end = cluster.written_at + scenario.confirm
     harmed = Counter(group for (group, _), since in world.harmed.items() if since < end)
@@ -91,4 +98,6 @@ def main() -> int:
             print(f"exception to '{promise.text}': {scenario}: {outcome.state} {reason}")
     for (text, percent), kept in sorted(results.items()):
         print(f"{sum(kept):6} of {len(kept):6} (needs {percent:3} %): {text}")
-    return int(any(100 * sum(kept) < one.percent * len(kept) for one, kept in results.items()))
+    return int(
+        any(100 * sum(kept) < promise.percent * len(kept) for promise, kept in results.items())
+    )

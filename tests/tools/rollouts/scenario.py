@@ -68,7 +68,7 @@ def draw(seed: int) -> Scenario:
     possible = [*FAULTS, "recycling"] if workers else [*FAULTS]
     if random.random() < (0.8 if kind == "harmless" else 0.4):
         possible += CHURN if kind == "harmless" else [*CHURN, "noise", "flapping"]
-    fleet = fleet._replace(events=tuple(one for one in possible if random.random() < 0.3))
+    fleet = fleet._replace(events=tuple(event for event in possible if random.random() < 0.3))
     if kind == "harmless":
         gate = random.choices(["", "passes", random.choice(GATE_TROUBLES)])[0]
         return fleet._replace(gate=gate, needs_write=random.random() < 0.4)

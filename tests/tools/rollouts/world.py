@@ -12,7 +12,8 @@ from tests.tools.rollouts.scenario import LOOPS, Scenario
 DAY = 86_400
 JOB = -1, 0
 """The machine of the short jobs. Groups that begin without instances have negative numbers."""
-REFUSED, ENDLESS = "refused", "endless"
+REFUSED = "refused"
+ENDLESS = "endless"
 QUIET_SHARE = 1.0
 """While nothing happens, the leader's next look comes after this share of the quiet time so far."""
 
@@ -28,14 +29,19 @@ class World:
     """
 
     def __init__(self, scenario: Scenario) -> None:
-        self.scenario, self.cluster = scenario, Cluster(scenario)
-        self.random, self.after = self.cluster.random, self.cluster.after
+        self.scenario = scenario
+        self.cluster = Cluster(scenario)
+        self.random = self.cluster.random
+        self.after = self.cluster.after
         self.instances: list[Instance] = []
         self.harmed: dict[tuple[int, int], float] = {}
         self.reached: set[Instance] = set()
-        self.spread, self.restarts, self.smallest = 0, Counter[int](), sum(scenario.groups)
+        self.spread = 0
+        self.restarts = Counter[int]()
+        self.smallest = sum(scenario.groups)
         self._doomed: dict[Instance, int] = {}
-        self._hits, self._hit_at = Counter[tuple[int, int]](), -math.inf
+        self._hits = Counter[tuple[int, int]]()
+        self._hit_at = -math.inf
         for group, size in enumerate(scenario.groups):
             for place in range(size):
                 self.add((group, place))
@@ -44,23 +50,33 @@ class World:
 
     def roll_out(self) -> Decision:
         """Run one attempt to its end."""
-        cluster, scenario = self.cluster, self.scenario
-        self.harmed, self.reached, self.spread, self._hits = {}, set(), 0, Counter()
+        cluster = self.cluster
+        scenario = self.scenario
+        self.harmed = {}
+        self.reached = set()
+        self.spread = 0
+        self._hits = Counter()
         cluster.advance(max(cluster.now, cluster.elected_at))
         self._report()
         if not cluster.begin():
             return Decision(REFUSED)
-        chosen, revision, decision = set[bytes](), cluster.revision, None
+        chosen = set[bytes]()
+        revision = cluster.revision
+        decision = None
         active_at = cluster.now
         deadline = cluster.now + scenario.confirm + 200 * max(scenario.bake, 60)
         while cluster.now < deadline:
-            for one in self.instances:
-                if revision != cluster.revision or (one.id in chosen) != (one.id in cluster.chosen):
-                    self.after(self.random.uniform(0, one.interval), one.follow)
-                    self._on_change(one)
+            for instance in self.instances:
+                if revision != cluster.revision or (instance.id in chosen) != (
+                    instance.id in cluster.chosen
+                ):
+                    self.after(self.random.uniform(0, instance.interval), instance.follow)
+                    self._on_change(instance)
             if decision:
                 return decision
-            chosen, revision, now = cluster.chosen, cluster.revision, cluster.now
+            chosen = cluster.chosen
+            revision = cluster.revision
+            now = cluster.now
             pause = self.random.uniform(0.25, 3)
             longest = 5 if now < self._hit_at + 150 else scenario.bake / 3
             until = now + max(pause, min(QUIET_SHARE * (now - active_at), longest))
@@ -75,76 +91,90 @@ class World:
 
     def repair(self) -> None:
         """Start what the first attempt has ended, and wait for the second attempt."""
-        for one in self.instances:
-            self.after(self.random.uniform(0, self.scenario.retry), one.start)
-            one.is_down = False
-            one.recover("starved")
+        for instance in self.instances:
+            self.after(self.random.uniform(0, self.scenario.retry), instance.start)
+            instance.is_down = False
+            instance.recover("starved")
         self.cluster.advance(self.cluster.now + self.scenario.retry)
 
     def _report(self) -> None:
-        for one in self.instances:
-            one.report()
+        for instance in self.instances:
+            instance.report()
         if self.scenario.restart:
             now = self.cluster.now
             self.restarts |= Counter(
-                x.machine[0] for x in self.instances if x.restarting_until > now
+                other.machine[0] for other in self.instances if other.restarting_until > now
             )
 
     # --- instances come and go
 
     def add(self, machine: tuple[int, int]) -> Instance:
         """Start an instance with a new name."""
-        self.instances.append(one := Instance(self.cluster, machine, self._on_change))
-        one.rejects = self.scenario.harm == "rejects" and self._is_victim(one)
-        one.start()
+        self.instances.append(instance := Instance(self.cluster, machine, self._on_change))
+        instance.rejects = self.scenario.harm == "rejects" and self._is_victim(instance)
+        instance.start()
         if "flapping" in self.scenario.events and self.random.random() < 0.3:
-            self.after(self.random.uniform(30, 120), self._flap, one)
-        return one
+            self.after(self.random.uniform(30, 120), self._flap, instance)
+        return instance
 
-    def remove(self, one: Instance, gap: float = math.inf, how: str = "goodbye") -> None:
+    def remove(self, instance: Instance, gap: float = math.inf, how: str = "goodbye") -> None:
         """End an instance, and replace it after ``gap`` seconds."""
-        if one in self.instances:
-            one.end(how)
-            one.is_down = True
-            self.instances.remove(one)
-            self.reached -= {one} if how == "goodbye" else set()
+        if instance in self.instances:
+            instance.end(how)
+            instance.is_down = True
+            self.instances.remove(instance)
+            self.reached -= {instance} if how == "goodbye" else set()
             self.smallest = min(self.smallest, len(self.instances))
-            self.after(gap, self.add, one.machine)
+            self.after(gap, self.add, instance.machine)
 
-    def restart(self, one: Instance, how: str, gap: float) -> None:
+    def restart(self, instance: Instance, how: str, gap: float) -> None:
         """End a process, which its parent or supervisor starts again after ``gap`` seconds."""
-        one.end(how, 1)
-        self.after(gap, one.start)
+        instance.end(how, 1)
+        self.after(gap, instance.start)
 
     def deploy(self, seconds: float) -> None:
         """Replace all instances within this time, the oldest first."""
-        for place, one in enumerate(x for x in self.instances if x.machine != JOB):
-            self.after(seconds * place / len(self.instances), self.remove, one, 0)
+        for place, instance in enumerate(other for other in self.instances if other.machine != JOB):
+            self.after(seconds * place / len(self.instances), self.remove, instance, 0)
 
     def _scale(self, like: Instance) -> None:
-        members = [one for one in self.instances if one.group == like.group]
+        members = [instance for instance in self.instances if instance.group == like.group]
         size = self.scenario.groups[like.machine[0]] if like.machine[0] >= 0 else len(members)
         wanted = math.ceil(size * self.random.uniform(0.5, 1.5))
-        for one in members[wanted:]:
-            self.remove(one)
+        for instance in members[wanted:]:
+            self.remove(instance)
         for place in range(len(members), wanted):
             self.add((like.machine[0], place))
 
     def _plan_events(self) -> None:
         """Give each kind of event its mean interval, and its effect on a random instance."""
-        scenario, between, size = self.scenario, self.random.uniform, len(self.instances)
+        scenario = self.scenario
+        between = self.random.uniform
+        size = len(self.instances)
         length = 4 * scenario.bake + scenario.confirm + 60
         kinds: list[tuple[str, float, Callable[[Instance], object]]] = [
             ("scaling", length / 2, self._scale),
-            ("evictions", length / 3, lambda one: self.remove(one, between(0, 20))),
+            ("evictions", length / 3, lambda instance: self.remove(instance, between(0, 20))),
             ("jobs", length / 6, lambda _: self.after(between(1, 40), self.remove, self.add(JOB))),
-            ("recycling", length / 10, lambda one: self.restart(one, "goodbye", between(0, 3))),
+            (
+                "recycling",
+                length / 10,
+                lambda instance: self.restart(instance, "goodbye", between(0, 3)),
+            ),
             ("late reports", length / 5, self._stall),
             ("new leaders", length, lambda _: self._fail_node(is_leader=True)),
             ("lost nodes", length, lambda _: self._fail_node(is_leader=False)),
-            ("noise", DAY / size, lambda one: one.fall_ill("noise", between(10, 20))),
-            ("noise", 7 * DAY / size, lambda one: self.restart(one, "kill", between(1, 10))),
-            ("noise", 14 * DAY / size, lambda one: self.remove(one, between(10, 300), "kill")),
+            ("noise", DAY / size, lambda instance: instance.fall_ill("noise", between(10, 20))),
+            (
+                "noise",
+                7 * DAY / size,
+                lambda instance: self.restart(instance, "kill", between(1, 10)),
+            ),
+            (
+                "noise",
+                14 * DAY / size,
+                lambda instance: self.remove(instance, between(10, 300), "kill"),
+            ),
             ("noise", 7 * DAY, lambda _: self._infect(self.instances, "noise", 12)),
         ]
         for kind, mean, action in kinds:
@@ -156,84 +186,99 @@ class World:
             self.after(between(0, length), self.add, (-2, place))
 
     def _repeat(self, kind: str, mean: float, action: Callable[[Instance], object]) -> None:
-        if lasting := [one for one in self.instances if one.machine != JOB and one.processes]:
+        if lasting := [
+            instance
+            for instance in self.instances
+            if instance.machine != JOB and instance.processes
+        ]:
             action(self.random.choice(lasting))
         self._hit_at = self.cluster.now if kind == "noise" else self._hit_at
         self.after(self.random.expovariate(1 / mean), self._repeat, kind, mean, action)
 
     # --- failures
 
-    def _stall(self, one: Instance) -> None:
-        if self.cluster.now > one.muted_until + 10:  # a longer silence would be a failure
-            one.stall(self.random.uniform(1, 15))
+    def _stall(self, instance: Instance) -> None:
+        if self.cluster.now > instance.muted_until + 10:  # a longer silence would be a failure
+            instance.stall(self.random.uniform(1, 15))
 
     def _fail_node(self, *, is_leader: bool) -> None:
         self._report()
         if is_leader:
             self.cluster.lose_leader(self.random.uniform(1, 8))
         lost = self.cluster.lose_node() if "lost nodes" in self.scenario.events else set()
-        for one in self.instances:
-            if any(process.key in lost for process in one.processes):
-                one.muted_until = max(one.muted_until, self.cluster.now + self.random.uniform(0, 8))
+        for instance in self.instances:
+            if any(process.key in lost for process in instance.processes):
+                instance.muted_until = max(
+                    instance.muted_until, self.cluster.now + self.random.uniform(0, 8)
+                )
 
     def _infect(self, instances: list[Instance], cause: str, seconds: float = math.inf) -> None:
-        for one in instances:
-            one.fall_ill(cause, seconds)
+        for instance in instances:
+            instance.fall_ill(cause, seconds)
 
-    def _flap(self, one: Instance) -> None:
-        if not any(process.has_change for process in one.processes):
-            one.fall_ill("old values", 15)
-        if one in self.instances:
-            self.after(self.random.uniform(30, 120), self._flap, one)
+    def _flap(self, instance: Instance) -> None:
+        if not any(process.has_change for process in instance.processes):
+            instance.fall_ill("old values", 15)
+        if instance in self.instances:
+            self.after(self.random.uniform(30, 120), self._flap, instance)
 
-    def _is_victim(self, one: Instance) -> bool:
-        (group, place), sizes = one.machine, self.scenario.groups
+    def _is_victim(self, instance: Instance) -> bool:
+        (group, place) = instance.machine
+        sizes = self.scenario.groups
         return group == len(sizes) - 1 and place % sizes[-1] < self.scenario.victims * sizes[-1]
 
-    def _on_change(self, one: Instance) -> None:
+    def _on_change(self, instance: Instance) -> None:
         scenario = self.scenario
-        if not any(process.has_change for process in one.processes):
-            if one.id not in self.cluster.chosen:  # a new worker is no cure
-                self._doomed.pop(one, None)
-                one.recover("change")
+        if not any(process.has_change for process in instance.processes):
+            if instance.id not in self.cluster.chosen:  # a new worker is no cure
+                self._doomed.pop(instance, None)
+                instance.recover("change")
             return
-        one.recover("old values")
-        is_offered = one.id in self.cluster.chosen or self.cluster.written_at < math.inf
-        if scenario.harm and is_offered and self._is_victim(one):
-            self.reached.add(one)
+        instance.recover("old values")
+        is_offered = instance.id in self.cluster.chosen or self.cluster.written_at < math.inf
+        if scenario.harm and is_offered and self._is_victim(instance):
+            self.reached.add(instance)
             self.spread = max(self.spread, len(self.reached))
             is_armed = self.cluster.written_at < math.inf or not scenario.needs_write
-            if is_armed and one not in self._doomed:
-                self._doomed[one] = number = next(self.cluster.numbers)
-                starting = max(0, one.processes[0].ready_at - self.cluster.now)
-                self.after(scenario.delay and starting + scenario.delay, self._hit, one, number)
+            if is_armed and instance not in self._doomed:
+                self._doomed[instance] = number = next(self.cluster.numbers)
+                starting = max(0, instance.processes[0].ready_at - self.cluster.now)
+                self.after(
+                    scenario.delay and starting + scenario.delay, self._hit, instance, number
+                )
 
-    def _hit(self, one: Instance, number: int) -> None:
-        if self._doomed.get(one) != number or one.is_down:
+    def _hit(self, instance: Instance, number: int) -> None:
+        if self._doomed.get(instance) != number or instance.is_down:
             return
-        if not one.processes:  # its next worker is about to start
-            self.after(1, self._hit, one, number)
+        if not instance.processes:  # its next worker is about to start
+            self.after(1, self._hit, instance, number)
             return
-        harm, victims, self._hit_at = self.scenario.harm, [one], self.cluster.now
-        self._hits[one.machine] += 1
-        gap = min(2.0 ** min(self._hits[one.machine], 9), 1 if self.scenario.workers else 300)
+        harm = self.scenario.harm
+        victims = [instance]
+        self._hit_at = self.cluster.now
+        self._hits[instance.machine] += 1
+        gap = min(2.0 ** min(self._hits[instance.machine], 9), 1 if self.scenario.workers else 300)
         match harm:
             case "unhealthy":
-                one.fall_ill("change")
+                instance.fall_ill("change")
             case "starves":
-                victims = [x for x in self.instances if x not in self._doomed and not x.illnesses]
+                victims = [
+                    other
+                    for other in self.instances
+                    if other not in self._doomed and not other.illnesses
+                ]
                 self._infect(victims, "starved")
             case "stops":
-                self.remove(one)
+                self.remove(instance)
             case "exits" | "vanishes":
-                one.is_down = True
-                one.end("exit" if harm == "exits" else "kill")
+                instance.is_down = True
+                instance.end("exit" if harm == "exits" else "kill")
             case "renaming loop":
-                self.remove(one, gap, self.random.choice(["exit", "kill"]))
+                self.remove(instance, gap, self.random.choice(["exit", "kill"]))
             case "exit loop" | "kill loop":
-                del self._doomed[one]
-                self.restart(one, harm.split()[0], gap)
+                del self._doomed[instance]
+                self.restart(instance, harm.split()[0], gap)
         # If a program then runs well for a minute, only its second crash makes a loop.
-        if harm not in LOOPS or self.scenario.delay < 60 or self._hits[one.machine] > 1:
+        if harm not in LOOPS or self.scenario.delay < 60 or self._hits[instance.machine] > 1:
             for victim in victims:
                 self.harmed.setdefault(victim.machine, self.cluster.now)

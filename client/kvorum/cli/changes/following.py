@@ -33,7 +33,10 @@ def follow(client: Client, rollout: Rollout) -> Rollout:
 
     :raises ClientError: with an unknown outcome, when the rollout can no longer be read.
     """
-    name, shown, stage, quiet_until = word(rollout.id), list[str](), ("", 0), 0.0
+    name = word(rollout.id)
+    shown = list[str]()
+    stage = ("", 0)
+    quiet_until = 0.0
     advice = (
         f"to follow it, run: kvorum rollout show {name} --wait\n"
         f"to withdraw it, run: kvorum rollout withdraw {name}"
@@ -44,7 +47,8 @@ def follow(client: Client, rollout: Rollout) -> Rollout:
             is_due = stage != (rollout.state, rollout.step) or time.monotonic() >= quiet_until
             if is_due and lines != shown:
                 say("\n".join(lines[1:] if lines[0] in shown and rollout.waiting else lines))
-                shown, stage = lines, (rollout.state, rollout.step)
+                shown = lines
+                stage = (rollout.state, rollout.step)
                 quiet_until = time.monotonic() + QUIET_SECONDS
             _pause()
             rollout = _read_patiently(client, rollout.id)
@@ -59,7 +63,8 @@ def follow(client: Client, rollout: Rollout) -> Rollout:
 
 def _read_patiently(client: Client, id: str) -> Rollout:
     """Read the state of a rollout, with retries during an election or an outage."""
-    give_up_at, is_first = time.monotonic() + OUTAGE_SECONDS_MAX, True
+    give_up_at = time.monotonic() + OUTAGE_SECONDS_MAX
+    is_first = True
     while True:
         try:
             return client.rollout(id)
@@ -121,7 +126,7 @@ def advised(prefix: str = "") -> Iterator[None]:
             lines = [str(error)]
             if len(violations := error.problem.get("violations", ())) > 1:
                 lines = ["the schema refuses the result:"]
-                lines += [f"{one['Key']} {one['Rule']}" for one in violations]
+                lines += [f"{violation['Key']} {violation['Rule']}" for violation in violations]
             if error.kind in _ADVICE:
                 lines.append(_ADVICE[error.kind].format(prefix=word(prefix)))
             error.args = ("\n".join(map(printable, lines)),)

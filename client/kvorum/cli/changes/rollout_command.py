@@ -95,26 +95,30 @@ def promote(*, number: int, output: str, nodes: Nodes) -> None:
         report(client.promote(str(number)), output)
 
 
-def _row(one: Rollout) -> list[str]:
-    started = f"{one.started.astimezone():%Y-%m-%d %H:%M:%S}" if one.started else ""
-    return [printable(text) for text in (one.id, one.state, one.prefix, started, one.summary)]
+def _row(found: Rollout) -> list[str]:
+    started = f"{found.started.astimezone():%Y-%m-%d %H:%M:%S}" if found.started else ""
+    return [
+        printable(text) for text in (found.id, found.state, found.prefix, started, found.summary)
+    ]
 
 
-def _details(one: Rollout) -> Iterator[str]:
-    yield printable(f"rollout {one.id}  {one.prefix}")
+def _details(found: Rollout) -> Iterator[str]:
+    yield printable(f"rollout {found.id}  {found.prefix}")
     facts = {
-        "Started:": one.started and display.when(one.started),
-        "Ended:": one.ended and display.when(one.ended),
-        "By:": ", ".join(filter(None, [one.author, one.actor and f"token ({one.actor[:8]})"])),
-        "Reason:": one.purpose,
-        "Steps:": one.steps and f"{', '.join(one.steps)}; each for {one.bake}",
-        "Confirm:": one.steps and one.confirm,
-        "Gates:": ", ".join(one.gates),
-        "Chosen:": ", ".join(one.instances),
-        "Failed:": ", ".join(one.failed),
+        "Started:": found.started and display.when(found.started),
+        "Ended:": found.ended and display.when(found.ended),
+        "By:": ", ".join(
+            filter(None, [found.author, found.actor and f"token ({found.actor[:8]})"])
+        ),
+        "Reason:": found.purpose,
+        "Steps:": found.steps and f"{', '.join(found.steps)}; each for {found.bake}",
+        "Confirm:": found.steps and found.confirm,
+        "Gates:": ", ".join(found.gates),
+        "Chosen:": ", ".join(found.instances),
+        "Failed:": ", ".join(found.failed),
     }
     yield from (printable(f"{title:<9}{text}") for title, text in facts.items() if text)
-    if one.keys is None:
-        yield f"  {display.counted(one.count, 'key')}; the difference is no longer kept"
+    if found.keys is None:
+        yield f"  {display.counted(found.count, 'key')}; the difference is no longer kept"
     else:
-        yield from display.differences(one.keys, one.count, display.FULL, "", one.prefix)
+        yield from display.differences(found.keys, found.count, display.FULL, "", found.prefix)

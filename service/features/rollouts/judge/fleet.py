@@ -86,11 +86,14 @@ class Fleet:
 
         Ended processes are handled before new ones, so that a quick restart can't hide a crash.
         """
-        self._rollout, self._now, self.missing = rollout, snapshot.now, set()
+        self._rollout = rollout
+        self._now = snapshot.now
+        self.missing = set()
         self._busy = snapshot.busy
         if not snapshot.unreachable <= self._unreachable:
             self._listening_since = snapshot.now  # the clients of a dead node must find another
-        self._unreachable, unknown = snapshot.unreachable, dict(snapshot.processes)
+        self._unreachable = snapshot.unreachable
+        unknown = dict(snapshot.processes)
         for instance in list(self.instances.values()):
             if self.is_busy(instance):
                 instance.distract(until=snapshot.now + AFTERMATH_SECONDS)
@@ -138,7 +141,8 @@ class Fleet:
         return sorted(healthy, key=lambda member: member.rank(self._now))
 
     def _join(self, key: bytes, seen: LatestReport) -> None:
-        report, reported_at = seen.process.report, self._now - seen.age_seconds
+        report = seen.process.report
+        reported_at = self._now - seen.age_seconds
         joined_at = NEVER if self._now == self._began_at else reported_at
         new = TrackedInstance(report.instance_id, report.name, report.group_id, joined_at=joined_at)
         instance = self.instances.setdefault(new.id, new)
@@ -205,14 +209,16 @@ class Fleet:
         """Return whether the reporting process runs the change, and its problem, if any."""
         report = seen.process.report
         accessor = seen.process.accessor
-        written, trial = self._rollout.written, report.trial
+        written = self._rollout.written
+        trial = report.trial
         is_this_cluster = report.cluster in ("", self._background.cluster)
         has_change = 0 < written <= report.index and is_this_cluster
         rejection = report.rejected
         if not (rejection and report.index < written <= rejection.index):
             rejection = None
         if trial and int(trial.rollout) == self._rollout.id:
-            has_change, rejection = True, trial.rejected
+            has_change = True
+            rejection = trial.rejected
         if rejection:
             return False, Failure(FailureKind.REJECTED, str(rejection), accessor)
         if report.rejected and not report.index:

@@ -132,12 +132,12 @@ class TrackedInstance:
     @property
     def has_change(self) -> bool:
         """Whether any of its processes runs the change."""
-        return any(one.has_change for one in self.processes.values())
+        return any(process.has_change for process in self.processes.values())
 
     @property
     def has_reported(self) -> bool:
         """Whether this leader has seen a report of each of its processes."""
-        return all(one.seen for one in self.processes.values())
+        return all(process.seen for process in self.processes.values())
 
     @property
     def is_restarting(self) -> bool:
@@ -159,19 +159,25 @@ class TrackedInstance:
     @property
     def problem(self) -> Failure | None:
         """The first problem that a process of this instance now reports, if any."""
-        return next((one.problem for one in self.processes.values() if one.problem), None)
+        return next(
+            (process.problem for process in self.processes.values() if process.problem), None
+        )
 
     def can_begin(self, now: float) -> bool:
         """Whether the instance has reported recently and has no problem.
 
         Unlike :meth:`is_healthy`, this does not require that a health check has passed.
         """
-        is_fresh = any(now - one.heard_at < FRESH_SECONDS for one in self.processes.values())
+        is_fresh = any(
+            now - process.heard_at < FRESH_SECONDS for process in self.processes.values()
+        )
         return (is_fresh or now < self.expected_until) and not (self.failure or self.problem)
 
     def is_healthy(self, now: float) -> bool:
         """Whether the instance has passed a health check, reported recently, and has no problem."""
-        return any(one.passed_at > NEVER for one in self.processes.values()) and self.can_begin(now)
+        return any(
+            process.passed_at > NEVER for process in self.processes.values()
+        ) and self.can_begin(now)
 
     def was_healthy_after(self, moment: float, *, with_change: bool = True) -> bool:
         """Whether each process that this instance had at ``moment`` has reported good health since
@@ -180,10 +186,10 @@ class TrackedInstance:
         :param with_change: count only the reports of processes that run the rollout's change.
         """
         has_evidence = False
-        for one in self.processes.values():
-            if one.passed_at >= moment and (one.has_change or not with_change):
+        for process in self.processes.values():
+            if process.passed_at >= moment and (process.has_change or not with_change):
                 has_evidence = True
-            elif one.joined_at <= moment or one.problem:
+            elif process.joined_at <= moment or process.problem:
                 return False
         return has_evidence
 
@@ -200,7 +206,9 @@ class TrackedInstance:
 
         These have not failed, have a health check, and have reported recently.
         """
-        silent_seconds = max((now - one.heard_at for one in self.processes.values()), default=0)
+        silent_seconds = max(
+            (now - process.heard_at for process in self.processes.values()), default=0
+        )
         has_failed = self.is_excused or self.failures > 0
         return has_failed, not self.is_checked, int(silent_seconds), self.name
 
@@ -287,7 +295,9 @@ class TrackedInstance:
 
         If it is the first of its group, its failures count even if it was failing before.
         """
-        self.role, self.chosen_at, self.distracted_until = role, now, NEVER
+        self.role = role
+        self.chosen_at = now
+        self.distracted_until = NEVER
         if role is TrialRole.FIRST:
             self.blame = Blame.COUNTS
 
@@ -303,7 +313,8 @@ class TrackedInstance:
             return False
         if not self.failure:
             self.failures = self.failures + 1 if now - self.failed_at < FORGIVEN_SECONDS else 1
-            self.failure, self.failed_at = failure, now
+            self.failure = failure
+            self.failed_at = now
         return True
 
     def crash(
@@ -312,21 +323,22 @@ class TrackedInstance:
         """Record the crash of a process. Processes that die together are one crash."""
         is_another = not (self.failure and self.crashes) or process.joined_at > self.crashed_at
         if self.fail(failure, now, is_exposed=is_exposed) and is_exposed and is_another:
-            self.crashes, self.crashed_at = self.crashes + 1, process.reported_at
+            self.crashes = self.crashes + 1
+            self.crashed_at = process.reported_at
 
     def assess(self, now: float, *, is_exposed: bool) -> None:
         """Update the instance's health from the last reports of its processes."""
         processes = self.processes.values()
         if self.changed_at > now and any(
-            one.has_change and one.passed_at > NEVER for one in processes
+            process.has_change and process.passed_at > NEVER for process in processes
         ):
-            lagging = (one for one in processes if not one.has_change)
-            if all(one.joined_at > self.chosen_at for one in lagging):
+            lagging = (process for process in processes if not process.has_change)
+            if all(process.joined_at > self.chosen_at for process in lagging):
                 self.changed_at = now
         if problem := self.problem:
             self.fail(problem, now, is_exposed=is_exposed)
             return
-        if self.healthy_at > now and any(one.passed_at > NEVER for one in processes):
+        if self.healthy_at > now and any(process.passed_at > NEVER for process in processes):
             self.healthy_at = now
         if self.blame is Blame.OLD_FAILURE:
             if self.was_healthy_after(self.changed_at):

@@ -61,15 +61,16 @@ def command_of(asked: RolloutRequest, value_bytes_max: int) -> StartRollout:
     if asked.prune and not asked.keys:
         raise Problem(400, "Keys is empty, so Prune would delete every key below the prefix")
     check_count(len(asked.keys))
-    check_names(sum(len(one.key.encode()) for one in asked.keys), "Keys")
+    check_names(sum(len(given.key.encode()) for given in asked.keys), "Keys")
     keys: dict[bytes, NewValue] = {}
-    for one in asked.keys:
-        new = _new_value(one, prefix, value_bytes_max)
+    for given in asked.keys:
+        new = _new_value(given, prefix, value_bytes_max)
         if keys.setdefault(new.name, new) is not new:
-            raise Problem(400, f"Keys contains {quote_start(one.key)} twice")
+            raise Problem(400, f"Keys contains {quote_start(given.key)} twice")
     if (steps := steps_of(asked.steps or [])) and asked.emergency:
         raise Problem(400, "an emergency writes the keys at once, so it can't have steps")
-    bake_ms, confirm_ms = duration_ms("Bake", asked.bake), duration_ms("Confirm", asked.confirm)
+    bake_ms = duration_ms("Bake", asked.bake)
+    confirm_ms = duration_ms("Confirm", asked.confirm)
     values = [keys[name] for name in sorted(keys)]
     command = StartRollout(prefix, values, steps, bake_ms, asked.seen, confirm_ms=confirm_ms)
     return msgspec.structs.replace(command, emergency=asked.emergency, gates=asked.gates or [])
@@ -89,14 +90,14 @@ def check_names(size: int, what: str) -> None:
         raise Problem(413, f"the names of {what} have {size} bytes; the limit is {limit}")
 
 
-def _new_value(one: KeyRequest, prefix: bytes, value_bytes_max: int) -> NewValue:
-    key = one.key.encode()
+def _new_value(given: KeyRequest, prefix: bytes, value_bytes_max: int) -> NewValue:
+    key = given.key.encode()
     if not key.startswith(prefix):
         raise Problem(400, f"{quote_start(key)} is not below {quote_start(prefix)}")
-    if (size := len(one.new or b"")) > value_bytes_max:
+    if (size := len(given.new or b"")) > value_bytes_max:
         text = f"the value of {quote_start(key)} has {size} bytes; the limit is {value_bytes_max}"
         raise Problem(413, text)
-    if not 0 <= (one.flags or 0) < 2**64:
+    if not 0 <= (given.flags or 0) < 2**64:
         text = f"the flags of {quote_start(key)} must be from 0 to {2**64 - 1}"
         raise Problem(400, text)
-    return NewValue(key.removeprefix(prefix), one.new, one.flags)
+    return NewValue(key.removeprefix(prefix), given.new, given.flags)

@@ -74,7 +74,7 @@ def list_rollouts(
             for id_, folder in rows.with_steps(connection)
             if rows.overlap(folder, prefix) and who.may_on_all(READ, folder)
         )
-        newest, _ = page(filter(None, found), limit, lambda one: 64 * len(one.chosen))
+        newest, _ = page(filter(None, found), limit, lambda rollout: 64 * len(rollout.chosen))
         return {"Rollouts": list(map(documents.describe, newest))}
 
     return queries.show(params, [prefix], query)
@@ -114,10 +114,12 @@ def list_gate_steps(name: str, *, prefix: Annotated[Prefix, Parser(folder_of)]) 
     def query(who: Authorizer, connection: Connection) -> list[GateStep]:
         if not who.may_on_all(WRITE, prefix):
             raise denied(WRITE, "key_prefix", prefix)
-        below = (one for one in rows.active(connection) if one.prefix.startswith(prefix))
+        below = (
+            rollout for rollout in rows.active(connection) if rollout.prefix.startswith(prefix)
+        )
         # Before its first update, a rollout has only the record of its first instance.
-        found = [one for one in below if name in one.gates and one.version]
-        return [documents.gate_step(connection, one) for one in found[:VERDICTS_MAX]]
+        found = [rollout for rollout in below if name in rollout.gates and rollout.version]
+        return [documents.gate_step(connection, rollout) for rollout in found[:VERDICTS_MAX]]
 
     return queries.read_fresh(query)
 
@@ -140,8 +142,10 @@ def withdraw_active_rollouts(*, prefix: Annotated[Prefix, Parser(folder_of)]) ->
     """
 
     def query(who: Authorizer, connection: Connection) -> list[int]:
-        found = [one for one in rows.active(connection) if rows.overlap(one.prefix, prefix)]
-        ids = [one.id for one in found if who.may_on_all(READ, one.prefix)]
+        found = [
+            rollout for rollout in rows.active(connection) if rows.overlap(rollout.prefix, prefix)
+        ]
+        ids = [rollout.id for rollout in found if who.may_on_all(READ, rollout.prefix)]
         if not ids and not who.may_on_all(READ, prefix):
             raise denied(READ, "key_prefix", prefix)
         for id_ in ids:
@@ -160,7 +164,8 @@ def promote_rollout(rollout: str) -> RolloutDocument:
 
     :param rollout: its id.
     """
-    id_, deadline = _id(rollout), time.monotonic() + PROMOTION_SECONDS
+    id_ = _id(rollout)
+    deadline = time.monotonic() + PROMOTION_SECONDS
     found = _propose(id_, lambda actor, _: PromoteRollout(id_, request_origin(actor)))
     while found.state == TRYING and time.monotonic() < deadline:
         gevent.sleep(0.1)
@@ -184,7 +189,7 @@ def _withdraw(id_: int) -> Rollout:
 
 def _newest_withdrawn(rollouts: list[Rollout]) -> RolloutDocument:
     """Describe the newest withdrawn rollout in the list. Raise a 409 error if none is withdrawn."""
-    if not (withdrawn := [one for one in rollouts if one.state == WITHDRAWN]):
+    if not (withdrawn := [rollout for rollout in rollouts if rollout.state == WITHDRAWN]):
         raise _too_late(rollouts[-1])
     return documents.describe(withdrawn[-1])
 
@@ -246,7 +251,7 @@ def _check_writer(id_: int, who: Authorizer, connection: Connection) -> tuple[Ro
     """
     found = _readable(id_, who, connection)
     if not who.may_on_all(WRITE, found.prefix):
-        keys = [found.prefix + one.name for one in rows.candidate(connection, id_) or []]
+        keys = [found.prefix + new.name for new in rows.candidate(connection, id_) or []]
         if not keys or not all(who.may(WRITE, "key", key) for key in keys):
             raise denied(WRITE, "key_prefix", found.prefix)
     is_large = found.written > 0 and undo.measure(connection, Revert(found.written)).is_large

@@ -66,20 +66,22 @@ class _Active:
 
     def _keys(self, offer: _Offer) -> list[NewKey]:
         found = self._read(lambda _, connection: rows.candidate(connection, int(offer.id)))
-        return [_new_key(offer.prefix, one) for one in found or []]
+        return [_new_key(offer.prefix, new) for new in found or []]
 
     def _refresh(self, generation: int, connection: Connection) -> int:
         if (version := (generation, rows.version(connection))) != self._version:
-            found = (self._offer(connection, one) for one in rows.active(connection))
-            self._offers, self._version = {one.id: one for one in found}, version
+            found = (self._offer(connection, rollout) for rollout in rows.active(connection))
+            self._offers = {offer.id: offer for offer in found}
+            self._version = version
         return past.now(connection)
 
     def _offer(self, connection: Connection, rollout: Rollout) -> _Offer:
-        id_, prefix = str(rollout.id), rollout.prefix.decode()
+        id_ = str(rollout.id)
+        prefix = rollout.prefix.decode()
         seconds = min(max(NEXT_SECONDS_MIN, rollout.total / INSTANCES_PER_SECOND), NEXT_SECONDS_MAX)
         if rollout.state != TRYING:
             return _Offer(id_, prefix, seconds, frozenset())
-        names = [] if rollout.progress else [one.name for one in rollout.chosen]
+        names = [] if rollout.progress else [canary.name for canary in rollout.chosen]
         chosen = frozenset[bytes | str]([*names, *rows.trying(connection, rollout)])
         return _Offer(id_, prefix, seconds, chosen, rows.first_instances(connection, rollout))
 
@@ -93,7 +95,7 @@ def _receipt(
     """
     receipt = Receipt(Index=index)
     for offer in offers.values() if report.rollouts else ():
-        if not any(rows.overlap(offer.prefix, one) for one in report.prefixes):
+        if not any(rows.overlap(offer.prefix, folder) for folder in report.prefixes):
             continue
         receipt["Next"] = min(offer.next_seconds, receipt.get("Next", NEXT_SECONDS_MAX))
         if report.goodbye or offer.chosen.isdisjoint((report.instance_id, report.name)):
@@ -102,7 +104,7 @@ def _receipt(
         if report.instance_id in offer.first:
             trial["First"] = True
         if report.trial is None or report.trial.rollout != offer.id:
-            trial["Keys"] = [one for one in keys(offer) if one["Key"].startswith(report.prefixes)]
+            trial["Keys"] = [new for new in keys(offer) if new["Key"].startswith(report.prefixes)]
         if trial.get("Keys") != []:
             receipt["Trial"] = trial
     return receipt

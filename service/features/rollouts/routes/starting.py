@@ -101,13 +101,14 @@ def start_rollout(
     :param typed: if present, the values come from YAML, JSON or TOML, and a schema converts none of
         them to another type.
     """
-    shared, environ = services(), request.environ
+    shared = services()
+    environ = request.environ
     requested = command_of(body, shared.settings.kv_value_bytes_max)
     planner = _Planner(requested, prune=body.prune, dry_run=body.dry_run, typed=typed)
     if body.dry_run:
         planner.check_permission(shared.permissions.local(environ))
         return JsonResponse(planner.read(planner.describe))
-    size = sum(len(requested.prefix + one.name) + len(one.value or b"") for one in requested.keys)
+    size = sum(len(requested.prefix + new.name) + len(new.value or b"") for new in requested.keys)
     trees = [requested.prefix] if body.prune else []
     with shared.access.paced(environ, size, len(requested.keys), trees):
         return shared.permissions.execute(environ, planner.is_permitted, partial(_execute, planner))
@@ -116,7 +117,8 @@ def start_rollout(
 def _execute(
     planner: "_Planner", who: Authorizer, seen_index: int | None
 ) -> JsonResponse[RolloutDocument]:
-    shared, environ = services(), request.environ
+    shared = services()
+    environ = request.environ
     planner.check_permission(who)
     command = planner.command = replace(planner.command, origin=request_origin(who.accessor))
     # The digest of a repeated request must include everything that the client has asked for.
@@ -168,10 +170,15 @@ class _Planner:
 
     def __init__(self, command: StartRollout, *, prune: bool, dry_run: bool, typed: bool) -> None:
         self.command = self.last = command
-        self.prune, self._dry_run, self._typed = prune, dry_run, typed
-        self._writes, self._who, self._is_protected = services().access.writes, EVERYTHING, False
+        self.prune = prune
+        self._dry_run = dry_run
+        self._typed = typed
+        self._writes = services().access.writes
+        self._who = EVERYTHING
+        self._is_protected = False
         self._entry_bytes_max = services().settings.raft_proposal_bytes_max
-        self._view, self._cluster = ClusterReports([]), services().backend.node_state.cluster_id
+        self._view = ClusterReports([])
+        self._cluster = services().backend.node_state.cluster_id
 
     def is_permitted(self, who: Authorizer) -> bool:
         with suppress(RequestRefused):
@@ -187,9 +194,9 @@ class _Planner:
             return
         if self.prune or not self.command.keys:
             raise denied(WRITE, "key_prefix", prefix)
-        for one in self.command.keys:
-            if not who.may(WRITE, "key", prefix + one.name):
-                raise denied(WRITE, "key", prefix + one.name)
+        for new in self.command.keys:
+            if not who.may(WRITE, "key", prefix + new.name):
+                raise denied(WRITE, "key", prefix + new.name)
 
     def check(self, _command: Write, _freshness: Freshness) -> Passed:
         """Plan and validate the rollout on an up-to-date state, just before it is proposed."""
@@ -211,7 +218,8 @@ class _Planner:
                 raise refusals.problem_of(error, advice if is_stuck else "") from None
 
         completed = self._writes.complete(self.command)
-        command, self._is_protected = completed or self.command, completed is not None
+        command = completed or self.command
+        self._is_protected = completed is not None
         if (command.confirm_ms or command.gates) and not (command.steps or completed):
             field = "Gates" if command.gates else "Confirm"
             raise Problem(400, f"{field} needs Steps; without steps, no instance is watched")
@@ -222,45 +230,56 @@ class _Planner:
 
     def describe(self, connection: Connection) -> RolloutPlan:
         command, keys, _, warnings, expiring, reversals, members, untried = self._plan(connection)
-        prefix, active = command.prefix, rows.active(connection)
-        dated = [prefix + one.name for one in expiring]
+        prefix = command.prefix
+        active = rows.active(connection)
+        dated = [prefix + new.name for new in expiring]
 
         def is_listed(other: rows.Rollout) -> bool:
             if prefix.startswith(other.prefix) and self._who.may_on_all(READ, other.prefix):
                 tried = rows.candidate(connection, other.id) or []
-                return any((other.prefix + one.name).startswith(prefix) for one in tried)
+                return any((other.prefix + new.name).startswith(prefix) for new in tried)
             return other.prefix.startswith(prefix)
 
         found = RolloutPlan(
             Index=past.now(connection),
-            Count=len(keys) + len({*dated, *(one.key for one in reversals)}),
+            Count=len(keys) + len({*dated, *(reversal.key for reversal in reversals)}),
             Keys=documents.shown(chain(plan.differences(connection, prefix, keys), reversals)),
             Warnings=broken_rules(warnings),
             Deadlines=[key.decode(errors="replace") for key in dated],
             Withdraws=list(map(str, command.withdraws)),
-            Active=[str(x.id) for x in active if x.id not in command.withdraws and is_listed(x)],
+            Active=[
+                str(other.id)
+                for other in active
+                if other.id not in command.withdraws and is_listed(other)
+            ],
         )
         if self._is_protected:
-            found["Steps"], found["Bake"] = command.steps, format_duration(command.bake_ms * 10**6)
+            found["Steps"] = command.steps
+            found["Bake"] = format_duration(command.bake_ms * 10**6)
         if command.steps:
-            found["Instances"], found["Untried"] = len(members), untried
-            found["Unchecked"] = sum(not one.is_checked for one in members)
-            found["Groups"] = len({one.group for one in members})
+            found["Instances"] = len(members)
+            found["Untried"] = untried
+            found["Unchecked"] = sum(not instance.is_checked for instance in members)
+            found["Groups"] = len({instance.group for instance in members})
         return found
 
     def _plan(self, connection: Connection) -> _Planned:
-        command, checks, now = self.last, schema_rows.checks(connection), past.now(connection)
-        prefix, members, untried = command.prefix, list[TrackedInstance](), 0
+        command = self.last
+        checks = schema_rows.checks(connection)
+        now = past.now(connection)
+        prefix = command.prefix
+        members = list[TrackedInstance]()
+        untried = 0
         if command.seen is not None:
             queries.Moment("Seen", command.seen).resolve(connection)
-        command = replace(command, keys=[self._unmarked(connection, one) for one in command.keys])
+        command = replace(command, keys=[self._unmarked(connection, new) for new in command.keys])
         wanted = [*command.keys, *self._pruned(connection)]
-        keys = plan.changing(connection, prefix, sorted(wanted, key=lambda one: one.name))
+        keys = plan.changing(connection, prefix, sorted(wanted, key=lambda new: new.name))
         check_count(len(keys), "the change has")
         expiring = plan.expiring(connection, prefix, command.keys)
         contradicted = self._contradicted(connection, keys)
         # What was decided from the stored keys holds only while they stay as they are.
-        has_schema = any(rows.overlap(one, prefix) for one in checks.prefixes)
+        has_schema = any(rows.overlap(folder, prefix) for folder in checks.prefixes)
         if command.seen is not None or self.prune or has_schema or command.steps or contradicted:
             seen = now if command.seen is None else command.seen
             command = replace(command, keys=keys + expiring, seen=seen, withdraws=[*contradicted])
@@ -276,7 +295,8 @@ class _Planner:
                 if not Gate(name, prefix, self._view.gates.values()).is_running:
                     raise Refused(plan.NO_GATE, [name.encode()])
             users = audience.Audience(connection, audience.by_prefixes(self._view), prefix, keys)
-            members, untried = self._members(connection, users), users.count_untried(self._view)
+            members = self._members(connection, users)
+            untried = users.count_untried(self._view)
             command = _with_first_instance(connection, command, members)
         plan.check_start(connection, command, keys)
         pending = expiring, list(chain(*contradicted.values()))
@@ -285,9 +305,10 @@ class _Planner:
     def _contradicted(
         self, connection: Connection, changing: list[NewValue]
     ) -> dict[int, list[Difference]]:
-        prefix, seen = self.command.prefix, self.command.seen
+        prefix = self.command.prefix
+        seen = self.command.seen
         named, changed = (
-            {prefix + one.name for one in keys} for keys in (self.command.keys, changing)
+            {prefix + new.name for new in keys} for keys in (self.command.keys, changing)
         )
 
         def is_kept(key: bytes) -> bool:
@@ -304,7 +325,7 @@ class _Planner:
         rollout = plan.started(self.last, past.now(connection) + 1, now_ms, 1)
         fleet = Fleet(audience.background(connection, rollout, self._cluster, 0, now_ms), (), 0)
         fleet.observe(rollout, FleetSnapshot(0, users.processes))
-        return [one for one in fleet.instances.values() if one.is_present]
+        return [instance for instance in fleet.instances.values() if instance.is_present]
 
     def _unmarked(self, connection: Connection, new: NewValue) -> NewValue:
         """Return ``new`` with adjusted flags, so that a new value does not inherit the old value's
@@ -319,7 +340,8 @@ class _Planner:
     def _pruned(self, connection: Connection) -> list[NewValue]:
         if not self.prune:
             return []
-        prefix, kept = self.command.prefix, {one.name for one in self.command.keys}
+        prefix = self.command.prefix
+        kept = {new.name for new in self.command.keys}
         condition, parameters = past.within([Range.below(prefix)])
         query = f"SELECT key FROM kv WHERE {condition} LIMIT {2 * KEYS_MAX + 1}"
         (size,) = connection.execute(
@@ -333,7 +355,8 @@ class _Planner:
         return pruned
 
     def _check_size(self, command: StartRollout) -> None:
-        size, limit = len(encode(command)) + WRAPPERS_BYTES, self._entry_bytes_max
+        size = len(encode(command)) + WRAPPERS_BYTES
+        limit = self._entry_bytes_max
         if size > limit:
             problem = f"the change needs {size} bytes, but must fit into a log entry of {limit}"
             advice = "split it, or increase KVORUM_RAFT_PROPOSAL_BYTES_MAX"
@@ -345,8 +368,11 @@ def _check_share(who: Authorizer, connection: Connection, prefix: bytes) -> None
 
     Rollouts with an overlapping prefix are not counted, because they can't run beside the new one.
     """
-    others = (one for one in rows.active(connection) if not rows.overlap(one.prefix, prefix))
-    taken = [x.origin.actor == who.accessor or who.may_on_all(WRITE, x.prefix) for x in others]
+    others = (other for other in rows.active(connection) if not rows.overlap(other.prefix, prefix))
+    taken = [
+        other.origin.actor == who.accessor or who.may_on_all(WRITE, other.prefix)
+        for other in others
+    ]
     if not shares.has_place(who, taken, plan.ACTIVE_MAX):
         raise Refused(plan.TOO_MANY_ROLLOUTS)
 
@@ -358,11 +384,15 @@ def _with_first_instance(
 
     If all instances are unhealthy or busy with other rollouts, return ``command`` unchanged.
     """
-    others = (one for one in rows.active(connection) if one.id not in command.withdraws)
+    others = (other for other in rows.active(connection) if other.id not in command.withdraws)
     busy = plan.busy(connection, others)
-    if not (free := [one for one in members if one.id not in busy and one.can_begin(0)]):
+    if not (
+        free := [
+            instance for instance in members if instance.id not in busy and instance.can_begin(0)
+        ]
+    ):
         return command
-    first = min(free, key=lambda one: (not one.is_healthy(0), one.rank(0)))
+    first = min(free, key=lambda instance: (not instance.is_healthy(0), instance.rank(0)))
     first.choose(TrialRole.FIRST, 0)
     record = first.record if engine.level(connection) >= rows.EVIDENCE_LEVEL else None
     chosen = Instance(first.name, [] if record else sorted(first.processes))
