@@ -83,3 +83,29 @@ def test_instances_keep_their_headline_and_groups(tab: Tab, api: Api) -> None:
     panel = tab.page.get_by_label("Who runs what")
     expect(panel.locator("h2")).to_have_text(nonsense.garbled(f"1 of 2 use revision {new}"))
     expect(panel).to_contain_text("1 rejected it: size is too large")
+
+
+def test_a_withdrawn_rollout_keeps_its_marks(tab: Tab, api: Api) -> None:
+    """The page marks the failing instance or gate. Without a cause, it shows the summary."""
+    api.put({"pool/size": b"1"})
+    with Fleet(api, "pool/", ["a"]).running() as fleet:
+        rollout = fleet.roll_out(api, "size", b"2", ["1"], "1h")
+        tab.open(f"rollouts/{rollout}")
+        fleet.problem = "no database"
+        tab.sees(f"Withdrawn: a {nonsense.garbled('turned unhealthy')}", "h1")
+    document = api.call("GET", f"rollouts/{rollout}") | {"Reason": "xyzzy", "Summary": "plugh"}
+    tab.page.route(f"**/v1/rollouts/{rollout}?*", lambda route: route.fulfill(json=document))
+    tab.page.reload()
+    tab.sees("no database", ".track .bad")
+    expect(tab.page.locator(".track .instance-marks .failed")).to_have_count(1)
+
+    document["Gates"] = ["smoke", "errors"]
+    document["Cause"] |= {"Kind": "gate-failed", "Gate": "errors"}
+    tab.page.reload()
+    tab.sees("errors failed")
+    tab.sees("smoke had to pass each step")
+
+    document["Cause"] = None
+    tab.page.reload()
+    tab.sees("plugh")
+    expect(tab.page.locator("h1")).to_have_text("Withdrawn")

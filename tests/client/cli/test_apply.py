@@ -69,6 +69,18 @@ def test_apply_keeps_polling_through_an_outage_and_reports_the_withdrawn_rollout
     assert (headers["X-Change-Reason"], "Idempotency-Key" in headers) == ("save", True)
 
 
+def test_json_tells_a_pipeline_why_a_rollout_has_ended(node: Any, kvorum: Run) -> None:
+    """The cause has the API's fields. With a node of an earlier release, it is null."""
+    cause = dict.fromkeys(("Instance", "Failure", "Actor", "Title"), "")
+    cause |= {"Kind": "gate-failed", "Gate": "errors", "Detail": "9 errors"}
+    node.documents["/v1/rollouts/812"] = rollout("withdrawn", Stage="steps", Cause=cause)
+    ran = kvorum(*APPLY, "--steps", "1", "-o", "json")
+    printed = json.loads(ran.out)
+    assert (ran.code, printed["Stage"], printed["Cause"]) == (15, "steps", cause)
+    node.documents["/v1/rollouts/812"] = rollout("withdrawn")
+    assert json.loads(kvorum("rollout", "show", "812", "-o", "json").out)["Cause"] is None
+
+
 @pytest.mark.parametrize("end", [{"State": "unconfirmed"}, {"State": "done", "Failed": ["a"]}])
 def test_apply_exits_with_16_if_instances_do_not_confirm_the_change(
     node: Any, kvorum: Run, end: dict[str, object]

@@ -438,12 +438,13 @@ def test_restore_recomputes_derived_columns(cluster: Cluster, archive: bytes) ->
     assert cluster.sql("SELECT * FROM actors") == []
 
 
+@pytest.mark.parametrize("level", [3, 5])
 def test_restoring_feature_tables_is_refused_at_too_low_a_feature_level(
-    worker: Any, archive: bytes, monkeypatch: pytest.MonkeyPatch
+    worker: Any, archive: bytes, monkeypatch: pytest.MonkeyPatch, level: int
 ) -> None:
     """A cluster in the middle of an upgrade does not drop the history without notice."""
     monkeypatch.setattr(restore, "LEVEL_SECONDS_MAX", 0)
-    worker.raise_level(3)
+    worker.raise_level(level)
     index = max(worker.put("a", b"%d" % number) for number in range(12))
     assert worker.call("PUT", CONSUL, archive).status == 501
     assert worker.agent.machine.applied_index == index

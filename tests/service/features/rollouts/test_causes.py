@@ -1,0 +1,173 @@
+"""A rollout says in fields where it is and why it has ended. Its sentences are only for people."""
+
+import ast
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from service.domain import codec, levels
+from service.domain.rollouts import (
+    Cause,
+    CauseKind,
+    GroupRecord,
+    GroupState,
+    Names,
+    Remarks,
+    StartRollout,
+)
+from service.features.rollouts import documents, judge, plan, recording, wording
+from service.features.rollouts.judge.evaluator import Decision
+from tests.support import nonsense
+from tests.support.api_worker import Worker
+from tests.support.simulated_fleet import Fleet
+
+FAILING = {"Check": {"Failing": True, "Problem": "no pool"}}
+ROLLOUT = plan.started(StartRollout(b"app/", [], ["1"], 1_000), 7, 0, 1)
+
+
+def facts(rollout: Any) -> dict[str, str]:
+    """The fields of a rollout's cause that apply, without its title."""
+    return {name: value for name, value in rollout["Cause"].items() if value and name != "Title"}
+
+
+def test_a_good_rollout_names_each_of_its_stages(fleet: Fleet) -> None:
+    """Programs that restart pass through all four stages."""
+    fleet.start("a", "b", "c", fields={"Restarts": True})
+    id_ = fleet.begin("1", "2", Bake="2s")
+    stages = []
+
+    def has_ended() -> bool:
+        rollout = fleet.shown(id_)
+        stages.append(rollout["Stage"])
+        return rollout["Cause"] is not None
+
+    fleet.live(60, has_ended)
+    assert list(dict.fromkeys(stages)) == ["first-instances", "steps", "batches", "confirmation"]
+    assert facts(fleet.shown(id_)) == {"Kind": "confirmed"}
+
+
+@pytest.mark.parametrize(
+    ("report", "failure"),
+    [
+        (FAILING, "unhealthy"),
+        ({"Rejects": {"Rule": "no pool"}}, "rejected"),
+        ({"Crash": "no pool"}, "crashed"),
+    ],
+)
+def test_the_cause_names_the_failing_instance(guarded: Fleet, report: Any, failure: str) -> None:
+    """The history has the kind of the cause, and the id that leads to the rest."""
+    guarded.start("a", "b", on_candidate=report)
+    rollout = guarded.until(id_ := guarded.begin())
+    assert facts(rollout) == {
+        "Kind": "instance-failed",
+        "Instance": "a",
+        "Failure": failure,
+        "Detail": "no pool",
+        "Actor": rollout["Actor"],
+    }
+    change = guarded.call("GET", "/v1/changes?prefix=app/")[1]["changes"][0]
+    assert change["Summary"] == f"rollout {id_} was withdrawn: instance-failed"
+
+
+@pytest.mark.parametrize("kind", ["gate-failed", "overdue"])
+def test_the_cause_names_the_gate(fleet: Fleet, kind: str) -> None:
+    """The gate fails, or never has enough data."""
+    fleet.start("a")
+    gate = fleet.start("errors", fields={"Gate": True})
+    id_ = fleet.begin(Gates=["errors"])
+    gate.fields["Verdicts"] = [{"Rollout": id_, "Output": "9", "Failed": kind == "gate-failed"}]
+    assert facts(fleet.until(id_)) == {"Kind": kind, "Gate": "errors", "Detail": "9"}
+
+
+def test_rollouts_of_level_5_stay_readable_and_continue_at_level_6(worker: Worker) -> None:
+    """A new leader takes over a failure of which only a sentence is stored."""
+    fleet = Fleet(worker, level=5)
+    others = fleet.start("a", "b"), fleet.start("c")
+    old = fleet.call("POST", f"/v1/rollouts/{fleet.begin()}/withdraw")[1]
+    assert (old["Reason"], old["Cause"], old["Stage"]) == ("someone asked for it", None, None)
+    id_ = fleet.begin()
+    fleet.live(1)
+    others[0].fields |= FAILING
+    fleet.live(3)
+    waiting = fleet.shown(id_)["Waiting"]
+    assert waiting == "b to recover; it turned unhealthy after 1 s: no pool"
+    assert max(map(levels.needed, fleet.proposed)) == 5
+
+    worker.raise_level()
+    fleet.term += 1
+    fleet.live(1)
+    assert fleet.shown(id_)["Waiting"] == waiting
+    others[1].fields |= FAILING
+    assert facts(fleet.until(id_)) == {
+        "Kind": "instance-failed",
+        "Instance": "b",
+        "Failure": "unknown",
+        "Detail": "turned unhealthy after 1 s: no pool",
+    }
+    assert fleet.shown(old["ID"]) == old
+
+
+def play_four_ends(fleet: Fleet) -> list[Any]:
+    """Return a rollout that fails, one that is reverted, one that is done, and one that yields."""
+    process = fleet.start("a")
+    ended = []
+    for process.on_candidate, process.on_written in ((FAILING, {}), ({}, FAILING), ({}, {})):
+        ended.append(fleet.until(fleet.begin(Bake="2s")))
+        fleet.live(2)
+    id_ = fleet.begin(keys={"app/size": b"3"})
+    fleet.put("app/size", b"4")
+    return [*ended, fleet.until(id_)]
+
+
+@pytest.mark.parametrize("level", [5, 6])
+def test_nonsense_in_the_wording_changes_no_decision_and_no_digest(
+    make_worker: Callable[[], Worker], monkeypatch: pytest.MonkeyPatch, level: int
+) -> None:
+    """Only the sentences of the responses differ."""
+    monkeypatch.setattr(time, "time", lambda: 1_800_000_000)
+    monkeypatch.setattr(time, "time_ns", lambda: 1_800_000_000 * 10**9)
+    usual = Fleet(make_worker(), level=level)
+    expected = play_four_ends(usual)
+    with nonsense.in_this_process():
+        garbled = Fleet(make_worker(), level=level)
+        found = play_four_ends(garbled)
+    assert [rollout["State"] for rollout in found] == [
+        "withdrawn",
+        "withdrawn",
+        "done",
+        "withdrawn",
+    ]
+    assert all(new["Summary"] != old["Summary"] for new, old in zip(found, expected, strict=True))
+    assert garbled.proposed == usual.proposed
+    assert garbled.worker.agent.machine.digest() == usual.worker.agent.machine.digest()
+
+
+@pytest.mark.parametrize("kind", CauseKind)
+def test_a_cause_without_its_arguments_can_be_shown(kind: CauseKind) -> None:
+    """A crafted archive can contain such a cause."""
+    assert facts(documents.describe(ROLLOUT.ended("withdrawn", Cause(kind), 0))) == {"Kind": kind}
+
+
+def test_the_end_of_a_rollout_is_small_whatever_the_clients_report() -> None:
+    """Many groups and a long key are cut off."""
+    skipped = (GroupRecord(b"", "g" * 256, GroupState.LATE),) * 5_000
+    cause = Cause(CauseKind.CONFIRMED, remarks=Remarks(skipped, unread=Names(("k" * 100_000,))))
+    command = recording.end_command(ROLLOUT, Decision("done", cause), levels.FACTS_LEVEL)
+    assert len(codec.encode(command)) < 10_000
+    assert wording.reason(command.reason).endswith("the trial skipped 4980 more groups")
+
+
+def test_only_its_own_module_assigns_to_the_fields_of_an_instance() -> None:
+    """The other modules of the judge assign only to attributes of ``self``."""
+    foreign = [
+        f"{path.name}: {ast.unparse(node)}"
+        for path in Path(judge.__file__).parent.glob("*.py")
+        if path.name != "instance.py"
+        for node in ast.walk(ast.parse(path.read_bytes()))
+        if isinstance(node, ast.Attribute) and not isinstance(node.ctx, ast.Load)
+        if ast.unparse(node.value) != "self"
+    ]
+    assert foreign == []
