@@ -31,7 +31,8 @@ class Demo:
     """Runs programs in a directory. The end of ``cleanup`` stops them."""
 
     def __init__(self, cleanup: ExitStack, port: int) -> None:
-        self.cleanup, self.port = cleanup, port
+        self.cleanup = cleanup
+        self.port = port
         self.directory = Path(cleanup.enter_context(TemporaryDirectory(prefix="kvorum-demo-")))
         (self.directory / "examples").symlink_to(EXAMPLES)
         self.addresses = ",".join(f"127.0.0.1:{port + node}" for node in range(3))

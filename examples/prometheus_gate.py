@@ -22,7 +22,9 @@ FACTOR, MARGIN = 2, 0.01
 """A change passes with up to twice the usual error rate, plus one percentage point."""
 EARLIER_SECONDS = 3600
 
-PASS, FAIL, NO_DATA = 0, 1, 2
+PASS = 0
+FAIL = 1
+NO_DATA = 2
 
 
 def count(url: str, metric: str, names: set[str], start: int, end: int) -> float:
@@ -38,17 +40,20 @@ def judge(url: str) -> tuple[int, str]:
     """Return the exit code, and the line that the rollout's outcome quotes."""
     trying = set(os.environ["KVORUM_TRYING"].splitlines())
     others = set(os.environ["KVORUM_OTHERS"].splitlines())
-    started, now = int(os.environ["KVORUM_STEP_STARTED"]), int(time.time())
+    started = int(os.environ["KVORUM_STEP_STARTED"])
+    now = int(time.time())
     changed = trying, started, now
     # Once all instances have the change, they are compared with their own past.
     usual = (others, started, now) if others else (trying, started - EARLIER_SECONDS, started)
 
-    requests, usual_requests = count(url, REQUESTS, *changed), count(url, REQUESTS, *usual)
+    requests = count(url, REQUESTS, *changed)
+    usual_requests = count(url, REQUESTS, *usual)
     if min(requests, usual_requests) < REQUESTS_MIN:
         found = f"{requests:.0f} requests with the change, and {usual_requests:.0f} without it"
         return NO_DATA, f"{found}; each side needs {REQUESTS_MIN}"
 
-    errors, usual_rate = count(url, ERRORS, *changed), count(url, ERRORS, *usual) / usual_requests
+    errors = count(url, ERRORS, *changed)
+    usual_rate = count(url, ERRORS, *usual) / usual_requests
     line = f"{errors / requests:.1%} errors with the change, and {usual_rate:.1%} without it"
     allowed = requests * (FACTOR * usual_rate + MARGIN)
     if errors <= allowed:
@@ -61,6 +66,7 @@ if __name__ == "__main__":
     try:
         code, text = judge(sys.argv[1].rstrip("/"))
     except Exception as error:  # noqa: BLE001 - Python's exit code 1 would blame the change
-        code, text = NO_DATA, f"no data from Prometheus: {error}"
+        code = NO_DATA
+        text = f"no data from Prometheus: {error}"
     sys.stdout.write(f"{text}\n")
     sys.exit(code)

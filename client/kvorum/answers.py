@@ -174,7 +174,8 @@ def array_items(chunks: Iterator[str]) -> Iterator[Any]:
                 continue
             if not buffer.startswith("["):
                 raise ValueError("no array")
-            opened, buffer = True, buffer[1:]
+            opened = True
+            buffer = buffer[1:]
         position = 0
         while True:
             while position < len(buffer) and buffer[position] in ", \r\n\t":

@@ -40,7 +40,8 @@ class Once(NamedTuple):
         """Create a random idempotency key: a UUID of version 7 (RFC 9562, section 5.7). Such UUIDs
         begin with a timestamp, and a node stores ascending keys faster than unordered ones.
         """
-        milliseconds, random = time.time_ns() // 1_000_000, secrets.randbits
+        milliseconds = time.time_ns() // 1_000_000
+        random = secrets.randbits
         number = milliseconds << 80 | 7 << 76 | random(12) << 64 | 0b10 << 62 | random(62)
         return cls(str(UUID(int=number)), since)
 

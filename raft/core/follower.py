@@ -123,7 +123,8 @@ def on_snapshot(state: State, message: InstallSnapshot) -> None:
 
     :raises LogDiverged: when the snapshot contradicts the committed entries of this node.
     """
-    boundary, log = message.boundary, state.log
+    boundary = message.boundary
+    log = state.log
     if state.is_starting:
         return  # this node does not take part in the cluster yet; the leader tries again
     log.check_agrees(boundary.index, boundary.term, message.sender)

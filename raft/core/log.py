@@ -126,7 +126,8 @@ class RaftLog:
         end = len(self._entries) if last is None else last - self.boundary.index
         if begin < 0 or begin >= end:
             return ()
-        total, position = 0, begin
+        total = 0
+        position = begin
         while position < end:
             total += len(self._entries[position].data) + ENTRY_OVERHEAD_BYTES
             if total > bytes_max and position > begin:
@@ -175,7 +176,8 @@ class RaftLog:
         :returns: the index at which this part begins. If the last entry alone is too large, the
             result is the index after the last entry.
         """
-        total, index = 0, self.last_index
+        total = 0
+        index = self.last_index
         while index > max(self.boundary.index, self.last_index - entries_max):
             total += len(self._entries[index - self.boundary.index - 1].data) + ENTRY_OVERHEAD_BYTES
             if total > bytes_max:

@@ -340,7 +340,8 @@ class RaftNode:
         if state.outbox.is_empty and not self._has_work():
             return None
         self._number += 1
-        number, outbox = self._number, state.outbox
+        number = self._number
+        outbox = state.outbox
         state.outbox = Outbox()
         entries, committed, snapshot = self._take_work(number)
         hard_state = self._take_hard_state(bool(entries) or snapshot is not None)
@@ -371,7 +372,8 @@ class RaftNode:
             and state.installing_number
             and state.installing_number <= number
         ):
-            state.installing, state.installing_number = None, 0
+            state.installing = None
+            state.installing_number = 0
             state.log.installed()
         state.log.written(number)
         elections.own_vote_durable(state, number)

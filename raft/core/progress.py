@@ -142,7 +142,8 @@ class Progress:
         """
         if self.match >= self._round_target:
             self._round_in_time = tick - self._round_since <= ticks_max
-            self._round_target, self._round_since = last_index, tick
+            self._round_target = last_index
+            self._round_since = tick
 
     def has_caught_up(self, tick: int, ticks_max: int) -> bool:
         """Whether the follower lags at most ``ticks_max`` ticks behind the leader's log. The lag is

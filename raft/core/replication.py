@@ -32,7 +32,8 @@ def append_commands(state: State, commands: Sequence[bytes], origin: NodeId, con
         and state.uncommitted_bytes + size > state.config.uncommitted_bytes_max
     ):
         raise UncommittedLimit(state.uncommitted_bytes + size, state.config.uncommitted_bytes_max)
-    first, term = state.log.last_index + 1, state.term
+    first = state.log.last_index + 1
+    term = state.term
     state.append(
         tuple(
             Entry(first + offset, term, EntryKind.COMMAND, command)
@@ -137,7 +138,8 @@ def hand_over_when_ready(state: State, progress: Progress) -> None:
 
 
 def _send_appends(state: State, progress: Progress) -> None:
-    config, log = state.config, state.log
+    config = state.config
+    log = state.log
     while True:
         room = progress.may_send(config.inflight_appends_max, config.inflight_bytes_max)
         if not room and not progress.nudge:

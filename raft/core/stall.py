@@ -50,13 +50,16 @@ def tick(state: State) -> None:
 
 
 def _measure(state: State, stall: Stall) -> None:
-    log, stored = state.log, replication.stored_by_quorum(state)
+    log = state.log
+    stored = replication.stored_by_quorum(state)
     is_stuck = stall.stored == stored < log.last_index
-    stall.stored, stall.quorum_ticks = stored, stall.quorum_ticks + 1 if is_stuck else 0
+    stall.stored = stored
+    stall.quorum_ticks = stall.quorum_ticks + 1 if is_stuck else 0
     if log.durable != stall.durable:
         if stall.write_ticks < SLOW_WRITE_TIMEOUTS * state.config.election_ticks:
             stall.disk_ticks = 0
-        stall.durable, stall.write_ticks = log.durable, 0
+        stall.durable = log.durable
+        stall.write_ticks = 0
     if log.durable < log.commit:
         stall.write_ticks += 1
         stall.disk_ticks += 1
@@ -71,7 +74,8 @@ def _successor(state: State) -> Progress | None:
     :returns: None if the remaining followers are not a quorum. This node then stays the leader, so
         that reads continue.
     """
-    configuration, since = state.configuration, state.tick_count - state.config.election_ticks
+    configuration = state.configuration
+    since = state.tick_count - state.config.election_ticks
     able = {
         peer: progress
         for peer, progress in state.progress.items()

@@ -54,7 +54,8 @@ def tick(state: State) -> None:
     had acknowledged. Ask once per heartbeat interval while the node is still starting or has no
     leader, and otherwise once per election timeout.
     """
-    start, config = state.startup, state.config
+    start = state.startup
+    config = state.config
     if start is None:
         return
     _note_first_commit(state, start)
@@ -205,7 +206,8 @@ def _take_part_if_enough(state: State, start: Startup) -> None:
     The node waits up to two election timeouts for the answers of all members. After that, the
     leader's answer is enough, and so are answers from members that form a quorum with this node.
     """
-    configuration, silent = state.configuration, _silent(state, start)
+    configuration = state.configuration
+    silent = _silent(state, start)
     if silent and state.tick_count < WAIT_TIMEOUTS * state.config.election_ticks:
         return
     is_enough = bool(configuration.voters) and is_quorum(

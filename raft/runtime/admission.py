@@ -106,10 +106,8 @@ def check_batch(config: RaftConfig, commands: Sequence[bytes], message_bytes_max
                 " bytes"
             )
     check_commands(config, commands)
-    size, carried = (
-        sum(map(len, commands)) + ENTRY_OVERHEAD_BYTES * len(commands),
-        carried_bytes(commands),
-    )
+    size = sum(map(len, commands)) + ENTRY_OVERHEAD_BYTES * len(commands)
+    carried = carried_bytes(commands)
     limit = config.uncommitted_bytes_max
     if size > limit and len(commands) > 1:
         raise BatchTooLarge(

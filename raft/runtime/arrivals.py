@@ -67,7 +67,8 @@ class Arrivals:
     def settle(self) -> None:
         """Accept incoming snapshots again, because the previous one was installed or rejected."""
         with self._lock:
-            self._arrived, self._busy = None, False
+            self._arrived = None
+            self._busy = False
 
     def clear(self) -> bool:
         """Remove all stored snapshots. This call blocks.
@@ -77,7 +78,8 @@ class Arrivals:
         with self._lock:
             if self._busy or self._is_fresh():
                 return False
-            self._arrived, self._busy = None, True
+            self._arrived = None
+            self._busy = True
         try:
             self._store.clear()
         finally:
@@ -100,7 +102,8 @@ class Arrivals:
                     else f"this node already has a newer snapshot, at index {self._newest}"
                 )
                 raise StorageFailed("receiving a snapshot", cause, "the sender tries again")
-            self._arrived, self._busy = None, True
+            self._arrived = None
+            self._busy = True
         try:
             # Release the lock first: the event loop also needs the lock, and must not wait for the
             # disk.
@@ -109,12 +112,10 @@ class Arrivals:
             self.settle()
             raise
         with self._lock:
-            self._arrived, self._arrived_at, self._newest, self._busy = (
-                boundary,
-                self._clock(),
-                boundary.index,
-                False,
-            )
+            self._arrived = boundary
+            self._arrived_at = self._clock()
+            self._newest = boundary.index
+            self._busy = False
 
     def _is_fresh(self) -> bool:
         return self._arrived is not None and self._clock() - self._arrived_at < FORGOTTEN_SECONDS

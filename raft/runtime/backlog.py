@@ -93,5 +93,7 @@ class Backlog:
             self._timer = None
         if self._entries:
             self._left = self._loop.time()
-            entries, self._entries, self._bytes = tuple(self._entries), [], 0
+            entries = tuple(self._entries)
+            self._entries = []
+            self._bytes = 0
             self._apply(entries, awaited=awaited)

@@ -30,7 +30,8 @@ class CommitNotices:
     def tick(self) -> None:
         """Record whether writes have paused: the commit index is the same as at the last tick."""
         commit = self._node.commit_index
-        self._paused, self._at_tick = commit == self._at_tick, commit
+        self._paused = commit == self._at_tick
+        self._at_tick = commit
 
     def due(self, messages: tuple[Message, ...]) -> tuple[Message, ...]:
         """Create the extra heartbeats that the leader must send now to announce its commit index.
@@ -43,7 +44,8 @@ class CommitNotices:
             elif type(message) is ReadIndexResponse:
                 self._owed[message.to] = max(message.index, self._owed.get(message.to, 0))
         if self._paused and (commit := self._node.commit_index) != self._announced:
-            self._paused, self._announced = commit == self._at_tick, commit
+            self._paused = commit == self._at_tick
+            self._announced = commit
             self._owed = {member.id: commit for member in self._node.configuration.members}
         return self._heartbeats() if self._owed else ()
 
@@ -53,9 +55,11 @@ class CommitNotices:
         A heartbeat may announce only entries that the follower has stored. So a follower that is
         behind gets another heartbeat when it has stored more.
         """
-        node, notices = self._node, []
+        node = self._node
+        notices = []
         for peer, needed in tuple(self._owed.items()):
-            match, told = node.match_index(peer), self._told.get(peer, 0)
+            match = node.match_index(peer)
+            told = self._told.get(peer, 0)
             if match is None or match >= needed:
                 del self._owed[peer]
             if match is not None and told < min(match, needed):

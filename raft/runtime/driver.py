@@ -112,7 +112,9 @@ class Driver:
         self._transport = transport
         self.snapshotter = snapshotter
         self._forwarded = Forwarded(node, transport, precede)
-        self._observe, self._on_applied, self.fail = observe, on_applied, fail
+        self._observe = observe
+        self._on_applied = on_applied
+        self.fail = fail
         self._turn_scheduled = False
         self.contact = Contact()
         self.requests = Requests(
@@ -294,7 +296,8 @@ class Driver:
 
     def _quiet_ticks(self) -> int:
         """How many of the next ticks can't cause a heartbeat, an election or a caller's timeout."""
-        state, config = self.node.state, self.node.config
+        state = self.node.state
+        config = self.node.config
         is_settled = self._notices.commit_at_pause == self.node.last_index and self.disk.idle
         if not is_settled or state.leader is None or state.is_starting or self.requests.waiting:
             return 0

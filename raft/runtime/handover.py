@@ -76,14 +76,16 @@ async def retire(server: Server, config: RaftConfig, within: float) -> bool:
     :param within: the longest time for all these steps, in seconds.
     :returns: True if the node no longer leads and no caller waits.
     """
-    loop, driver = asyncio.get_running_loop(), server.driver
+    loop = asyncio.get_running_loop()
+    driver = server.driver
     deadline = loop.time() + within
     quiet_seconds = config.heartbeat_ms / 1000 if server.leads else 0.0
     driver.retire()
     handed_over = await server.hand_over(within)
     busy_at = loop.time()
     while not driver.stopped:
-        now, waiting = loop.time(), driver.requests.waiting
+        now = loop.time()
+        waiting = driver.requests.waiting
         busy_at = now if waiting else busy_at
         if now - busy_at >= quiet_seconds and not waiting:
             return handed_over

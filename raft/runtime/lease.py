@@ -70,7 +70,9 @@ class Lease:
         :param round_: the number of the last round that the leader has begun in ``term``.
         """
         if term != self._term:
-            self._term, self._round, self._end_ns = term, 0, 0
+            self._term = term
+            self._round = 0
+            self._end_ns = 0
             self._sent.clear()
         if round_ > self._round:
             self._round = round_

@@ -56,7 +56,8 @@ class LeaseAnswers:
                 with suppress(MessageRefused):
                     node.step(question)
                 continue
-            peer, commit = question.sender, node.commit_index
+            peer = question.sender
+            commit = node.commit_index
             responses.append(
                 ReadIndexResponse(node.node_id, peer, node.term, question.context, commit)
             )

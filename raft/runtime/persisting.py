@@ -86,7 +86,8 @@ class Persisting:
 
     def _in_place(self, ready: Ready) -> None:
         """Report that a snapshot is installed, and resume the log writes that waited for it."""
-        waiting, self._held_back = self._held_back or deque(), None
+        waiting = self._held_back or deque()
+        self._held_back = None
         if ready.snapshot is not None:
             self._installed(ready.snapshot.index)
         self._durable([ready])

@@ -169,7 +169,8 @@ class Reads:
             *(item[2] for item in self._confirmed),
             *(read for _, reads in self._asked.values() for read in reads),
         ]
-        self._new, self._confirmed = [], []
+        self._new = []
+        self._confirmed = []
         self._held.clear()
         self._asked.clear()
         for read in waiting:

@@ -251,8 +251,10 @@ class Requests:
 
         :returns: False if the batch can't be sent now. The caller must then queue it for later.
         """
-        batch.context, batch.term = self.next_context(), self._node.term
-        config, leads = self._node.config, self._node.role is Role.LEADER
+        batch.context = self.next_context()
+        batch.term = self._node.term
+        config = self._node.config
+        leads = self._node.role is Role.LEADER
         if not leads and not config.forwarding:
             batch.settle(NotLeader(self._node.leader))
             return True

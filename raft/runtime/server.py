@@ -474,7 +474,8 @@ class RaftServer:
         if not starting.cancelled():
             # Mark the exception as seen, because a cancelled start() does not raise it.
             starting.exception()
-        ports, driver = self._ports, self._driver
+        ports = self._ports
+        driver = self._driver
         # The steps run in reverse order. Each step runs even if another step fails.
         async with AsyncExitStack() as steps:
             steps.callback(ports.log_store.close)

@@ -135,7 +135,8 @@ class Snapshotter:
         applied since the last one. Compact the log if it is larger than a threshold. Call this
         method after entries were applied.
         """
-        applied, config = self.host.node.applied_index, self.host.node.config
+        applied = self.host.node.applied_index
+        config = self.host.node.config
         due = (
             applied - self._checkpointed >= max(1, config.snapshot_threshold_entries // 2)
             or self.machine.checkpoint_due()
@@ -179,7 +180,8 @@ class Snapshotter:
         """Install a snapshot: first replace the state of the state machine, and then reset the log.
         If a crash interrupts the installation, the next start completes it.
         """
-        boundary, hard_state = ready.snapshot, self.host.node.hard_state
+        boundary = ready.snapshot
+        hard_state = self.host.node.hard_state
         if boundary is None:
             raise RuntimeError("there is no snapshot to install")
 
@@ -289,7 +291,9 @@ class Snapshotter:
             snapshot.
         """
         node = self.host.node
-        config, wanted, begin = node.config, keep_from, node.log_boundary.index
+        config = node.config
+        wanted = keep_from
+        begin = node.log_boundary.index
         for peer, index in tuple(self._sent.items()):
             match = node.match_index(peer)
             if match is None or match >= keep_from - 1:
@@ -307,7 +311,8 @@ class Snapshotter:
         )
 
     async def _send(self, message: InstallSnapshot) -> None:
-        node, index = self.host.node, 0
+        node = self.host.node
+        index = 0
         try:
             source = await self._source()
             if transfer := asyncio.current_task():
@@ -416,7 +421,8 @@ class Snapshotter:
         return not self._not_before or asyncio.get_running_loop().time() >= self._not_before
 
     def _over_threshold(self) -> bool:
-        node, config = self.host.node, self.host.node.config
+        node = self.host.node
+        config = self.host.node.config
         entries = node.last_index - node.log_boundary.index
         return (
             entries > config.snapshot_threshold_entries

@@ -18,7 +18,8 @@ class Stall:
         has made progress.
         """
         if self._disk.idle or self._disk.reports != self._reports:
-            self._reports, self._silent_ticks = self._disk.reports, 0
+            self._reports = self._disk.reports
+            self._silent_ticks = 0
         else:
             self._silent_ticks += 1
 

@@ -21,7 +21,9 @@ class Ticker:
         self, seconds: float, tick: Callable[[], None], quiet_ticks: Callable[[], int]
     ) -> None:
         self._loop = asyncio.get_running_loop()
-        self._seconds, self._tick, self._quiet_ticks = seconds, tick, quiet_ticks
+        self._seconds = seconds
+        self._tick = tick
+        self._quiet_ticks = quiet_ticks
         self._timer: asyncio.TimerHandle | None = None
         self._due = 0.0
         self.deferred = 0
@@ -34,7 +36,8 @@ class Ticker:
         """Count no more ticks."""
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, self.deferred = None, 0
+        self._timer = None
+        self.deferred = 0
 
     @property
     def uncounted(self) -> int:
@@ -56,7 +59,8 @@ class Ticker:
 
     def _set(self, next_tick: float, deferred: int) -> None:
         self.stop()
-        self._due, self.deferred = next_tick + deferred * self._seconds, deferred
+        self._due = next_tick + deferred * self._seconds
+        self.deferred = deferred
         self._timer = self._loop.call_at(self._due, self._ring)
 
     def _ring(self) -> None:

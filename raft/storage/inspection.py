@@ -196,7 +196,8 @@ def inspect_log(directory: Path) -> LogReport:
 
     :raises StorageFailed: when the file is missing or the disk can't be read.
     """
-    path, report = directory / FILE_NAME, LogReport()
+    path = directory / FILE_NAME
+    report = LogReport()
     try:
         path.stat()
         for check, file in ((check_file, path), (check_wal, path.with_name(path.name + "-wal"))):
@@ -316,7 +317,8 @@ def _check_tail(connection: Any, directory: Path, report: LogReport) -> None:
     acknowledged = read_number(directory)
     with _recording_damage(report, "tail"):
         if row is None:
-            number, due = 0, report.last_index
+            number = 0
+            due = report.last_index
         elif row_checksum(schema.TAIL_ROW, row[0], row[1], row[2]) != row[3]:
             raise ValueError("its checksum is wrong")
         else:

@@ -67,7 +67,9 @@ class MemoryLog:
 
     def reset(self, boundary: Boundary, hard_state: HardState, records: Records = ()) -> None:
         """Start an empty log after ``boundary``, and store the hard state and the records."""
-        self._boundary, self._entries, self._hard_state = boundary, [], hard_state
+        self._boundary = boundary
+        self._entries = []
+        self._hard_state = hard_state
         self._records.update(records)
 
     def hard_state(self) -> HardState:

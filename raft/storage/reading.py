@@ -75,7 +75,8 @@ def read_tail(connection: Connection, acknowledged: int, last_index: int) -> int
             select(schema.entries).where(schema.entries.c.log_index == schema.TAIL_ROW)
         ).one_or_none()
         if row is None:
-            number, due = 0, last_index
+            number = 0
+            due = last_index
         elif row_checksum(schema.TAIL_ROW, row.term, row.kind, row.data) != row.checksum:
             raise _corrupt("reading the end of the log", "its checksum is wrong")
         else:

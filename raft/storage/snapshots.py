@@ -28,7 +28,9 @@ FORMAT_VERSION = 1
 _STORABLE_MAX = 2**63 - 1
 """The highest index and term that a log can hold."""
 
-_STATE, _MANIFEST, _PARTIAL = ".state", ".json", ".partial"
+_STATE = ".state"
+_MANIFEST = ".json"
+_PARTIAL = ".partial"
 _READ_BYTES = 1024 * 1024
 
 
@@ -364,7 +366,8 @@ def _verify(source: FileSnapshotSource) -> str | None:
     """Check a snapshot's data against its stored size and checksum. Return a description of the
     damage, or None.
     """
-    digest, offset = sha256(), 0
+    digest = sha256()
+    offset = 0
     while piece := source.read_at(offset, _READ_BYTES):
         digest.update(piece)
         offset += len(piece)

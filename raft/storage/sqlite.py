@@ -220,7 +220,8 @@ class SqliteLog:
             self._give_back_pages()
             self._checkpoint_when_due()
             self._acknowledge()
-        self._boundary, self._hard_state = boundary, hard_state
+        self._boundary = boundary
+        self._hard_state = hard_state
         self._last_index = boundary.index
         self._first_row = boundary.index + 1
         self._records.update(records)

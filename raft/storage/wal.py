@@ -34,10 +34,13 @@ from raft.storage.failures import RESTORE_HINT
 
 _HEADER = Struct(">8I")
 _FRAME = Struct(">6I")
-_MAGIC_LITTLE, _MAGIC_BIG = 0x377F0682, 0x377F0683
+_MAGIC_LITTLE = 0x377F0682
+_MAGIC_BIG = 0x377F0683
 _MASK = 0xFFFFFFFF
 _SECTOR_BYTES = 512
-_COMMITS_AT, _SALTS_AT, _STORED_AT = 4, 8, 16
+_COMMITS_AT = 4
+_SALTS_AT = 8
+_STORED_AT = 16
 
 
 class _Header(NamedTuple):

@@ -237,7 +237,9 @@ class _Search:
                 events.append((operation.returned, 1, number, call.other))
         last = self._head
         for *_, event in sorted(events, key=lambda one: one[:3]):
-            last.after, event.before, last = event, last, event
+            last.after = event
+            event.before = last
+            last = event
 
     def _try_call(self, call: _Event) -> bool:
         """Try an operation as the next one in the linear order, and return whether it was added.
@@ -280,7 +282,8 @@ class _Search:
         """Remember the longest valid order of operations so far, to explain a failed search."""
         if len(self._trail) <= self._best[0]:
             return
-        stuck, event = [], self._head.after
+        stuck = []
+        event = self._head.after
         while event is not None and event.is_call:
             stuck.append(self._operations[event.number])
             event = event.after

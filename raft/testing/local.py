@@ -94,7 +94,8 @@ class LocalCluster(Generic[Machine]):
             machine=machine,
         )
         server = RaftServer(node_id=name, config=self._config, ports=ports)
-        self.machines[name], self._servers[name] = machine, server
+        self.machines[name] = machine
+        self._servers[name] = server
         await server.start()
         server.know({other: other for other in self._servers if other != name})
         return server

@@ -225,7 +225,8 @@ class ListCapture:
     """A snapshot of the commands that a :class:`ListMachine` has applied, one per line."""
 
     def __init__(self, machine: ListMachine) -> None:
-        (self.index, self.term), self._commands = machine.position, list(machine.commands)
+        self.index, self.term = machine.position
+        self._commands = list(machine.commands)
         self._machine = machine
 
     def write(self, sink: Callable[[bytes], object]) -> None:

@@ -211,7 +211,8 @@ class HttpTransport:
 
     def _check_sender(self, sender: NodeId, origin: Origin) -> None:
         """Raise WrongSender unless the TLS client is the member with the id ``sender``."""
-        security, peer = self._server.security, origin.credential
+        security = self._server.security
+        peer = origin.credential
         if security is not None and peer is not None and (why := security.objection(peer, sender)):
             raise WrongSender(why)
 

@@ -243,7 +243,8 @@ class ServerConnection(asyncio.Protocol):
 
     def _check_sender(self, node: NodeId) -> None:
         """Respond with 403 unless the TLS client is the cluster member with the id ``node``."""
-        security, peer = self._server.security, self._peer
+        security = self._server.security
+        peer = self._peer
         if security is not None and peer is not None and (why := security.objection(peer, node)):
             self._refuse(HTTPStatus.FORBIDDEN, why)
 
@@ -353,7 +354,8 @@ class ServerConnection(asyncio.Protocol):
     def _handle(
         self, method: bytes, url: bytes, body: bytes, keep_alive: bool, takes_messages: bool
     ) -> None:
-        path, peer = url.decode("latin-1"), self._peer
+        path = url.decode("latin-1")
+        peer = self._peer
         names = None if peer is None else self._guard.accepted(peer)
         origin = Origin(takes_messages, names, peer)
         if method != b"POST":

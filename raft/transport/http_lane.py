@@ -312,7 +312,8 @@ class Lane:
         if not connection.is_open:  # it has ended together with the first response
             self._fail("connection lost: closed by the peer")
             return
-        self._connection, self._version = connection, version
+        self._connection = connection
+        self._version = version
         self._used = self._loop.time()
         self._flush()
 

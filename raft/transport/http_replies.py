@@ -152,7 +152,9 @@ class Replies:
         If no response is delayed any more, for example because the connection has ended, send the
         replies in a new request.
         """
-        batch, self._queue, self._queue_bytes = self._queue, [], 0
+        batch = self._queue
+        self._queue = []
+        self._queue_bytes = 0
         self._forget_given()
         if not self._held:
             for encoded in batch:

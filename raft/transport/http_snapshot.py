@@ -86,7 +86,8 @@ class SnapshotSender:
     async def _send_with(
         self, caller: Caller, message: InstallSnapshot, source: SnapshotSource
     ) -> None:
-        attempts, reached = 0, -1
+        attempts = 0
+        reached = -1
         while True:
             try:
                 version = common_version(
@@ -96,7 +97,8 @@ class SnapshotSender:
                 offset, done = await self._exchange(caller, version, piece(0, b""))
                 while not done:
                     if offset > reached:
-                        attempts, reached = 0, offset
+                        attempts = 0
+                        reached = offset
                     offset, done = await self._exchange(
                         caller, version, piece(offset, await self._read(source, offset))
                     )
@@ -137,7 +139,8 @@ class SnapshotSender:
 
         :returns: the offset that the receiver needs next, and whether the snapshot is complete.
         """
-        body, to = encode_piece(self._cluster_id, piece, version), piece.message.to
+        body = encode_piece(self._cluster_id, piece, version)
+        to = piece.message.to
         status, response = await caller.call(
             SNAPSHOT_PATH, body, self._limits.snapshot_request_seconds
         )

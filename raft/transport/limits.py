@@ -110,7 +110,8 @@ class HttpLimits:
           heartbeat intervals. So a peer that becomes reachable again receives one of the next two
           heartbeats.
         """
-        heartbeat, timeout = config.heartbeat_ms / 1000, config.election_timeout_ms / 1000
+        heartbeat = config.heartbeat_ms / 1000
+        timeout = config.election_timeout_ms / 1000
         payload = max(config.append_bytes_max, config.uncommitted_bytes_max)
         base = cls()
 

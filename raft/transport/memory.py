@@ -251,7 +251,9 @@ class MemoryTransport:
         self._abandon()
         if self._executor is not None:
             self._executor.shutdown(wait=False)
-        self._handler, self._loop, self._executor = None, None, None
+        self._handler = None
+        self._loop = None
+        self._executor = None
 
     def receive(self, messages: tuple[Message, ...]) -> None:
         """Called by the network when messages have arrived."""

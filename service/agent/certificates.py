@@ -45,7 +45,8 @@ class Certificates:
         self._election_seconds = settings.raft_values["election_timeout_ms"] / 1000
         self.numbers: dict[str, float] = {}
         self.warnings: list[str] = []
-        own, https = peer_files(settings), https_files(settings)
+        own = peer_files(settings)
+        https = https_files(settings)
         self._own = Watched(own, self._load) if own else None
         self._https = Watched(https, lambda _files: None) if https else None
         self.security: Security | None = None

@@ -96,7 +96,9 @@ class FeatureContext:
         async def run() -> None:
             if (server := self.node.running) is None:
                 return
-            loop, wakeup, names = asyncio.get_running_loop(), asyncio.Event(), frozenset(tables)
+            loop = asyncio.get_running_loop()
+            wakeup = asyncio.Event()
+            names = frozenset(tables)
 
             def notice(changes: Changes) -> None:
                 if not wakeup.is_set() and (

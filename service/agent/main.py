@@ -207,7 +207,9 @@ class Agent:
         """Create the agent's long-lived components, such as the HTTP server for peers and the
         handler for worker requests. They need the open log and state in ``stores``.
         """
-        settings, registered, trust = self._settings, self._registrations, self._trust
+        settings = self._settings
+        registered = self._registrations
+        trust = self._trust
         node = self._node = NodeContext(
             stores.identity,
             ObservedMachine(stores.state, settings.data_dir, self._failures.record),
@@ -415,7 +417,8 @@ class Agent:
             contains an older copy of its data.
         :raises Released: when the node must join again as a new member now.
         """
-        node, name = self._node, self._settings.name
+        node = self._node
+        name = self._settings.name
         check_disk(node.identity, self._settings.peer_advertise, view.members)
         self._workers.retire()
         if name not in view.released or any(one.name == name for one in view.members):
@@ -453,7 +456,8 @@ class Agent:
         )
         if not await self._unless_stopped(finding):
             return False
-        found.cluster, found.waiting_for = finding.result(), ""
+        found.cluster = finding.result()
+        found.waiting_for = ""
         return True
 
     async def _unless_stopped(self, work: Coroutine[Any, Any, Any] | asyncio.Task[Any]) -> bool:

@@ -97,7 +97,8 @@ class NodeContext:
     @asynccontextmanager
     async def calling(self, member: Member, connect_seconds: float) -> AsyncIterator[Caller]:
         """Send requests to another member, outside of Raft and over one connection."""
-        dialer, own = Dialer(self.certificates.security), self.identity.incarnation
+        dialer = Dialer(self.certificates.security)
+        own = self.identity.incarnation
         caller = Caller(member.address, connect_seconds, dialer, own, member.id)
         try:
             yield caller
@@ -119,8 +120,10 @@ class NodeContext:
         self, server: RaftServer, levels: FeatureLevels, discovery: Discovery, other: OtherCluster
     ) -> None:
         """Store the newly started Raft server, and the components that run along with it."""
-        self.server, self.levels = server, levels
-        self.discovery, self.other_cluster = discovery, other
+        self.server = server
+        self.levels = levels
+        self.discovery = discovery
+        self.other_cluster = other
 
     def detach(self) -> None:
         """Record that the Raft server has stopped."""
@@ -130,7 +133,8 @@ class NodeContext:
     def reopen(self, identity: Identity, state: KvMachine, bootstrap: Bootstrap) -> None:
         """Switch to the state and identity that the agent has reloaded after a storage failure."""
         self.machine.replace(state)
-        self.identity, self.bootstrap = identity, bootstrap
+        self.identity = identity
+        self.bootstrap = bootstrap
 
     def observe(self, observation: Observation) -> None:
         """If a Raft event is a change of the leader, store the current time as

@@ -26,7 +26,8 @@ class ErrorResponse(ValueError):
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(f"it answers {status}: {text[:200]}")
-        self.status, self.text = status, text
+        self.status = status
+        self.text = text
 
 
 class EarlierVersion(ErrorResponse):

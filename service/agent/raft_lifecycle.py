@@ -114,7 +114,8 @@ class RaftLifecycle:
         :raises StorageCorrupt: when data on the disk are damaged.
         :raises LogDiverged: when the cluster has lost writes that this node has.
         """
-        node, settings = self._node, self._settings
+        node = self._node
+        settings = self._settings
         node.upgrade = ""
         node.machine.listeners += [self._delays.publish, self._expiry.publish]
         server = self._make_server(store)
@@ -147,7 +148,8 @@ class RaftLifecycle:
         return Ended(code, removal.result() if was_removed else None)
 
     def _make_server(self, store: SqliteLog) -> LevelledServer:
-        node, workers = self._node, self._workers
+        node = self._node
+        workers = self._workers
         node_id = node.identity.incarnation
         ports = Ports(
             log_store=store,
@@ -181,7 +183,8 @@ class RaftLifecycle:
 
     def _serve(self, server: RaftServer) -> None:
         """Start passing the requests of peers and web workers to the running Raft server."""
-        cluster_id, config = self._node.cluster_id, self._reloading.config
+        cluster_id = self._node.cluster_id
+        config = self._reloading.config
         self._node.raft_log.learn_names(server.status().configuration)
         changes = MemberChanges(
             cluster_id,
@@ -220,7 +223,8 @@ class RaftLifecycle:
         :returns: the tasks. The first task ends when the cluster has removed the node. The second
             task fails when the state is damaged.
         """
-        node, trust = self._node, self._trust
+        node = self._node
+        trust = self._trust
         # After a recovery, the members that were left out list this node, too.
         is_recovered = store.get(identity.MARK_RECORD) is not None
         other = OtherCluster(

@@ -34,9 +34,11 @@ from service.store.rows import acl as acl_rows
 
 log = logging.getLogger(__name__)
 
-LEVEL_POLL_SECONDS, LEVEL_SECONDS_MAX = 0.01, 3.0
+LEVEL_POLL_SECONDS = 0.01
+LEVEL_SECONDS_MAX = 3.0
 STATE_SECONDS = 0.1
-NO_LEADER, FAILED = "no-leader", "failed"
+NO_LEADER = "no-leader"
+FAILED = "failed"
 NOT_HERE = 503
 AskMembers = Callable[[bytes], Awaitable[membership.Reply]]
 
@@ -243,7 +245,8 @@ class WorkerRequests:
 
     def send_state(self) -> None:
         """Send the status of the node to every worker."""
-        state, before = self._state(), self._sent_state
+        state = self._state()
+        before = self._sent_state
         # A leader's workers need no exact time of contact, so they may sleep for a second.
         self._sent_state = msgspec.structs.replace(state, contact=int(state.contact))
         if state.leading and self._sent_state == before:
@@ -294,7 +297,8 @@ class WorkerRequests:
         commands: list[bytes],
         done: Callable[[], None] | None = None,
     ) -> None:
-        since, deadline = self._machine.store.data_index, time.monotonic() + self._patience
+        since = self._machine.store.data_index
+        deadline = time.monotonic() + self._patience
 
         def settle(outcome: Sequence[bytes] | RaftError) -> None:
             if done is not None:

@@ -121,7 +121,8 @@ class Access:
         )
         dependencies.as_of = result.as_of
         if result.row is not None:
-            dependencies.place, dependencies.marks = place_of(query.key), marks.of_key(query.key)
+            dependencies.place = place_of(query.key)
+            dependencies.marks = marks.of_key(query.key)
         else:
             # An empty result has the index of the last change of any key.
             dependencies.marks = marks.of_listing(b"" if result.body is None else query.key)

@@ -198,7 +198,8 @@ class PathGuard:
         except RequestRefused as refused:
             response = refused.response(method)
         body = self._app(environ, start) if response is None else respond(environ, start, response)
-        status, seconds = seen[-1] if seen else 500, perf_counter() - began
+        status = seen[-1] if seen else 500
+        seconds = perf_counter() - began
         if self._services.request_log.on:
             self._services.request_log.record(method, target, status, seconds)
         self._services.requests.count(
@@ -213,7 +214,8 @@ class PathGuard:
     def _guard(
         self, environ: dict[str, Any], method: str, from_browser: bool
     ) -> ResponseTuple | None:
-        settings, subtrees = self._services.settings, self._subtrees
+        settings = self._services.settings
+        subtrees = self._subtrees
         if from_browser and not self._services.permissions.enabled:
             origins.check_host(environ, settings)
         for serve in self._services.file_servers:

@@ -18,7 +18,8 @@ from service.worker.shared import client_of
 HELD_PER_FREE = 3
 RULE = "a token for only some keys gets three quarters of what the others leave"
 WAIT_SECONDS_MAX = 30.0
-TIME_SHARE, BURST_SECONDS = 0.2, 2.0
+TIME_SHARE = 0.2
+BURST_SECONDS = 2.0
 LIGHT_KEYS_MAX, LIGHT_BYTES_MAX = 128, 32 * 1024
 """A write with more keys or more bytes is *heavy*."""
 BYTES_PER_SECOND = 10_000_000

@@ -59,7 +59,8 @@ from service.settings.reloadable import ReloadableSettings
 from service.store.rows import idempotency
 from service.worker.shared import client_of
 
-IDEMPOTENCY_KEY, SINCE = "HTTP_IDEMPOTENCY_KEY", "HTTP_X_KVORUM_SINCE"
+IDEMPOTENCY_KEY = "HTTP_IDEMPOTENCY_KEY"
+SINCE = "HTTP_X_KVORUM_SINCE"
 KEY_CHARACTERS_MAX = 255
 _ADDED_FIELDS = Counter(name.partition(".")[0] for name in FIELDS | IGNORED_FIELDS)
 CHECKS_MAX = 5
@@ -184,7 +185,8 @@ class Writes:
                 if once is None or (earlier := self._earlier(once)) is None:
                     raise
                 return self._accepted(earlier)
-            self.checks, final = passed.checks, passed.command or command
+            self.checks = passed.checks
+            final = passed.command or command
             whole = final if once is None else msgspec.structs.replace(once, command=final)
             version = passed.checks.version_for(checked_names(final))
             if (result := self._send(Checked(version, whole), seen_index)) != UNCHECKED:
@@ -206,7 +208,8 @@ class Writes:
         """
         if IDEMPOTENCY_KEY not in environ:
             return None
-        key, since = _key(environ[IDEMPOTENCY_KEY]), _since(environ)
+        key = _key(environ[IDEMPOTENCY_KEY])
+        since = _since(environ)
         settings = self._live.now
         limits = settings.idempotency_entries, settings.idempotency_bytes
         return Once(key, _digest(requested or command), command, memo, since, *limits)

@@ -178,7 +178,8 @@ def _unreadable(path: Path, error: OSError) -> CertificateUnusable:
 
 def _explain(files: Files, error: ssl.SSLError) -> str:
     subject = f"the certificate in {files.certificate}"
-    code, reason = getattr(error, "verify_code", 0), getattr(error, "verify_message", error.reason)
+    code = getattr(error, "verify_code", 0)
+    reason = getattr(error, "verify_message", error.reason)
     if code == _WRONG_PURPOSE:
         needed = "serverAuth and clientAuth" if files.authority else "serverAuth"
         return f"{subject} is not permitted for this use; issue it with the key usage {needed}"
@@ -192,7 +193,8 @@ def _explain(files: Files, error: ssl.SSLError) -> str:
 
 def _naming(files: Files, own: Mapping[str, Any]) -> Shared | Separate:
     """Check that the other nodes will accept the names in the certificate of this node."""
-    subject, names = f"the certificate in {files.certificate}", names_of(own)
+    subject = f"the certificate in {files.certificate}"
+    names = names_of(own)
     if files.is_shared:
         if set(names) <= {"localhost"}:
             raise CertificateUnusable(

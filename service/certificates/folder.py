@@ -113,7 +113,8 @@ def hosts_of(certificate: x509.Certificate | None) -> set[str]:
 
 
 def _is_fresh(certificate: x509.Certificate) -> bool:
-    begin, end = certificate.not_valid_before_utc + CLOCKS_DIFFER, certificate.not_valid_after_utc
+    begin = certificate.not_valid_before_utc + CLOCKS_DIFFER
+    end = certificate.not_valid_after_utc
     return (end - now()) * 3 > end - begin
 
 

@@ -26,7 +26,8 @@ def directory_for(data_dir: Path) -> Path:
     """The directory for the files of an invitation. It is outside the data directory if possible,
     so that a node that loses its data keeps its certificate.
     """
-    beside, inside = data_dir.parent / f"{data_dir.name}-tls", data_dir / "tls"
+    beside = data_dir.parent / f"{data_dir.name}-tls"
+    inside = data_dir / "tls"
     # In a container, only the data directory may be writable.
     return beside if os.access(beside, os.F_OK) or os.access(data_dir.parent, os.W_OK) else inside
 

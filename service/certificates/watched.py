@@ -54,7 +54,8 @@ class Watched(Generic[_Loaded]):
         # Files that have changed since the check may be bad.
         if self.refusal or (is_working and seen != versions(self._files.paths)):
             return None
-        self._seen, self.periods = seen, periods
+        self._seen = seen
+        self.periods = periods
         return loaded
 
     def warnings(self) -> list[str]:

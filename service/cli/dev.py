@@ -92,7 +92,8 @@ def _print_json(nodes: Sequence[dict[str, Any]]) -> None:
 
 
 def _print_text(nodes: Sequence[dict[str, Any]]) -> None:
-    first, every = nodes[0]["api"], ",".join(node["api"] for node in nodes)
+    first = nodes[0]["api"]
+    every = ",".join(node["api"] for node in nodes)
     # If the virtual environment is not activated, show the command with its path.
     command = "kvorum" if which("kvorum") else str(Path(sys.executable).with_name("kvorum"))
     click.echo("The cluster is ready.\n")

@@ -204,7 +204,8 @@ def _in_the_way(ready: dict[str, bool]) -> list[str]:
 
     :param ready: whether each pod is ready, in the order of their numbers.
     """
-    names, up = list(ready), [name for name in ready if ready[name]]
+    names = list(ready)
+    up = [name for name in ready if ready[name]]
     if not up or len(up) < len(names) // 2 + 1:
         return []  # there is no quorum to lose
     down = [name for name in names[: names.index(up[-1])] if not ready[name]]

@@ -105,7 +105,8 @@ def node(
     for name in names:
         check_name(name)
     authority = _signing(directory)
-    results, lines = [], []
+    results = []
+    lines = []
     for name in names:
         place = directory / name
         if force:
@@ -230,7 +231,8 @@ def keep(places: tuple[str, ...], directory: Path, days: float, output: str) -> 
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     if not (directory / KEY).exists():
         Authority.create(directory)
-    pause, said = threading.Event(), ""
+    pause = threading.Event()
+    said = ""
     while True:
         authority = Authority.load(directory)
         if said != (said := authority.period.warning()) and said:

@@ -270,7 +270,8 @@ class KvConditional(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=
         return self.command.operation.key if isinstance(self.command, KvLock) else self.command.key
 
 
-TTL_MS_MIN, TTL_MS_MAX = 1_000, 365 * 24 * 3_600_000
+TTL_MS_MIN = 1_000
+TTL_MS_MAX = 365 * 24 * 3_600_000
 
 
 class KvExpiring(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=70):

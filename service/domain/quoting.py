@@ -16,7 +16,8 @@ _ESCAPES = {
     "\\": "\\\\",
     '"': '\\"',
 }
-_SURROGATE_FIRST, _SURROGATE_LAST = 0xDC80, 0xDCFF
+_SURROGATE_FIRST = 0xDC80
+_SURROGATE_LAST = 0xDCFF
 
 
 def quote(text: str) -> str:

@@ -9,7 +9,8 @@ cause a needless read. See docs/design/reads.md.
 from collections.abc import Sequence
 from zlib import crc32
 
-_KEY_MARKS, _FOLDER_MARKS = 65_536, 8_192
+_KEY_MARKS = 65_536
+_FOLDER_MARKS = 8_192
 EVERYTHING, _REAPED, _FIRST_KEY = range(3)
 _FIRST_FOLDER = _FIRST_KEY + _KEY_MARKS
 _FIRST_TREE = _FIRST_FOLDER + _FOLDER_MARKS
@@ -57,7 +58,8 @@ def _from_above(name: bytes) -> list[int]:
 
 def _folders(name: bytes) -> list[int]:
     """Hash the folders with which a name begins, from the root downwards."""
-    hashes, end = [0], 0
+    hashes = [0]
+    end = 0
     while len(hashes) <= DEPTH_MAX and (end := name.find(b"/", end, FOLDER_BYTES_MAX) + 1):
         hashes.append(1 + crc32(name[:end]) % (_FOLDER_MARKS - 1))
     return hashes

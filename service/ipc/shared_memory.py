@@ -49,7 +49,10 @@ from zlib import crc32
 from service.ipc import marks
 from service.ipc.fence import fence
 
-_LAST, _FLOOR, _SETTLED, _HEAD_WORDS = 4, 5, 6, 7
+_LAST = 4
+_FLOOR = 5
+_SETTLED = 6
+_HEAD_WORDS = 7
 PLACES = 4_096
 _MARKED = _HEAD_WORDS + PLACES
 _FIRST_MARK = _MARKED + 1

@@ -125,7 +125,8 @@ class Proposals:
         """Take as many queued writes as fit into one message to the agent, and mark them as sent.
         Return their request numbers and their commands.
         """
-        numbers, commands = [], []
+        numbers = []
+        commands = []
         size = taken = 0
         for number in self.unsent:
             if size >= FRAME_TARGET_BYTES:
@@ -183,7 +184,8 @@ class Barriers:
     """
 
     def __init__(self) -> None:
-        self._readers, self._counted_at = 0, 0.0
+        self._readers = 0
+        self._counted_at = 0.0
         self._under_way: dict[int, list[Question]] = {}
         self._gathering: list[Question] = []
 

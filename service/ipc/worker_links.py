@@ -73,7 +73,8 @@ class WorkerLink(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Split the data into frames and handle them."""
         self._buffer += data
-        offset, buffer = 0, self._buffer
+        offset = 0
+        buffer = self._buffer
         while len(buffer) - offset >= protocol.HEADER_BYTES:
             length = int.from_bytes(buffer[offset : offset + protocol.HEADER_BYTES], "big")
             if length > protocol.FRAME_BYTES_MAX:

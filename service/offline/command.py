@@ -213,7 +213,8 @@ def _check_best(inspections: list[Inspection]) -> None:
     :raises DataUnusable: when another directory should be recovered instead.
     """
     survivors.check_comparable(inspections)
-    found, best = inspections[0], survivors.best(inspections)
+    found = inspections[0]
+    best = survivors.best(inspections)
     for one in inspections:
         ends = f"entry {one.end[0]} of term {one.end[1]}"
         committed = f"committed at least up to {one.known_commit[0]}"
@@ -229,7 +230,8 @@ def _check_lost(plan: recovery.RecoveryPlan, more: list[str]) -> None:
     responses = peers.ask(list(dict.fromkeys([*known, *more])), peers.certificate(os.environ))
     for response in responses:
         say(f"asked      {response.address} {response.text}")
-    me, old_cluster = plan.member.id, plan.mark.from_cluster
+    me = plan.member.id
+    old_cluster = plan.mark.from_cluster
     peers.check_lost(plan.old, me, old_cluster, responses, broken=plan.repairs)
 
 

@@ -217,7 +217,8 @@ def _check_fit(found: Inspection) -> None:
     starts (:mod:`raft.runtime.recovery`), but the node also repairs some problems. This function
     only reports them.
     """
-    log, (applied, term) = found.log, found.applied
+    log = found.log
+    applied, term = found.applied
     newest = found.snapshots[0].boundary if found.snapshots else None
     if newest is not None and newest.index > applied:
         if applied == 0 or log.term_at(applied) != term:

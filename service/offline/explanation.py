@@ -27,7 +27,8 @@ def explained(plan: RecoveryPlan) -> str:
 
 
 def _lines(plan: RecoveryPlan) -> Iterator[tuple[str, str]]:
-    (committed, _), (last, last_term) = plan.inspection.known_commit, plan.inspection.end
+    committed, _ = plan.inspection.known_commit
+    last, last_term = plan.inspection.end
     member = plan.member
     yield "node", f"{member.name}, id {member.id}, {member.address}. It will be the only voter."
     but = " except those that are left out" if plan.left_out else ""

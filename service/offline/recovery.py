@@ -112,7 +112,8 @@ def plan(
     if REMOVED_RECORD in log.records:
         hint = "these data may be much older than the last data of the cluster"
         raise DataUnusable(f"the cluster has removed {found.identity.name}: {hint}")
-    old, me = log.configuration, found.identity
+    old = log.configuration
+    me = found.identity
     known = next((one for one in old.members if one.id == me.incarnation), None)
     if known is None and address is None:
         hint = "so the address of this node is unknown: set it with --address"

@@ -23,7 +23,8 @@ def as_json(found: Inspection) -> dict[str, Any]:
     The field names are stable, so scripts can rely on them.
     """
     log = found.log
-    boundary, hard = log.boundary, log.hard_state
+    boundary = log.boundary
+    hard = log.hard_state
     state = found.state
     return {
         "directory": str(found.path),
@@ -101,7 +102,9 @@ def _lines(found: Inspection) -> Iterator[tuple[str, str]]:
 
 
 def _identity_lines(found: Inspection) -> Iterator[tuple[str, str]]:
-    node, cluster, mark = found.identity, found.cluster, found.mark
+    node = found.identity
+    cluster = found.cluster
+    mark = found.mark
     told = f"{node.name}, id {node.incarnation}, format {node.format}" if node else "none yet"
     yield "node", told
     members = ", ".join(one.name for one in cluster.members) if cluster else ""
@@ -112,7 +115,9 @@ def _identity_lines(found: Inspection) -> Iterator[tuple[str, str]]:
 
 
 def _log_lines(found: Inspection) -> Iterator[tuple[str, str]]:
-    log, hard, boundary = found.log, found.log.hard_state, found.log.boundary
+    log = found.log
+    hard = found.log.hard_state
+    boundary = found.log.boundary
     told = UNREAD
     if hard is not None:
         told = f"term {hard.term}, vote {hard.vote or 'none'}, commit index {hard.commit}"

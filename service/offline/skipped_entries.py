@@ -20,17 +20,16 @@ def entries_left_out(found: Inspection, skipped: Collection[int]) -> list[Stored
     :raises DataUnusable: when an entry can't be left out, or when further entries must be left out.
         The error message names these entries.
     """
-    last, applied = (
-        found.end[0],
-        max(found.applied[0], found.restores.index if found.restores else 0),
-    )
+    last = found.end[0]
+    applied = max(found.applied[0], found.restores.index if found.restores else 0)
     for index in sorted(skipped):
         if index > last:
             raise DataUnusable(f"entry {index} can't be left out: the log ends with entry {last}")
         if index <= applied:
             held = f"the state of this node holds all entries up to {applied}"
             raise DataUnusable(f"entry {index} can't be left out: {held}")
-    left_out, problems = [], {}
+    left_out = []
+    problems = {}
     for entry in read_entries(found.path, applied + 1, last):
         if entry.index in skipped:
             left_out.append(entry)

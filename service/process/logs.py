@@ -84,7 +84,8 @@ class DroppingHandler(logging.Handler):
         super().__init__()
         self.dropped = self._reported = 0
         self._rest = b""  # the end of a line that has only partly been written
-        self._fd, self._is_own = fd, False
+        self._fd = fd
+        self._is_own = False
         is_pipe = stat.S_ISFIFO(os.fstat(fd).st_mode)
         if is_pipe or os.isatty(fd):
             # Open it again, because O_NONBLOCK on the inherited descriptor would also affect other
@@ -112,7 +113,8 @@ class DroppingHandler(logging.Handler):
         if self._rest or (rest := self._write(data)) == data:
             self.dropped += 1
         else:
-            self._rest, self._reported = rest, self.dropped
+            self._rest = rest
+            self._reported = self.dropped
 
     def _write(self, data: bytes) -> bytes:
         """Write as much as possible without waiting, and return the rest."""
@@ -125,7 +127,8 @@ class DroppingHandler(logging.Handler):
         """Close the handler's own file descriptor. Later lines are dropped."""
         if self._is_own:
             os.close(self._fd)
-            self._fd, self._is_own = -1, False
+            self._fd = -1
+            self._is_own = False
         super().close()
 
 
@@ -147,7 +150,8 @@ class Budget(logging.Filter):
         """
         if record.levelno <= logging.DEBUG or hasattr(record, "always"):
             return True
-        now, kind = int(time.monotonic()), (record.name, record.levelno)
+        now = int(time.monotonic())
+        kind = (record.name, record.levelno)
         second, lines = self.used.get(kind, (now, 0))
         self.used[kind] = now, lines + 1 if second == now else 1
         if second == now and lines >= LINES_A_SECOND_MAX:

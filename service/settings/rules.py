@@ -237,9 +237,11 @@ def _raft_rules(s: Settings) -> Iterator[Rule]:
     """
     for name, how, other in RULES:
         label = f"raft_{other}"
-        value, limit = getattr(s, f"raft_{name}"), getattr(s, label)
+        value = getattr(s, f"raft_{name}")
+        limit = getattr(s, label)
         if name == "proposal_timeout_ms":  # time_scale changes only the other side of this rule
-            limit, label = s.raft_values[other], "the election timeout"
+            limit = s.raft_values[other]
+            label = "the election timeout"
         yield RELATIONS[how](value, limit), f"raft_{name}: {value} must {how} {label} {limit}"
 
 

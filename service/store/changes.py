@@ -136,7 +136,8 @@ class ChangeLog:
         """
         if sum(map(len, self._keys)) + sum(map(len, self._prefixes)) > BYTES_MAX:
             self.add_everything()
-        sessions, timers = tuple(self._sessions), tuple(self._timers)
+        sessions = tuple(self._sessions)
+        timers = tuple(self._timers)
         changes = Changes(
             index,
             list(self._keys),
@@ -146,6 +147,10 @@ class ChangeLog:
             sessions,
             timers,
         )
-        self._keys, self._prefixes, self._tables, self._everything = {}, {}, {}, False
-        self._sessions, self._timers = {}, []
+        self._keys = {}
+        self._prefixes = {}
+        self._tables = {}
+        self._everything = False
+        self._sessions = {}
+        self._timers = []
         return changes

@@ -17,7 +17,8 @@ from service.process.files import sync
 from service.store.disk import engine, files, page_checksums
 from service.store.machine import FIRST_GENERATION, KvMachine
 
-ENTRIES_A_STEP, BYTES_A_STEP = 256, 4 * 1024 * 1024
+ENTRIES_A_STEP = 256
+BYTES_A_STEP = 4 * 1024 * 1024
 SYNC_SECONDS = 0.05
 """The copy is synced this often while it grows. One long sync would delay the syncs of the log."""
 
@@ -67,7 +68,8 @@ class Rewrite:
         :raises StateUnreadable: when the file can't be written, or when a snapshot has replaced the
             state in the meantime. The state stays usable.
         """
-        copy, self._machine.followed = self._copy, None
+        copy = self._copy
+        self._machine.followed = None
         if copy is None or self._machine.generation != self._generation:
             raise StateUnreadable("a snapshot has replaced the state while it was copied")
         try:
@@ -123,7 +125,8 @@ class Rewrite:
             size = 0
             while remaining and len(batch) < ENTRIES_A_STEP and size < BYTES_A_STEP:
                 batch.append(entry := self._entries.popleft())
-                remaining, size = remaining - 1, size + len(entry[2] or b"")
+                remaining = remaining - 1
+                size = size + len(entry[2] or b"")
             copy.apply([one for one in batch if one[0] > copy.applied_index], awaited=False)
             copy.take_changes()
             if copy.checkpoint_due():

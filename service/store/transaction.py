@@ -317,7 +317,8 @@ class Transaction:
         """
         if level > self.level:
             schema.raise_level(self.open(), self._declared, level)
-            self.level, self._requests = level, None
+            self.level = level
+            self._requests = None
 
     def skip_indexes(self, count: int) -> None:
         """Make the indexes that clients see jump ahead by ``count``, for all later log entries."""
@@ -376,7 +377,8 @@ class Transaction:
         keys = self._waiting
         if not keys:
             return
-        statement, parameters = statements.upsert(len(keys)), self._parameters
+        statement = statements.upsert(len(keys))
+        parameters = self._parameters
         before = self._connection.total_changes
         counted = self._connection.execute(statement, parameters).rowcount
         statements.unbind(self._connection, statement, len(parameters), parameters[4::5])
@@ -400,7 +402,8 @@ class Transaction:
         ).fetchone()[0]
         for pair in found.split(","):
             position, _, modify_index = pair.partition(":")
-            index, moved = self._indexes[int(position)], int(modify_index)
+            index = self._indexes[int(position)]
+            moved = int(modify_index)
             if moved >= self._first_waiting:
                 self.keys.append(keys[int(position)])
             if moved != index:

@@ -17,7 +17,8 @@ def main() -> int:
     """Run the node, and return its exit code."""
     with suppress(OSError):  # the name that ps and top show
         Path("/proc/self/comm").write_bytes(b"kvorum")
-    settings, sources = load(os.environ), Sources.from_environ(os.environ)
+    settings = load(os.environ)
+    sources = Sources.from_environ(os.environ)
     os.environ.pop(SOURCES_VARIABLE, None)  # only the agent gets the sources
     logs.configure(settings.log_level, settings.log_format, settings.name)
     return Supervisor(settings, sources).run()

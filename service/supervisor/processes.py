@@ -20,7 +20,9 @@ def children_of(parent: int) -> list[int]:
             )
         except (FileNotFoundError, ProcessLookupError):
             continue
-        state, parent_found, started = state_fields[0], int(state_fields[1]), int(state_fields[19])
+        state = state_fields[0]
+        parent_found = int(state_fields[1])
+        started = int(state_fields[19])
         if parent_found == parent and state != "Z":
             found.append((started, int(entry.name)))
     return [pid for _started, pid in sorted(found)]

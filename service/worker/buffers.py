@@ -82,9 +82,11 @@ class Budget:
 
         :returns: False if the total is still too high. The caller must then give up its data.
         """
-        client, size = holder.client, min(size, self.limit // 4)
+        client = holder.client
+        size = min(size, self.limit // 4)
         holders = self._clients.setdefault(client, {})
-        more, holders[holder] = size - holders.get(holder, 0), size
+        more = size - holders.get(holder, 0)
+        holders[holder] = size
         self._sums[client] += more
         self.total += more
         if self.total <= self.limit or more <= 0:
@@ -109,7 +111,8 @@ class Budget:
         Free more than necessary, so that the next request need not search again.
         """
         ((client, _),) = self._sums.most_common(1)
-        holders, excess = self._clients[client], self.total - self.limit * 7 // 8
+        holders = self._clients[client]
+        excess = self.total - self.limit * 7 // 8
         others = [one for one in holders if one is not newcomer]
         for holder in sorted(others, key=lambda one: one.stalled_since):
             if excess <= 0:
@@ -185,7 +188,8 @@ class Buffers:
 
         :returns: False if the memory did not become free within :data:`WAIT_SECONDS_MAX`.
         """
-        granted, deadline = Event(), time.monotonic() + WAIT_SECONDS_MAX
+        granted = Event()
+        deadline = time.monotonic() + WAIT_SECONDS_MAX
         self._uploads.pop(holder, None)
         self._waiting[holder] = min(size, self.memory.limit // 4), granted
         self._grant()
@@ -216,7 +220,8 @@ class Buffers:
 
         One client gets at most half of the limit, so that another client rarely waits.
         """
-        sums, limit = self._uploading(), self.memory.limit
+        sums = self._uploading()
+        limit = self.memory.limit
         for holder in sorted(self._waiting, key=lambda one: sums[one.client]):
             size, granted = self._waiting[holder]
             if sums[holder.client] + size > limit // 2 or sums.total() + size > limit * 3 // 4:

@@ -34,7 +34,8 @@ BYTES_PER_SECOND_MIN = 1024
 disconnects clients that are slower than this for too long.
 """
 
-_READ, _WRITE = 1, 2
+_READ = 1
+_WRITE = 2
 
 
 class State(IntEnum):
@@ -273,7 +274,8 @@ class Channel:
                     raise ClientGone(str(error)) from error
                 self._credit(sent)
                 offset += sent
-        self._unsent, self.state, self.since = (), before, time.monotonic()
+        self._unsent = ()
+        self.state, self.since = before, time.monotonic()
 
     def _send_piece(self, data: bytes) -> None:
         """Send a chunk of a response that is not the last chunk, and wait until it is sent."""

@@ -155,7 +155,9 @@ class Connection(ShortPathChannel):
         :returns: the head and all data that have arrived after it. An empty line before the head is
             removed. Empty if the client disconnects before the head is complete.
         """
-        gathered, searched, begun = bytearray(data), 0, False
+        gathered = bytearray(data)
+        searched = 0
+        begun = False
         self.state, self.since = HEAD, time.monotonic()
         while True:
             if not begun and len(gathered) >= 2:
@@ -345,7 +347,8 @@ class Connection(ShortPathChannel):
         """
         self._lag_seconds = 0.0
         found = decoder(fields)
-        begun, self._buffer = found.feed(self._buffer), b""
+        begun = found.feed(self._buffer)
+        self._buffer = b""
         if not fields.chunked and (fields.length or 0) > WHOLE_BODY_BYTES_MAX:
             return Body(found, begun, self._receive_more, self._reserve)
         return self._gather(found, begun)

@@ -75,7 +75,8 @@ class TlsSocket:
         :param flags: 0, or ``socket.MSG_PEEK`` to leave the data in the socket.
         :raises BlockingIOError: when there are no data yet.
         """
-        data, self._ahead = self._ahead or self._read(max(size, RECORD_BYTES_MAX)), b""
+        data = self._ahead or self._read(max(size, RECORD_BYTES_MAX))
+        self._ahead = b""
         if flags & socket.MSG_PEEK:
             self._ahead = data
         return data
@@ -92,7 +93,8 @@ class TlsSocket:
         except ssl.SSLError as error:
             # Nothing can be sent over TLS any more. Close the connection in the same way as after
             # an invalid request, so that the client can still read the reason.
-            self._ended, self._failed = True, True
+            self._ended = True
+            self._failed = True
             if error.reason == "HTTP_REQUEST":
                 with suppress(OSError):  # the client may have gone
                     gevent.socket.socket.send(self._sock, _NEEDS_TLS)

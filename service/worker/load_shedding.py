@@ -108,7 +108,8 @@ class Shares:
         def is_spared(head: bytes) -> bool:
             if not self._service.is_essential(head):
                 return False
-            method, size = head[: head.find(b" ")], max(len(head), ESSENTIAL_BYTES_MIN)
+            method = head[: head.find(b" ")]
+            size = max(len(head), ESSENTIAL_BYTES_MIN)
             if used[method] + size > ESSENTIAL_BYTES_MAX:
                 return False
             used[method] += size

@@ -49,7 +49,8 @@ _OF_THE_CONNECTION = frozenset(
 """Headers that an application can't set, because they apply only to this connection, or because the
 server sets them.
 """
-_NO_CONTENT, _NOT_MODIFIED = 204, 304
+_NO_CONTENT = 204
+_NOT_MODIFIED = 304
 
 
 class Date:
@@ -125,7 +126,9 @@ class EncodedResponse:
         faster than creating a response. ``new`` is not checked, so it must not come from a client.
         """
         copy = object.__new__(EncodedResponse)
-        copy.body, copy.spool, copy.status = self.body, None, self.status
+        copy.body = self.body
+        copy.spool = None
+        copy.status = self.status
         copy.lines = self.lines.replace(old, new, 1)
         return copy
 
@@ -234,7 +237,9 @@ class Response:
             or code < HTTPStatus.OK
         )
         without_length = code == _NO_CONTENT or code < HTTPStatus.OK
-        self._status, self._length, self._headers = status, None, []
+        self._status = status
+        self._length = None
+        self._headers = []
         for name, value in headers:
             lower = name.lower()
             if lower in _OF_THE_CONNECTION or (without_length and lower == "content-length"):

@@ -126,7 +126,8 @@ class ShortPathChannel(Channel):
         if data is not None:
             # Further data must not wake the greenlet, because responses must keep their order.
             self._parked = False
-            self._request, self.state, self.since = data, ANSWERING, monotonic()
+            self._request = data
+            self.state, self.since = ANSWERING, monotonic()
             if len(data) <= SHORT_BYTES or self._hold(COPIES * len(data)):
                 self._consult(service.handle_short, data, self)
             else:
@@ -167,7 +168,8 @@ class ShortPathChannel(Channel):
             self._keep(memoryview(data)[sent:])
             self._hand_over(self._send_rest)
             return
-        self._parked, self.state, self.since = True, IDLE, monotonic()
+        self._parked = True
+        self.state, self.since = IDLE, monotonic()
         if not self._reads:
             self._start_reading()
 

@@ -17,7 +17,9 @@ import msgspec
 
 from kvorum.archive.errors import ArchiveInvalid, unreadable
 
-META, STATE, SUMS = "meta.json", "state.bin", "SHA256SUMS"
+META = "meta.json"
+STATE = "state.bin"
+SUMS = "SHA256SUMS"
 CONTENT_TYPE = "application/x-gzip"
 SMALL_BYTES_MAX = 1024 * 1024
 """The maximum size of ``meta.json``, and also of ``SHA256SUMS``."""
@@ -110,7 +112,9 @@ class Writer:
 
 def _entry(name: str, size: int, seconds: int) -> bytes:
     found = tarfile.TarInfo(name)
-    found.size, found.mtime, found.mode = size, seconds, _MODE
+    found.size = size
+    found.mtime = seconds
+    found.mode = _MODE
     return found.tobuf(tarfile.GNU_FORMAT)
 
 

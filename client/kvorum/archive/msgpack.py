@@ -11,7 +11,9 @@ import msgpack
 
 from kvorum.archive.errors import ArchiveInvalid, unreadable
 
-NIL, FALSE, TRUE = b"\xc0", b"\xc2", b"\xc3"
+NIL = b"\xc0"
+FALSE = b"\xc2"
+TRUE = b"\xc3"
 BYTES_MAX = 64 * 1024 * 1024
 """The maximum size of a record that is read into memory. No value in a store is larger."""
 ITEMS_MAX = 100_000
@@ -209,7 +211,8 @@ def _in_words(error: ValueError) -> str:
 
 def _depth(value: Value) -> int:
     """How deeply the lists and maps in a value are nested."""
-    depth, inside = 0, [value]
+    depth = 0
+    inside = [value]
     while inside := [one for one in inside if isinstance(one, list | dict)]:
         depth += 1
         inside = [

@@ -110,7 +110,9 @@ class _Object(io.RawIOBase):
     """A seekable stream over an S3 object. Each read downloads only the requested byte range."""
 
     def __init__(self, bucket: Bucket, name: str, size: int) -> None:
-        self._bucket, self._name, self._size = bucket, name, size
+        self._bucket = bucket
+        self._name = name
+        self._size = size
         self._position = 0
 
     def readable(self) -> bool:

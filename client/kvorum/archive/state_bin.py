@@ -13,8 +13,15 @@ from typing import NamedTuple
 from kvorum.archive.errors import ArchiveInvalid, unreadable
 from kvorum.archive.msgpack import Unpacker, Value, told
 
-REGISTRATION, KEY, SESSION, TOMBSTONE, AUTOPILOT, INDEX = 0, 2, 3, 5, 9, 16
-ACL_TOKEN, ACL_POLICY, ACL_ROLE = 17, 19, 23
+REGISTRATION = 0
+KEY = 2
+SESSION = 3
+TOMBSTONE = 5
+AUTOPILOT = 9
+INDEX = 16
+ACL_TOKEN = 17
+ACL_POLICY = 19
+ACL_ROLE = 23
 TABLE = 200
 UNKNOWN = 255
 """Stands for every record type that has no name here."""
@@ -58,7 +65,8 @@ RESTORED = RESTORED_ACL | {KEY, SESSION, TOMBSTONE, AUTOPILOT, INDEX, TABLE}
 
 LEFT_OUT = b"KvorumLeftOut"
 """The field of the header that describes what the archive does not contain."""
-LEVEL, SAVED_AT = b"KvorumLevel", b"KvorumSavedAt"
+LEVEL = b"KvorumLevel"
+SAVED_AT = b"KvorumSavedAt"
 FORMATS = ("kvorum", "consul")
 HISTORY = "history"
 """A table that each archive with a history contains."""

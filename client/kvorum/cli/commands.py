@@ -76,7 +76,8 @@ class Group(Command, click.Group):
     def _similar(self, ctx: click.Context, word: str) -> list[str]:
         from difflib import get_close_matches  # noqa: PLC0415 - only needed after a mistake
 
-        names, word = self.list_commands(ctx), word.lower()
+        names = self.list_commands(ctx)
+        word = word.lower()
         return (
             [name for name in _OTHER_WORDS.get(word, ()) if name in names]
             or list(_in_subgroups(self, ctx, word))

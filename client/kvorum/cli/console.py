@@ -58,7 +58,8 @@ INHERITED_UMASK = os.umask(0o077)
 """The umask with which this process was started, for the programs that it runs."""
 os.umask(INHERITED_UMASK)
 
-_REASON, _WARNINGS = "kvorum.reason", "kvorum.warnings"
+_REASON = "kvorum.reason"
+_WARNINGS = "kvorum.warnings"
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 
@@ -229,7 +230,8 @@ def show_warnings() -> None:
     if _WARNINGS in context.meta:
         return
     context.meta[_WARNINGS] = True
-    log, handler = logging.getLogger("kvorum"), logging.StreamHandler()
+    log = logging.getLogger("kvorum")
+    handler = logging.StreamHandler()
     handler.setFormatter(logging.Formatter("kvorum: %(message)s"))
     log.addHandler(handler)
     context.call_on_close(lambda: log.removeHandler(handler))

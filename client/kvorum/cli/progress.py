@@ -45,7 +45,9 @@ def progress(title: str, total: int | None = None) -> Iterator[Callable[[], None
 
 @contextmanager
 def _lines(title: str, total: int | None) -> Iterator[Callable[[], None]]:
-    started, done, finished = time.monotonic(), 0, threading.Event()
+    started = time.monotonic()
+    done = 0
+    finished = threading.Event()
 
     def advance() -> None:
         nonlocal done

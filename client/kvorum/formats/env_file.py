@@ -47,7 +47,8 @@ def _variable(text: str, position: int) -> tuple[str, str, int]:
     head = _NAME.match(text, position)
     if head is None:
         raise ValueError("expected NAME=VALUE")
-    name, start = head[1] or head[2], head.end()
+    name = head[1] or head[2]
+    start = head.end()
     if text[start] not in "'\"":
         end = text.index("\n", start)
         # Include the character before the value: "A= #x" has a comment, but "A=#x" has none.

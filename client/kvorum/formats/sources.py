@@ -114,7 +114,8 @@ def open_source(
         data = standard_input() if str(path) == "-" else path.read_bytes()
     except OSError as error:
         raise ImportInvalid(f"{error.filename or place}: {error.strerror}") from error
-    chosen, notes = _guess(path, data, place) if form == "auto" else form, _Notes()
+    chosen = _guess(path, data, place) if form == "auto" else form
+    notes = _Notes()
     try:
         pairs = _read(_decode(data, chosen, place, notes.add), chosen, place, notes.add)
         found = ((folder + key, value, flags) for key, value, flags in pairs)

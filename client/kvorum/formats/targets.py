@@ -37,7 +37,8 @@ def loss(entry: Entry, form: str, prefix: str) -> str:
         return "an import will give other names to some keys"
     if form == "dir" and is_internal(Path(name)):
         return "an import without --all will leave out some keys"
-    is_document, value = form not in {"env", "dir"}, values.marked(entry.value, entry.flags)
+    is_document = form not in {"env", "dir"}
+    value = values.marked(entry.value, entry.flags)
     if is_document and _is_reshaped(name, value):
         return "an import will store the same data in other keys or spellings"
     keeps_flags = not entry.flags or (is_document and values.is_mark(entry.flags))
@@ -163,7 +164,8 @@ def _text(key: str, value: bytes) -> str:
 
 def _properties(keys: values.Keys) -> str:
     """Write Java properties with the names that Spring expects, such as ``db.hosts[0]``."""
-    lists, origins = values.lists_in(keys), dict[str, str]()
+    lists = values.lists_in(keys)
+    origins: dict[str, str] = {}
     for key in sorted(keys):
         levels = (path.rpartition("/") for path in values.with_folders([key]))
         parts = (f"[{level}]" if folder in lists else f".{level}" for folder, _, level in levels)

@@ -69,7 +69,8 @@ def read_yaml(text: str, place: str) -> dict[str, Any]:
     try:
         # A "---" at the end of a file begins an empty document.
         documents = (one for one in yaml.compose_all(text, Loader) if one.value != "")
-        root, second = next(documents, None), next(documents, None)
+        root = next(documents, None)
+        second = next(documents, None)
         if second is not None:
             raise _invalid(
                 second,
@@ -93,7 +94,9 @@ def check_maps(root: yaml.Node) -> None:
 
     :raises yaml.MarkedYAMLError: when a key is repeated or is not text, or a merge is invalid.
     """
-    document, waiting, seen = _Document(), [root], {root}
+    document = _Document()
+    waiting = [root]
+    seen = {root}
     while waiting:
         node = waiting.pop()
         inner = node.value if isinstance(node, yaml.SequenceNode) else []

@@ -21,7 +21,8 @@ from kvorum.transport.connection import NOTHING, Connection, Headers, Parameters
 
 SILENCE_SECONDS = 15.0
 """Three heartbeats. After this time without a byte, the connection counts as dead."""
-PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.5, 5.0
+PAUSE_SECONDS_MIN = 0.5
+PAUSE_SECONDS_MAX = 5.0
 _HEADERS = {"Accept": "text/event-stream", "Accept-Encoding": "identity"}
 
 
@@ -69,9 +70,12 @@ class Watch:
         headers: Headers = NOTHING,
     ) -> None:
         self._headers = {**_HEADERS, **headers}
-        self._node, self._parameters, self._since = node, parameters, since
+        self._node = node
+        self._parameters = parameters
+        self._since = since
         self.position = int(since) if since is not None and since.isdecimal() else None
-        self.cluster, self.filtered = cluster, False
+        self.cluster = cluster
+        self.filtered = False
         self._closed = threading.Event()
         self._socket: tuple[int, socket.socket, int] | None = None
         node.close_with(self)
@@ -154,7 +158,8 @@ class Watch:
             if self.cluster not in {"", found}:  # a node of version 1.1 does not check this
                 raise HistoryGone(f"the cluster {self.cluster} was replaced by {found}", status=410)
             self.cluster = found
-            url, self.filtered = self._node.url, FILTERED_HEADER in response.headers
+            url = self._node.url
+            self.filtered = FILTERED_HEADER in response.headers
             try:
                 with self._interruptible(response):
                     yield from self._decode(url, _pieces(response))
@@ -183,7 +188,8 @@ class Watch:
     def _decode(self, url: str, pieces: Iterable[bytes]) -> Iterator[Change | Heartbeat]:
         if self._closed.is_set():
             return
-        parts, ended = Parts(), f"{url} has ended the stream of changes"
+        parts = Parts()
+        ended = f"{url} has ended the stream of changes"
         for fields in _messages(pieces):
             if self._closed.is_set():
                 return

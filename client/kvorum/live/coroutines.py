@@ -20,7 +20,8 @@ def blocking(function: Callable[..., object]) -> Callable[..., object]:
     The awaitable runs on the event loop in which the function was wrapped. Programs often create
     their settings before their loop, so the loop of the main thread is the second choice.
     """
-    home, pid = asyncio._get_running_loop(), os.getpid()  # noqa: SLF001 - asyncio exports it
+    home = asyncio._get_running_loop()  # noqa: SLF001 - asyncio exports it
+    pid = os.getpid()
 
     def find_loop() -> asyncio.AbstractEventLoop | None:
         # In the child of a fork, the parent's loop still claims to run.

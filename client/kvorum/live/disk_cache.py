@@ -20,7 +20,8 @@ if sys.platform != "win32":
     import fcntl
 
 _FORMAT = 1
-_LOCK_ATTEMPTS, _LOCK_PAUSE_SECONDS = 50, 0.02
+_LOCK_ATTEMPTS = 50
+_LOCK_PAUSE_SECONDS = 0.02
 _NO_LINK = getattr(os, "O_NOFOLLOW", 0)
 
 log = logging.getLogger("kvorum")

@@ -25,7 +25,8 @@ class Invalid(KvorumError, ValueError):  # pydantic notes the place only of a Va
 
     def __init__(self, key: str, rule: str) -> None:
         super().__init__(key, rule)
-        self.key, self.rule = key, rule
+        self.key = key
+        self.rule = rule
 
     def __str__(self) -> str:
         return escaped(f"{self.key} {self.rule}".strip())
@@ -58,7 +59,8 @@ def description(error: BaseException, values: Iterable[bytes]) -> str:
     if frames := list(traceback.walk_tb(error.__traceback__)):
         own = [one for one in frames if _is_own(one[0].f_code.co_filename)]
         frame, line = (own or frames)[-1]
-        code, constants = frame.f_code, frames[-1][0].f_code.co_consts
+        code = frame.f_code
+        constants = frames[-1][0].f_code.co_consts
         text += f" in {code.co_name}, {PurePath(code.co_filename).name} line {line}"
         message = error.args[0] if len(error.args) == 1 else None
         if isinstance(message, str) and message and any(message is one for one in constants):
@@ -70,10 +72,8 @@ def description(error: BaseException, values: Iterable[bytes]) -> str:
 
 def _is_own(file: str) -> bool:
     """Whether a file is the application's: not generated, and no part of Python or of a library."""
-    path, libraries = (
-        PurePath(file),
-        [sysconfig.get_path("stdlib"), str(PurePath(__file__).parents[1])],
-    )
+    path = PurePath(file)
+    libraries = [sysconfig.get_path("stdlib"), str(PurePath(__file__).parents[1])]
     is_installed = _PACKAGE_FOLDERS.intersection(path.parts)
     return not (file.startswith("<") or is_installed or any(map(path.is_relative_to, libraries)))
 

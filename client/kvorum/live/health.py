@@ -50,11 +50,16 @@ class Health:
         values: Callable[[], Iterable[bytes]],
         changed: Callable[[], None],
     ) -> None:
-        self._check, self._timings = check, timings
-        self._values, self._changed = values, changed
-        self._lock, self._news = threading.Lock(), threading.Event()
-        self._is_closed, self._last_result = False, ""
-        self._failures, self._problem = 0, ""
+        self._check = check
+        self._timings = timings
+        self._values = values
+        self._changed = changed
+        self._lock = threading.Lock()
+        self._news = threading.Event()
+        self._is_closed = False
+        self._last_result = ""
+        self._failures = 0
+        self._problem = ""
         self._passed_at: float | None = None
         self._started_at = self._applied_at = self._excused_until = self._stuck_at = math.inf
 
@@ -89,7 +94,8 @@ class Health:
             streak[0] = 0
         elif self._last_result and time.monotonic() >= self._excused_until:
             streak[0] = min(streak[0] + 1, FAILURES_MIN)
-            self._failures, self._problem = max(self._failures, streak[0]), self._last_result
+            self._failures = max(self._failures, streak[0])
+            self._problem = self._last_result
 
     def close(self) -> None:
         """Stop the periodic health checks. A running check is not interrupted."""
@@ -118,7 +124,8 @@ class Health:
         """
         with self._lock:
             problem = self._problem if self._failures >= FAILURES_MIN else ""
-            passed_at, is_starting = self._passed_at, time.monotonic() < self._excused_until
+            passed_at = self._passed_at
+            is_starting = time.monotonic() < self._excused_until
         if self.is_stuck:
             problem = f"a callback has run for more than {self._timings.callback_seconds:g} s"
         elif self._check is None and not (is_watched and is_starting):
@@ -128,7 +135,8 @@ class Health:
 
     def _begin_at(self, moment: float) -> None:
         with self._lock:
-            self._applied_at, self._passed_at = moment, None
+            self._applied_at = moment
+            self._passed_at = None
             self._excused_until = moment + self._timings.start_period_seconds
 
     def _keep_time(self) -> None:
@@ -136,7 +144,8 @@ class Health:
         problems: Queue[str | None] = Queue()
         process.in_background("kvorum-check", self._serve, calls, problems)
         period = self._timings.check_seconds
-        due, began = time.monotonic() + period, None
+        due = time.monotonic() + period
+        began = None
         while not self._is_closed:
             self._news.wait(max(0.0, due - time.monotonic()))
             self._news.clear()
@@ -147,7 +156,8 @@ class Health:
                 calls.put(True)
             moment = began
             try:
-                problem, began = problems.get(timeout=max(0.0, due - time.monotonic())), None
+                problem = problems.get(timeout=max(0.0, due - time.monotonic()))
+                began = None
             except Empty:
                 problem = "the health check hangs"
             self._last_result = shortened(problem or "")
@@ -186,7 +196,9 @@ class Health:
         with self._lock:
             was_failing = self._failures >= FAILURES_MIN
             if not problem and began >= self._applied_at:
-                self._failures, self._passed_at, self._excused_until = 0, began, -math.inf
+                self._failures = 0
+                self._passed_at = began
+                self._excused_until = -math.inf
             elif problem and time.monotonic() >= self._excused_until:
                 self._failures += 1
                 self._passed_at, self._problem = None, shortened(problem)

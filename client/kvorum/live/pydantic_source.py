@@ -44,7 +44,9 @@ class KvorumSource(PydanticBaseSettingsSource):
     ) -> None:
         super().__init__(settings_cls)
         self._prefixes = Prefixes(prefix, allow_empty)
-        self._client, self._copy_dir, self._timings = client, copy_dir, timings or Timings()
+        self._client = client
+        self._copy_dir = copy_dir
+        self._timings = timings or Timings()
 
     def get_field_value(self, field: object, field_name: str) -> tuple[Any, str, bool]:  # noqa: ARG002 - the base class demands this method
         """A stub that the base class requires. :meth:`__call__` reads all fields at once

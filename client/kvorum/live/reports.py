@@ -59,10 +59,15 @@ class Reporter:
         children: Children,
     ) -> None:
         self.id = secrets.token_urlsafe(12)
-        self._node, self._describe, self._timings = node, describe, timings
-        self._receipts, self._watched, self._children = receipts, watched, children
+        self._node = node
+        self._describe = describe
+        self._timings = timings
+        self._receipts = receipts
+        self._watched = watched
+        self._children = children
         self._sequence = itertools.count(1)
-        self._news, self._may_begin = threading.Event(), threading.Event()
+        self._news = threading.Event()
+        self._may_begin = threading.Event()
         self._has_begun = self._is_closed = self._has_left = False
         self._end: str | None = None
 
@@ -139,7 +144,8 @@ class Reporter:
         before the old one leaves, so that the instance keeps its place in a rollout.
         """
         with suppress(ClientError), closing(self._node.separate()) as old_node:
-            old_id, self.id, self._node.token = self.id, secrets.token_urlsafe(12), token
+            old_id = self.id
+            self.id, self._node.token = secrets.token_urlsafe(12), token
             self._children.record(self.id)
             with suppress(ClientError):
                 self._send(self._node, self.id, report, HURRIED_SECONDS)

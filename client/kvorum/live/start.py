@@ -107,7 +107,9 @@ class Start(Generic[T]):
     def __init__(
         self, remote: Remote, copy: DiskCache, parse: Callable[[Keys], T], timings: Timings
     ) -> None:
-        self._remote, self._copy, self._parse = remote, copy, parse
+        self._remote = remote
+        self._copy = copy
+        self._parse = parse
         self.fatal: Rejected | None = None
         copies = (judge(remote.prefixes, parse, one, "copy") for one in copy.load())
         self._stored = next((one for one in copies if isinstance(one, State)), None)
@@ -139,7 +141,8 @@ class Start(Generic[T]):
                 "the settings in %s come from %s: %s", prefixes, self._copy.path.parent, error
             )
             return self._stored, None
-        found, rejected = judge(prefixes, self._parse, newest, "cluster"), None
+        found = judge(prefixes, self._parse, newest, "cluster")
+        rejected = None
         if isinstance(found, Rejected):
             rejected = found
             if (earlier := self._newest_valid(url, newest) or self._stored) is None:
@@ -176,7 +179,8 @@ class Start(Generic[T]):
 
     def _ask_each_node(self) -> tuple[tuple[str, Snapshot] | None, list[ClientError]]:
         urls = self._remote.node.urls
-        waiting, failures = list(urls), dict[str, ClientError]()
+        waiting = list(urls)
+        failures: dict[str, ClientError] = {}
         responses: Queue[tuple[str, Snapshot | ClientError]] = Queue()
 
         def ask(url: str) -> None:

@@ -92,7 +92,8 @@ class Switch(Generic[T]):
     def __init__(
         self, prefixes: Prefixes, code: Application[T], first: State[T], rejected: Rejected | None
     ) -> None:
-        self._prefixes, self._code = prefixes, code
+        self._prefixes = prefixes
+        self._code = code
         self.state = first
         self._first = self._previous = first.value
         self.verdict = SettingsStatus(first, rejected, self._find_unknown(first, []))
@@ -188,11 +189,13 @@ class Switch(Generic[T]):
         Callbacks can't refuse a return to the settings from before a rollout. Otherwise the process
         would keep the rollout's values for ever.
         """
-        trial, refusal = self.verdict.trial, None
+        trial = self.verdict.trial
+        refusal = None
         if trial is None or stored.value != trial.fallback.value:
             if isinstance(found := self._switch(stored), State):
                 return found, None
-            stored, refusal = trial.fallback if trial else self.verdict.stored, found
+            stored = trial.fallback if trial else self.verdict.stored
+            refusal = found
         self.state = stored
         if trial is not None and stored.value != trial.state.value:
             self._code.restore(trial.state.value, stored.value)

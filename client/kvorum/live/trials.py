@@ -60,9 +60,12 @@ class Receipts:
     def __init__(
         self, candidate: Candidate | None, trial_seconds: float, changed: Callable[[], None]
     ) -> None:
-        self.candidate, self.next_seconds = candidate, math.inf
-        self._trial_seconds, self._changed = trial_seconds, changed
-        self._cluster, self._index = "", 0
+        self.candidate = candidate
+        self.next_seconds = math.inf
+        self._trial_seconds = trial_seconds
+        self._changed = changed
+        self._cluster = ""
+        self._index = 0
 
     @property
     def is_watched(self) -> bool:

@@ -98,7 +98,8 @@ class Settings(Generic[T]):
 
         :raises Invalid: when a value is invalid, or belongs to no field.
         """
-        before, given = self._fixed, as_keys({**(values or {}), **more})
+        before = self._fixed
+        given = as_keys({**(values or {}), **more})
         keys = fields.merge([self._state().keys, given])
         state = State(self._model.parse(keys), keys, "fixed", _NOWHERE)
         if unknown := [key for key in self._model.unknown(keys) if key in given]:
@@ -131,13 +132,15 @@ class Settings(Generic[T]):
         return self._fixed or self._watcher.state  # type: ignore[union-attr]  # one of them exists
 
     def _fix(self, state: State[T] | None) -> None:
-        old, self._fixed = self.current, state
+        old = self.current
+        self._fixed = state
         if self.current != old:
             for callback in list(self._callbacks):
                 callback(old, self.current)
 
     def _changed(self, old: T, new: T) -> None:
-        self._notified, self._has_changed = [], True
+        self._notified = []
+        self._has_changed = True
         for callback in list(self._callbacks) if self._fixed is None else []:
             callback(old, new)
             self._notified.append(callback)

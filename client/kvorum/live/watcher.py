@@ -121,14 +121,17 @@ class SettingsWatcher(Generic[T]):
         self._identity = (identity or Identity()).describe(self._prefixes.names)
         apply, undo, restore = (partial(self._change, f) for f in (apply, undo, restore or apply))
         self._code = Application[T](parse, apply, undo, restore, unknown, hint)
-        self._settle, self._healthy, self._amend = settle, healthy, amend
+        self._settle = settle
+        self._healthy = healthy
+        self._amend = amend
         self._timings = timings or Timings()
         self._remote = Remote(client, self._prefixes)
         self._copy = DiskCache(copy_dir, self._remote.node.urls, self._prefixes.names, model)
         self._fatal: Rejected | None = None
         self._is_ahead = False
         self._late: list[Callable[[T, T], object]] = []
-        self._follows, self._streak = True, mmap.mmap(-1, 1)
+        self._follows = True
+        self._streak = mmap.mmap(-1, 1)
         self._children = servers.Children()
         self._run = self._new_run(None)
 
@@ -183,7 +186,8 @@ class SettingsWatcher(Generic[T]):
         :raises ClientError: when no node answers or the token is refused, and there is no disk
             cache.
         """
-        start, self._follows = None, follow
+        start = None
+        self._follows = follow
         self._copy.claim()
         try:
             start = Start[T](self._remote, self._copy, self._code.parse, self._timings)
@@ -260,7 +264,9 @@ class SettingsWatcher(Generic[T]):
         process.after_the_fork(partial(self._launch, self._run, delay_seconds))
 
     def _new_run(self, candidate: Candidate | None) -> _Run:
-        run, node, timings = _Run(), self._remote.node, self._timings
+        run = _Run()
+        node = self._remote.node
+        timings = self._timings
         run.receipts = Receipts(candidate, timings.trial_seconds, run.interrupt)
         run.health = Health(
             self._healthy,
@@ -290,11 +296,14 @@ class SettingsWatcher(Generic[T]):
         stops trying a rollout's values, so it never misses keys that the rollout has just written.
         """
         run.thread_id = threading.get_ident()
-        pause, failure = self._timings.pause_seconds, None
+        pause = self._timings.pause_seconds
+        failure = None
         while not run.is_over:
             run.news.clear()
-            snapshot, candidate = None, run.receipts.candidate
-            known, run.just_read = None if candidate else run.just_read, None
+            snapshot = None
+            candidate = run.receipts.candidate
+            known = None if candidate else run.just_read
+            run.just_read = None
             try:
                 while self._late:
                     self._switch.catch_up(partial(self._change, self._late.pop(0)))
@@ -331,7 +340,8 @@ class SettingsWatcher(Generic[T]):
     def _read(self, index_min: int = 0) -> Snapshot:
         # Nodes that hang must not keep this thread from ending a trial.
         snapshot = self._remote.read(hurry=self._switch.is_trying)
-        node, known = self._remote.node, self._switch.verdict.newest
+        node = self._remote.node
+        known = self._switch.verdict.newest
         is_behind = snapshot.is_behind(known) or snapshot.is_behind(self.state.snapshot)
         self._is_ahead = is_behind
         if is_behind or snapshot.index < index_min:
@@ -392,7 +402,8 @@ class SettingsWatcher(Generic[T]):
             self._copy.store_after(self._timings.copy_seconds, state.snapshot, state.value)
 
     def _describe(self, crash: str) -> dict[str, Any]:
-        run, start_period = self._run, self._timings.start_period_seconds
+        run = self._run
+        start_period = self._timings.start_period_seconds
         report = {**self._identity, "Worker": run.is_worker, "StartPeriod": start_period}
         if self._fatal is not None:
             return {**report, "Index": 0, "Rejected": _rejection(self._fatal)}

@@ -14,7 +14,8 @@ from kvorum.transport.connection import NOTHING, Connection, Parameters, Request
 
 LOCK_FLAGS = 0x2DDCCBC058A50C18
 """The flags by which Consul's clients recognize the key of a lock."""
-TTL_SECONDS_MIN, TTL_SECONDS_MAX = 10, 86_400
+TTL_SECONDS_MIN = 10
+TTL_SECONDS_MAX = 86_400
 DELAY_SECONDS_MAX = 60
 
 
@@ -75,7 +76,8 @@ class Claim:
         self.terms = terms
         self.session = ""
         self.renewed_at = -math.inf
-        self._node, self._path = node, key_path(terms.key) or ""
+        self._node = node
+        self._path = key_path(terms.key) or ""
         self._answer_seconds = min(terms.ttl / 4, 10)
 
     @property
@@ -94,11 +96,13 @@ class Claim:
         }
         sent_at = now()
         response = self._write("/v1/session/create", body=json.dumps(fields).encode())
-        self.session, self.renewed_at = str(self._node.json(response, dict).get("ID")), sent_at
+        self.session = str(self._node.json(response, dict).get("ID"))
+        self.renewed_at = sent_at
 
     def renew(self) -> bool:
         """Renew the session. Return False if it has ended."""
-        sent_at, path = now(), f"/v1/session/renew/{self.session}"
+        sent_at = now()
+        path = f"/v1/session/renew/{self.session}"
         # A renewal may arrive twice, like a read.
         request = Request("PUT", path, reads=True, answer_seconds=self._answer_seconds)
         if self._send(request).status_code == 404:

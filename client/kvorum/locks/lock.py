@@ -38,7 +38,9 @@ class Lock:
         if timeout is not None and not timeout >= 0:
             raise ValueError(f"timeout is {timeout}; expected 0 or more seconds, or None")
         self.key = terms.key
-        self._node, self._terms, self._on_lost = node, terms, on_lost
+        self._node = node
+        self._terms = terms
+        self._on_lost = on_lost
         self._timeout = math.inf if timeout is None else timeout
         self._tenure: Tenure | None = None
         self._user = 0  # the process that is acquiring or holding the lock
@@ -94,7 +96,8 @@ class Lock:
         """
         if self._user != os.getpid():
             return
-        tenure, self._user = self._latest(), 0
+        tenure = self._latest()
+        self._user = 0
         tenure.end()
         try:
             if not tenure.claim.unlock(patient=not tenure.lost):
@@ -142,7 +145,9 @@ class Lock:
         """Try to acquire the lock until the timeout, and return the state of the locked key.
         Success is always confirmed by reading the key, so a lost response does no harm.
         """
-        give_up_at, seen, has_warned = now() + self._timeout, LockState(0), False
+        give_up_at = now() + self._timeout
+        seen = LockState(0)
+        has_warned = False
         while not self._closed.is_set():
             try:
                 seconds = min(_WAIT_SECONDS, give_up_at - now())
@@ -159,7 +164,9 @@ class Lock:
                     raise
                 if not has_warned:
                     log.warning("still trying to get the lock %r: %s", self.key, error)
-                seen, obstacle, has_warned = LockState(0), str(error), True
+                seen = LockState(0)
+                obstacle = str(error)
+                has_warned = True
                 claim.renewed_at = -math.inf  # the session may be the problem
             if seen.flags != LOCK_FLAGS:
                 raise Conflict(

@@ -50,10 +50,12 @@ class Tenure:
     """
 
     def __init__(self, claim: Claim, seen: LockState) -> None:
-        self.claim, self.token = claim, seen.modify_index
+        self.claim = claim
+        self.token = seen.modify_index
         self.lost = Loss(self._is_overdue)
         self.reason = ""
-        self._first, self._pid = seen, os.getpid()
+        self._first = seen
+        self._pid = os.getpid()
         self._ended = threading.Event()
         self._deadline = claim.renewed_at + claim.terms.ttl
         self._obstacle = ""
@@ -96,22 +98,27 @@ class Tenure:
         return not (self._ended.wait(max(0, after_seconds)) or self.lost.is_set())
 
     def _renew(self) -> None:
-        ttl, pause = self.claim.terms.ttl, 0.0
+        ttl = self.claim.terms.ttl
+        pause = 0.0
         while self._lasts(max(pause, ttl / RENEWALS_PER_TTL - self.claim.age)):
             try:
                 if not self.claim.renew():
                     self.lose("its session has ended")
                 elif self._lasts(0):
                     self._deadline = self.claim.renewed_at + ttl
-                pause, self._obstacle = 0, ""
+                pause = 0
+                self._obstacle = ""
             except ClientError as error:
-                pause, self._obstacle = pause_seconds(), f" ({error})"
+                pause = pause_seconds()
+                self._obstacle = f" ({error})"
 
     def _watch_key(self) -> None:
-        seen, pause = self._first, 0.0
+        seen = self._first
+        pause = 0.0
         while self._lasts(pause):
             try:
-                seen, pause = self.claim.look(seen.cursor, min(self.claim.terms.ttl / 3, 10)), 0
+                seen = self.claim.look(seen.cursor, min(self.claim.terms.ttl / 3, 10))
+                pause = 0
             except ClientError:
                 pause = pause_seconds()
             if seen.create_index != self._first.create_index:

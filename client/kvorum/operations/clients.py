@@ -76,7 +76,8 @@ class Clients(Base):
 
 
 def _instances(found: Any) -> Instances:
-    clients, gates = list(map(_instance, found["Clients"])), found.get("Gates", [])
+    clients = list(map(_instance, found["Clients"]))
+    gates = found.get("Gates", [])
     return Instances(found["Index"], found["Summary"], found["Unreachable"], clients, gates)
 
 

@@ -86,7 +86,8 @@ class Keys(Base):
         :raises ClientError: also when the server has ignored ``ttl``, as Consul and kvorum 1.0 do.
             The key is then written, but does not expire.
         """
-        value, headers = as_bytes(value), self._node.write_headers(once, author, reason)
+        value = as_bytes(value)
+        headers = self._node.write_headers(once, author, reason)
         if (path := key_path(key)) is None:
             if ttl is not None:
                 raise ClientError(

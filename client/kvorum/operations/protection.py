@@ -10,7 +10,8 @@ from kvorum.operations.rollouts import trial_fields
 from kvorum.paths import key_bytes, prefix_path
 from kvorum.transport.connection import Request
 
-_PATH, _SUBJECT = "/v1/protection/", "protected prefixes"
+_PATH = "/v1/protection/"
+_SUBJECT = "protected prefixes"
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +51,8 @@ class Protections(Base):
         :raises Conflict: while a key of the prefix is locked, has a TTL, or is on trial.
         """
         body = trial_fields(steps, gates, Bake=bake, Confirm=confirm)
-        path, headers = prefix_path(prefix, _PATH), self._node.write_headers(None, "", reason)
+        path = prefix_path(prefix, _PATH)
+        headers = self._node.write_headers(None, "", reason)
         return self._ask(with_json("PUT", path, body, headers), _protection, _SUBJECT, "1.2")
 
     def unprotect(self, prefix: str, *, reason: str = "") -> None:
@@ -58,7 +60,8 @@ class Protections(Base):
 
         :raises ClientError: with the status 404 when the prefix has no rule.
         """
-        path, headers = prefix_path(prefix, _PATH), self._node.write_headers(None, "", reason)
+        path = prefix_path(prefix, _PATH)
+        headers = self._node.write_headers(None, "", reason)
         self._ask(Request("DELETE", path, headers=headers), dict, _SUBJECT, "1.2")
 
     def protections(self, prefix: str = "") -> list[Protection]:

@@ -112,7 +112,8 @@ def _denied(wanted: Operation) -> str:
     """Describe which permission a denied operation needs. The node's own error leaves this out for
     transactions.
     """
-    verb, key = str(wanted["Verb"]), json.dumps(wanted["Key"])
+    verb = str(wanted["Verb"])
+    key = json.dumps(wanted["Key"])
     resource = "key_prefix" if verb.endswith("-tree") else "key"
     level = "read" if verb.startswith("get") else "write"
     return f"{_DENIED} (the token needs the permission {resource}:{level} on {key})"

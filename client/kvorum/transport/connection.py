@@ -31,7 +31,8 @@ accepts connections.
 """
 IDLE_CONNECTIONS_MAX = 64
 """How many connections to one node stay open. More threads can send requests at the same time."""
-_PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX = 0.1, 1.0
+_PAUSE_SECONDS_MIN = 0.1
+_PAUSE_SECONDS_MAX = 1.0
 
 Body = bytes | Iterator[bytes]
 """The body of a request. An iterator is sent in pieces, and only once."""
@@ -129,7 +130,8 @@ class Connection:
         self._preferred = self.urls[0]
         self._latest = _Latest()
         self._is_kvorum = False
-        self._answer_seconds, self._retry_seconds = answer_seconds, retry_seconds
+        self._answer_seconds = answer_seconds
+        self._retry_seconds = retry_seconds
         self._attribution = attribution(author, reason)
         self._new_adapter: Callable[..., HTTPAdapter] = (
             tls.adapters(variables) if self._preferred.startswith("https") else HTTPAdapter
@@ -163,7 +165,8 @@ class Connection:
     def separate(self) -> "Connection":
         """Another connection with the same addresses and credentials, but with its own sockets."""
         other = copy.copy(self)
-        other._latest, other._made = _Latest(), None  # noqa: SLF001 - of this class
+        other._latest = _Latest()  # noqa: SLF001 - of this class
+        other._made = None  # noqa: SLF001 - of this class
         other._process()  # noqa: SLF001 - of this class
         return other
 
@@ -241,7 +244,8 @@ class Connection:
         give_up_at = time.monotonic() + patience
         request = request._replace(headers={**self._cluster_header(request), **request.headers})
         since = {SINCE_HEADER: str(self.index), **self.cluster} if self.index else NOTHING
-        pause, is_first = _PAUSE_SECONDS_MIN, True
+        pause = _PAUSE_SECONDS_MIN
+        is_first = True
         doubt: ClientError | None = None  # the first attempt that may have taken effect
         while True:
             failures: list[ClientError] = []
@@ -253,7 +257,8 @@ class Connection:
                 except ClientError as error:
                     failures.append(error)
                     if doubt is None and error.outcome == UNKNOWN:
-                        doubt, give_up_at = error, time.monotonic() + patience
+                        doubt = error
+                        give_up_at = time.monotonic() + patience
                     if not _may_repeat(request, error):
                         raise _summary([error], doubt) from error.__cause__
                     self.avoid(url)
@@ -261,7 +266,8 @@ class Connection:
             if time.monotonic() >= give_up_at or not may_pass:
                 raise _summary(failures, doubt)
             threading.Event().wait(random.uniform(pause / 2, pause))  # noqa: S311 - no secret
-            pause, is_first = min(2 * pause, _PAUSE_SECONDS_MAX), False
+            pause = min(2 * pause, _PAUSE_SECONDS_MAX)
+            is_first = False
 
     def _cluster_header(self, request: Request) -> Headers:
         """Build the cluster id header. A request with an index sends the known id, so that another
@@ -328,7 +334,8 @@ class Connection:
 
     def attempt(self, url: str, request: Request) -> requests.Response:
         """Send a request once to one node, and return the response, with any status."""
-        process, self._latest.url = self._process(), url
+        process = self._process()
+        self._latest.url = url
         headers = {
             **({"X-Consul-Token": str(self.token)} if self.token else {}),
             **(self._attribution if request.writes else {}),
@@ -370,7 +377,8 @@ class Connection:
         :param request: the failed request; None if reading a streamed response body failed.
         :param url: the node, if it is not the one that got this thread's latest request.
         """
-        request, url = request or Request("GET", ""), url or self.url
+        request = request or Request("GET", "")
+        url = url or self.url
         if (failure := tls.explain(url, error)) is not None:
             return failure
         if never_left(error):

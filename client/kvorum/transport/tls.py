@@ -92,7 +92,8 @@ def _load_authorities(context: ssl.SSLContext, variables: Variables) -> None:
     """Load the certificate authorities to trust. If the variables name a file or a directory, trust
     only the authorities in it. Otherwise trust the authorities of the system.
     """
-    file, directory = variables.get("CACERT"), variables.get("CAPATH")
+    file = variables.get("CACERT")
+    directory = variables.get("CAPATH")
     if not file and not directory:
         context.load_default_certs()
         return
@@ -113,7 +114,8 @@ def _load_authorities(context: ssl.SSLContext, variables: Variables) -> None:
 
 def _load_own_certificate(context: ssl.SSLContext, variables: Variables) -> None:
     """Add the client's certificate, if one is configured."""
-    certificate, key = variables.get("CLIENT_CERT"), variables.get("CLIENT_KEY")
+    certificate = variables.get("CLIENT_CERT")
+    key = variables.get("CLIENT_KEY")
     if not certificate and not key:
         return
     if not certificate or not key:

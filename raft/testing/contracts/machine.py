@@ -103,7 +103,8 @@ class StateMachineContract:
         """After a restore, a machine has the index and state of the snapshot, and continues like
         the original.
         """
-        origin, heir = self.make(), self.make()
+        origin = self.make()
+        heir = self.make()
         origin.apply(self._entries(1))
         heir.apply(self._entries(1)[:1])
         last = len(self.commands)
@@ -119,8 +120,11 @@ class StateMachineContract:
         """A snapshot does not contain entries that were applied between its capture and its
         writing.
         """
-        machine, heir, still = self.make(), self.make(), self.make()
-        first, later = self._entries(1)[:1], self._entries(1)[1:]
+        machine = self.make()
+        heir = self.make()
+        still = self.make()
+        first = self._entries(1)[:1]
+        later = self._entries(1)[1:]
         machine.apply(first)
         still.apply(first)
         capture = machine.capture()

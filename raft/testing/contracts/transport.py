@@ -319,14 +319,10 @@ class TransportContract:
         """Sending the same snapshot again resumes at the offset where the first attempt failed."""
 
         async def scenario(world: TransportWorld) -> None:
-            message, content = (
-                snapshot_message("a", "b"),
-                bytes(number % 249 for number in range(700_000)),
-            )
-            first, again = (
-                MemorySource(message.boundary, content),
-                MemorySource(message.boundary, content),
-            )
+            message = snapshot_message("a", "b")
+            content = bytes(number % 249 for number in range(700_000))
+            first = MemorySource(message.boundary, content)
+            again = MemorySource(message.boundary, content)
             first.on_read = _fail_from(300_000)
             assert await _fails(world.transport("a").send_snapshot(message, first))
             assert message not in world.recorder("b").messages
@@ -345,10 +341,8 @@ class TransportContract:
         async def scenario(world: TransportWorld) -> None:
             half = snapshot_message("a", "b")
             for message, byte in ((half, b"y"), (snapshot_message("a", "b", index=8), b"x")):
-                broken, source = (
-                    MemorySource(half.boundary, b"x" * 500_000),
-                    MemorySource(message.boundary, byte * 500_000),
-                )
+                broken = MemorySource(half.boundary, b"x" * 500_000)
+                source = MemorySource(message.boundary, byte * 500_000)
                 broken.on_read = _fail_from(200_000)
                 assert await _fails(world.transport("a").send_snapshot(half, broken))
                 await world.transport("a").send_snapshot(message, source)
@@ -442,12 +436,14 @@ class TransportContract:
         """
 
         async def scenario(world: TransportWorld) -> None:
-            transport, recorder = world.transport("a"), world.recorder("a")
+            transport = world.transport("a")
+            recorder = world.recorder("a")
             world.transport("b").send((bulk("b", "a", 1),))
             await until(lambda: recorder.messages, "the node is reached at first")
             transport.send((bulk("a", "b", 1),))
             await transport.stop()
-            received, lost = len(recorder.messages), len(recorder.lost)
+            received = len(recorder.messages)
+            lost = len(recorder.lost)
             transport.send((bulk("a", "b", 2), control("a", "b", 2)))
             world.transport("b").send((bulk("b", "a", 2), control("b", "a", 2)))
             await until(lambda: world.recorder("b").lost, "the other one notices")

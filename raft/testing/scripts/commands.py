@@ -59,7 +59,8 @@ class PrintingCluster(Cluster):
         self._print_failures: dict[NodeId, int] = {}
         self._answered: set[int] = set()
         self.hidden: set[str] = set()
-        voters, learners = tuple(ids), tuple(learners)
+        voters = tuple(ids)
+        learners = tuple(learners)
         super().__init__(
             (*voters, *learners), voters=voters, learners=learners, config=config, logs=logs
         )

@@ -26,7 +26,8 @@ from pathlib import Path
 from raft.errors import RaftError
 from raft.testing.scripts.commands import NAMES, Commands, ScriptError
 
-PROMPT, ANSWER = "> ", "  "
+PROMPT = "> "
+ANSWER = "  "
 
 
 class ScriptFailed(Exception):
@@ -50,7 +51,8 @@ def difference(text: str, name: str = "script") -> str:
     :returns: the differing lines, as ``diff -u`` shows them; empty when there are none.
     :raises ScriptFailed: see :func:`run`.
     """
-    expected, found = text.splitlines(), run(text, name).splitlines()
+    expected = text.splitlines()
+    found = run(text, name).splitlines()
     return "\n".join(
         unified_diff(expected, found, f"{name}, as it stands", f"{name}, as it runs", lineterm="")
     )
@@ -103,7 +105,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             if found and options.update:
                 file.write_text(run(text, file.name), encoding="utf-8")
         except (ScriptFailed, OSError, UnicodeDecodeError) as error:
-            found, failed = str(error), True
+            found = str(error)
+            failed = True
         failed |= bool(found) and not options.update
         sys.stdout.write(f"{found}\n" if found else "")
     return 1 if failed else 0

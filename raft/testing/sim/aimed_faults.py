@@ -62,7 +62,8 @@ class AimedFaults:
 
     def _slow_down_the_leaders_disk(self) -> None:
         """Make each sync of the leader last three election timeouts; check that it is replaced."""
-        cluster, leader = self._cluster, self._leader()
+        cluster = self._cluster
+        leader = self._leader()
         cluster.counts["leaders with a slow disk"] += 1
         leader.sync_ms = 3 * self._timeout_ms
         end_ms = cluster.now + 2 * self._stall_ms + 10 * self._timeout_ms
@@ -130,8 +131,11 @@ class AimedFaults:
         :returns: the restored node (stopped), the stopped minority, and the nodes that have the
             entries.
         """
-        _cluster, half = self._cluster, len(self._nodes) // 2
-        behind, restored, witnesses = self._nodes[:half], self._nodes[half], self._nodes[half + 1 :]
+        _cluster = self._cluster
+        half = len(self._nodes) // 2
+        behind = self._nodes[:half]
+        restored = self._nodes[half]
+        witnesses = self._nodes[half + 1 :]
         for node in behind:
             node.crash()
         copy = restored.disk.copy()

@@ -64,7 +64,8 @@ class Churn:
         """
         rng = self._cluster.rng
         outside = [node for node in sorted(self._cluster.nodes) if node not in configuration]
-        voters, learners = configuration.voter_ids, tuple(one.id for one in configuration.learners)
+        voters = configuration.voter_ids
+        learners = tuple(one.id for one in configuration.learners)
         if learners and rng.random() < 0.5:
             return AddVoter(member(rng.choice(learners)))
         if outside and rng.random() < (0.8 if len(voters) < 4 else 0.4):

@@ -142,7 +142,9 @@ class Disk:
 
     def _write(self, ready: Ready, state: State | None) -> None:
         if ready.snapshot is not None and state is not None:
-            self.boundary, self.entries, self.state = ready.snapshot, [], state
+            self.boundary = ready.snapshot
+            self.entries = []
+            self.state = state
         if ready.hard_state is not None:
             self.hard_state = ready.hard_state
         if ready.entries:

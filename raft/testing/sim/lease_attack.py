@@ -98,7 +98,8 @@ class LeaseAttack:
         The restart makes them forget the leader's last heartbeat. Even so, they must not vote
         before the leader's lease has ended.
         """
-        cluster, timeout_ms = self._cluster, self._timeout_ms
+        cluster = self._cluster
+        timeout_ms = self._timeout_ms
         names = [name for name in sorted(cluster.nodes) if name != leader.id]
         left_out = cluster.rng.choice(names)
         begun_ms = 20 + int(cluster.rng.random() * timeout_ms)
@@ -125,12 +126,10 @@ class LeaseAttack:
         """Pause some followers for almost an election timeout. When they resume, they get the
         leader's old heartbeats, and another follower asks for their votes.
         """
-        cluster, timeout_ms, draw, config = (
-            self._cluster,
-            self._timeout_ms,
-            self._cluster.rng.random,
-            self._cluster.plan.config,
-        )
+        cluster = self._cluster
+        timeout_ms = self._timeout_ms
+        draw = self._cluster.rng.random
+        config = self._cluster.plan.config
         if leader.core is None:
             return
         voters = [
@@ -176,7 +175,8 @@ class LeaseAttack:
     def _hand_over(self, leader: Node) -> None:
         """Begin a leadership transfer; disconnect the leader once it asks its successor to lead."""
         self._transfer(leader)
-        life, end_ms = leader.life, self._cluster.now + self._timeout_ms
+        life = leader.life
+        end_ms = self._cluster.now + self._timeout_ms
 
         def wait() -> None:
             if leader.core is None or leader.life != life or self._cluster.now > end_ms:

@@ -40,7 +40,9 @@ from raft.core.state import State
 
 Counts = Counter[str]
 # A member of an enumeration is slow to look up.
-_LEADER, _PROBE, _REPLICATE = (Role.LEADER, ProgressState.PROBE, ProgressState.REPLICATE)
+_LEADER = Role.LEADER
+_PROBE = ProgressState.PROBE
+_REPLICATE = ProgressState.REPLICATE
 Look = Callable[[Counts, State, Any], None]
 
 MINIMUM = 100
@@ -284,7 +286,8 @@ def _withheld(counts: Counts, state: State, message: AppendAccepted) -> None:
 def _append_rejected(counts: Counts, state: State, message: AppendRejected) -> None:
     if state.role is not _LEADER or message.term != state.term:
         return
-    progress, index = state.progress.get(message.sender), message.rejected_index
+    progress = state.progress.get(message.sender)
+    index = message.rejected_index
     if progress is None:
         counts["answer of one who was removed"] += 1
     elif progress.state is _REPLICATE:
@@ -307,13 +310,15 @@ def _heartbeat(counts: Counts, state: State, message: Heartbeat) -> None:
 def _heartbeat_response(counts: Counts, state: State, message: HeartbeatResponse) -> None:
     rounds = state.reads._rounds  # noqa: SLF001  # looked at, not touched
     if rounds and state.role is _LEADER and message.term == state.term:
-        progress, first = state.progress.get(message.sender), rounds[0].round
+        progress = state.progress.get(message.sender)
+        first = rounds[0].round
         if progress is not None and progress.read_round < first < message.round:
             counts["read round retried"] += 1
 
 
 def _install_snapshot(counts: Counts, state: State, message: InstallSnapshot) -> None:
-    boundary, log = message.boundary, state.log
+    boundary = message.boundary
+    log = state.log
     if message.term < state.term:
         counts["snapshot of an earlier term refused"] += 1
     elif state.installing is not None:

@@ -21,7 +21,8 @@ class Nemesis:
 
     def begin(self) -> None:
         """Schedule the random crashes, pauses and partitions of this simulation run."""
-        plan, cluster = self._plan, self._cluster
+        plan = self._plan
+        cluster = self._cluster
         if plan.partition_every_ms:
             cluster.repeat(plan.partition_every_ms, self._cut)
         if plan.crash_every_ms:
@@ -34,7 +35,8 @@ class Nemesis:
 
         :returns: the chosen nodes, which run and are connected. All others are cut off or down.
         """
-        cluster, rng = self._cluster, self._cluster.rng
+        cluster = self._cluster
+        rng = self._cluster.rng
         cluster.trace.record(cluster.now, "-", "heals")
         names = sorted(cluster.nodes)
         rng.shuffle(names)
@@ -91,7 +93,9 @@ class Nemesis:
         """Sometimes crash or cut off a new leader, so that its entries reach only some nodes
         (paper, figure 8).
         """
-        cluster, plan, draw = self._cluster, self._plan, self._cluster.rng.random
+        cluster = self._cluster
+        plan = self._plan
+        draw = self._cluster.rng.random
         if self._network.healthy or draw() >= plan.break_new_leader:
             return
         soon = 1 + int(draw() * (5 if draw() < 0.5 else 2 * plan.config.heartbeat_ms))
@@ -121,7 +125,8 @@ class Nemesis:
 
     def installing(self, node: Node) -> None:
         """Sometimes crash a node while it installs a snapshot."""
-        cluster, plan = self._cluster, self._plan
+        cluster = self._cluster
+        plan = self._plan
         if plan.crash_every_ms and not self._network.healthy and cluster.rng.random() < 0.3:
             cluster.after(
                 int(cluster.rng.random() * plan.install_ms_max), self._crash_now, node, node.life
@@ -145,7 +150,8 @@ class Nemesis:
         """Freeze a process. A leader is sometimes also cut off, so that it still believes that it
         leads when it resumes.
         """
-        node, draw = self._victim(), self._cluster.rng.random
+        node = self._victim()
+        draw = self._cluster.rng.random
         if node is not None:
             duration_ms = 1 + int(draw() * self._plan.pause_ms_max)
             if node.leads and draw() < 0.5:
@@ -154,7 +160,8 @@ class Nemesis:
 
     def _cut(self) -> None:
         """Replace the current network partition with a random one, for a random time."""
-        cluster, rng = self._cluster, self._cluster.rng
+        cluster = self._cluster
+        rng = self._cluster.rng
         ways = {
             "halves": _halves,
             "one way": _one_way,

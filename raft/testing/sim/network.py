@@ -36,7 +36,8 @@ class Network:
 
     def send(self, message: Message) -> None:
         """Send one message: it arrives never, once or twice, now or much later."""
-        cluster, plan = self._cluster, self._plan
+        cluster = self._cluster
+        plan = self._plan
         link = (message.sender, message.to)
         draw = cluster.rng.random
         if link in self.cut:
@@ -59,14 +60,16 @@ class Network:
 
     def send_snapshot(self, message: InstallSnapshot, state: State) -> None:
         """Send a snapshot, and report the result to the sender."""
-        cluster, plan = self._cluster, self._plan
+        cluster = self._cluster
+        plan = self._plan
         healthy = self.healthy
         duration = 1 + int(cluster.rng.random() * (20 if healthy else plan.snapshot_ms_max))
         fails = not healthy and cluster.rng.random() < max(plan.loss, plan.snapshot_failure)
         cluster.after(duration, self._snapshot_arrives, message, state, fails)
 
     def _snapshot_arrives(self, message: InstallSnapshot, state: State, fails: bool) -> None:
-        recipient, sender = self._cluster.nodes[message.to], self._cluster.nodes[message.sender]
+        recipient = self._cluster.nodes[message.to]
+        sender = self._cluster.nodes[message.sender]
         arrived = not fails and (message.sender, message.to) not in self.cut and recipient.reachable
         if arrived:
             recipient.deliver(message, state)
@@ -88,7 +91,8 @@ class Network:
         return max(self.distance_ms.get(message.sender, 0), self.distance_ms.get(message.to, 0))
 
     def _delay(self) -> int:
-        plan, draw = self._plan, self._cluster.rng.random
+        plan = self._plan
+        draw = self._cluster.rng.random
         if plan.slow_chance and draw() < plan.slow_chance:
             self._cluster.counts["messages delayed"] += 1
             return 1 + int(draw() * plan.slow_ms_max)

@@ -106,7 +106,8 @@ class SimulatedNode(Node):
 
     def crash(self) -> None:
         """End the simulated process. Data that are not synced may be lost."""
-        cluster, disk = self._cluster, self.disk
+        cluster = self._cluster
+        disk = self.disk
         if self.core is not None:
             markers.crashed(cluster.counts, self.core.state, disk.hard_state)
         lost, installing = disk.crash(lambda syncing: int(cluster.rng.random() * (syncing + 1)))
@@ -416,7 +417,8 @@ class SimulatedNode(Node):
     def _compact(self) -> None:
         """Make the state durable, and remove old applied entries from the disk and the core."""
         self._compacting = False
-        core, disk = self.core, self.disk
+        core = self.core
+        disk = self.disk
         index = self.machine.state.applied - self._plan.config.trailing_entries
         # A snapshot may have overtaken it.
         if core is None or index <= core.state.log.boundary.index or not disk.idle:
@@ -457,7 +459,8 @@ class SimulatedNode(Node):
             action(*arguments)
 
     def _sync_ms(self, installs: bool) -> int:
-        plan, draw = self._plan, self._cluster.rng.random
+        plan = self._plan
+        draw = self._cluster.rng.random
         if self._network.healthy:
             return self.sync_ms
         if installs:

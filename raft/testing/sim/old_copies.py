@@ -40,7 +40,8 @@ class OldCopies:
 
     def crashed(self, node: Node) -> None:
         """Sometimes replace the disk of a crashed node with an older copy."""
-        cluster, copy = self._cluster, self._copies.get(node.id)
+        cluster = self._cluster
+        copy = self._copies.get(node.id)
         if (
             copy is None
             or self._network.healthy

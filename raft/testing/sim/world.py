@@ -215,7 +215,8 @@ class World(Cluster):
         leader = self.any_leader()
         if leader is None or leader.core is None:
             return False
-        configuration, log = leader.core.state.configuration, leader.core.state.log
+        configuration = leader.core.state.configuration
+        log = leader.core.state.log
         going_on = (
             configuration.leaves_by_itself
             if configuration.is_joint

@@ -233,7 +233,8 @@ def _read_known(data_dir: Path) -> _Known:
         records = inspect_log(data_dir).records
     except RaftError:  # the file is missing, or can't be read
         records = {}
-    identity, cluster = records.get(IDENTITY_RECORD), records.get(CLUSTER_RECORD)
+    identity = records.get(IDENTITY_RECORD)
+    cluster = records.get(CLUSTER_RECORD)
     return _Known(
         None if identity is None else msgspec.json.decode(identity, type=Identity),
         None if cluster is None else msgspec.json.decode(cluster, type=Cluster),

@@ -321,7 +321,8 @@ class MemberChanges:
         the most suitable voter that has recently sent a message.
         """
         status = self._server.status()
-        configuration, own = status.configuration, status.node_id
+        configuration = status.configuration
+        own = status.node_id
         peers = {peer.peer: peer for peer in status.peers}
         if not name:
             up = self._live_successors()

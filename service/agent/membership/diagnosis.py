@@ -58,7 +58,8 @@ class News:
 
         Messages that differ only in a number of milliseconds count as equal.
         """
-        now, key = time.monotonic(), re.sub(r"\d+ ms", "", text)
+        now = time.monotonic()
+        key = re.sub(r"\d+ ms", "", text)
         self._said = {one: at for one, at in self._said.items() if now - at < REPEAT_SECONDS}
         is_new = key not in self._said
         self._said.setdefault(key, now)

@@ -191,7 +191,8 @@ class Discovery:
 
         :raises RaftError: when this node leads, but could not change the configuration.
         """
-        others, announced = self._others(), dict(self._announced)
+        others = self._others()
+        announced = dict(self._announced)
         self._leader = self._server.leader
         candidates = {one: self._candidates(one, announced.get(one.id)) for one in others}
         addresses = {address for some in candidates.values() for address in some}
@@ -231,7 +232,8 @@ class Discovery:
         """Whether this node's clock is known to agree with the clocks of a majority of the voters.
         A voter that has not responded since this node started does not count.
         """
-        voters, now = self._server.status().configuration.voter_ids, self._clock()
+        voters = self._server.status().configuration.voter_ids
+        now = self._clock()
         agreeing = [one for one in voters if one == self._own.id or self._clocks.agrees(one, now)]
         return 2 * len(agreeing) > len(voters)
 
@@ -321,7 +323,8 @@ class Discovery:
         for one in others:
             if one.name in self.unreachable and one.name not in unreachable:
                 log.info("the node %s is reachable again", one.name)
-        self.warnings, self.unreachable = warnings, unreachable
+        self.warnings = warnings
+        self.unreachable = unreachable
 
     async def _try_seeds(self, others: list[Member], tried: set[str]) -> None:
         """If there is no leader or a member does not respond, announce this node's address to the

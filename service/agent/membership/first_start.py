@@ -59,7 +59,8 @@ async def become_member(
         returns False, the request to join is repeated.
     :raises FormationFailed: when the settings can't lead to a cluster.
     """
-    me, rejoin = bootstrap.hello(), returning.load(settings.data_dir)
+    me = bootstrap.hello()
+    rejoin = returning.load(settings.data_dir)
     joining = Joining(
         Identity(identity.FORMAT, me.name, me.incarnation),
         settings.peer_advertise,

@@ -32,7 +32,9 @@ request runs in a thread, which can't be cancelled when the node stops. If the c
 server after the timeout, the server notices this at the next attempt.
 """
 PAUSE_SECONDS = 0.25
-AS_VOTER, AS_LEARNER, BY_HAND = "voter", "learner", "by-hand"
+AS_VOTER = "voter"
+AS_LEARNER = "learner"
+BY_HAND = "by-hand"
 
 Ask = Callable[[asking.Operation], Awaitable[Reply]]
 Begin = Callable[[str, str, str], Awaitable[bool]]
@@ -151,7 +153,8 @@ class Joining:
                 f" {command} {me.name} {self._wanted.address}"
             )
             return None
-        kind, detail = asking.kind_of(response), response.get("detail", f"status {status}")
+        kind = asking.kind_of(response)
+        detail = response.get("detail", f"status {status}")
         if kind == asking.INVITATION_REFUSED:
             raise FormationFailed(
                 f"{target} refuses this node: {detail}; to join, this node needs a new invitation"

@@ -128,7 +128,8 @@ class MemberRequests:
         except NodeStopped as error:
             status, response = problem(ask.NO_LEADER, str(error))
         else:
-            asked, forwarded = bytes(envelope.operation), envelope.forwarded
+            asked = bytes(envelope.operation)
+            forwarded = envelope.forwarded
             if origin.is_non_member and isinstance(operation, ask.Members) and not operation.stale:
                 status, response = await self._for_non_members.get()
             else:

@@ -104,7 +104,8 @@ class History(NamedTuple):
 
 def read(connection: Connection) -> History:
     """Read which TLS keys are or were accepted for each node. Skip undecodable records."""
-    notes, records = note_rows.numbered(note_rows.NODE_KEY, connection), []
+    notes = note_rows.numbered(note_rows.NODE_KEY, connection)
+    records = []
     for value in notes.values():
         with suppress(ValueError, RecursionError):
             records.append(msgspec.json.decode(value, type=Record))
@@ -117,9 +118,12 @@ def facts_of(certificate: bytes) -> Facts:
     try:
         found = x509.load_der_x509_certificate(certificate)
         key = found.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
-        issued, invited = int(found.not_valid_before_utc.timestamp()), is_from_invitation(found)
+        issued = int(found.not_valid_before_utc.timestamp())
+        invited = is_from_invitation(found)
     except (ValueError, UnsupportedAlgorithm):  # OpenSSL accepts more than this parser
-        key, issued, invited = certificate, 1, False
+        key = certificate
+        issued = 1
+        invited = False
     return Facts(hashlib.sha256(key).hexdigest(), issued, invited)
 
 

@@ -46,7 +46,8 @@ class OtherCluster:
         self._cluster_id = cluster_id
         self._is_alone = is_alone
         self._clock = clock
-        self._claim, self._claim_ends = "", 0.0
+        self._claim = ""
+        self._claim_ends = 0.0
         self._stops = False
         self._wrong_join = ""
 
@@ -71,7 +72,8 @@ class OtherCluster:
         if self._name not in members:
             return
         if not self._is_claimed:
-            address, self._stops = _quoted(address), self._is_alone()
+            address = _quoted(address)
+            self._stops = self._is_alone()
             self._claim = (
                 f"the node at {address} lists {self._name} as a member of cluster"
                 f" {_quoted(cluster_id)}, but this node is in cluster {self._cluster_id}; if this"

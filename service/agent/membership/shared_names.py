@@ -64,7 +64,8 @@ async def call_any(
         addresses = await addresses_of(resolver, address, seconds)
     finally:
         await resolver.stop()
-    responses, errors = [], []
+    responses = []
+    errors = []
     for one in addresses:
         try:
             status, content = await call(one, path, body, seconds)

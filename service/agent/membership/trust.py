@@ -139,7 +139,8 @@ class Trust(Guard):
         self._server: RaftServer | None = None
         self._node: RaftNode | None = None
         self._configuration: Configuration | None = None
-        self._history, self._history_index = History([], 0, is_kept=False), -1
+        self._history = History([], 0, is_kept=False)
+        self._history_index = -1
         self._path = settings.data_dir / invited.VIEW_FILE
         self._cluster_id = ""
         self._stored: _Stored | None = None
@@ -269,9 +270,13 @@ class Trust(Guard):
 
         :param addresses: the addresses that the members had when this node joined.
         """
-        self._server, self._node, self._history_index = server, None, -1
+        self._server = server
+        self._node = None
+        self._history_index = -1
         self._first_addresses = [one for node, one in addresses.items() if node != server.node_id]
-        self._cluster_id, self._is_new, self._heard = cluster_id, True, None
+        self._cluster_id = cluster_id
+        self._is_new = True
+        self._heard = None
         if self._stored and self._stored.cluster_id != cluster_id:  # as after a recovery
             self._stored = None
 
@@ -296,7 +301,8 @@ class Trust(Guard):
         for one in node.configuration_at(node.commit_index).members:
             if one.id == node.leader:
                 members[one.id] = one.name
-        history, position = self._history, (status.last_term, status.configuration_index)
+        history = self._history
+        position = (status.last_term, status.configuration_index)
         self._is_new = self._is_new and node.node_id not in members
         own = self._own = self._with_stored(
             TrustView(members, position, history.newest(), history.number, history.is_kept)

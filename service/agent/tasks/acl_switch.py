@@ -83,7 +83,8 @@ class AclSwitch:
                 "on" if found.enabled else "off",
                 "refused" if found.denies else "allowed",
             )
-        self._found, self._heard = found, None
+        self._found = found
+        self._heard = None
         self._update()
 
     async def wait_until_on(self) -> None:
@@ -135,7 +136,8 @@ class AclSwitch:
         return self.now != self.own
 
     def _update(self) -> None:
-        own, heard = self.own, self._heard or Switch(enabled=False, denies=False)
+        own = self.own
+        heard = self._heard or Switch(enabled=False, denies=False)
         if own.enabled and self._found is not None:
             heard = own
         now = Switch(own.enabled or heard.enabled, own.denies or heard.denies)

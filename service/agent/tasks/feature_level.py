@@ -118,7 +118,9 @@ class FeatureLevels:
             return
         if not server.leads or now.transfer_target is not None:
             return
-        self._status, self._raising, self._raising_in_term = server.status, lowest, now.term
+        self._status = server.status
+        self._raising = lowest
+        self._raising_in_term = now.term
         await server.propose([encode(RaiseLevel(lowest))])
         log.info("the cluster now uses feature level %d, which all members support", lowest)
 

@@ -58,7 +58,8 @@ class Pacing:
             self._go_on()
 
     def _go_on(self) -> None:
-        loop, self._timer = asyncio.get_running_loop(), None
+        loop = asyncio.get_running_loop()
+        self._timer = None
         while self._waiting and self._under_way < UNDER_WAY_BYTES_MAX:
             if loop.time() < self._next_at and self._log_is_long():
                 self._timer = loop.call_later(_POLL_SECONDS, self._go_on)

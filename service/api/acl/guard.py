@@ -105,7 +105,8 @@ def _run_guarded(run: Callable[[], Response]) -> Response:
     """Run a view. For a GET, run it a second time if access control was turned on, turned off or
     given another default policy during the first run.
     """
-    permissions, reads = services().permissions, services().access.reads
+    permissions = services().permissions
+    reads = services().access.reads
     reads.await_switch()
     if request.method != "GET":
         return run()

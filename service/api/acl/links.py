@@ -42,7 +42,8 @@ def ids(
     names = {record.name: id_ for id_, record in known.items()}
     found: dict[str, None] = {}
     for link in links:
-        id_, name = link.get("ID", ""), link.get("Name", "")
+        id_ = link.get("ID", "")
+        name = link.get("Name", "")
         if id_ and check_id(id_, what) not in known:
             raise RequestRefused(FAILED, f"No such ACL {what} with ID {quote(id_)}")
         if not id_ and name not in names:
@@ -63,7 +64,8 @@ def service_identities(
     """
     merged: dict[str, dict[str, None] | None] = {}
     for one in given:
-        name, datacenters = one.get("ServiceName", ""), one.get("Datacenters") or []
+        name = one.get("ServiceName", "")
+        datacenters = one.get("Datacenters") or []
         if not name:
             raise RequestRefused(
                 FAILED, f"Service identity is missing the service name field on this {holder}"
@@ -94,7 +96,8 @@ def node_identities(given: list[dict[str, str]], holder: str) -> list[NodeIdenti
     """
     found: dict[NodeIdentity, None] = {}
     for one in given:
-        name, datacenter = one.get("NodeName", ""), one.get("Datacenter", "")
+        name = one.get("NodeName", "")
+        datacenter = one.get("Datacenter", "")
         if not name:
             raise RequestRefused(
                 FAILED, f"Node identity is missing the node name field on this {holder}"

@@ -62,7 +62,8 @@ class Permissions:
         """Apply the ACL settings. If they have changed, discard all cached permissions."""
         switch = Switch(settings.acl_enabled, settings.acl_default_policy == "deny")
         if (switch.enabled, switch) != (self.enabled, self._resolver.switch):
-            self.enabled, self._resolver.switch = switch.enabled, switch
+            self.enabled = switch.enabled
+            self._resolver.switch = switch
             self._resolver.forget()
             self.epoch += 1
 

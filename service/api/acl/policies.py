@@ -40,11 +40,9 @@ def policy(id_: str, given: dict[str, Any], acl: Everything) -> Policy:
     :param id_: the id of the policy to change; empty for a new policy.
     :raises RequestRefused: with Consul's error text.
     """
-    name, rules, datacenters = (
-        given.get("Name", ""),
-        given.get("Rules", ""),
-        given.get("Datacenters", []),
-    )
+    name = given.get("Name", "")
+    rules = given.get("Rules", "")
+    datacenters = given.get("Datacenters", [])
     if not id_:
         links.check_name(name, "Policy")
     old = acl.policies.get(links.check_id(id_, "policy")) if id_ else None

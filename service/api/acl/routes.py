@@ -131,7 +131,9 @@ def authorize() -> ResponseTuple:
 
 
 def _allows(who: Authorizer, question: dict[str, str]) -> bool:
-    resource, access, segment = question["Resource"], question["Access"], question["Segment"]
+    resource = question["Resource"]
+    access = question["Access"]
+    segment = question["Segment"]
     if resource not in (*SCALARS, *_SEGMENTED):
         raise RequestRefused(400, f"Bad request: Invalid ACL resource requested: {quote(resource)}")
     if resource == "key" and access == "write-prefix":

@@ -19,7 +19,8 @@ from service.domain.quoting import quote
 from service.store.rows.acl import Everything
 
 _SECOND_NS = 10**9
-_LIFETIME_NS_MIN, _LIFETIME_NS_MAX = 60 * _SECOND_NS, 366 * 24 * 3600 * _SECOND_NS
+_LIFETIME_NS_MIN = 60 * _SECOND_NS
+_LIFETIME_NS_MAX = 366 * 24 * 3600 * _SECOND_NS
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 
 
@@ -142,7 +143,8 @@ def _lifetime(given: dict[str, Any]) -> tuple[int, int]:
     """Return the lifetime of a new token in nanoseconds, and its expiration time in nanoseconds
     since 1970. If the request does not contain one of these values, return 0 for this value.
     """
-    lifetime_ns, expires_ns = given.get("ExpirationTTL", 0), given.get("ExpirationTime", 0)
+    lifetime_ns = given.get("ExpirationTTL", 0)
+    expires_ns = given.get("ExpirationTime", 0)
     if lifetime_ns < 0:
         raise _refusal(f"Token Expiration TTL '{format_duration(lifetime_ns)}' should be > 0")
     if lifetime_ns and "ExpirationTime" in given:
@@ -157,7 +159,8 @@ def _lifetime(given: dict[str, Any]) -> tuple[int, int]:
         (_LIFETIME_NS_MAX, left_ns > _LIFETIME_NS_MAX, "more"),
     ):
         if breaks:
-            bound, left = format_duration(bound_ns), format_duration(left_ns)
+            bound = format_duration(bound_ns)
+            left = format_duration(left_ns)
             raise _refusal(
                 f"ExpirationTime cannot be {word} than {bound} in the future (was {left})"
             )

@@ -15,7 +15,8 @@ COORDINATE = {"Vec": [0] * 8, "Error": 1.5, "Adjustment": 0, "Height": 0.00001}
 """The coordinates of every node. They are the same for all nodes, because kvorum does not measure
 distances.
 """
-ALIVE, FAILED = 1, 4
+ALIVE = 1
+FAILED = 4
 
 
 def member(server: Server, settings: Settings) -> dict[str, Any]:

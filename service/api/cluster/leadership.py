@@ -68,7 +68,9 @@ def _plain(problem: Problem) -> ResponseTuple:
     """Convert an error (RFC 9457) to plain text, because Consul's routes return plain text. If the
     cluster has no leader, the text is the same as in Consul.
     """
-    status, text = problem.status, problem.text
+    status = problem.status
+    text = problem.text
     if problem.kind == membership.NO_LEADER:
-        status, text = HTTPStatus.INTERNAL_SERVER_ERROR, str(NoLeader())
+        status = HTTPStatus.INTERNAL_SERVER_ERROR
+        text = str(NoLeader())
     return text.encode(), status, [TEXT, (OUTCOME, problem.outcome)]

@@ -204,7 +204,8 @@ class FastPath:
         response = self._compress(environ, self._with_cluster(response) if named else response)
         if self._log.on:
             self._log.record(method, target, response[1], perf_counter() - began)
-        waited, traffic = "index=" in query, is_key or is_traffic(path)
+        waited = "index=" in query
+        traffic = is_key or is_traffic(path)
         self._count(method, response[1], perf_counter() - began, waited=waited, traffic=traffic)
         return response
 

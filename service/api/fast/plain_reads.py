@@ -30,7 +30,9 @@ class PlainReads:
     """Reads single keys for the response cache, without a greenlet."""
 
     def __init__(self, services: Services) -> None:
-        self._state, self._access, self._kv = services.state, services.access, services.kv
+        self._state = services.state
+        self._access = services.access
+        self._kv = services.kv
         self._last_check: tuple[object, Authorizer] = (None, EVERYTHING)
 
     def parse(self, head: bytes) -> tuple[bytes, str] | None:
@@ -64,7 +66,8 @@ class PlainReads:
         """Return a token's permissions at a log index. Return None if the state has moved on, if
         the token can expire, or if access control is being turned on.
         """
-        permissions, resolver = self._access.permissions, self._access.resolver
+        permissions = self._access.permissions
+        resolver = self._access.resolver
         check = secret, applied, permissions.epoch, self._state.generation()
         if check != self._last_check[0]:
             who = resolver.resolve(secret) if permissions.enabled else EVERYTHING

@@ -130,7 +130,8 @@ class PlainWrites:
         remembered = self._resolver.remembered(headers.secret)
         if remembered is None:
             return None
-        key, (who, seen_index) = line[1], remembered
+        key = line[1]
+        who, seen_index = remembered
         if not who.may(WRITE, "key", key):
             return None
         return Permitted(seen_index, self._put(key, value, headers.variables, who.accessor, peer))

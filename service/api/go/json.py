@@ -24,7 +24,8 @@ _SURROGATES = re.compile("[\ud800-\udfff]")
 _VALID_STRING = re.compile(rb'(?:[^"\\\x00-\x1f]+|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4}){1,1000}')
 _DIGITS = re.compile(rb"[0-9]*")
 _HEX = b"0123456789abcdefABCDEF"
-_OPEN, _CLOSE = b"{[", {ord("{"): ord("}"), ord("["): ord("]")}
+_OPEN = b"{["
+_CLOSE = {ord("{"): ord("}"), ord("["): ord("]")}
 
 
 class JsonRefused(Exception):

@@ -56,7 +56,8 @@ def parse_duration(text: str) -> int:
     sign = -1 if text.startswith("-") else 1
     if rest == "0":
         return 0
-    total, position = 0, 0
+    total = 0
+    position = 0
     while position < len(rest):
         number = _NUMBER.match(rest, position)
         if number is None:

@@ -9,9 +9,11 @@ from service.api.http.params import request_id
 from service.api.http.types import Environ
 from service.domain.origin import Origin
 
-AUTHOR, REASON = "HTTP_X_CHANGE_AUTHOR", "HTTP_X_CHANGE_REASON"
+AUTHOR = "HTTP_X_CHANGE_AUTHOR"
+REASON = "HTTP_X_CHANGE_REASON"
 FORWARDED_FOR = "HTTP_X_FORWARDED_FOR"
-AUTHOR_BYTES_MAX, REASON_BYTES_MAX = 256, 1024
+AUTHOR_BYTES_MAX = 256
+REASON_BYTES_MAX = 1024
 
 
 def origin(environ: Environ, actor: str, peer: str, trusted_proxies: str) -> Origin:

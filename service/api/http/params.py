@@ -32,7 +32,8 @@ REMEMBERED_CHARACTERS_MAX = 1024
 queries could fill the memory.
 """
 
-_BAD, _FAILED = 400, 500
+_BAD = 400
+_FAILED = 500
 _NANOSECONDS = 10**9
 _NANOSECONDS_A_MILLISECOND = 10**6
 _MODES = ("default", "consistent", "stale", "available")
@@ -118,7 +119,9 @@ def parse(query: str) -> Params:
 
 def _parse(text: str) -> Params:
     query = _parse_query(text)
-    stale, consistent, cached = "stale" in query, "consistent" in query, "cached" in query
+    stale = "stale" in query
+    consistent = "consistent" in query
+    cached = "cached" in query
     mode = _mode(query)
     max_stale_ms = 0.0
     if max_stale := _first(query, "max_stale"):
@@ -138,7 +141,8 @@ def _parse(text: str) -> Params:
         raise RequestRefused(
             _BAD, f"Cannot specify ?consistency={mode} with ?{conflicting}, conflicting semantics."
         )
-    stale, consistent = stale or mode == "stale", consistent or mode == "consistent"
+    stale = stale or mode == "stale"
+    consistent = consistent or mode == "consistent"
     if cached and consistent:
         raise RequestRefused(
             _BAD, "Cannot specify ?cached with ?consistent, conflicting semantics."
@@ -201,7 +205,8 @@ def parse_local_query(query: str) -> Params:
     :raises RequestRefused: with Consul's status and error text.
     """
     found = _parse_query(query)
-    index, wait_seconds = _index(_first(found, "index")), _wait_seconds(_first(found, "wait"))
+    index = _index(_first(found, "index"))
+    wait_seconds = _wait_seconds(_first(found, "wait"))
     return Params(
         found, stale=True, index=index, wait_seconds=wait_seconds, pretty="pretty" in found
     )

@@ -16,7 +16,9 @@ from service.worker.buffers import hold_file
 from service.worker.spool import Spool
 
 JSON = ("Content-Type", "application/json")
-OK, NOT_MODIFIED, NOT_FOUND = 200, 304, 404
+OK = 200
+NOT_MODIFIED = 304
+NOT_FOUND = 404
 JSON_HEADERS: Headers = [JSON]
 RAW_HEADERS: Headers = [
     ("Content-Type", "text/plain"),

@@ -20,7 +20,8 @@ from service.domain.conditions import ABSENT, Condition
 from service.domain.quoting import quote
 from service.domain.results import WriteResult
 
-IF_MATCH, IF_NONE_MATCH = "HTTP_IF_MATCH", "HTTP_IF_NONE_MATCH"
+IF_MATCH = "HTTP_IF_MATCH"
+IF_NONE_MATCH = "HTTP_IF_NONE_MATCH"
 INDEX = "X-Kvorum-Index"
 _UNMET = type_of_status(412, "precondition-failed")
 

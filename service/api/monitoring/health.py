@@ -56,7 +56,8 @@ def metrics() -> PlainText:
         # Each value passes through the agent, so no later scrape can see a lower count.
         workers = node.backend.ask_feature(node.numbers(), list[WorkerNumbers])
     except BackendError:
-        report, workers = None, [node.numbers()]
+        report = None
+        workers = [node.numbers()]
     text = exposition(workers, node.sizes.numbers(), report)
     return text, 200, [("Content-Type", CONTENT_TYPE)]
 

@@ -5,7 +5,9 @@ lists them in ``docs/reference/metrics.md``.
 """
 
 PREFIX = "kvorum_"
-GAUGE, COUNTER, HISTOGRAM = "gauge", "counter", "histogram"
+GAUGE = "gauge"
+COUNTER = "counter"
+HISTOGRAM = "histogram"
 
 METRICS = {
     "build_info": (GAUGE, "Always 1. The labels contain the versions of kvorum and Python."),

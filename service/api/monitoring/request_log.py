@@ -57,7 +57,8 @@ class RequestLog:
             )
 
     def _end_second(self) -> None:
-        missing, self._lines = self._lines - LINES_A_SECOND_MAX, 0
+        missing = self._lines - LINES_A_SECOND_MAX
+        self._lines = 0
         if missing > 0:
             self._send(f"{missing} more requests in the last second are not shown")
 

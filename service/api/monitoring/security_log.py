@@ -23,7 +23,9 @@ log = logging.getLogger(__name__)
 log.addFilter(BUDGET)
 
 REASON = "X-Kvorum-Denied"
-MISSING, UNKNOWN, INSUFFICIENT = "missing-token", "unknown-token", "insufficient-permission"
+MISSING = "missing-token"
+UNKNOWN = "unknown-token"
+INSUFFICIENT = "insufficient-permission"
 REFUSALS = frozenset({FORBIDDEN, 409})
 """The statuses that can mean a missing permission. A refused transaction has status 409."""
 

@@ -26,7 +26,8 @@ class Sizes:
     """
 
     def __init__(self, state: Reader, clock: Callable[[], float] = time.monotonic) -> None:
-        self._state, self._clock = state, clock
+        self._state = state
+        self._clock = clock
         self._numbers: dict[str, float] = {}
         self._due = -math.inf
 

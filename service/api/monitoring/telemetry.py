@@ -59,9 +59,11 @@ def _for_prometheus(name: str, value: float) -> str:
     """Format one metric as its HELP, TYPE and value lines. Prometheus expects names in lower case,
     and times in seconds.
     """
-    text, kind = _HELP.get(name, name), COUNTER if name.endswith("_total") else GAUGE
+    text = _HELP.get(name, name)
+    kind = COUNTER if name.endswith("_total") else GAUGE
     if name == _LAST_CONTACT:
-        name, value = "consul.raft.leader.last_contact_seconds", value / 1000
+        name = "consul.raft.leader.last_contact_seconds"
+        value = value / 1000
     name = name.replace(".", "_")
     return f"# HELP {name} {text}\n# TYPE {name} {kind}\n{name} {value}\n"
 

@@ -35,7 +35,8 @@ class Problem(RequestRefused):
         **fields: object,
     ) -> None:
         self.kind = kind if isinstance(kind, ProblemType) else type_of_status(kind)
-        self.outcome, self.fields = outcome, fields
+        self.outcome = outcome
+        self.fields = fields
         super().__init__(self.kind.status, detail.encode(errors="replace").decode(), tuple(headers))
 
     def response(self, method: str, *, indent: bool = False) -> ResponseTuple:

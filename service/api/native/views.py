@@ -42,7 +42,8 @@ class JsonResponse(Generic[Document_co]):
     """
 
     def __init__(self, document: Document_co, headers: Headers | None = None) -> None:
-        self._body, self._headers = json(document), headers or []
+        self._body = json(document)
+        self._headers = headers or []
 
     def with_headers(self, headers: Headers) -> Self:
         """Return a copy with additional headers."""
@@ -85,7 +86,8 @@ class NativeView:
 
     def __init__(self, view: Callable[..., Any], any_datacenter: bool) -> None:
         update_wrapper(self, view)
-        self._view, self._any_datacenter = view, any_datacenter
+        self._view = view
+        self._any_datacenter = any_datacenter
         self.signature = inspect.signature(view)
         # Probes and scrapers may send any parameters, so Consul's rules don't apply to them.
         self._is_text = self.signature.return_annotation is PlainText

@@ -345,7 +345,8 @@ class Blocking:
         """
         self._subscriptions.renew()
         if state.generation != self._generation:
-            first, self._generation = self._generation == 0, state.generation
+            first = self._generation == 0
+            self._generation = state.generation
             try:
                 self._state.reopen()
             except StateUnreadable as error:
@@ -368,7 +369,9 @@ class Blocking:
     def _evaluate(self, group: _Group) -> None:
         try:
             while group.dirty and group.waiters:
-                forced, group.dirty, group.forced = group.forced, False, False
+                forced = group.forced
+                group.dirty = False
+                group.forced = False
                 # The work counts as that of the first waiting client, like its first evaluation.
                 gevent.getcurrent().client = next(iter(group.waiters)).client  # type: ignore[attr-defined]  # gevent allows further attributes
                 self._subscriptions.update(group.query)

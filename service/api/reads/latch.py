@@ -31,7 +31,8 @@ class Latch(Generic[Value]):
 
     def set(self, value: Value | None) -> None:
         """Store a value, and wake the greenlet that waits for it. Never blocks."""
-        self.ready, self.value = True, value
+        self.ready = True
+        self.value = value
         self._hub.loop.run_callback(self._resume)
 
     def fail(self, error: Exception) -> None:

@@ -45,7 +45,8 @@ class Turns:
     """
 
     def __init__(self, total: int, each: int) -> None:
-        self._all, self._each = BoundedSemaphore(total), each
+        self._all = BoundedSemaphore(total)
+        self._each = each
         self._clients: WeakValueDictionary[str, BoundedSemaphore] = WeakValueDictionary()
 
     def is_at_limit(self, client: str) -> bool:
@@ -100,7 +101,8 @@ class Threads:
         if earlier is not None:
             found: Read | None = earlier.get()
             return self._run(read, arguments) if found is None else found
-        key, found = (name, client if self._turns.is_at_limit(client) else None), None
+        key = (name, client if self._turns.is_at_limit(client) else None)
+        found = None
         shared = self._waiting[key] = AsyncResult()
         try:
             found = self._run(read, arguments, key)

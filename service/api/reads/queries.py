@@ -44,7 +44,8 @@ Normally, entries are applied within a millisecond.
 """
 CATCH_UP_SECONDS = 2.0
 CATCH_UP_PAUSE_SECONDS = 0.002
-KEYS_TABLE, SESSIONS_TABLE = "kv", "sessions"
+KEYS_TABLE = "kv"
+SESSIONS_TABLE = "sessions"
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -303,7 +304,8 @@ class StateReads:
         in the meantime. Otherwise a client could see data that were written after it lost access.
         """
         while True:
-            switch, granted = self._resolver.switch, self._granted(token())
+            switch = self._resolver.switch
+            granted = self._granted(token())
             result = read(granted)
             self._await_switch(result.applied)
             if switch != self._resolver.switch:
@@ -419,7 +421,8 @@ class StateReads:
 
     def _read_as(self, query: Query, granted: _Granted) -> Result:
         may, as_of = granted
-        source, state = query.source, self._state
+        source = query.source
+        state = self._state
         result = (
             source.read(query, state, may)
             if source.single
@@ -442,7 +445,8 @@ def _read_tree(query: Query, state: Reader, who: Authorizer) -> Result:
 
 
 def _read_names(query: Query, state: Reader, who: Authorizer) -> Result:
-    ranges, collect = who.ranges(query.key), _collector(texts, query, state)
+    ranges = who.ranges(query.key)
+    collect = _collector(texts, query, state)
     body, index, applied = state.keys(query.key, query.separator, ranges=ranges, collect=collect)
     if body is None and not query.key:  # a listing of all keys is never "not found"
         body = b"[]\n" if query.pretty else b"[]"

@@ -169,10 +169,12 @@ class ResponseCache:
         if entry := self._by_head.get(head):
             place = entry.place
         elif plain := self._filler.parse(head):
-            entry, place = _ABSENT, place_of(plain[0])
+            entry = _ABSENT
+            place = place_of(plain[0])
         else:
             return None
-        freshness, began = entry.freshness, caller.since
+        freshness = entry.freshness
+        began = caller.since
         try:
             required = self._required.known(freshness, place)
             if required is None or (required > entry.as_of and self._may_survive(entry, required)):
@@ -206,7 +208,8 @@ class ResponseCache:
         plain = self._filler.parse(head) if epoch == self._epoch else None
         if plain is None or (found := self._filler.read(*plain, required)) is None:
             return CacheDependencies(head, epoch, required)
-        key, (response, as_of) = plain[0], found
+        key = plain[0]
+        response, as_of = found
         self._keep(head, Entry(response, OK, "", as_of, _DEFAULT, place_of(key), of_key(key), b""))
         self._requests.count("GET", OK, monotonic() - began)
         return response

@@ -18,7 +18,8 @@ _LOCK_DELAY_NS_MIN = 1000
 """A lock delay below this number of nanoseconds is interpreted as seconds. As in Consul, this also
 applies to a delay that was given as text and then converted to nanoseconds.
 """
-_TTL_SECONDS_MIN, _TTL_SECONDS_MAX = 10, 86_400
+_TTL_SECONDS_MIN = 10
+_TTL_SECONDS_MAX = 86_400
 _BEHAVIORS = ("release", "delete")
 _INT64 = 1 << 64
 _INT64_MIN = -(1 << 63)
@@ -74,7 +75,8 @@ class _Body:
             case "Behavior" if value is not None:
                 self.behavior = gojson.text(value, place, "structs.SessionBehavior")
             case "Node" if value is not None:
-                self.node, self.names_node = gojson.text(value, place), True
+                self.node = gojson.text(value, place)
+                self.names_node = True
             case _ if value is not None:
                 # The id in the body is never used.
                 setattr(self, field.lower(), gojson.text(value, place))

@@ -43,7 +43,8 @@ _WRITES = view_checks("Needs session:write for the session's node.")
 @permission(_FILTERED)
 def show_session(name: bytes) -> ResponseTuple:
     """Return an array with the session; an empty array if the session does not exist."""
-    params, id_ = _options(), _required(name, "Missing session")
+    params = _options()
+    id_ = _required(name, "Missing session")
     return _read(params, lambda: Query(_SESSION, _canonical(id_).encode()))
 
 
@@ -51,7 +52,8 @@ def show_session(name: bytes) -> ResponseTuple:
 @permission(_FILTERED)
 def list_sessions_of_node(name: bytes) -> ResponseTuple:
     """List the sessions of a node."""
-    params, node = _options(), _required(name, "Missing node name")
+    params = _options()
+    node = _required(name, "Missing node name")
     return _read(params, lambda: Query(_SESSIONS, node.lower().encode("utf-8", "surrogateescape")))
 
 
@@ -66,8 +68,10 @@ def list_sessions() -> ResponseTuple:
 @permission(_WRITES)
 def create() -> ResponseTuple:
     """Create a session, and return its id."""
-    params, environ = _few_options(), request.environ
-    access, settings = services().access, services().settings
+    params = _few_options()
+    environ = request.environ
+    access = services().access
+    settings = services().settings
     access.permissions.local(environ)  # refuse an unknown token before any work is done
     found, lock_delay_ns = session_body.parse(
         read_body(environ, settings.kv_value_bytes_max, "kv_value_bytes_max"), settings.name
@@ -96,8 +100,10 @@ def create() -> ResponseTuple:
 @permission(_WRITES)
 def destroy(name: bytes) -> ResponseTuple:
     """End a session. The request also succeeds if the session does not exist."""
-    params, id_ = _few_options(), _required(name, "Missing session")
-    access, environ = services().access, request.environ
+    params = _few_options()
+    id_ = _required(name, "Missing session")
+    access = services().access
+    environ = request.environ
     access.check_datacenter(params)
     who, gone_at = _may_write(id_, "Session lookup failed: ")
     # A client that repeats its request gets the stored result, which needs a log entry.
@@ -113,7 +119,8 @@ def destroy(name: bytes) -> ResponseTuple:
 @permission(_WRITES)
 def renew(name: bytes) -> ResponseTuple:
     """Renew a session, and return it. The response is sent after the renewal was committed."""
-    params, id_ = _options(), _required(name, "Missing session")
+    params = _options()
+    id_ = _required(name, "Missing session")
     services().access.check_datacenter(params)
     _, gone_at = _may_write(id_)
     if not gone_at:

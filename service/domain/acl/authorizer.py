@@ -202,7 +202,8 @@ class Authorizer:
         """Return all keys that begin with ``prefix`` and that the client may see, as ranges. The
         ranges are in byte order, and adjacent ranges are joined.
         """
-        end, may_see = upper_bound(prefix), self.keys(prefix)
+        end = upper_bound(prefix)
+        may_see = self.keys(prefix)
         if may_see is None:
             return [Range(prefix, end)]
         inside = {

@@ -10,7 +10,10 @@ from service.domain.acl.hcl import HclRefused, Item, Items, Literal, Value, Valu
 from service.domain.acl.scanner import HEREDOC, NUMBER, STRING
 from service.domain.quoting import quote
 
-READ, LIST, WRITE, DENY = "read", "list", "write", "deny"
+READ = "read"
+LIST = "list"
+WRITE = "write"
+DENY = "deny"
 LEVELS = {READ: 1, LIST: 2, WRITE: 3, DENY: 4}
 """The access levels of rules, with their priorities. If there are several rules for the same name,
 the rule with the highest priority applies.

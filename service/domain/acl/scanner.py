@@ -10,15 +10,13 @@ import re
 from bisect import bisect_right
 from typing import NamedTuple
 
-EOF, IDENT, STRING, HEREDOC, NUMBER, FLOAT, BOOL = (
-    "EOF",
-    "IDENT",
-    "STRING",
-    "HEREDOC",
-    "NUMBER",
-    "FLOAT",
-    "BOOL",
-)
+EOF = "EOF"
+IDENT = "IDENT"
+STRING = "STRING"
+HEREDOC = "HEREDOC"
+NUMBER = "NUMBER"
+FLOAT = "FLOAT"
+BOOL = "BOOL"
 _SIGNS = {
     "[": "LBRACK",
     "]": "RBRACK",
@@ -128,7 +126,9 @@ class Scanner:
 
     def _string(self) -> Token:
         """Read a quoted text. Inside ``${…}``, quotes and line ends are ordinary characters."""
-        begin, depth, parts = self._at, 0, [""]
+        begin = self._at
+        depth = 0
+        parts = [""]
         self._at += 1
         while True:
             character = self._text[self._at : self._at + 1]

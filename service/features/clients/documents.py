@@ -218,7 +218,8 @@ def _note(processes: list[Instance]) -> str:
     parts: list[str] = []
     for state, count in counts.items():
         if not parts:
-            who, verb = f"{count} of {len(processes)} processes", ""
+            who = f"{count} of {len(processes)} processes"
+            verb = ""
         else:
             who = "the other" if len(processes) == 2 else str(count)
             verb = "is " if count == 1 else "are "

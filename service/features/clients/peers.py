@@ -71,7 +71,8 @@ class Peers:
     @ROUTE.handler
     def handle_peer(self, request: Request, _origin: Origin) -> Response:
         """Record the client exits that another member announces, and answer its queries."""
-        own, table = self._node.identity, self._table
+        own = self._node.identity
+        table = self._table
         if (request.cluster_id, request.recipient) != (self._node.cluster_id, own.incarnation):
             raise ErrorResponse(409, "the request is for another node")
         for goodbye in request.goodbyes:
@@ -82,7 +83,8 @@ class Peers:
 
     async def survey(self) -> Survey:
         """Collect the client records of all members. This needs neither a leader nor a quorum."""
-        survey, others = Survey([], []), self._node.others()
+        survey = Survey([], [])
+        others = self._node.others()
         start: int | None = 0
         while start is not None:
             survey.pages.append(self._table.page(self._node.identity.name, start))

@@ -32,7 +32,9 @@ class ListeningClock:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._counted, self._ticked_at, self._listens = 0.0, clock(), True
+        self._counted = 0.0
+        self._ticked_at = clock()
+        self._listens = True
 
     def __call__(self) -> float:
         """Return the total seconds in which this node could receive client reports."""
@@ -44,7 +46,9 @@ class ListeningClock:
 
         :param listens: whether the node can now receive client reports. If not, the clock stops.
         """
-        self._counted, self._ticked_at, self._listens = self(), self._clock(), listens
+        self._counted = self()
+        self._ticked_at = self._clock()
+        self._listens = listens
 
 
 class Table:
@@ -80,7 +84,8 @@ class Table:
             if entry.accessor and ("", entry.id) in self._shard(("", entry.id)):
                 self.end(entry.mark._replace(accessor=""))  # from before its token was created
         old = self._shard(key).get(key)
-        entry.received_at, entry.heard_at = self._clock(), self.heard()
+        entry.received_at = self._clock()
+        entry.heard_at = self.heard()
         if old is not None:
             entry.address = old.address  # the first address keeps paying for the entry
         if isinstance(entry, Process):
@@ -104,7 +109,8 @@ class Table:
     def is_outdated(self, mark: Mark) -> bool:
         """Whether the report ``mark`` is superseded by a newer report or by its process's exit."""
         key = mark[:2]
-        known, goodbye = self._shard(key).get(key), self._goodbyes.get(digest(*key))
+        known = self._shard(key).get(key)
+        goodbye = self._goodbyes.get(digest(*key))
         if goodbye is not None and goodbye[0] >= mark.sequence:
             return True
         return isinstance(known, Process) and known.report.sequence > mark.sequence
@@ -132,7 +138,9 @@ class Table:
 
     def sweep(self, shard: int) -> list[Process]:
         """Remove expired client records from a shard. Return its processes that have not exited."""
-        now, heard, found = self._clock(), self.heard(), []
+        now = self._clock()
+        heard = self.heard()
+        found = []
         for key, entry in list(self._shards[shard].items()):
             if isinstance(entry, Fetcher) or entry.report.goodbye:
                 if now - entry.received_at >= LOST_SECONDS:
@@ -155,7 +163,8 @@ class Table:
 
     def page(self, node: str, start: int) -> Page:
         """Encode about :data:`PAGE_BYTES` of client records, beginning at the shard ``start``."""
-        page, size = Page(node, self._clock(), self.heard(), [], None), 0
+        page = Page(node, self._clock(), self.heard(), [], None)
+        size = 0
         for number in range(start, SHARDS):
             if size >= PAGE_BYTES:
                 page.next = number

@@ -171,9 +171,11 @@ class Clients:
             log.debug("the processes could not be counted: %s", error)
 
     async def _sweep_all(self) -> None:
-        table, silent = self._table, []
+        table = self._table
+        silent = []
         processes: list[Process] = []
-        heard, paused_at = table.heard(), 0
+        heard = table.heard()
+        paused_at = 0
         for shard in range(SHARDS):
             found = table.sweep(shard)
             processes += [one for one in found if not one.report.gate]

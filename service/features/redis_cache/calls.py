@@ -58,6 +58,7 @@ class Calls:
         except (redis.OutOfMemoryError, redis.ReadOnlyError):
             pass  # such a Redis still serves the entries that it has
         except Exception:  # noqa: BLE001 - no response may fail a read; the agent reports the cause
-            self._allowed, self._paused_until = 1, monotonic() + PAUSE_SECONDS
+            self._allowed = 1
+            self._paused_until = monotonic() + PAUSE_SECONDS
         finally:
             self._running -= 1

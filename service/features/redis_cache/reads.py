@@ -47,7 +47,8 @@ class Cache:
         shared = self._shared
         shared.kv.check_read(key, params, environ)
         query = Query(KEY, key, token=shared.permissions.token(environ))
-        began_ms, age_ms_max = time_ns() // 1_000_000, self._age_ms_max(environ)
+        began_ms = time_ns() // 1_000_000
+        age_ms_max = self._age_ms_max(environ)
         try:
             result, local = self._read_own(query, age_ms_max)
         except RequestRefused:
@@ -66,7 +67,8 @@ class Cache:
         return shared.kv.show(result, headers, params, environ)
 
     def _age_ms_max(self, environ: Environ) -> int:
-        ttl, wanted = self._shared.settings.cache_ttl_seconds, max_age_seconds(environ)
+        ttl = self._shared.settings.cache_ttl_seconds
+        wanted = max_age_seconds(environ)
         return int(1000 * (ttl if wanted is None else min(ttl, wanted)))
 
     def _read_own(self, query: Query, age_ms_max: int) -> tuple[Result, bool]:

@@ -32,7 +32,8 @@ blueprint = NativeBlueprint(__name__, any_datacenter=True)
 @permission(view_checks("Shows only the token of the request."))
 def context() -> documents.Context:
     """Describe this node and the token."""
-    permissions, settings = services().permissions, services().settings
+    permissions = services().permissions
+    settings = services().settings
     who = permissions.local(request.environ)
     return {
         "node": settings.name,
@@ -58,7 +59,8 @@ def explain(*, key: bytes = b"", accessor: str = "") -> documents.Access:
     :param key: the key, which need not exist.
     :param accessor: the accessor id of a token other than that of the request.
     """
-    permissions, shown = services().permissions, key.decode(errors="replace")
+    permissions = services().permissions
+    shown = key.decode(errors="replace")
     if not permissions.enabled:
         return documents.Access(
             key=shown, read=True, write=True, decided_by="acl-off", explanation=_OFF, rules=[]

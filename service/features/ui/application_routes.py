@@ -56,7 +56,8 @@ def list_applications(params: Params) -> JsonResponse[Applications]:
     cluster = services().backend.node_state.cluster_id
 
     def query(who: Authorizer, connection: Connection) -> Applications:
-        reports, revisions = _by_prefix(view), Revisions(connection, cluster)
+        reports = _by_prefix(view)
+        revisions = Revisions(connection, cluster)
         protected = tuple(one.prefix for one in protections.overlapping(connection))
         known = {*reports, *protected, *(one.prefix for one in schemas.overview(connection))}
         readable = (prefix for prefix in sorted(known) if who.may_on_all(READ, prefix))

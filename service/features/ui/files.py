@@ -26,7 +26,8 @@ POLICY = (
     " require-trusted-types-for 'script'"
 )
 
-_ROOT, _STATIC = "/ui/", "/ui/static/"
+_ROOT = "/ui/"
+_STATIC = "/ui/static/"
 _HEADERS = (
     ("Cache-Control", "no-cache"),
     ("Content-Security-Policy", POLICY),

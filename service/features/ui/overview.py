@@ -178,7 +178,9 @@ class Overview:
 
     def _verdict(self, found: list[Problem]) -> tuple[str, str, str]:
         """The state of the cluster as a word, as a sentence, and with more detail."""
-        down, spare, count = self._down(), self.margin.spare_voters, len(self.members)
+        down = self._down()
+        spare = self.margin.spare_voters
+        count = len(self.members)
         if not self.margin.voters:
             summary = f"{self._settings.name} does not take part in a cluster."
             return "starting", summary, "It can't save changes."

@@ -94,7 +94,8 @@ class _Streams:
             self._count -= 1
 
     def _lines(self, news: News) -> Iterator[bytes]:
-        node, due = self._node, 0.0
+        node = self._node
+        due = 0.0
         while not node.backend.node_state.quitting:
             lines: list[dict[str, Any]] = []
             if news.events:

@@ -82,7 +82,8 @@ class Recorder:
         for message in batch:
             kind = type(message)
             if kind in _SAMPLED:
-                path, now = (kind, message.sender, message.to), time.monotonic()
+                path = (kind, message.sender, message.to)
+                now = time.monotonic()
                 if now < self._due.get(path, 0.0):
                     continue
                 if len(self._due) >= EVENTS_KEPT:  # a message can name any sender

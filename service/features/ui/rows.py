@@ -109,7 +109,8 @@ def search(
     """Find the keys that begin with ``prefix`` and contain ``part``, ignoring the case of ASCII
     letters. The page ends after :data:`SEARCHED_KEYS_MAX` names, even if it is still empty.
     """
-    page, budget = Page(limit), SEARCHED_KEYS_MAX
+    page = Page(limit)
+    budget = SEARCHED_KEYS_MAX
     for readable, end in who.ranges(prefix):
         first = max(readable, start)
         page.next = _key_at(connection, first, end, budget)
@@ -131,7 +132,9 @@ def search_with_values(
     """Like :func:`search`, but also match the values that don't look secret. The page ends after
     :data:`SEARCHED_BYTES_MAX`, even if it is still empty.
     """
-    page, budget, part = Page(limit), SEARCHED_BYTES_MAX, part.lower()
+    page = Page(limit)
+    budget = SEARCHED_BYTES_MAX
+    part = part.lower()
     for first, end in who.ranges(prefix):
         keys, bounds = _keys(max(first, start), end, "key, coalesce(value, x'')")
         with closing(connection.execute(f"{keys} ORDER BY key", bounds)) as found:
@@ -157,14 +160,16 @@ def _match(connection: Connection, key: bytes, value: bytes, part: bytes) -> Key
 
 def _looks_secret(key: bytes, value: bytes) -> bool:
     """Whether a key's name, or the text of its value, suggests a secret."""
-    name, text = key.decode(errors="replace"), value.decode(errors="replace")
+    name = key.decode(errors="replace")
+    text = value.decode(errors="replace")
     names = re.sub(r"([a-z])([A-Z])", r"\1_\2", " ".join([name, *FIELD_NAME.findall(text)]))
     return bool(SECRET_NAME.search(names.lower()) or SECRET_TEXT.search(text))
 
 
 def locks(connection: Connection, who: Authorizer, prefix: bytes, start: bytes, limit: int) -> Page:
     """List the locked keys that begin with ``prefix``. The work grows with the number of locks."""
-    page, ranges = Page(limit), who.ranges(prefix)
+    page = Page(limit)
+    ranges = who.ranges(prefix)
     if not ranges:
         return page
     end = ranges[-1].end

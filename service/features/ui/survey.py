@@ -174,11 +174,13 @@ class Surveyor:
         ]
         traffic = {step: one for step, one in self._traffic.items() if step >= request.first_step}
         vitals = vitals_of(self._node, self._url)
-        cursor, journal = self._events.cursor, self._journal.events(vitals.at_ms)
+        cursor = self._events.cursor
+        journal = self._journal.events(vitals.at_ms)
         return Response(own.incarnation, vitals, cursor, events, {}, traffic, journal)
 
     def _view(self) -> ClusterView:
-        server, discovery = self._node.running, self._node.discovery
+        server = self._node.running
+        discovery = self._node.discovery
         if server is None:
             return ClusterView()
         node = server.driver.node
@@ -201,7 +203,8 @@ class Surveyor:
 
     def _survey(self, steps: int) -> Survey:
         node = self._node
-        own, server = vitals_of(node, self._url), node.running
+        own = vitals_of(node, self._url)
+        server = node.running
         journal = self._journal.events(own.at_ms)
         if server is None:
             me = node.identity
@@ -212,7 +215,8 @@ class Surveyor:
         known = self._peers | {server.node_id: _Peer(True, own.at_ms, own, traffic=self._traffic)}
         members = []
         for one in configuration.members:
-            peer, voter = known.get(one.id, _Peer()), configuration.is_voter(one.id)
+            peer = known.get(one.id, _Peer())
+            voter = configuration.is_voter(one.id)
             seen = peer.responds, peer.responded_at_ms, peer.vitals
             members.append(Surveyed(one.id, one.name, one.address, voter, *seen))
         discovery = node.discovery
@@ -237,12 +241,14 @@ class Surveyor:
         :param first: a future that is resolved when the first poll has succeeded or failed.
         """
         peer = self._peers.setdefault(member.id, _Peer())
-        peer.responds, peer.cursor = False, 0
+        peer.responds = False
+        peer.cursor = 0
         async with self._node.calling(member, RESPONSE_SECONDS) as caller:
             while True:
                 try:
                     await self._ask(caller, member, peer)
-                    peer.responds, peer.responded_at_ms = True, now_ms()
+                    peer.responds = True
+                    peer.responded_at_ms = now_ms()
                 except (OSError, ValueError) as error:
                     log.debug("the node %s did not respond to a survey: %s", member.name, error)
                     peer.responds = False
@@ -251,7 +257,8 @@ class Surveyor:
                 await asyncio.sleep(PAUSE_SECONDS)
 
     async def _ask(self, caller: Caller, member: Member, peer: _Peer) -> None:
-        node, sent_at_ms = self._node, now_ms()
+        node = self._node
+        sent_at_ms = now_ms()
         request = Request(
             node.cluster_id, node.identity.name, peer.cursor, max(peer.traffic, default=0)
         )
@@ -262,7 +269,8 @@ class Surveyor:
             return
         if response.id != member.id:
             raise ValueError("another node runs at its address")
-        peer.vitals, peer.cursor = response.vitals, response.cursor
+        peer.vitals = response.vitals
+        peer.cursor = response.cursor
         peer.traffic |= response.histograms
         _drop_old(peer.traffic)
         # The member has read its clock during the call. Any other time shows that clocks differ.
@@ -277,7 +285,8 @@ def vitals_of(node: NodeContext, url: str) -> Vitals:
 
     :param url: the address at which a browser reaches this node.
     """
-    now, server = now_ms(), node.running
+    now = now_ms()
+    server = node.running
     base = Vitals(
         now,
         now - int(node.uptime_seconds * 1000),
@@ -314,10 +323,8 @@ def browser_url(settings: Settings) -> str:
         return settings.browser_url.rstrip("/")
     if not settings.api_tls_bind:
         return f"http://{settings.api_advertise}"
-    host, port = (
-        parse_address(settings.api_advertise).host,
-        parse_address(settings.api_tls_bind).port,
-    )
+    host = parse_address(settings.api_advertise).host
+    port = parse_address(settings.api_tls_bind).port
     return f"https://{Address(host, port)}"
 
 

@@ -102,7 +102,8 @@ def _yaml(text: str) -> SyntaxResult:
         for document in yaml.compose_all(text, _TimedLoader):
             check_maps(document)
     except yaml.MarkedYAMLError as error:
-        message, mark = ", ".join(filter(None, (error.context, error.problem))), error.problem_mark
+        message = ", ".join(filter(None, (error.context, error.problem)))
+        mark = error.problem_mark
         return SyntaxResult(False, message, *((mark.line + 1, mark.column + 1) if mark else ()))
     return SyntaxResult(True)
 

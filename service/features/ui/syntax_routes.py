@@ -75,7 +75,8 @@ def validate(body: Annotated[Text, Body(BODY_BYTES_MAX)]) -> documents.SyntaxChe
 
 def _check_in_child(program: str, body: Text) -> Any:
     """Run the module ``syntax`` as a program, and return the fields of its verdict."""
-    argv, text = [sys.executable, "-P", program, body.format], body.text.encode()
+    argv = [sys.executable, "-P", program, body.format]
+    text = body.text.encode()
     try:
         done = subprocess.run(argv, input=text, capture_output=True, timeout=CHILD_SECONDS_MAX)
         return json.loads(done.stdout)

@@ -127,7 +127,8 @@ def _steps(connection: Connection, table: Table) -> Iterator[tuple[int, bytes]]:
             yield count, text
             if count < rows:
                 return
-            (measure, read), after = following, (last,)
+            measure, read = following
+            after = (last,)
 
 
 def _statements(table: Table, condition: str) -> tuple[str, str]:

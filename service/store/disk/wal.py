@@ -22,9 +22,12 @@ _HEADER = Struct(">6I8x")  # magic, version, page size, sequence, two salts, and
 _FRAME = Struct(">2I8s2I")
 _PAGE = Struct(">I")
 _WORDS = Struct("<2I"), Struct(">2I")
-_SALTS_AT, _SALTS_BYTES = 16, 8
-_SUMMED_OF_HEADER, _SUMMED_OF_FRAME = 24, 8
-_LITTLE_ENDIAN, _BIG_ENDIAN = 0x377F0682, 0x377F0683
+_SALTS_AT = 16
+_SALTS_BYTES = 8
+_SUMMED_OF_HEADER = 24
+_SUMMED_OF_FRAME = 8
+_LITTLE_ENDIAN = 0x377F0682
+_BIG_ENDIAN = 0x377F0683
 _FRAMES_A_READ = 256
 _MASK = 0xFFFFFFFF
 _FRAME_BYTES = _FRAME.size + PAGE_BYTES
@@ -86,7 +89,8 @@ def pages_named(path: Path, after: int) -> set[int]:
     :param after: the number of frames to skip at the beginning of the log.
     """
     try:
-        size, own = path.stat().st_size, salts(path)
+        size = path.stat().st_size
+        own = salts(path)
     except FileNotFoundError:
         return set()
     found: set[int] = set()

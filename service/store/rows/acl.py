@@ -140,9 +140,11 @@ def put(connection: Connection, record: Record) -> str:
     """
     kind = kind_of(record)
     if isinstance(record, Token):
-        name, expires_ms = record.secret_hash, -(-record.expires_ns // _NANOSECONDS)
+        name = record.secret_hash
+        expires_ms = -(-record.expires_ns // _NANOSECONDS)
     else:
-        name, expires_ms = record.name.encode("utf-8", "surrogateescape"), 0
+        name = record.name.encode("utf-8", "surrogateescape")
+        expires_ms = 0
     row = (row_id_of(record), kind, name, expires_ms, msgspec.msgpack.encode(record))
     connection.execute("INSERT OR REPLACE INTO acl_records VALUES (?, ?, ?, ?, ?)", row)
     return kind

@@ -6,7 +6,8 @@ the repeated write of another token take effect twice.
 
 from sqlite3 import Connection
 
-LEVEL, TABLE = 5, "evicted_requests"
+LEVEL = 5
+TABLE = "evicted_requests"
 KEYS_MAX = 1_000
 """For each token. A change needs a new feature level."""
 

@@ -104,9 +104,11 @@ def find(connection: Connection, key: str, owner: str = "") -> Remembered | None
     :param owner: the accessor id of the client's token; empty if there is none.
     """
     if owner:
-        condition, parameters = "id IN (?, ?)", (key, _id(key, owner))
+        condition = "id IN (?, ?)"
+        parameters = (key, _id(key, owner))
     else:  # an idempotency key has only printable characters, which all follow the line feed
-        condition, parameters = "id >= ? AND id < ?", (key, key + "\v")
+        condition = "id >= ? AND id < ?"
+        parameters = (key, key + "\v")
     found = connection.execute(f"{_FIND}{condition} ORDER BY id LIMIT 1", parameters).fetchone()
     return Remembered(*found) if found else None
 
@@ -146,7 +148,8 @@ class Requests:
         self._new: set[str] = set()
         # Only a damaged command has other characters. Its key could be the id of another row.
         if (joined := "".join(keys)).isascii() and joined.isprintable():
-            self._new, listed = set(keys), json.encode(keys).decode()
+            self._new = set(keys)
+            listed = json.encode(keys).decode()
             for table in _tables(level):
                 (used,) = connection.execute(_USED.format(table), (listed,)).fetchone()
                 self._new.difference_update(json.decode(used))
@@ -180,7 +183,8 @@ class Requests:
 
     def remember(self, key: str, owner: str, request: Remembered) -> None:
         """Store a request's result under its idempotency key, so that a retry can return it."""
-        id_, start = _id(key, owner), self._find_newest().end_bytes
+        id_ = _id(key, owner)
+        start = self._find_newest().end_bytes
         end = start + ROW_BYTES + len(id_) + len(request.result) + len(request.memo)
         self._new.discard(key)
         self._rows.append((id_, *request, end))
@@ -204,7 +208,8 @@ class Requests:
         execute = self._connection.execute
         for start in range(0, len(self._rows), _ROWS_MAX):
             chunk = self._rows[start : start + _ROWS_MAX]
-            statement, values = _insert(len(chunk)), list(chain.from_iterable(chunk))
+            statement = _insert(len(chunk))
+            values = list(chain.from_iterable(chunk))
             execute(statement, values)
             statements.unbind(self._connection, statement, len(values), values[3::6])
         limits = self._index_min, self._start_min
@@ -214,7 +219,8 @@ class Requests:
             execute(f"DELETE FROM requests WHERE first_index <= ({_CUT})")
         if self._notes_evicted and self._index_min:
             evicted_requests.expire(self._connection, self._index_min)
-        self._rows, self._newest = [], None
+        self._rows = []
+        self._newest = None
         self._index_min = self._start_min = 0
 
     def _find_newest(self) -> _Newest:

@@ -90,10 +90,13 @@ def without_values(connection: Connection, operations: Sequence[TxnOperation]) -
 
 def split(connection: Connection, keys: Range, bytes_max: int) -> list[Range]:
     """Divide a range into consecutive parts, each with about ``bytes_max`` of values."""
-    parts, (start, end), used = [], keys, 0
+    parts = []
+    start, end = keys
+    used = 0
     for key, size in connection.execute(statements.value_sizes(keys.bounded), keys.bounds):
         if used >= bytes_max:
             parts.append(Range(start, key))
-            start, used = key, 0
+            start = key
+            used = 0
         used += size
     return [*parts, Range(start, end)]

@@ -35,13 +35,15 @@ def pieces(rows: Iterable[Any]) -> Iterator[list[Any]]:
 
     :param rows: rows whose first two columns are a key and a value.
     """
-    piece, size = [], 0
+    piece = []
+    size = 0
     for row in rows:
         piece.append(row)
         size += len(row[0]) + len(row[1])
         if size >= PIECE_BYTES or len(piece) == PIECE_ROWS:
             yield piece
-            piece, size = [], 0
+            piece = []
+            size = 0
     if piece:
         yield piece
 

@@ -55,7 +55,8 @@ LOCK_DELAYS = StateTable(
 
 
 def _restore_acl(connection: Connection, now: Now, record: Record) -> None:
-    created, modified = min(record.create_index, now.index), min(record.modify_index, now.index)
+    created = min(record.create_index, now.index)
+    modified = min(record.modify_index, now.index)
     acl.put(
         connection, msgspec.structs.replace(record, create_index=created, modify_index=modified)
     )

@@ -159,8 +159,11 @@ def _plan_input(
 
     :param how: the options of the request. A file adds whether its values have types.
     """
-    path, origin, change = given["path"], given["origin"], given["change"]
-    sets, deletes = given["sets"], given["deletes"]
+    path = given["path"]
+    origin = given["origin"]
+    change = given["change"]
+    sets = given["sets"]
+    deletes = given["deletes"]
     if [path is not None, bool(sets or deletes), origin is not None].count(True) != 1:
         raise click.UsageError("give exactly one input: PATH, or --set and --delete, or --from")
     if change and origin is None:
@@ -195,7 +198,8 @@ def _wanted(source: Source, path: Path, folder: str) -> NewValues:
         raise ImportInvalid(f"{path} has {len(source.records):,} keys; the limit is {KEYS_MAX:,}")
     # An export has whole keys. With the prefix added again, it could never return to its place.
     is_whole = source.is_export and all(one.key.startswith(folder * 2) for one in source.records)
-    wanted, size = dict[str, bytes | Content](), 0
+    wanted: dict[str, bytes | Content] = {}
+    size = 0
     for record in source.records:
         if not is_utf8(record.key):
             raise ImportInvalid(f"the key {record.key!r} is not UTF-8; use kvorum kv import for it")

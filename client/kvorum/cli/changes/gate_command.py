@@ -24,7 +24,9 @@ from kvorum.live.start import Timings
 from kvorum.live.trials import Receipts
 from kvorum.paths import as_folder
 
-PASSED, FAILED, NO_DATA = 0, 1, 2
+PASSED = 0
+FAILED = 1
+NO_DATA = 2
 _TAIL_BYTES = 4096
 
 
@@ -91,7 +93,8 @@ class _Gate:
 
     def _judge(self) -> None:
         # The time is taken first, so that a run with the names of one step can't pass the next.
-        began_at, results = time.monotonic(), {}
+        began_at = time.monotonic()
+        results = {}
         name, prefix = (quote(os.fsencode(one), safe="") for one in (self.name, self.prefix))
         for step in self.client.call("GET", f"/v1/gates/{name}?prefix={prefix}"):
             _, code, line = self.results.get(step["Rollout"], (0, NO_DATA, ""))

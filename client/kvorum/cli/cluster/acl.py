@@ -180,7 +180,8 @@ def _update(kind: str, *options: Callable[[Any], Any]) -> click.Command:
     def update(name: str, *, output: str, nodes: Nodes, **given: Any) -> None:
         with nodes.client() as client:
             present = client.call("GET", _path(kind, name))
-        identifier, changes = present[_KINDS[kind][1]], _fields(given)
+        identifier = present[_KINDS[kind][1]]
+        changes = _fields(given)
         _put(kind, identifier, {**present, **changes}, output=output, nodes=nodes)
         for field in ("Policies", "Roles"):
             if field in changes and (lost := _lost_links(present.get(field) or [], changes[field])):

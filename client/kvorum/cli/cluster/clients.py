@@ -39,7 +39,8 @@ def clients(*, prefix: str, output: str, nodes: Nodes) -> None:
     if a new process has taken its name.
     """  # noqa: D301 - click needs the control character
     with nodes.client() as client:
-        found, is_filtered = client.clients(prefix), client.filtered
+        found = client.clients(prefix)
+        is_filtered = client.filtered
     if output == "json":
         click.echo(as_json(found))
     else:

@@ -62,9 +62,11 @@ def healthcheck(
         else:
             status, text = _get(HTTPConnection(*target, timeout=seconds), path)
     except (OSError, HTTPException) as error:
-        healthy, result = False, str(error) or type(error).__name__
+        healthy = False
+        result = str(error) or type(error).__name__
     else:
-        healthy, result = status == 200, f"{status} {text}"
+        healthy = status == 200
+        result = f"{status} {text}"
     say(f"{path} of {target}: {result}")
     print_result(output, {"healthy": healthy, "result": result})
     leave(0 if healthy else FAILED)

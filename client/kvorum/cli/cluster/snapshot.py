@@ -96,7 +96,8 @@ def save(*, file: Path, form: str, consistency: str, nodes: Nodes, output: str) 
         output_file(file) as stream,
     ):
         found = _copy_verified(client.save_snapshot(consistency, form), stream)
-    keys, index = found.counts[state_bin.KEY], found.meta.index
+    keys = found.counts[state_bin.KEY]
+    index = found.meta.index
     print_result(
         output,
         {

@@ -72,8 +72,10 @@ def status(nodes: Nodes, output: str) -> None:
         content = client.status()
         verdict, found = _verdict(client)
         lacks_values = output != "json" and _keeps_no_values(client)
-    node, warnings = content.get("node") or {}, content.get("warnings") or []
-    own, backup = content.get("problems") or [], content.get("backup") or {}
+    node = content.get("node") or {}
+    warnings = content.get("warnings") or []
+    own = content.get("problems") or []
+    backup = content.get("backup") or {}
     if backup.get("failure"):
         warnings = [*warnings, f"the last backup failed: {backup['failure']}"]
     if (cache := content.get("cache")) and cache["state"] == "failing":
@@ -172,7 +174,8 @@ def _level(node: Mapping[str, Any]) -> str:
     """Format the cluster's feature level, the version of the replicated data format in use. If this
     node supports a higher level, also name that level and any members known to block it.
     """
-    level, known = node.get("feature_level"), node.get("feature_level_known")
+    level = node.get("feature_level")
+    known = node.get("feature_level_known")
     if level is None or level == known:
         return _shown(level)
     held_by = node.get("feature_level_held_by") or []

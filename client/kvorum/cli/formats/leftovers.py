@@ -43,7 +43,8 @@ def leftover_warnings(client: Client, folder: str, keys: Keys) -> list[str]:
 def _leftovers(others: list[str], keys: Keys, folder: str) -> Iterator[tuple[str, str]]:
     # A number in the prefix, as in "shards/0/", is not the position in a list.
     imported = set(with_folders(keys)) - set(with_folders([folder])) if others else set()
-    lists, renamed = lists_in(keys) & imported, {unescape(key): key for key in keys}
+    lists = lists_in(keys) & imported
+    renamed = {unescape(key): key for key in keys}
     for key in others:
         if key in renamed:
             yield key, f"is now named {renamed[key]!r}"

@@ -94,7 +94,8 @@ def _plain(value: object) -> object:
         sizes = {"Bytes": value.bytes_max, "UsedBytes": value.bytes_used}
         return {"Days": value.days, **sizes, "Values": rules}
     if isinstance(value, Difference):
-        old, new = _content(value.old, "Old", "OldFlags"), _content(value.new, "New", "NewFlags")
+        old = _content(value.old, "Old", "OldFlags")
+        new = _content(value.new, "New", "NewFlags")
         return {"Key": value.key, **old, **new}
     if not is_dataclass(value):
         raise TypeError(f"a {type(value).__name__} has no JSON")

@@ -101,7 +101,8 @@ def differences(
     :param more: a hint that is printed where the output is truncated, such as "-p shows all".
     :param folder: a prefix to remove from the printed keys. It also selects a compact layout.
     """
-    shown, indent = keys[:KEYS_BRIEF_MAX] if detail == BRIEF else keys, "  " if folder else "    "
+    shown = keys[:KEYS_BRIEF_MAX] if detail == BRIEF else keys
+    indent = "  " if folder else "    "
     for one in shown:
         yield from (indent + line for line in difference(one, detail, more, folder))
     if count > len(shown):

@@ -88,7 +88,8 @@ def retention(
 
 
 def _retention_text(found: Retention) -> str:
-    used, limit = _size_text(found.bytes_used), _size_text(found.bytes_max)
+    used = _size_text(found.bytes_used)
+    limit = _size_text(found.bytes_max)
     lines = [f"days        {found.days}", f"size        {used} of {limit}"]
     for number, (prefix, keep) in enumerate(sorted(({"": True} | found.values).items())):
         keys = f"below {word(prefix)}" if prefix else "by default"

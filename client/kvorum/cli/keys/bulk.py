@@ -199,7 +199,8 @@ class BulkWriter:
             else:
                 if together and size + len(value) > TOGETHER_BYTES_MAX:
                     outcomes += self._put_together(together)
-                    together, size = [], 0
+                    together = []
+                    size = 0
                 together.append((record, value))
                 size += len(value)
         return outcomes + self._put_together(together)
@@ -260,7 +261,8 @@ class BulkWriter:
         :returns: the outcome as in :class:`Tally`, and the last error if the write did not succeed.
         """
         give_up_at = time.monotonic() + self._patience_seconds
-        pause, worst = _PAUSE_SECONDS_MIN, "rejected"
+        pause = _PAUSE_SECONDS_MIN
+        worst = "rejected"
         while True:
             try:
                 write(self._client)

@@ -83,7 +83,8 @@ def export_command(
 
     with nodes.client() as client, progress("exporting") as advance:
         listed = client.entries(prefix, consistency)
-        first, is_partial = list(islice(listed, 1)), client.filtered
+        first = list(islice(listed, 1))
+        is_partial = client.filtered
         if not first:
             _check_empty(prefix, target, is_partial)
         count = _write(checked(chain(first, listed), advance), form, prefix, target)

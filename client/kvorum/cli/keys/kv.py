@@ -128,7 +128,8 @@ def get(
     """
     with nodes.client() as client, explained():
         entry = client.get(_key(key), consistency, at=at)
-        folder, below = as_folder(key), []
+        folder = as_folder(key)
+        below = []
         if entry is None and at is None:
             with suppress(ClientError):  # the hint must not hide the answer
                 below = client.keys(folder, consistency)

@@ -71,7 +71,8 @@ def scan_command(
 
 
 def _print_table(pages: Iterable[Page]) -> str | None:
-    shown, following = False, None
+    shown = False
+    following = None
     for page in pages:
         following = page.next
         rows = [
@@ -90,7 +91,8 @@ def _print_table(pages: Iterable[Page]) -> str | None:
 
 def _print_json(pages: Iterable[Page]) -> str | None:
     """Print the keys as one JSON array, page by page."""
-    before, following = "[", None
+    before = "["
+    following = None
     for page in pages:
         following = page.next
         for entry in page.entries:

@@ -85,7 +85,8 @@ class Child:
 
     def __init__(self, arguments: Sequence[str], stop_seconds: float) -> None:
         self.code: int | None = None
-        self._arguments, self._stop_seconds = arguments, stop_seconds
+        self._arguments = arguments
+        self._stop_seconds = stop_seconds
         self._pid = 0
         self.environ: Mapping[bytes, bytes] = {}
         self._is_ending = False
@@ -160,7 +161,8 @@ class Child:
             )
         except OSError as error:
             raise NotStarted(self._arguments[0], error) from error
-        self.code, self.environ = None, environ
+        self.code = None
+        self.environ = environ
         self._tell_guard(str(self._pid))
 
     def run_beside(self, command: str, seconds: float) -> int | None:

@@ -45,7 +45,8 @@ class Environment:
                 f"--env-prefix is {name_prefix!r}; use letters, digits and underscores, and begin"
                 " with none of these: a digit, LD_, DYLD_, KVORUM_"
             )
-        self._prefix, self._inherited = name_prefix, dict(inherited)
+        self._prefix = name_prefix
+        self._inherited = dict(inherited)
         self._bytes_max = min(os.sysconf("SC_ARG_MAX"), _TOTAL_BYTES_MAX) - _RESERVE_BYTES
         self._bytes_max -= sum(len(os.fsencode(one)) + _ENTRY_BYTES for one in arguments)
 
@@ -54,7 +55,8 @@ class Environment:
 
         :raises Invalid: when a key's name or value is not allowed in an environment variable.
         """
-        environ, origins = dict(self._inherited), dict[str, str]()
+        environ = dict(self._inherited)
+        origins: dict[str, str] = {}
         for key, value in sorted(keys.items()):
             name = self._name(key)
             if origins.setdefault(name, key) != key:

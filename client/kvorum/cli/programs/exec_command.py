@@ -188,7 +188,8 @@ def exec(  # noqa: A001 - the name of the command
         start_period = START_SECONDS if check else UNCHECKED_START_SECONDS
     timings = Timings(start_period_seconds=start_period)
     timings = replace(timings, callback_seconds=timings.callback_seconds + stop_timeout)
-    kind, rollouts = program_name(program), not (no_rollouts or once)
+    kind = program_name(program)
+    rollouts = not (no_rollouts or once)
     inherited = os.environb if pass_token else without_credentials(os.environb)
     try:
         watcher = SettingsWatcher(
@@ -205,7 +206,8 @@ def exec(  # noqa: A001 - the name of the command
         )
     except ValueError as error:
         raise click.UsageError(str(error)) from error
-    first, crash = watcher.start(follow=not once), "the program can't be started"
+    first = watcher.start(follow=not once)
+    crash = "the program can't be started"
     with child:
         try:
             code = restarts.run(first, watcher)

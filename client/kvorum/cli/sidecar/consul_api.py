@@ -19,7 +19,8 @@ from kvorum.errors import ClientError, KvorumError, Unreachable
 from kvorum.formats.values import flags_of
 from kvorum.transport.connection import Connection, Request
 
-WAIT_SECONDS, WAIT_SECONDS_MAX = 300, 600
+WAIT_SECONDS = 300
+WAIT_SECONDS_MAX = 600
 BODY_BYTES_MAX = 8 * 1024 * 1024
 _KV = "/v1/kv/"
 _UNITS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1, "m": 60, "h": 3600}
@@ -39,7 +40,8 @@ class ConsulApi(ThreadingTCPServer):
 
     def __init__(self, address: Address, keys: ServedKeys, node: Connection) -> None:
         self.address_family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-        self.keys, self.node = keys, node.separate()
+        self.keys = keys
+        self.node = node.separate()
         self.node.token = ""
         try:
             super().__init__(address, _Handler)
@@ -87,10 +89,13 @@ class _Handler(BaseHTTPRequestHandler):
         length = int(self.headers.get("Content-Length", 0))
         if "Transfer-Encoding" in self.headers or not 0 <= length <= BODY_BYTES_MAX:
             raise ValueError(f"a body needs a Content-Length of at most {BODY_BYTES_MAX:,}")
-        body, prefixes = self.rfile.read(length), self.server.keys.prefixes
+        body = self.rfile.read(length)
+        prefixes = self.server.keys.prefixes
         path, _, text = self.path.partition("?")
-        path, query = unquote(path), dict(parse_qsl(text, keep_blank_values=True))
-        key, is_tree = path.removeprefix(_KV), "recurse" in query or "keys" in query
+        path = unquote(path)
+        query = dict(parse_qsl(text, keep_blank_values=True))
+        key = path.removeprefix(_KV)
+        is_tree = "recurse" in query or "keys" in query
         if path.startswith(_KV) and self.command == "GET":
             # Traefik lists its folder without the slash.
             if (f"{key}/" if is_tree else key).startswith(prefixes):

@@ -54,7 +54,8 @@ class Directory:
     """
 
     def __init__(self, root: Path, mode: int) -> None:
-        self._root, self._mode = root, mode
+        self._root = root
+        self._mode = mode
         self._versions = root / ".versions"
         self._draft = self._versions / "draft"
         folder_mode = 0o700 | mode | (mode & 0o444) >> 2
@@ -84,7 +85,8 @@ class Directory:
 
     def switch(self, files: Keys) -> None:
         """Point ``current`` to a valid version by one rename, or raise :class:`Invalid`."""
-        folder, link = self.prepare(files), self._root / ".next"
+        folder = self.prepare(files)
+        link = self._root / ".next"
         with self._writing():
             link.unlink(missing_ok=True)
             link.symlink_to(folder.relative_to(self._root))  # containers mount DIR anywhere

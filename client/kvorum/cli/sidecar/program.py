@@ -68,7 +68,8 @@ class Program:
 
         :param prove: also restart the program, because a reload can fail in silence.
         """
-        is_down, self.was_restarted = self._needs_restart(), False
+        is_down = self._needs_restart()
+        self.was_restarted = False
         self._write_note("")
         self.show(new)
         try:

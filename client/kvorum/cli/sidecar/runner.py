@@ -51,15 +51,18 @@ class Sidecar:
     """
 
     def __init__(self, client: Client, options: Options) -> None:
-        self._options, self._prefixes = options, Prefixes(options.prefixes, options.allow_empty)
-        self._lock, self._has_left = threading.RLock(), False
+        self._options = options
+        self._prefixes = Prefixes(options.prefixes, options.allow_empty)
+        self._lock = threading.RLock()
+        self._has_left = False
         self._previous: Version | None = None
         timings = Timings(
             copy_seconds=0,  # an older copy would take a change away from the running program
             start_period_seconds=options.start_period,
             callback_seconds=Timings().callback_seconds + 2 * options.timeout,
         )
-        shell, served = Shell(options.timeout), ServedKeys(self._prefixes.names)
+        shell = Shell(options.timeout)
+        served = ServedKeys(self._prefixes.names)
         check = None if options.check is None else health_check(options.check, shell, timings)
         restarts = bool(options.restart and not options.reload)
         self._watcher = SettingsWatcher(
@@ -113,7 +116,9 @@ class Sidecar:
         self._watcher.leave("")
 
     def _prepare(self, keys: Keys) -> Version:
-        options, program, merged = self._options, self._program, self._prefixes.merge(keys)
+        options = self._options
+        program = self._program
+        merged = self._prefixes.merge(keys)
         files = files_of(merged, options.render) if program.directory else {}
         if program.directory:
             validate = partial(program.shell.run, "--validate", options.validate)

@@ -69,7 +69,8 @@ class ServedKeys:
             keys = self._keys
             hidden = keys.keys() & self._fetched.keys() if only_names else set()
             if any(map(matches, self._awaited - hidden)):
-                self._fetched, self._awaited = keys, set()
+                self._fetched = keys
+                self._awaited = set()
                 self.on_fetch()
             names = sorted(filter(matches, keys))
             return self._index, [(key, keys[key], self._modified[key]) for key in names]

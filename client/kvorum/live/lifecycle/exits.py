@@ -42,7 +42,8 @@ def observe(end: Callable[[str], None]) -> None:
     """Arrange for ``end`` to be called when this process or a fork of it exits. Its argument
     describes the crash, and is empty for a normal exit.
     """
-    exit_at_once, crashes = os._exit, list[str]()
+    exit_at_once = os._exit
+    crashes: list[str] = []
 
     def _exit(status: int) -> None:
         try:
@@ -74,7 +75,8 @@ def _observe_system_exit(note: Callable[[SystemExit], None]) -> None:
     """
     import ctypes  # noqa: PLC0415 - some builds of Python lack it
 
-    clear_cache, plain = ctypes.pythonapi.PyType_Modified, vars(SystemExit)["code"]
+    clear_cache = ctypes.pythonapi.PyType_Modified
+    plain = vars(SystemExit)["code"]
 
     def read(error: SystemExit) -> object:
         if sys._getframe().f_back is None:  # noqa: SLF001 - documented

@@ -21,7 +21,8 @@ _WORKER_ORIGINS = {
 }
 """The functions within which a worker spends its life, with their modules."""
 _CELERY_RECYCLED = 155
-_SLOTS, _ID_BYTES = 4093, 16
+_SLOTS = 4093
+_ID_BYTES = 16
 _pauses: "dict[int, threading.RLock]" = {}
 """A lock for each process id, because a forked child can inherit a lock that is held."""
 
@@ -33,7 +34,8 @@ class Children:
     """
 
     def __init__(self) -> None:
-        self._memory, self._parent = mmap.mmap(-1, _SLOTS * _ID_BYTES), os.getpid()
+        self._memory = mmap.mmap(-1, _SLOTS * _ID_BYTES)
+        self._parent = os.getpid()
         self._is_dismissed = mmap.mmap(-1, 1)
 
     def record(self, id_: str) -> bool:

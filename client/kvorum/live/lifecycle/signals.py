@@ -45,11 +45,13 @@ class Signals:
 
     def __init__(self, leave: Callable[[str], None]) -> None:
         self.end: str | None = None
-        self.is_exiting, self._leave = False, leave
+        self.is_exiting = False
+        self._leave = leave
         self._handlers: dict[int, Any] = {}
         self._pipe: tuple[int, ...] = ()
         self._forking = threading.local()
-        self._set, self._get = _signal.signal, _signal.getsignal
+        self._set = _signal.signal
+        self._get = _signal.getsignal
         _signal.signal, _signal.getsignal = self._set_handler, self._get_handler
         os.register_at_fork(
             before=self._block, after_in_parent=self._unblock, after_in_child=self._after_fork
@@ -142,7 +144,8 @@ class Signals:
     def _after_fork(self) -> None:
         try:
             self._guard(is_wanted=False)
-            self.end, self._pipe = None, ()
+            self.end = None
+            self._pipe = ()
             self._guard(is_wanted=self._get_handler(SIGTERM) == signal.SIG_DFL)
             self.observe()
         finally:

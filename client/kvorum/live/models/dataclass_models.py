@@ -98,7 +98,8 @@ class DataclassModel:
         return self._build(content, "", keys)
 
     def _shape(self, hint: Any, place: str) -> _Shape:
-        origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
+        origin = typing.get_origin(hint) or hint
+        arguments = typing.get_args(hint)
         if inner := getattr(hint, "__supertype__", None) or getattr(hint, "__value__", None):
             return self._shape(inner, place)  # a NewType, or the statement "type"
         if origin in {Union, UnionType}:

@@ -333,7 +333,8 @@ class Reader:
             items = sorted((int(name), child) for name, child in children.items())
         else:
             items = list(enumerate(node))
-        fixed, result = schema.get("prefixItems", []), Result([])
+        fixed = schema.get("prefixItems", [])
+        result = Result([])
         is_complete = not is_folder or self.is_complete(key)
         is_tuple = fixed and schema.get("minItems") == schema.get("maxItems") == len(fixed)
         if is_tuple and (len(items) != len(fixed) if is_complete else items[-1][0] >= len(fixed)):
@@ -347,7 +348,8 @@ class Reader:
         return result
 
     def _map(self, schema: Schema, node: Any, key: str) -> Result:
-        known, result = schema.get("properties", {}), Result({})
+        known = schema.get("properties", {})
+        result = Result({})
         is_folder = isinstance(node, Folder)
         children = self.children(schema, node) if is_folder else node
         defaults = _default_parts(schema)

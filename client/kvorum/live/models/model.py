@@ -62,7 +62,8 @@ class Model(Generic[T]):
         For example, ``APP_PORT`` becomes ``port`` if the model's ``env_prefix`` is ``APP_``.
         """
         fold: Callable[[str], str] = str if self._config["case_sensitive"] else str.lower
-        exact, prefix = fields.field_keys(self.schema), fold(self._config["env_prefix"])
+        exact = fields.field_keys(self.schema)
+        prefix = fold(self._config["env_prefix"])
         known = {fold(start + one): one for start in ("", prefix) for one in exact}
         delimiter = self._config["env_nested_delimiter"] or "/"
         known |= {name.replace("/", delimiter): one for name, one in known.items()}

@@ -46,7 +46,8 @@ class Options:
     """
 
     def __init__(self, root: Schema, spend: Callable[[int], None]) -> None:
-        self._root, self._spend = root, spend
+        self._root = root
+        self._spend = spend
         self._known: dict[int, tuple[object, list[Schema]]] = {}
 
     def __call__(self, schema: Schema | bool) -> list[Schema]:

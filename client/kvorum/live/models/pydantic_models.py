@@ -81,8 +81,10 @@ class _Generator(GenerateJsonSchema):
         return {**found, fields.PARTS: partial(_parts, schema["cls"], names)}
 
     def model_schema(self, schema: core_schema.ModelSchema) -> JsonSchemaValue:
-        found, config = super().model_schema(schema), schema["cls"].model_config
-        known, all_names = found.get("properties", {}), {}
+        found = super().model_schema(schema)
+        config = schema["cls"].model_config
+        known = found.get("properties", {})
+        all_names = {}
         for name, field in schema["cls"].model_fields.items():
             alias = field.validation_alias or name
             choices = alias.choices if isinstance(alias, AliasChoices) else [alias]
@@ -135,7 +137,8 @@ class PydanticModel:
             raise self._explain(error.errors()[0], content, keys) from None
 
     def _explain(self, error: ErrorDetails, content: Any, keys: Keys) -> Invalid:
-        key, context = self._key(error, content, keys), error.get("ctx", {})
+        key = self._key(error, content, keys)
+        context = error.get("ctx", {})
         if error["loc"][-1:] == ("[key]",):
             return Invalid(key, fields.WRONG_NAME)
         if isinstance(raised := context.get("error"), Invalid) and raised.key:
@@ -157,10 +160,12 @@ class PydanticModel:
         key = ""
         for part in error["loc"]:
             if isinstance(content, dict) and part in content:
-                is_field, content = part in self._declared, content[part]
+                is_field = part in self._declared
+                content = content[part]
                 key = below(key, part) if is_field else fields.entry_key(keys, key, str(part))
             elif isinstance(content, list) and isinstance(part, int) and part < len(content):
-                key, content = below(key, part), content[part]
+                key = below(key, part)
+                content = content[part]
             elif part in self._declared and part == error["loc"][-1]:
                 key = below(key, part)
         return key

@@ -47,7 +47,8 @@ class Checkers:
     def started(self, node: Node) -> None:
         """Begin to track a started node, and check that its applied index lies within its log."""
         shadow = Shadow()
-        shadow.boundary, shadow.entries = node.disk.boundary, list(node.disk.entries)
+        shadow.boundary = node.disk.boundary
+        shadow.entries = list(node.disk.entries)
         shadow.hard_state = node.disk.hard_state
         shadow.term = node.disk.hard_state.term
         shadow.applied = node.machine.state.applied
@@ -65,7 +66,8 @@ class Checkers:
         core = node.core
         if core is None or self.suspended:
             return
-        state, shadow = core.state, self._shadows[node.id]
+        state = core.state
+        shadow = self._shadows[node.id]
         if state.term != shadow.term:
             self._elections.term_changed(node, shadow, state)
         self._commits.stepped(node, shadow, state)
@@ -85,7 +87,8 @@ class Checkers:
             self._elections.saving(node, shadow, ready.hard_state)
         if ready.snapshot is not None:
             self._states.labelled(node, ready.snapshot)
-            shadow.boundary, shadow.entries = ready.snapshot, []
+            shadow.boundary = ready.snapshot
+            shadow.entries = []
         if ready.entries:
             self._logs.writing(node, shadow, ready.entries)
         led = shadow.led
@@ -102,7 +105,8 @@ class Checkers:
         elif shadow.led == state.term:
             self._logs.leading(node, shadow)
         else:
-            shadow.led, shadow.matches = state.term, {}
+            shadow.led = state.term
+            shadow.matches = {}
             self._commits.elected(node, shadow, state)
 
     def sent(self, node: Node, message: Message) -> None:

@@ -113,7 +113,8 @@ class LogRules:
         for removed in shadow.matches.keys() - tracked.keys():
             del shadow.matches[removed]
         for peer, progress in tracked.items():
-            match, disk = progress.match, self._cluster.nodes[peer].disk
+            match = progress.match
+            disk = self._cluster.nodes[peer].disk
             if match == shadow.matches.get(peer, 0):
                 continue
             if match < shadow.matches.get(peer, 0):
@@ -156,7 +157,8 @@ class LogRules:
             self._promised[promise] = message.match_index
 
     def _check_promise(self, node: Node, message: AppendAccepted) -> None:
-        index, disk = message.match_index, node.disk
+        index = message.match_index
+        disk = node.disk
         if index > disk.last_index:
             fail(
                 "durability",
@@ -169,7 +171,8 @@ class LogRules:
             and leader.led == message.term
             and index > max(leader.boundary.index, disk.boundary.index)
         ):
-            wanted, held = leader.term_at(index), disk.term_at(index)
+            wanted = leader.term_at(index)
+            held = disk.term_at(index)
             if wanted != held:
                 fail(
                     "durability",
@@ -182,7 +185,8 @@ class LogRules:
         """Check that a node's log is the same in memory, on disk and in the copy kept
         for checks.
         """
-        shadow, core = self._shadows[node.id], node.core
+        shadow = self._shadows[node.id]
+        core = node.core
         if core is None:
             return
         log = core.state.log

@@ -74,7 +74,8 @@ class StateRules:
         """Check that an installed snapshot matches the committed log and undoes no
         applied entry.
         """
-        shadow, state = self._shadows[node.id], node.machine.state
+        shadow = self._shadows[node.id]
+        state = node.machine.state
         if state.applied < shadow.applied or state.applied != shadow.boundary.index:
             fail(
                 "snapshot",

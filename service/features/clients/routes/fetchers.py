@@ -45,7 +45,8 @@ class Fetchers:
 
     def run(self) -> None:
         """Keep telling the agent which clients are watching keys. Never returns."""
-        arrived, feeds = self._shared.access.blocking.arrived, self._shared.instance(Feeds)
+        arrived = self._shared.access.blocking.arrived
+        feeds = self._shared.instance(Feeds)
         while self._sent or arrived.wait():
             self._sent.clear()
             for number in range(REPEAT_AFTER):

@@ -34,7 +34,9 @@ def list_clients(
     :param prefix: the clients that use any key with this prefix.
     :param key: instead of prefix: the clients that use this key.
     """
-    shared, environ, is_single = services(), request.environ, key is not None
+    shared = services()
+    environ = request.environ
+    is_single = key is not None
     if is_single and prefix is not None:
         raise Problem(400, "the request has both key and prefix; name only one of them")
     name = key or prefix or b""

@@ -88,7 +88,8 @@ class _Reports:
         _clean(report)
         if not (shared.backend.node_state.leader_known or report.goodbye):
             raise NoLeader(shared.backend.node_state.reason)
-        epoch, who = shared.permissions.epoch, _authorize(shared, environ, report)
+        epoch = shared.permissions.epoch
+        who = _authorize(shared, environ, report)
         address = shared.access.writes.origin(environ, who.accessor).address
         owner = shared.permissions.owner(environ)
         receipts = self._batches.submit(Process(owner, id_, address, 0.0, 0.0, report))
@@ -107,7 +108,8 @@ def _authorize(shared: Services, environ: Environ, report: Report) -> Authorizer
 
     A gate lets changes pass, so it must also be allowed to write them.
     """
-    who, access = shared.permissions.local(environ), WRITE if report.gate else READ
+    who = shared.permissions.local(environ)
+    access = WRITE if report.gate else READ
     if _forbidden(who, access, report.prefixes) is not None:
         who = shared.permissions.fresh(environ)  # this node may not know a new permission yet
         if (prefix := _forbidden(who, access, report.prefixes)) is not None:
@@ -132,8 +134,10 @@ def _clean(report: Report) -> None:
     _check_size("Asked", len(report.asked or ()), "entries", 0, ASKED_MAX)
     for prefix in report.prefixes:
         _check_size("a prefix", len(prefix.encode()), "bytes", 0, PREFIX_BYTES_MAX)
-    report.name, report.source = _plain(report.name), _plain(report.source)
-    report.cluster, report.group = _plain(report.cluster), _plain(report.group)
+    report.name = _plain(report.name)
+    report.source = _plain(report.source)
+    report.cluster = _plain(report.cluster)
+    report.group = _plain(report.group)
     report.crash = _plain(report.crash)
     report.goodbye = report.goodbye and not report.crash
     report.unknown = tuple(map(_plain, report.unknown[:UNKNOWN_MAX]))
