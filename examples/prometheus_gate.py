@@ -33,7 +33,9 @@ def count(url: str, metric: str, names: set[str], start: int, end: int) -> float
     parameters = urlencode({"query": query, "time": end})
     with urlopen(f"{url}/api/v1/query?{parameters}", timeout=5) as response:  # noqa: S310 - the user's URL
         series = json.load(response)["data"]["result"]
-    return sum(float(one["value"][1]) for one in series if one["metric"].get(LABEL) in names)
+    return sum(
+        float(sample["value"][1]) for sample in series if sample["metric"].get(LABEL) in names
+    )
 
 
 def judge(url: str) -> tuple[int, str]:

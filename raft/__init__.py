@@ -18,7 +18,7 @@ else:
         # A process that needs only raft.config must not pay for the whole library and asyncio.
         public = import_module("raft.public")
         if name == "__all__":
-            return [one for one in dir(public) if not one.startswith("_")]
+            return [attribute for attribute in dir(public) if not attribute.startswith("_")]
         return globals().get(name) or getattr(public, name)  # the import has added the submodules
 
     def __dir__() -> list[str]:

@@ -257,4 +257,4 @@ class RaftConfig:
         )
 
 
-SETTINGS = tuple(Setting(one.name, *one.metadata["row"]) for one in fields(RaftConfig))
+SETTINGS = tuple(Setting(setting.name, *setting.metadata["row"]) for setting in fields(RaftConfig))

@@ -14,7 +14,9 @@ def escaped(text: str) -> str:
     """Escape control characters, such as line breaks, and invalid bytes. The text then fits on one
     line.
     """
-    return "".join(one if one.isprintable() else _escape(one) for one in text)
+    return "".join(
+        character if character.isprintable() else _escape(character) for character in text
+    )
 
 
 def _escape(character: str) -> str:

@@ -242,7 +242,12 @@ def _continue_changes(state: State) -> None:
             committed(state)
         return
     promotion = next(
-        (one for one in configuration.promotions if _has_caught_up(state, one.learner)), None
+        (
+            promotion
+            for promotion in configuration.promotions
+            if _has_caught_up(state, promotion.learner)
+        ),
+        None,
     )
     if promotion is not None:
         _append_configuration(state, changed(configuration, promotion_of(configuration, promotion)))

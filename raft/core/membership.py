@@ -210,8 +210,8 @@ def _removed(configuration: Configuration, node: NodeId) -> Configuration:
     member, the learner still becomes a voter once it has caught up.
     """
     promotions = tuple(
-        one._replace(replaces=None) if one.replaces == node else one
-        for one in configuration.promotions
+        promotion._replace(replaces=None) if promotion.replaces == node else promotion
+        for promotion in configuration.promotions
     )
     return _without(replace(configuration, promotions=promotions), node)
 
@@ -312,9 +312,10 @@ def check_configuration(configuration: Configuration) -> None:
 
 def _are_of(promotions: Sequence[Promotion], learners: set[NodeId]) -> bool:
     texts = all(
-        isinstance(one.learner, str) and isinstance(one.replaces, str | None) for one in promotions
+        isinstance(promotion.learner, str) and isinstance(promotion.replaces, str | None)
+        for promotion in promotions
     )
-    return texts and all(one.learner in learners for one in promotions)
+    return texts and all(promotion.learner in learners for promotion in promotions)
 
 
 class ConfigurationTrail:

@@ -36,7 +36,7 @@ class Observers:
         self._observers.append(observer)
 
         def end() -> None:
-            self._observers = [one for one in self._observers if one is not observer]
+            self._observers = [other for other in self._observers if other is not observer]
 
         return end
 

@@ -141,7 +141,7 @@ class Reads:
     def expire(self, now: float) -> None:
         """Fail reads whose deadline has passed, and retry those that the leader left unanswered."""
         for context, (asked, reads) in tuple(self._asked.items()):
-            if now - asked >= self._retry_after * max((one.attempts for one in reads), default=1):
+            if now - asked >= self._retry_after * max((read.attempts for read in reads), default=1):
                 del self._asked[context]
                 self._held.extend(reads)
                 for read in reads:

@@ -143,9 +143,10 @@ class History:
         with self._lock:
             known = [running.operation for running in self._running]
         return [
-            one
-            for one in known
-            if one is not None and not (one.kind is Kind.READ and one.returned == inf)
+            operation
+            for operation in known
+            if operation is not None
+            and not (operation.kind is Kind.READ and operation.returned == inf)
         ]
 
     def _begin(self, operation: Operation) -> Running:
@@ -171,9 +172,9 @@ def _relevant(operations: Sequence[Operation]) -> list[Operation]:
     """Drop the writes of unknown outcome whose value was never read."""
     read = {operation.value for operation in operations if operation.kind is Kind.READ}
     return [
-        one
-        for one in operations
-        if one.returned != inf or (one.kind is Kind.WRITE and one.value in read)
+        operation
+        for operation in operations
+        if operation.returned != inf or (operation.kind is Kind.WRITE and operation.value in read)
     ]
 
 
@@ -197,7 +198,7 @@ class _Search:
     """
 
     def __init__(self, operations: Sequence[Operation], initial: Value) -> None:
-        self._operations = sorted(operations, key=lambda one: one.called)
+        self._operations = sorted(operations, key=lambda operation: operation.called)
         self._value = initial
         self._taken = 0  # a set of numbers, as bits
         self._unanswered = sum(operation.returned != inf for operation in operations)
@@ -236,7 +237,7 @@ class _Search:
                 call.other = _Event(number, is_call=False)
                 events.append((operation.returned, 1, number, call.other))
         last = self._head
-        for *_, event in sorted(events, key=lambda one: one[:3]):
+        for *_, event in sorted(events, key=lambda event: event[:3]):
             last.after = event
             event.before = last
             last = event
@@ -290,7 +291,7 @@ class _Search:
         self._best = (
             len(self._trail),
             self._value,
-            tuple(sorted(stuck, key=lambda one: one.returned)),
+            tuple(sorted(stuck, key=lambda operation: operation.returned)),
         )
 
 

@@ -157,9 +157,9 @@ class HttpServer:
         :returns: whether a connection could be closed.
         """
         waiting = [
-            (waits, id(one), one)
-            for one in self.connections
-            if one is not newcomer and (waits := one.waits) is not None
+            (waits, id(connection), connection)
+            for connection in self.connections
+            if connection is not newcomer and (waits := connection.waits) is not None
         ]
         if not waiting:
             return False

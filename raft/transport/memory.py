@@ -86,9 +86,9 @@ class MemoryNetwork:
         """
         return MemoryTransport(self, node_id, address)
 
-    def cut(self, one: NodeId, other: NodeId) -> None:
+    def cut(self, node: NodeId, other: NodeId) -> None:
         """Block all messages between two nodes."""
-        self._cut.add(frozenset((one, other)))
+        self._cut.add(frozenset((node, other)))
 
     def heal(self) -> None:
         """Undo all calls of :meth:`cut`."""

@@ -102,13 +102,15 @@ class Certificates:
         """Update the certificate warnings and the metric for the earliest expiry. Log new
         warnings.
         """
-        watched = [one for one in (self._own, self._https) if one]
-        warnings = list(dict.fromkeys(text for one in watched for text in one.warnings()))
+        watched = [certificate for certificate in (self._own, self._https) if certificate]
+        warnings = list(
+            dict.fromkeys(text for certificate in watched for text in certificate.warnings())
+        )
         for text in warnings:
             if text not in self.warnings:
                 log.warning("%s", text)
         self.warnings = warnings
-        if ends := [period.end for one in watched for period in one.periods]:
+        if ends := [period.end for certificate in watched for period in certificate.periods]:
             self.numbers = {"certificate_expiry_timestamp_seconds": float(min(ends))}
 
     def _owns(self, name: str, node: NodeId) -> bool:

@@ -421,12 +421,12 @@ class Agent:
         name = self._settings.name
         check_disk(node.identity, self._settings.peer_advertise, view.members)
         self._workers.retire()
-        if name not in view.released or any(one.name == name for one in view.members):
+        if name not in view.released or any(member.name == name for member in view.members):
             with closing(SqliteLog(self._settings.data_dir)) as store:
                 identity.keep_removal(store)
             return await self._stay_outside(node.bootstrap)
         if node.leader_since_ms is None:  # it has not taken part since its start
-            raise Released(RejoinInfo(view.cluster_id, [one.address for one in view.members]))
+            raise Released(RejoinInfo(view.cluster_id, [member.address for member in view.members]))
         # Nothing is stored, so the next start asks the cluster again.
         return await self._stay_outside(
             node.bootstrap, "it joins as a new member at its next start"

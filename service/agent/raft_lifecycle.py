@@ -258,7 +258,7 @@ class RaftLifecycle:
                 self._settings.join_targets, partial(call_any, trust.calling(trust.revocation))
             ),
         ]
-        return [asyncio.create_task(one) for one in work]
+        return [asyncio.create_task(coroutine) for coroutine in work]
 
     def _report_leaving(self, reason: str) -> None:
         self._node.leaving = reason

@@ -79,7 +79,7 @@ class Access:
             return nullcontext()
         if not shares.is_heavy(keys, size):
             # The wait must not reveal the size of another team's folder.
-            own = [one for one in trees if who.may_on_all(WRITE, one)]
+            own = [prefix for prefix in trees if who.may_on_all(WRITE, prefix)]
             measure = partial(measure_trees, prefixes=own, limit=shares.LIGHT_KEYS_MAX + 1)
             if not shares.is_heavy(*self.reads.in_transaction(measure, Freshness(fresh=False))):
                 return nullcontext()

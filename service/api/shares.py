@@ -86,7 +86,7 @@ def paced(accessor: str, size: int = 0) -> Iterator[None]:
     """
     with turn(accessor, "heavy writes"):
         now = time.monotonic()
-        for paid in [one for one, moment in _paid_at.items() if moment < now]:
+        for paid in [other for other, moment in _paid_at.items() if moment < now]:
             del _paid_at[paid]
         paid_at = _paid_at.get(accessor, now)
         if (early := paid_at - now - BURST_SECONDS / TIME_SHARE) > 0:

@@ -125,7 +125,9 @@ class Authority:
             _read(directory / name)[0] for name in (NEXT, PREVIOUS) if (directory / name).exists()
         ]
         certificates = dict.fromkeys((current[0], *others))
-        trusted = b"".join(one.public_bytes(serialization.Encoding.PEM) for one in certificates)
+        trusted = b"".join(
+            certificate.public_bytes(serialization.Encoding.PEM) for certificate in certificates
+        )
         if not (directory / CERTIFICATE).exists() or (
             (directory / CERTIFICATE).read_bytes() != trusted
         ):
@@ -223,7 +225,7 @@ class Authority:
             name,
             lifetime,
             [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH],
-            x509.SubjectAlternativeName([_general_name(one) for one in names]),
+            x509.SubjectAlternativeName([_general_name(alternative) for alternative in names]),
             invited=invited,
         )
 

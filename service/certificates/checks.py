@@ -93,14 +93,16 @@ def check(files: Files) -> list[Period]:
     if files.authority is not None:
         _naming(files, own)
     periods = [_period(files.certificate, own, is_authority=False)]
-    periods += [_period(files.certificate, one) for one in issuers[:-1]]
-    periods += [_period(files.authority or files.certificate, one) for one in issuers[-1:]]
+    periods += [_period(files.certificate, issuer) for issuer in issuers[:-1]]
+    periods += [_period(files.authority or files.certificate, issuer) for issuer in issuers[-1:]]
     if files.client_authority is not None:
         trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         _trust(trusting, files.client_authority)
-        found = [_period(files.client_authority, one) for one in trusting.get_ca_certs()]
+        found = [
+            _period(files.client_authority, certificate) for certificate in trusting.get_ca_certs()
+        ]
         # One valid authority is enough, because such files often keep retired authorities.
-        periods += sorted(found, key=lambda one: (not one.problem(), one.end))[-1:]
+        periods += sorted(found, key=lambda period: (not period.problem(), period.end))[-1:]
     return periods
 
 
@@ -135,7 +137,7 @@ def _shake_hands(files: Files, flags: int) -> list[Mapping[str, Any]]:
             side.do_handshake()
     inner = vars(calling)["_sslobj"]  # the public object has no chain before Python 3.13
     chain = inner.get_verified_chain()
-    return [one.get_info() for one in chain]
+    return [certificate.get_info() for certificate in chain]
 
 
 def _context(protocol: int, files: Files, flags: int) -> ssl.SSLContext:

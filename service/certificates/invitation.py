@@ -155,7 +155,7 @@ def verify(ticket: str, name: str, authorities: bytes) -> Ticket:
         known = x509.load_pem_x509_certificates(authorities)
     except ValueError as error:
         raise InvitationInvalid("the invitation is damaged") from error
-    if not any(signed_by(one, data, signature) for one in known):
+    if not any(signed_by(authority, data, signature) for authority in known):
         raise InvitationInvalid("the invitation comes from another cluster")
     if found.name != name:
         raise InvitationInvalid(f"the invitation is for {found.name}, not for {name}")

@@ -51,7 +51,7 @@ def invite(
         join = ""
     elif not join:
         with nodes.client() as client:
-            join = ",".join(one["address"] for one in client.members()["members"])
+            join = ",".join(member["address"] for member in client.members()["members"])
     text = create(authority, name, directory / name, join, hosts=hosts)
     say(
         "Run this command on the new machine within an hour. Keep it secret, because it contains"

@@ -166,7 +166,9 @@ def prepare(statefulset: str, replicas: int, settings: tuple[str, ...], output: 
     Otherwise it does not contact the nodes, so that an upgrade can repair a broken cluster.
     """
     known = {row.name for row in SETTINGS}
-    if unknown := [one for one in settings if known.isdisjoint({one, one.removesuffix("_file")})]:
+    if unknown := [
+        name for name in settings if known.isdisjoint({name, name.removesuffix("_file")})
+    ]:
         raise KubernetesError(
             f"{', '.join(unknown)}: no such setting; docs/reference/settings.md lists them"
         )
@@ -192,7 +194,9 @@ def _is_ready(pod: Object | None) -> bool:
     if pod is None or "deletionTimestamp" in pod["metadata"]:
         return False
     conditions = pod["status"].get("conditions", [])
-    return any(one["type"] == "Ready" and one["status"] == "True" for one in conditions)
+    return any(
+        condition["type"] == "Ready" and condition["status"] == "True" for condition in conditions
+    )
 
 
 def _in_the_way(ready: dict[str, bool]) -> list[str]:

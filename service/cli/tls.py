@@ -180,7 +180,7 @@ def show(directory: Path, output: str) -> None:
                 details = f"{path}  from {issuer}  {' '.join(hosts)}".rstrip()
                 click.echo(f"{name:<28} {end:%Y-%m-%d %H:%M} UTC  {left:<16} {details}")
     print_result(output, results)
-    if problems := dict.fromkeys(str(one["problem"]) for one in results if one["problem"]):
+    if problems := dict.fromkeys(str(result["problem"]) for result in results if result["problem"]):
         say("\n".join(problems))
         leave(FAILED)
 

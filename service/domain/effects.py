@@ -66,8 +66,10 @@ def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a ca
         case commands.Txn():
             return _of_operations(command.operations)
         case commands.KvLock():
-            one = command.operation
-            return Effects((one.key,), locks=(one.key,) if one.verb == "lock" else ())
+            operation = command.operation
+            return Effects(
+                (operation.key,), locks=(operation.key,) if operation.verb == "lock" else ()
+            )
         case commands.KvDeleteTree():
             return Effects(None, always_succeeds=True)
         case (
@@ -115,11 +117,13 @@ def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a ca
 
 
 def _of_operations(operations: Sequence[TxnOperation]) -> Effects:
-    verbs = {one.verb for one in operations}
+    verbs = {operation.verb for operation in operations}
     return Effects(
-        None if "delete-tree" in verbs else [one.key for one in operations],
+        None if "delete-tree" in verbs else [operation.key for operation in operations],
         plain_put=verbs == {"set"},
-        locks=[one.key for one in operations if one.verb == "lock"] if "lock" in verbs else (),
+        locks=[operation.key for operation in operations if operation.verb == "lock"]
+        if "lock" in verbs
+        else (),
     )
 
 
@@ -157,10 +161,10 @@ class Checks(NamedTuple):
         return version == self.version or version == self._digest(names)
 
     def _digest(self, names: list[bytes]) -> int:
-        folders = tuple(one for one in names if one[-1:] in {b"", b"/"})
+        folders = tuple(name for name in names if name[-1:] in {b"", b"/"})
         digest = blake2b(digest_size=7)
         for prefix, index in zip(self.prefixes, self.indexes, strict=True):
-            if prefix.startswith(folders) or any(one.startswith(prefix) for one in names):
+            if prefix.startswith(folders) or any(name.startswith(prefix) for name in names):
                 digest.update(b"%d," % index)
         return int.from_bytes(digest.digest())
 
@@ -188,10 +192,12 @@ class Checks(NamedTuple):
             case commands.KvLock() if protected.cover(command.operation.key):
                 return command.operation.key
             case commands.Txn():
-                for one in command.operations:
-                    touches = protected.overlap if one.verb == "delete-tree" else protected.cover
-                    if one.verb in WRITING and touches(one.key):
-                        return one.key
+                for operation in command.operations:
+                    touches = (
+                        protected.overlap if operation.verb == "delete-tree" else protected.cover
+                    )
+                    if operation.verb in WRITING and touches(operation.key):
+                        return operation.key
         return None
 
 
@@ -223,8 +229,8 @@ def unchecked_values(command: Command) -> list[tuple[bytes, bytes, int]]:
         case commands.KvLock():
             return [(command.operation.key, command.operation.value, command.operation.flags)]
         case commands.Txn():
-            writes = (one for one in command.operations if one.verb in _SETTING)
-            return [(one.key, one.value, one.flags) for one in writes]
+            writes = (operation for operation in command.operations if operation.verb in _SETTING)
+            return [(write.key, write.value, write.flags) for write in writes]
         case _:
             return []
 

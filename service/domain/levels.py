@@ -131,7 +131,9 @@ def may_need_more(kind: Any) -> bool:
     """Whether a value of a class, or of any other type, can need a higher feature level than 1."""
     later = COMMANDS.keys() | {field.partition(".")[0] for field in FIELDS}
     found = _classes(msgspec.inspect.type_info(kind))
-    return any(one.__name__ in later or hasattr(one, "needs_level") for one in found)
+    return any(
+        candidate.__name__ in later or hasattr(candidate, "needs_level") for candidate in found
+    )
 
 
 class _Rules(NamedTuple):
@@ -151,11 +153,15 @@ class _Rules(NamedTuple):
 
 @cache
 def _rules(kind: type[msgspec.Struct]) -> _Rules:
-    fields = {f"{kind.__name__}.{one.name}": one for one in msgspec.structs.fields(kind)}
+    fields = {f"{kind.__name__}.{field.name}": field for field in msgspec.structs.fields(kind)}
     return _Rules(
         COMMANDS.get(kind.__name__, FIRST),
-        [(one.name, _default(one), FIELDS[name]) for name, one in fields.items() if name in FIELDS],
-        [one.name for one in fields.values() if may_need_more(one.type)],
+        [
+            (field.name, _default(field), FIELDS[name])
+            for name, field in fields.items()
+            if name in FIELDS
+        ],
+        [field.name for field in fields.values() if may_need_more(field.type)],
         hasattr(kind, "needs_level"),
     )
 

@@ -77,10 +77,14 @@ def _told(name: str, value: object, *, values: bool) -> str:
         case tuple() if hasattr(value, "_fields"):
             told = f"{type(value).__name__}({', '.join(fields(value, values=values))})"
         case Mapping():
-            items = (f"{key}: {_told(str(key), one, values=values)}" for key, one in value.items())
+            items = (
+                f"{key}: {_told(str(key), part, values=values)}" for key, part in value.items()
+            )
             told = f"{{{_joined(items, whole=values)}}}"
         case Sequence():
-            told = f"[{_joined((_told(name, one, values=values) for one in value), whole=values)}]"
+            told = (
+                f"[{_joined((_told(name, part, values=values) for part in value), whole=values)}]"
+            )
         case _:
             told = str(value)
     return told

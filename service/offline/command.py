@@ -132,7 +132,7 @@ def recover_command(
     cluster with empty data directories.
     """
     member_address = None if address is None else _address(address, "--address")
-    asked = [_address(one, "--ask") for one in more]
+    asked = [_address(text, "--ask") for text in more]
     if not (directory / FILE_NAME).is_file():
         raise DataUnusable(
             f"{directory} is not the data directory of a node: it has no file {FILE_NAME}"
@@ -215,10 +215,10 @@ def _check_best(inspections: list[Inspection]) -> None:
     survivors.check_comparable(inspections)
     found = inspections[0]
     best = survivors.best(inspections)
-    for one in inspections:
-        ends = f"entry {one.end[0]} of term {one.end[1]}"
-        committed = f"committed at least up to {one.known_commit[0]}"
-        say(f"compared   {one.path}: ends with {ends}; {committed}")
+    for inspection in inspections:
+        ends = f"entry {inspection.end[0]} of term {inspection.end[1]}"
+        committed = f"committed at least up to {inspection.known_commit[0]}"
+        say(f"compared   {inspection.path}: ends with {ends}; {committed}")
     if best is not found:
         better = f"it ends with entry {best.end[0]} of term {best.end[1]}"
         why = "; ".join(survivors.lacks(found, inspections)) or better

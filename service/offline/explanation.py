@@ -54,7 +54,7 @@ def _lines(plan: RecoveryPlan) -> Iterator[tuple[str, str]]:
                 " --compare."
             ),
         )
-    if others := ", ".join(f"{one.name} ({one.address})" for one in plan.new.learners):
+    if others := ", ".join(f"{learner.name} ({learner.address})" for learner in plan.new.learners):
         yield (
             "others",
             (

@@ -114,13 +114,17 @@ def plan(
         raise DataUnusable(f"the cluster has removed {found.identity.name}: {hint}")
     old = log.configuration
     me = found.identity
-    known = next((one for one in old.members if one.id == me.incarnation), None)
+    known = next((member for member in old.members if member.id == me.incarnation), None)
     if known is None and address is None:
         hint = "so the address of this node is unknown: set it with --address"
         raise DataUnusable(f"the last configuration in the log does not contain {me.name}, {hint}")
     member = Member(me.incarnation, me.name, address or (known.address if known else ""))
-    outgoing = tuple(one.id for one in old.outgoing)
-    compared = [one.identity.incarnation for one in (found, *others) if one.identity is not None]
+    outgoing = tuple(member.id for member in old.outgoing)
+    compared = [
+        inspection.identity.incarnation
+        for inspection in (found, *others)
+        if inspection.identity is not None
+    ]
     return RecoveryPlan(
         inspection=found,
         old=old,
@@ -133,7 +137,7 @@ def plan(
             from_cluster=found.cluster.cluster_id,
             index=found.end[0] + 1,
             term=next_term(log.hard_state.term, found.end[1]),
-            left_out=[one.id for one in old.members if one.id != me.incarnation],
+            left_out=[member.id for member in old.members if member.id != me.incarnation],
         ),
         left_out=tuple(entries_left_out(found, skipped)),
         is_complete=is_quorum(old.voter_ids, outgoing, compared),
@@ -187,13 +191,21 @@ def _new_members(old: Configuration, me: Member) -> Configuration:
     returning node replaces the learner with its name. A node that had a vote in the old cluster
     becomes a voter again.
     """
-    others = {one.name: one for one in old.members if one.id != me.id and one.name != me.name}
+    others = {
+        member.name: member
+        for member in old.members
+        if member.id != me.id and member.name != me.name
+    }
     coming = {promotion.learner for promotion in old.promotions}
-    voters = {one.name for one in old.members if old.is_voter(one.id) or one.id in coming}
+    voters = {
+        member.name for member in old.members if old.is_voter(member.id) or member.id in coming
+    }
     return Configuration(
         voters=(me,),
         learners=tuple(others.values()),
-        promotions=tuple(Promotion(one.id) for one in others.values() if one.name in voters),
+        promotions=tuple(
+            Promotion(member.id) for member in others.values() if member.name in voters
+        ),
     )
 
 

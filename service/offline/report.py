@@ -54,14 +54,14 @@ def as_json(found: Inspection) -> dict[str, Any]:
         ],
         "snapshots": [
             {
-                "name": one.name,
-                "index": one.boundary.index if one.boundary is not None else None,
-                "term": one.boundary.term if one.boundary is not None else None,
-                "bytes": one.size,
-                "sha256": one.checksum,
-                "problem": one.problem,
+                "name": snapshot.name,
+                "index": snapshot.boundary.index if snapshot.boundary is not None else None,
+                "term": snapshot.boundary.term if snapshot.boundary is not None else None,
+                "bytes": snapshot.size,
+                "sha256": snapshot.checksum,
+                "problem": snapshot.problem,
             }
-            for one in found.snapshots
+            for snapshot in found.snapshots
         ],
         "state": (
             None
@@ -107,7 +107,7 @@ def _identity_lines(found: Inspection) -> Iterator[tuple[str, str]]:
     mark = found.mark
     told = f"{node.name}, id {node.incarnation}, format {node.format}" if node else "none yet"
     yield "node", told
-    members = ", ".join(one.name for one in cluster.members) if cluster else ""
+    members = ", ".join(member.name for member in cluster.members) if cluster else ""
     yield "cluster", f"{cluster.cluster_id}, formed of {members}" if cluster else "none yet"
     if mark is not None:
         told = f"{mark.at} from cluster {mark.from_cluster}, which could not continue"
@@ -130,11 +130,14 @@ def _log_lines(found: Inspection) -> Iterator[tuple[str, str]]:
     yield "  committed", f"at least up to index {found.known_commit[0]}, according to these files"
     for index, configuration in log.configurations:
         yield f"  members {index}", describe_configuration(configuration)
-    for one in found.snapshots:
+    for snapshot in found.snapshots:
         told = UNREAD
-        if one.boundary is not None:
-            told = f"index {one.boundary.index}, term {one.boundary.term}, {one.size} bytes"
-        yield "snapshot", f"{told}: {one.problem or 'whole'}"
+        if snapshot.boundary is not None:
+            told = (
+                f"index {snapshot.boundary.index}, term {snapshot.boundary.term}, {snapshot.size}"
+                " bytes"
+            )
+        yield "snapshot", f"{told}: {snapshot.problem or 'whole'}"
 
 
 def _state_lines(found: Inspection) -> Iterator[tuple[str, str]]:
@@ -160,7 +163,7 @@ def describe_configuration(configuration: Configuration) -> str:
     )
     return (
         "; ".join(
-            f"{title} " + ", ".join(f"{one.name}={one.address}" for one in group)
+            f"{title} " + ", ".join(f"{member.name}={member.address}" for member in group)
             for title, group in groups
             if group
         )
@@ -199,8 +202,14 @@ def entries_as_json(
 def entries_as_text(entries: Iterable[StoredEntry], *, values: bool = False) -> str:
     """Describe log entries as a table. See :func:`entries_as_json` for the parameters."""
     rows = [
-        [one["index"], one["term"], one["kind"], one["bytes"], one["problem"] or one["summary"]]
-        for one in entries_as_json(entries, values=values)
+        [
+            entry["index"],
+            entry["term"],
+            entry["kind"],
+            entry["bytes"],
+            entry["problem"] or entry["summary"],
+        ]
+        for entry in entries_as_json(entries, values=values)
     ]
     return columns([["INDEX", "TERM", "KIND", "BYTES", "WHAT"], *rows])
 

@@ -74,7 +74,7 @@ def _problem(entry: StoredEntry) -> str:
 
 def _refusal(problems: dict[int, str]) -> DataUnusable:
     index, problem = next(iter(problems.items()))
-    options = " ".join(f"--skip-entry {one}" for one in list(problems)[:_OPTIONS_MAX])
+    options = " ".join(f"--skip-entry {index}" for index in list(problems)[:_OPTIONS_MAX])
     rest = len(problems) - _OPTIONS_MAX
     return DataUnusable(
         f"the node would not get past entry {index}: {problem}.\n"

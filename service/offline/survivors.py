@@ -20,28 +20,28 @@ def check_comparable(inspections: Sequence[Inspection]) -> None:
     :raises DataUnusable: when a directory does not meet these conditions; the error message names
         the directory.
     """
-    for one in inspections:
-        if one.damages:
+    for inspection in inspections:
+        if inspection.damages:
             raise DataUnusable(
-                f"{one.path} is damaged ({one.damages[0]}); to list all damage, run: kvorum data"
-                f" inspect {one.path}"
+                f"{inspection.path} is damaged ({inspection.damages[0]}); to list all damage, run:"
+                f" kvorum data inspect {inspection.path}"
             )
-        if one.identity is None or one.cluster is None:
+        if inspection.identity is None or inspection.cluster is None:
             raise DataUnusable(
-                f"{one.path} does not belong to a cluster, so there is nothing to recover"
+                f"{inspection.path} does not belong to a cluster, so there is nothing to recover"
             )
     first = inspections[0]
-    for number, one in enumerate(inspections):
-        if _cluster(one) != _cluster(first):
+    for number, inspection in enumerate(inspections):
+        if _cluster(inspection) != _cluster(first):
             raise DataUnusable(
-                f"{one.path} belongs to cluster {_cluster(one)}, but {first.path} belongs to"
-                f" cluster {_cluster(first)}"
+                f"{inspection.path} belongs to cluster {_cluster(inspection)}, but {first.path}"
+                f" belongs to cluster {_cluster(first)}"
             )
         for other in inspections[:number]:
-            if one.identity == other.identity:
+            if inspection.identity == other.identity:
                 raise DataUnusable(
-                    f"{other.path} and {one.path} both belong to node {_name(one)}, id"
-                    f" {one.identity and one.identity.incarnation}"
+                    f"{other.path} and {inspection.path} both belong to node {_name(inspection)},"
+                    f" id {inspection.identity and inspection.identity.incarnation}"
                 )
 
 
@@ -49,27 +49,29 @@ def best(inspections: Sequence[Inspection]) -> Inspection:
     """Return the directory to recover. If several directories are equally good, return the first of
     them.
     """
-    possible = [one for one in inspections if not lacks(one, inspections)]
-    return max(possible, key=lambda one: (*reversed(one.end), -inspections.index(one)))
+    possible = [inspection for inspection in inspections if not lacks(inspection, inspections)]
+    return max(
+        possible, key=lambda inspection: (*reversed(inspection.end), -inspections.index(inspection))
+    )
 
 
-def lacks(one: Inspection, others: Sequence[Inspection]) -> list[str]:
-    """Describe the committed log entries that the data directory ``one`` is missing.
+def lacks(inspection: Inspection, others: Sequence[Inspection]) -> list[str]:
+    """Describe the committed log entries that the data directory ``inspection`` is missing.
 
     An entry counts as committed if one of the directories in ``others`` proves this.
     """
     return [
-        f"{_name(other)} proves that entry {index} of term {term} is committed, but {_name(one)}"
-        " does not have it"
+        f"{_name(other)} proves that entry {index} of term {term} is committed, but"
+        f" {_name(inspection)} does not have it"
         for other in others
         for index, term in (other.known_commit,)
-        if not one.holds(index, term)
+        if not inspection.holds(index, term)
     ]
 
 
-def _name(one: Inspection) -> str:
-    return one.identity.name if one.identity is not None else str(one.path)
+def _name(inspection: Inspection) -> str:
+    return inspection.identity.name if inspection.identity is not None else str(inspection.path)
 
 
-def _cluster(one: Inspection) -> str:
-    return one.cluster.cluster_id if one.cluster is not None else "none"
+def _cluster(inspection: Inspection) -> str:
+    return inspection.cluster.cluster_id if inspection.cluster is not None else "none"

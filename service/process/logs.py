@@ -68,7 +68,7 @@ def make_handler(form: str, node: str, stream: TextIO) -> logging.Handler:
 def dropped_lines() -> int:
     """The number of log lines that this process has dropped."""
     handlers = logging.getLogger().handlers
-    return sum(one.dropped for one in handlers if isinstance(one, DroppingHandler))
+    return sum(handler.dropped for handler in handlers if isinstance(handler, DroppingHandler))
 
 
 class DroppingHandler(logging.Handler):
@@ -191,7 +191,9 @@ class Listener(logging.Handler):
         if level:
             self.setLevel(level)
             root.addHandler(self)
-        root.setLevel(min((one.level for one in root.handlers if one.level), default=logging.INFO))
+        root.setLevel(
+            min((handler.level for handler in root.handlers if handler.level), default=logging.INFO)
+        )
 
     def emit(self, record: logging.LogRecord) -> None:
         """Pass a log record to this listener's callback."""
@@ -206,11 +208,16 @@ def set_level(level: str) -> None:
     Each :class:`Listener` keeps its own level.
     """
     root = logging.getLogger()
-    for one in root.handlers:
-        if isinstance(one.formatter, JsonLines | TextLines):
-            one.setLevel(_LEVELS[level])
+    for handler in root.handlers:
+        if isinstance(handler.formatter, JsonLines | TextLines):
+            handler.setLevel(_LEVELS[level])
     root.setLevel(
-        min([_LEVELS[level], *(one.level for one in root.handlers if isinstance(one, Listener))])
+        min(
+            [
+                _LEVELS[level],
+                *(handler.level for handler in root.handlers if isinstance(handler, Listener)),
+            ]
+        )
     )
 
 

@@ -16,8 +16,8 @@ def limit_bytes(root: Path = Path("/")) -> int | None:
     """
     names = "memory.max", "memory.limit_in_bytes"
     texts = (_read(group / name) for group in _groups(root) for name in names)
-    limits = (int(one) for one in texts if one.isdecimal())
-    return min((one for one in limits if one < _NO_LIMIT_BYTES), default=None)
+    limits = (int(text) for text in texts if text.isdecimal())
+    return min((limit for limit in limits if limit < _NO_LIMIT_BYTES), default=None)
 
 
 def memory_advice(root: Path = Path("/")) -> str:
@@ -45,7 +45,9 @@ def _groups(root: Path) -> Iterator[Path]:
         controllers, _, path = line.partition(":")[2].partition(":")
         if controllers in {"", "memory"}:  # version 2, version 1
             own = Path(path.lstrip("/"))
-            yield from (root / "sys/fs/cgroup" / controllers / one for one in (own, *own.parents))
+            yield from (
+                root / "sys/fs/cgroup" / controllers / group for group in (own, *own.parents)
+            )
 
 
 def _read(path: Path) -> str:

@@ -84,7 +84,9 @@ def seeds(s: Settings) -> tuple[str, ...]:
     """
     if s.discover:
         return (s.discover,)
-    return s.join_targets or tuple(str(one.address) for one in s.members if one.name != s.name)
+    return s.join_targets or tuple(
+        str(member.address) for member in s.members if member.name != s.name
+    )
 
 
 def peer_files(s: Settings) -> Files | None:

@@ -357,6 +357,8 @@ class Settings(RaftSettings):
 
 
 SETTINGS = tuple(
-    Setting(one.name, cast("type", one.type), cast("Value", one.default), **one.metadata)
-    for one in sorted(fields(Settings), key=lambda one: one.name.startswith("raft_"))
+    Setting(
+        setting.name, cast("type", setting.type), cast("Value", setting.default), **setting.metadata
+    )
+    for setting in sorted(fields(Settings), key=lambda setting: setting.name.startswith("raft_"))
 )

@@ -444,8 +444,8 @@ def _sessions(id_: str | None, node: str | None, opened: _Connections) -> Sessio
         if id_ is None:
             found = session_rows.find_all(connection, node)
         else:
-            one = session_rows.find(connection, id_)
-            found = [] if one is None else [one]
+            session = session_rows.find(connection, id_)
+            found = [] if session is None else [session]
     return Sessions(found, index, applied)
 
 
@@ -481,7 +481,9 @@ def _highest(
     connection: Connection, statement: Callable[[bool], str], parts: Sequence[Range]
 ) -> int:
     """Run a query for an index on each key range in ``parts``. Return the highest result, or 0."""
-    found = (connection.execute(statement(one.bounded), one.bounds).fetchone()[0] for one in parts)
+    found = (
+        connection.execute(statement(part.bounded), part.bounds).fetchone()[0] for part in parts
+    )
     return max((index or 0 for index in found), default=0)
 
 

@@ -83,7 +83,7 @@ class Registry:
             (table for part in parts for table in part.tables),
             key=lambda table: (table.level, table.position, table.name),
         )
-        self.commands = {kind: one for part in parts for kind, one in part.commands.items()}
+        self.commands = {kind: handler for part in parts for kind, handler in part.commands.items()}
         self.observers = [part.observer for part in parts if part.observer]
         self._clean_ups = [part.clean_up for part in parts if part.clean_up]
         self._checks = [part.checks for part in parts if part.checks]

@@ -127,7 +127,7 @@ class Rewrite:
                 batch.append(entry := self._entries.popleft())
                 remaining = remaining - 1
                 size = size + len(entry[2] or b"")
-            copy.apply([one for one in batch if one[0] > copy.applied_index], awaited=False)
+            copy.apply([row for row in batch if row[0] > copy.applied_index], awaited=False)
             copy.take_changes()
             if copy.checkpoint_due():
                 copy.checkpoint()

@@ -113,8 +113,8 @@ class Budget:
         ((client, _),) = self._sums.most_common(1)
         holders = self._clients[client]
         excess = self.total - self.limit * 7 // 8
-        others = [one for one in holders if one is not newcomer]
-        for holder in sorted(others, key=lambda one: one.stalled_since):
+        others = [holder for holder in holders if holder is not newcomer]
+        for holder in sorted(others, key=lambda holder: holder.stalled_since):
             if excess <= 0:
                 break
             excess -= holders[holder]
@@ -222,7 +222,7 @@ class Buffers:
         """
         sums = self._uploading()
         limit = self.memory.limit
-        for holder in sorted(self._waiting, key=lambda one: sums[one.client]):
+        for holder in sorted(self._waiting, key=lambda waiter: sums[waiter.client]):
             size, granted = self._waiting[holder]
             if sums[holder.client] + size > limit // 2 or sums.total() + size > limit * 3 // 4:
                 break

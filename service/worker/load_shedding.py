@@ -93,8 +93,8 @@ class Shares:
     def _has_rivals(self, client: str) -> bool:
         """Whether any other client has sent a request in the last :data:`ACTIVE_SECONDS`."""
         oldest = time.monotonic() - ACTIVE_SECONDS
-        self._asked_at = {one: at for one, at in self._asked_at.items() if at > oldest}
-        return any(one != client for one in self._asked_at)
+        self._asked_at = {other: at for other, at in self._asked_at.items() if at > oldest}
+        return any(other != client for other in self._asked_at)
 
     def _refuse(self, client: str) -> None:
         """Refuse the requests of a client for the time in the header ``Retry-After``.

@@ -130,14 +130,19 @@ class ConnectionTimeouts:
             return
         now = time.monotonic()
         staying = self.connections.difference(self._cut)
-        counts = Counter(client_of(one.greenlet) for one in staying)
+        counts = Counter(client_of(connection.greenlet) for connection in staying)
 
-        def in_use(one: Connection) -> bool:
-            return one.state not in _WAITING or now - one.since < NEW_SECONDS
+        def in_use(connection: Connection) -> bool:
+            return connection.state not in _WAITING or now - connection.since < NEW_SECONDS
 
-        def order(one: Connection) -> tuple[float, ...]:
-            state = _WAITING.get(one.state, math.inf)
-            return -counts[client_of(one.greenlet)], in_use(one), state, one.since
+        def order(connection: Connection) -> tuple[float, ...]:
+            state = _WAITING.get(connection.state, math.inf)
+            return (
+                -counts[client_of(connection.greenlet)],
+                in_use(connection),
+                state,
+                connection.since,
+            )
 
         for connection in heapq.nsmallest(int(excess + most * _CUT_AT_ONCE), staying, key=order):
             self._cut[connection] = now

@@ -213,9 +213,11 @@ def _depth(value: Value) -> int:
     """How deeply the lists and maps in a value are nested."""
     depth = 0
     inside = [value]
-    while inside := [one for one in inside if isinstance(one, list | dict)]:
+    while inside := [element for element in inside if isinstance(element, list | dict)]:
         depth += 1
         inside = [
-            item for one in inside for item in (one if isinstance(one, list) else one.values())
+            item
+            for element in inside
+            for item in (element if isinstance(element, list) else element.values())
         ]
     return depth

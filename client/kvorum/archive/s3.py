@@ -46,7 +46,8 @@ class Bucket:
         """Map the name of each file directly below the prefix to its size in bytes."""
         with self._explained("list"):
             return {
-                one["path"]: one["size"] for one in self._store.list_with_delimiter()["objects"]
+                listed["path"]: listed["size"]
+                for listed in self._store.list_with_delimiter()["objects"]
             }
 
     @contextmanager

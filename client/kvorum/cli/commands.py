@@ -69,7 +69,7 @@ class Group(Command, click.Group):
         """Find the command that the first argument names."""
         word = args[0]
         if not (ctx.resilient_parsing or word.startswith("-") or self.get_command(ctx, word)):
-            found = " or ".join(f"'{ctx.command_path} {one}'" for one in self._similar(ctx, word))
+            found = " or ".join(f"'{ctx.command_path} {name}'" for name in self._similar(ctx, word))
             ctx.fail(f"No such command {word!r}." + (f" Did you mean {found}?" if found else ""))
         return super().resolve_command(ctx, args)
 

@@ -57,4 +57,8 @@ def _variable(text: str, position: int) -> tuple[str, str, int]:
     if found is None:
         raise ValueError("the closing quotation mark is missing, or there is text after it")
     escapes = _ESCAPES if found[1] == '"' else {"\\'": "'"}
-    return name, re.sub(r"\\.", lambda one: escapes.get(one[0], one[0]), found[2]), found.end()
+    return (
+        name,
+        re.sub(r"\\.", lambda escape: escapes.get(escape[0], escape[0]), found[2]),
+        found.end(),
+    )

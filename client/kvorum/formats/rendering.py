@@ -56,7 +56,9 @@ def render(keys: values.Keys, form: str) -> str:
     def spelled(value: bytes) -> Any:
         if not isinstance(data := values.data_of(value), int | float):
             return data
-        is_yaml = form == "yaml" and any(one.match(value.decode()) for one in CORE_SCHEMA.values())
+        is_yaml = form == "yaml" and any(
+            pattern.match(value.decode()) for pattern in CORE_SCHEMA.values()
+        )
         return _Spelled(value.decode()) if is_yaml or _NUMBER.fullmatch(value) else data
 
     kept = {key: value for key, value in keys.items() if value or not values.is_ignored(key, value)}
@@ -75,20 +77,20 @@ def _json(data: Any, path: tuple[str, ...]) -> str:
     if not (isinstance(data, dict | list) and data):
         return _scalar(data.isoformat() if isinstance(data, date | time) else data, path)
     if isinstance(data, dict):
-        lines = [f"{_scalar(name)}: {_json(one, (*path, name))}" for name, one in data.items()]
+        lines = [f"{_scalar(name)}: {_json(value, (*path, name))}" for name, value in data.items()]
     else:
-        lines = [_json(one, (*path, str(place))) for place, one in enumerate(data)]
+        lines = [_json(element, (*path, str(place))) for place, element in enumerate(data)]
     body = ",\n".join(lines).replace("\n", "\n  ")
     return f"{{\n  {body}\n}}" if isinstance(data, dict) else f"[\n  {body}\n]"
 
 
 def _table(data: dict[str, Any], path: tuple[str, ...]) -> str:
     """Write a table of TOML, and then the tables in it."""
-    tables = {name: one for name, one in data.items() if isinstance(one, dict)}
+    tables = {name: value for name, value in data.items() if isinstance(value, dict)}
     lines = [f"{_pair(name, data[name], path)}\n" for name in data if name not in tables]
     if path and (lines or not tables):
         lines.insert(0, f"\n[{'.'.join(map(_name, path))}]\n")
-    return "".join(lines + [_table(one, (*path, name)) for name, one in tables.items()])
+    return "".join(lines + [_table(table, (*path, name)) for name, table in tables.items()])
 
 
 def _pair(name: str, data: Any, path: tuple[str, ...]) -> str:
@@ -101,9 +103,13 @@ def _name(name: str) -> str:
 
 def _inline(data: Any, path: tuple[str, ...]) -> str:
     if isinstance(data, dict):
-        return "{" + ", ".join(_pair(name, one, path) for name, one in data.items()) + "}"
+        return "{" + ", ".join(_pair(name, value, path) for name, value in data.items()) + "}"
     if isinstance(data, list):
-        return "[" + ", ".join(_inline(one, (*path, str(at))) for at, one in enumerate(data)) + "]"
+        return (
+            "["
+            + ", ".join(_inline(element, (*path, str(at))) for at, element in enumerate(data))
+            + "]"
+        )
     if data is None:
         raise ValueError(f"{'/'.join(path)!r} is null, which TOML lacks; use --format yaml or json")
     return str(data) if isinstance(data, date | time | float) else _scalar(data, path)

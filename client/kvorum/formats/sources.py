@@ -177,9 +177,13 @@ def _directory(root: Path, folder: str, everything: bool) -> Source:
         raise ImportInvalid(f"{root}: this is not a directory")
     found = list(find_files(root, everything))
     return Source(
-        [Record(folder + one.key, one.path.read_bytes) for one in found if not one.left_out],
-        tuple(f"left out: {one.key}: {one.left_out}" for one in found if one.left_out),
-        left_out=frozenset(folder + one.key for one in found if one.left_out),
+        [
+            Record(folder + record.key, record.path.read_bytes)
+            for record in found
+            if not record.left_out
+        ],
+        tuple(f"left out: {record.key}: {record.left_out}" for record in found if record.left_out),
+        left_out=frozenset(folder + record.key for record in found if record.left_out),
     )
 
 

@@ -288,4 +288,6 @@ class Folder(NamedTuple):
         names = {key.partition("/")[0] for key in self.keys}
         if any(_is_in_map(key, value) for key, value in self.keys.items()):
             return False
-        return all(POSITION.fullmatch(one) and (has_gaps or int(one) < len(names)) for one in names)
+        return all(
+            POSITION.fullmatch(name) and (has_gaps or int(name) < len(names)) for name in names
+        )

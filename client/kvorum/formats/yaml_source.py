@@ -68,7 +68,9 @@ def read_yaml(text: str, place: str) -> dict[str, Any]:
         )
     try:
         # A "---" at the end of a file begins an empty document.
-        documents = (one for one in yaml.compose_all(text, Loader) if one.value != "")
+        documents = (
+            document for document in yaml.compose_all(text, Loader) if document.value != ""
+        )
         root = next(documents, None)
         second = next(documents, None)
         if second is not None:
@@ -103,7 +105,7 @@ def check_maps(root: yaml.Node) -> None:
         if isinstance(node, yaml.MappingNode):
             document.items(node)
             inner = [value for _key, value in node.value]
-        waiting += [one for one in reversed(inner) if one not in seen]
+        waiting += [child for child in reversed(inner) if child not in seen]
         seen.update(inner)
 
 
@@ -130,9 +132,11 @@ class _Document:
     def _convert(self, node: yaml.Node, depth: int) -> Any:
         match node, node.tag.removeprefix(_TAG):
             case yaml.MappingNode() as mapping, "map":
-                return {name: self.data(one, depth) for name, one in self.items(mapping).items()}
+                return {
+                    name: self.data(child, depth) for name, child in self.items(mapping).items()
+                }
             case yaml.SequenceNode(), "seq":
-                return [self.data(one, depth) for one in node.value]
+                return [self.data(child, depth) for child in node.value]
             case yaml.ScalarNode(), "str" | "merge" | "timestamp":
                 return node.value
             case yaml.ScalarNode(), "binary":

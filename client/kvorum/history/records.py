@@ -167,13 +167,13 @@ def revision(row: Any) -> Revision:
 
 def undone(row: Any) -> Undone:
     """Decode the response to a revert or a rollback."""
-    keys = [difference(one) for one in row["Keys"]]
+    keys = [difference(key_row) for key_row in row["Keys"]]
     return Undone(row["Index"], row["Count"], keys, violations(row.get("Warnings", ())))
 
 
 def violations(rows: Any) -> list[Violation]:
     """Decode a list of schema violations from a node's JSON."""
-    return [Violation(one["Key"], one["Rule"]) for one in rows]
+    return [Violation(row["Key"], row["Rule"]) for row in rows]
 
 
 def retention(row: Any) -> Retention:

@@ -92,8 +92,10 @@ class DiskCache:
             family = self.path.parent.glob(f"{self._family}-*.json")
             paths = sorted(family, key=lambda path: -path.stat().st_mtime_ns)
         found = [snapshot for snapshot in map(_read, paths) if snapshot is not None]
-        clusters = [one.cluster for one in found]
-        return sorted(found, key=lambda one: (clusters.index(one.cluster), -one.revision))
+        clusters = [snapshot.cluster for snapshot in found]
+        return sorted(
+            found, key=lambda snapshot: (clusters.index(snapshot.cluster), -snapshot.revision)
+        )
 
     def has(self, snapshot: Snapshot) -> bool:
         """Whether the cache file already contains this snapshot's keys, or newer ones from the same
@@ -191,7 +193,7 @@ def _read(path: Path) -> Snapshot | None:
             found = json.load(file)
         if found["Format"] == _FORMAT:
             keys = {key: b64decode(value, validate=True) for key, value in found["Keys"].items()}
-            keys |= {key: marked(keys[key], one) for key, one in found.get("Flags", {}).items()}
+            keys |= {key: marked(keys[key], flags) for key, flags in found.get("Flags", {}).items()}
             return Snapshot(found["Cluster"], int(found["Index"]), int(found["Revision"]), keys)
     return None
 

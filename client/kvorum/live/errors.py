@@ -57,15 +57,19 @@ def description(error: BaseException, values: Iterable[bytes]) -> str:
     """
     text = type(error).__name__
     if frames := list(traceback.walk_tb(error.__traceback__)):
-        own = [one for one in frames if _is_own(one[0].f_code.co_filename)]
+        own = [entry for entry in frames if _is_own(entry[0].f_code.co_filename)]
         frame, line = (own or frames)[-1]
         code = frame.f_code
         constants = frames[-1][0].f_code.co_consts
         text += f" in {code.co_name}, {PurePath(code.co_filename).name} line {line}"
         message = error.args[0] if len(error.args) == 1 else None
-        if isinstance(message, str) and message and any(message is one for one in constants):
+        if (
+            isinstance(message, str)
+            and message
+            and any(message is constant for constant in constants)
+        ):
             encoded = message.encode(errors="replace")
-            if not any(len(one) >= _TELLING_BYTES_MIN and one in encoded for one in values):
+            if not any(len(value) >= _TELLING_BYTES_MIN and value in encoded for value in values):
                 text = message
     return text
 

@@ -75,7 +75,7 @@ def fixed_keys() -> Keys | None:
     """
     if _stops:
         raise _stops[-1]
-    return fields.merge(one.keys for one in _active) if _active else None
+    return fields.merge(override.keys for override in _active) if _active else None
 
 
 def as_keys(values: Mapping[str, object]) -> Keys:
@@ -89,7 +89,9 @@ def _plain(value: Any) -> Any:
     """Replace models, enums, secrets and other objects by the data in them."""
     if dataclasses.is_dataclass(value):
         value = {
-            one.name: getattr(value, one.name) for one in dataclasses.fields(value) if one.init
+            field.name: getattr(value, field.name)
+            for field in dataclasses.fields(value)
+            if field.init
         }
     elif hasattr(value, "model_dump"):
         value = value.model_dump(by_alias=True)
@@ -98,7 +100,7 @@ def _plain(value: Any) -> Any:
     if isinstance(value, Mapping):
         return {str(_plain(name)): _plain(part) for name, part in value.items()}
     if isinstance(value, list | tuple | set | frozenset):
-        return [_plain(one) for one in value]
+        return [_plain(element) for element in value]
     if isinstance(value, timedelta):
         return f"{value.total_seconds():f}"
     return value.value if isinstance(value, Enum) else value

@@ -51,7 +51,7 @@ class Prefixes:
         if isinstance(allow_empty, bool):
             allow_empty = self.names if allow_empty else []
         self._optional = _folders(allow_empty)
-        if others := [one for one in self._optional if one not in self.names]:
+        if others := [prefix for prefix in self._optional if prefix not in self.names]:
             raise ValueError(f"allow_empty names {others[0]!r}, which is not one of the prefixes")
 
     def __str__(self) -> str:

@@ -86,4 +86,4 @@ def _overlaid(lower: Any, higher: Any) -> Any:
     """Merge two nested mappings recursively. Where they conflict, ``higher`` wins."""
     if not (isinstance(lower, Mapping) and isinstance(higher, Mapping)):
         return higher
-    return {**lower, **{name: _overlaid(lower.get(name), one) for name, one in higher.items()}}
+    return {**lower, **{name: _overlaid(lower.get(name), value) for name, value in higher.items()}}

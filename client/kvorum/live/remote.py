@@ -118,8 +118,8 @@ class Remote:
 def _snapshot(found: Any) -> Snapshot:
     with decoding():
         keys = {
-            one["Key"]: marked(b64decode(one["Value"] or "", validate=True), one.get("Flags", 0))
-            for one in found["Keys"]
+            row["Key"]: marked(b64decode(row["Value"] or "", validate=True), row.get("Flags", 0))
+            for row in found["Keys"]
         }
         return Snapshot(str(found["Cluster"]), int(found["Index"]), int(found["Revision"]), keys)
 
@@ -133,11 +133,11 @@ def _after(before: Snapshot, change: Change) -> Snapshot | None:
     if not change.keys:
         return before
     keys = dict(before.keys)
-    for one in change.keys:
-        if one.new is None:
-            keys.pop(one.key, None)
-        elif one.new.value is None:
+    for difference in change.keys:
+        if difference.new is None:
+            keys.pop(difference.key, None)
+        elif difference.new.value is None:
             return None
         else:
-            keys[one.key] = marked(one.new.value, one.new.flags)
+            keys[difference.key] = marked(difference.new.value, difference.new.flags)
     return Snapshot(before.cluster, change.index, change.index, keys)

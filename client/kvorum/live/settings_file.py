@@ -49,7 +49,7 @@ class SettingsFile(Prefixes):
             raise Invalid(FILE_VARIABLE, "needs PyYAML for YAML; run: pip install pyyaml") from None
         except (OSError, ImportInvalid) as error:
             raise Invalid(FILE_VARIABLE, f"can't be read: {error}") from None
-        keys = {one.key: marked(one.read(), one.flags) for one in records}
+        keys = {record.key: marked(record.read(), record.flags) for record in records}
         return Snapshot("", revision, revision, keys)
 
     def load(self, parse: Callable[[Keys], T]) -> State[T]:

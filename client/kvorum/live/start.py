@@ -111,8 +111,8 @@ class Start(Generic[T]):
         self._copy = copy
         self._parse = parse
         self.fatal: Rejected | None = None
-        copies = (judge(remote.prefixes, parse, one, "copy") for one in copy.load())
-        self._stored = next((one for one in copies if isinstance(one, State)), None)
+        copies = (judge(remote.prefixes, parse, snapshot, "copy") for snapshot in copy.load())
+        self._stored = next((outcome for outcome in copies if isinstance(outcome, State)), None)
         self._floor = self._stored.snapshot if self._stored else None
         self._seconds = (
             timings.start_seconds if self._stored else timings.start_without_copy_seconds
@@ -170,9 +170,9 @@ class Start(Generic[T]):
             if response is not None:
                 return response
             # Nodes that have just started answer 501 until they have agreed on their level.
-            may_pass = any(one.status in {429, 500, 501, 502, 503, 504} for one in failures)
+            may_pass = any(failure.status in {429, 500, 501, 502, 503, 504} for failure in failures)
             if not may_pass or self._seconds_left() < _NEXT_NODE_SECONDS:
-                error = max(failures, key=lambda one: (one.status == 403, one.status))
+                error = max(failures, key=lambda failure: (failure.status == 403, failure.status))
                 error.args = ("; ".join(map(str, failures)),)
                 raise error from None
             threading.Event().wait(random.uniform(0.1, _NEXT_NODE_SECONDS))  # noqa: S311 - no secret

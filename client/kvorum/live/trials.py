@@ -43,7 +43,9 @@ class Candidate:
     def over(self, stored: Snapshot) -> Snapshot:
         """Return a copy of the snapshot ``stored`` with the rollout's changes applied."""
         keys = {**stored.keys, **self.keys}
-        return replace(stored, keys={key: one for key, one in keys.items() if one is not None})
+        return replace(
+            stored, keys={key: value for key, value in keys.items() if value is not None}
+        )
 
 
 class Receipts:
@@ -108,10 +110,10 @@ class Receipts:
         if trial.get("Keys") is None:  # it has just lapsed; a later receipt has the keys again
             return None
         keys = {
-            str(one["Key"]): None
-            if one["New"] is None
-            else marked(b64decode(one["New"], validate=True), one.get("Flags", 0))
-            for one in trial["Keys"]
+            str(row["Key"]): None
+            if row["New"] is None
+            else marked(b64decode(row["New"], validate=True), row.get("Flags", 0))
+            for row in trial["Keys"]
         }
         return Candidate(rollout, int(trial.get("Base", 0)), keys, bool(trial.get("First")))
 

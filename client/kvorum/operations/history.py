@@ -31,7 +31,9 @@ class History(Base):
             yield from self._pages(path, read_mode(consistency), "revisions", records.revision)
             return
         for change in self.changes(key, consistency=consistency):
-            yield from (change.revision(one) for one in change.keys if one.key == key)
+            yield from (
+                change.revision(difference) for difference in change.keys if difference.key == key
+            )
 
     def changes(
         self,
@@ -95,7 +97,7 @@ class History(Base):
         """Follow the changes of the keys that begin with a prefix::
 
             for change in client.watch("shop/"):
-                print(change.index, [one.key for one in change.keys])
+                print(change.index, [difference.key for difference in change.keys])
 
         :param since: begin with the first change after this :data:`Moment`. With None, begin now.
             Only then does this call itself send a request, which can fail.
@@ -265,4 +267,4 @@ def _keys_with(prefix: str) -> dict[str, str | int | bytes]:
 
 
 def _moments(**given: Moment | None) -> dict[str, str | int | bytes]:
-    return {name: moment_text(one) for name, one in given.items() if one is not None}
+    return {name: moment_text(moment) for name, moment in given.items() if moment is not None}

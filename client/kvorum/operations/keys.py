@@ -120,7 +120,7 @@ class Keys(Base):
             text in total.
         """
         headers = self._node.write_headers(once, author, reason)
-        transactions.write(self._node, [operation("set", *one) for one in entries], headers)
+        transactions.write(self._node, [operation("set", *entry) for entry in entries], headers)
 
     def delete(
         self,
@@ -215,10 +215,10 @@ class Keys(Base):
         :param page: how many keys to request at once.
         :param consistency: see :meth:`get`.
         """
-        for one in self.scan_pages(
+        for batch in self.scan_pages(
             prefix, start=start, limit=limit, page=page, consistency=consistency
         ):
-            yield from one.entries
+            yield from batch.entries
 
     def scan_pages(
         self,
@@ -244,10 +244,10 @@ class Keys(Base):
             found = self._node.json(
                 self._node.found(self._node.request("GET", "/v1/scan", given | parameters)), dict
             )
-            one = answers.page(found)
-            yield one
-            limit = None if limit is None else limit - len(one.entries)
-            following = one.next if limit is None or limit > 0 else None
+            batch = answers.page(found)
+            yield batch
+            limit = None if limit is None else limit - len(batch.entries)
+            following = batch.next if limit is None or limit > 0 else None
 
     def _get(
         self, path: str, parameters: Parameters, at: Moment | None, *, stream: bool = False

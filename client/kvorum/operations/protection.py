@@ -73,5 +73,7 @@ class Protections(Base):
 def _protection(row: Any) -> Protection:
     names = "Prefix", "Steps", "Bake", "Confirm", "Gates", "Unprotected", "Emergencies"
     row = {"Unprotected": [], "Emergencies": []} | row
-    row["Emergencies"] = [Attribution(**attribution_fields(one)) for one in row["Emergencies"]]
+    row["Emergencies"] = [
+        Attribution(**attribution_fields(emergency)) for emergency in row["Emergencies"]
+    ]
     return Protection(*(row[name] for name in names))

@@ -81,7 +81,9 @@ def _read(node: Connection, wanted: Operation, consistency: Parameters) -> list[
     response = _send(node, [wanted], _NO_SUCH_KEY, consistency, None)
     if response is None:
         return None
-    return [answers.entry(one.get("KV")) for one in node.json(response, dict).get("Results") or []]
+    return [
+        answers.entry(result.get("KV")) for result in node.json(response, dict).get("Results") or []
+    ]
 
 
 def _send(
@@ -95,9 +97,11 @@ def _send(
 
     :param headers: the headers of a write; None for a transaction that only reads.
     """
-    body = json.dumps([{"KV": one} for one in operations], ensure_ascii=False).encode()
+    body = json.dumps([{"KV": operation} for operation in operations], ensure_ascii=False).encode()
     request = Request("PUT", "/v1/txn", parameters, body, headers or NOTHING, headers is None)
-    response = node.send(request._replace(has_index=any(one.get("Index") for one in operations)))
+    response = node.send(
+        request._replace(has_index=any(operation.get("Index") for operation in operations))
+    )
     if response.status_code == 200:
         return response
     position, error = _first_error(response)

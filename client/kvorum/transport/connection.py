@@ -262,7 +262,7 @@ class Connection:
                     if not _may_repeat(request, error):
                         raise _summary([error], doubt) from error.__cause__
                     self.avoid(url)
-            may_pass = any(_may_pass(one, is_first, doubt is not None) for one in failures)
+            may_pass = any(_may_pass(failure, is_first, doubt is not None) for failure in failures)
             if time.monotonic() >= give_up_at or not may_pass:
                 raise _summary(failures, doubt)
             threading.Event().wait(random.uniform(pause / 2, pause))  # noqa: S311 - no secret
@@ -484,7 +484,9 @@ def _summary(failures: Sequence[ClientError], doubt: ClientError | None) -> Clie
     """Merge the messages of failed attempts into one error. It is based on ``doubt`` (the error of
     a write that may have taken effect), or else on the failure with the highest HTTP status.
     """
-    error = doubt or max(failures, key=lambda one: (one.status, not isinstance(one, Unreachable)))
+    error = doubt or max(
+        failures, key=lambda failure: (failure.status, not isinstance(failure, Unreachable))
+    )
     text = "; ".join(dict.fromkeys(map(str, [error, *failures])))
     if isinstance(error, Unreachable):
         text += " (is a node running there? set the address with --http-addr or KVORUM_HTTP_ADDR)"

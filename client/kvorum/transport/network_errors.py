@@ -8,7 +8,7 @@ from kvorum.errors import causes
 
 def is_timeout(error: BaseException) -> bool:
     """Whether a time limit has caused the error."""
-    return any(isinstance(one, requests.Timeout | TimeoutError) for one in causes(error))
+    return any(isinstance(cause, requests.Timeout | TimeoutError) for cause in causes(error))
 
 
 def never_left(error: BaseException) -> bool:
@@ -22,9 +22,9 @@ def never_left(error: BaseException) -> bool:
 def cause(error: BaseException) -> str:
     """A short reason for a network error: the operating system's message, if there is one."""
     told = (
-        one.strerror
-        for one in causes(error)
-        if isinstance(one, OSError) and one.errno is not None and one.strerror
+        cause.strerror
+        for cause in causes(error)
+        if isinstance(cause, OSError) and cause.errno is not None and cause.strerror
     )
     is_cut = isinstance(error, requests.exceptions.ChunkedEncodingError)
     return next(told, "the response is incomplete" if is_cut else type(error).__name__)

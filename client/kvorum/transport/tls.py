@@ -74,7 +74,7 @@ def explain(url: str, error: BaseException) -> TlsFailed | None:
     """If a request has failed because of TLS, return an error that explains the problem. Otherwise
     return None.
     """
-    found = next((one for one in causes(error) if isinstance(one, ssl.SSLError)), None)
+    found = next((cause for cause in causes(error) if isinstance(cause, ssl.SSLError)), None)
     if isinstance(found, ssl.SSLCertVerificationError):
         reason = found.verify_message + _HINTS.get(found.verify_code, "")
         return TlsFailed(f"the certificate of {url} can't be trusted: {reason}")

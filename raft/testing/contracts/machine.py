@@ -67,13 +67,13 @@ class StateMachineContract:
     def test_two_machines_agree(self) -> None:
         """The same entries give the same results and state, in one batch or one by one."""
         entries = self._entries(1)
-        one, other = self.make(), self.make()
-        together = list(one.apply(entries))
-        singly = [result for entry in entries for result in other.apply([entry])]
+        batched, stepped = self.make(), self.make()
+        together = list(batched.apply(entries))
+        singly = [result for entry in entries for result in stepped.apply([entry])]
         assert len(together) == len(entries)
         assert together == singly
-        assert self.state_of(one) == self.state_of(other)
-        assert tuple(one.applied()) == tuple(other.applied()) == (len(entries), 3)
+        assert self.state_of(batched) == self.state_of(stepped)
+        assert tuple(batched.applied()) == tuple(stepped.applied()) == (len(entries), 3)
 
     def test_results_that_nobody_awaits(self) -> None:
         """The state does not depend on whether a caller waits for results. If one does, each entry

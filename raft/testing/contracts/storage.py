@@ -394,11 +394,11 @@ class SnapshotStoreContract:
     def test_two_may_be_written_at_once(self) -> None:
         """A node can write its own snapshot while it receives one, even at the same index."""
         store = self.make()
-        one, two = store.create(Boundary(4, 1)), store.create(Boundary(4, 1))
-        one.write(b"one")
-        two.write(b"two")
-        one.commit()
-        two.commit()
+        first, second = store.create(Boundary(4, 1)), store.create(Boundary(4, 1))
+        first.write(b"one")
+        second.write(b"two")
+        first.commit()
+        second.commit()
         source = _latest(self.reopen(store))
         assert source.read_at(0, 3) == b"two"
         source.close()

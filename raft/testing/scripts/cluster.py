@@ -244,14 +244,14 @@ class Cluster:
         self.add_learner(leader, node)
         self.change(leader, AddVoter(member(node)))
 
-    def cut(self, one: NodeId, *others: NodeId, one_way: bool = False) -> None:
-        """Cut the links between ``one`` and the others (default: all). A one-way cut drops only the
-        messages from ``one``.
+    def cut(self, node: NodeId, *others: NodeId, one_way: bool = False) -> None:
+        """Cut the links between ``node`` and the others (default: all). A one-way cut drops only
+        the messages from ``node``.
         """
         for other in others or tuple(self.servers):
-            self._cut.add((one, other))
+            self._cut.add((node, other))
             if not one_way:
-                self._cut.add((other, one))
+                self._cut.add((other, node))
 
     def heal(self) -> None:
         """Repair all links."""

@@ -83,8 +83,9 @@ def configuration_text(configuration: Configuration) -> str:
     if configuration.learners_next:
         parts.append(f"learners next {_ids(member.id for member in configuration.learners_next)}")
     parts += [
-        f"promotes {one.learner}" + (f" for {one.replaces}" if one.replaces else "")
-        for one in configuration.promotions
+        f"promotes {promotion.learner}"
+        + (f" for {promotion.replaces}" if promotion.replaces else "")
+        for promotion in configuration.promotions
     ]
     return ", ".join(parts)
 

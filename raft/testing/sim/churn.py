@@ -65,7 +65,7 @@ class Churn:
         rng = self._cluster.rng
         outside = [node for node in sorted(self._cluster.nodes) if node not in configuration]
         voters = configuration.voter_ids
-        learners = tuple(one.id for one in configuration.learners)
+        learners = tuple(learner.id for learner in configuration.learners)
         if learners and rng.random() < 0.5:
             return AddVoter(member(rng.choice(learners)))
         if outside and rng.random() < (0.8 if len(voters) < 4 else 0.4):

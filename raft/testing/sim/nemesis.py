@@ -46,10 +46,10 @@ class Nemesis:
         healed, others = names[:survivors], names[survivors:]
         self._network.heal(
             {
-                (one, two)
+                (sender, recipient)
                 for other in others
                 for name in names
-                for one, two in ((name, other), (other, name))
+                for sender, recipient in ((name, other), (other, name))
             }
         )
         self._partition += 1
@@ -192,7 +192,7 @@ class Nemesis:
 
 
 def _both_ways(links: set[Link]) -> set[Link]:
-    return links | {(two, one) for one, two in links}
+    return links | {(recipient, sender) for sender, recipient in links}
 
 
 def _halves(names: list[str], rng: Random) -> set[Link]:
@@ -202,8 +202,8 @@ def _halves(names: list[str], rng: Random) -> set[Link]:
 def _one_way(names: list[str], rng: Random) -> set[Link]:
     """Split the nodes into two groups, and return the links to cut: all from one to the other."""
     count = rng.randint(1, len(names) - 1)
-    links = {(one, two) for one in names[:count] for two in names[count:]}
-    return links if rng.random() < 0.5 else {(two, one) for one, two in links}
+    links = {(sender, recipient) for sender in names[:count] for recipient in names[count:]}
+    return links if rng.random() < 0.5 else {(recipient, sender) for sender, recipient in links}
 
 
 def _isolated(names: list[str], rng: Random) -> set[Link]:  # noqa: ARG001  # one signature for all ways
@@ -214,10 +214,10 @@ def _ring(names: list[str], rng: Random) -> set[Link]:  # noqa: ARG001  # one si
     """Return the links to cut so that each node reaches only its two neighbours in a ring."""
     count = len(names)
     return {
-        (names[one], names[two])
-        for one in range(count)
-        for two in range(count)
-        if (one - two) % count not in {0, 1, count - 1}
+        (names[sender], names[recipient])
+        for sender in range(count)
+        for recipient in range(count)
+        if (sender - recipient) % count not in {0, 1, count - 1}
     }
 
 
@@ -227,4 +227,9 @@ def _one_link(names: list[str], rng: Random) -> set[Link]:
 
 
 def _random(names: list[str], rng: Random) -> set[Link]:
-    return {(one, two) for one in names for two in names if one != two and rng.random() < 0.4}
+    return {
+        (sender, recipient)
+        for sender in names
+        for recipient in names
+        if sender != recipient and rng.random() < 0.4
+    }

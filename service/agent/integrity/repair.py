@@ -157,7 +157,7 @@ class Repair:
                 status, response = await ask(asking.Members())
                 problem = self._objection(damage, known, status, response)
                 if not problem:
-                    addresses = [str(one["address"]) for one in response["members"]]
+                    addresses = [str(member["address"]) for member in response["members"]]
                     return returning.RejoinInfo(str(response["cluster_id"]), addresses)
                 problems.append(f"{target}: {problem}")
             reason = (

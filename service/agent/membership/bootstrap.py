@@ -204,7 +204,7 @@ class Bootstrap:
             addresses = await self._addresses()
             self._causes.clear()
             responses = await asyncio.gather(*map(self._ask, addresses))
-            hellos = {at: one for at, one in zip(addresses, responses, strict=True) if one}
+            hellos = {at: hello for at, hello in zip(addresses, responses, strict=True) if hello}
             if found := self._existing_cluster(hellos):
                 return found
             self._found = ""
@@ -213,7 +213,7 @@ class Bootstrap:
                 if self._search
                 else self._listed(hellos)
             )
-            proposal = {one.name: one.incarnation for one in founders}
+            proposal = {founder.name: founder.incarnation for founder in founders}
             return self._form(founders, proposal, hellos.values())
         finally:
             self._founders = proposal
@@ -272,7 +272,9 @@ class Bootstrap:
         if not clusters:
             return None
         if self._search and len(clusters) > 1:
-            listed = "; ".join(f"{one} at {', '.join(at)}" for one, at in sorted(clusters.items()))
+            listed = "; ".join(
+                f"{cluster_id} at {', '.join(at)}" for cluster_id, at in sorted(clusters.items())
+            )
             raise _Waiting(f"waiting until {self._search.name} lists only one cluster: {listed}")
         cluster_id, addresses = next(iter(clusters.items()))
         if cluster_id != self._found:
@@ -325,7 +327,7 @@ class Bootstrap:
             raise self._silence(silent, f"; {search.name} lists them, so they may be members")
         founders = _founders_among(hellos, search.name)
         # An answer without this node is older than this node, and may lack others, too.
-        if all(one.incarnation != self._identity.incarnation for one in founders.values()):
+        if all(founder.incarnation != self._identity.incarnation for founder in founders.values()):
             raise _Waiting(f"waiting until {search.name} lists this node")
         if len(founders) < search.expect:
             raise _Waiting(
@@ -366,7 +368,9 @@ class Bootstrap:
         first = founders[0].name
         if first != self._identity.name:
             raise _Waiting(f"waiting for {first} to form the cluster")
-        others = {one.name for one in hellos if one.votes and one.founders not in (None, proposal)}
+        others = {
+            hello.name for hello in hellos if hello.votes and hello.founders not in (None, proposal)
+        }
         if others := others - {first}:
             raise _Waiting(
                 f"waiting until {', '.join(sorted(others))} can also reach exactly"

@@ -152,7 +152,7 @@ class MemberChanges:
         already removed the member, withdraw its permission to join again.
         """
         members = self._server.status().configuration.members
-        is_member = any(name in {one.name, one.id} for one in members)
+        is_member = any(name in {member.name, member.id} for member in members)
         if not is_member and (former := self.admission.released().get(name)):
             return former, await self.admission.revoke(Member(former, name, ""))
         await self._step_aside(name)
@@ -167,18 +167,18 @@ class MemberChanges:
         """
         await self._until_settled()
         members = self._server.status().configuration.members
-        surplus = [one for one in members if one.name not in wanted.names]
+        surplus = [member for member in members if member.name not in wanted.names]
         if surplus:
             await self._lead_among(await self._remaining_quorum(wanted.names))
-        for one in {one.name: one for one in members}.values():
-            await self.admission.release(one, is_released=one in surplus)
+        for member in {member.name: member for member in members}.values():
+            await self.admission.release(member, is_released=member in surplus)
         if not surplus or wanted.prepare:
             return
 
         def remove(status: Status) -> Change:
             if status.configuration.members != members:
                 raise Refused(ask.NO_LEADER, "the members have changed in the meantime")
-            return JointChange(tuple(Remove(one.id) for one in surplus))
+            return JointChange(tuple(Remove(member.id) for member in surplus))
 
         await self._submit(remove)
         await self._until_settled()
@@ -200,18 +200,18 @@ class MemberChanges:
                 for peer in status.peers
                 if peer.match_index and peer.contact_ticks < self._election_ticks
             }
-            voters = [one for one in status.configuration.voters if one.name in names]
+            voters = [voter for voter in status.configuration.voters if voter.name in names]
             if not voters:
-                known = ", ".join(one.name for one in status.configuration.voters)
+                known = ", ".join(voter.name for voter in status.configuration.voters)
                 raise Refused(ask.REFUSED, f"no voter would remain; the voters are {known}")
-            silent = [one.name for one in voters if one.id not in alive]
+            silent = [voter.name for voter in voters if voter.id not in alive]
             if 2 * len(silent) < len(voters):
-                return [one.id for one in voters if one.id in alive]
+                return [voter.id for voter in voters if voter.id in alive]
             if loop.time() >= deadline:
                 raise Refused(
                     ask.MEMBER_SILENT,
-                    f"the remaining voters {', '.join(one.name for one in voters)} would have no"
-                    f" quorum, because there is no response from {', '.join(silent)}",
+                    f"the remaining voters {', '.join(voter.name for voter in voters)} would have"
+                    f" no quorum, because there is no response from {', '.join(silent)}",
                 )
             await asyncio.sleep(PAUSE_SECONDS)
 
@@ -222,7 +222,9 @@ class MemberChanges:
         """
         if self._server.node_id in voters:
             return
-        await self._hand_over([one for one in self._live_successors() if one in voters])
+        await self._hand_over(
+            [successor for successor in self._live_successors() if successor in voters]
+        )
         raise Refused(ask.NO_LEADER, "none of the remaining voters has taken over the leadership")
 
     async def _until_settled(self) -> None:

@@ -60,7 +60,7 @@ class News:
         """
         now = time.monotonic()
         key = re.sub(r"\d+ ms", "", text)
-        self._said = {one: at for one, at in self._said.items() if now - at < REPEAT_SECONDS}
+        self._said = {said: at for said, at in self._said.items() if now - at < REPEAT_SECONDS}
         is_new = key not in self._said
         self._said.setdefault(key, now)
         return is_new

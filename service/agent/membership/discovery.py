@@ -133,7 +133,7 @@ class Discovery:
         """Store the announcement of another member, and respond with this node's announcement."""
         try:
             parse_address(received.address)
-            member = next((one for one in self._others() if one.id == received.id), None)
+            member = next((member for member in self._others() if member.id == received.id), None)
         except ValueError as error:
             raise ErrorResponse(400, f"the announcement is invalid: {error}") from error
         except RaftError as error:
@@ -194,28 +194,33 @@ class Discovery:
         others = self._others()
         announced = dict(self._announced)
         self._leader = self._server.leader
-        candidates = {one: self._candidates(one, announced.get(one.id)) for one in others}
+        candidates = {
+            member: self._candidates(member, announced.get(member.id)) for member in others
+        }
         addresses = {address for some in candidates.values() for address in some}
         self._failures.clear()
         responses, _ = await asyncio.gather(
             self._announce(addresses), self._try_seeds(others, tried=addresses)
         )
         warnings = [
-            self._locate(one, announced.get(one.id), candidates[one], responses) for one in others
+            self._locate(member, announced.get(member.id), candidates[member], responses)
+            for member in others
         ]
         self.address_warnings = [
             text
-            for one, text in zip(others, warnings, strict=True)
-            if text and one.id not in self._silent_since
+            for member, text in zip(others, warnings, strict=True)
+            if text and member.id not in self._silent_since
         ]
-        clocks = (self._clocks.warning(one) for one in others if one.id not in self._silent_since)
+        clocks = (
+            self._clocks.warning(member) for member in others if member.id not in self._silent_since
+        )
         self.clock_warnings = [text for text in clocks if text]
         warnings += self.clock_warnings
-        for former in self._reached.keys() - {one.id for one in others}:
+        for former in self._reached.keys() - {member.id for member in others}:
             del self._reached[former]
         self._server.know(self._reached, verified=True)
         self._report([text for text in warnings if text], others)
-        if any(one.id in self._silent_since for one in others):
+        if any(member.id in self._silent_since for member in others):
             await self._search(responses, tried=addresses)
         if self._server.leader is None:
             self._is_urgent = True  # this node may be the leader soon
@@ -225,7 +230,8 @@ class Discovery:
     def located(self) -> list[Member]:
         """The other members, each with the address from which it last responded."""
         return [
-            one._replace(address=self._reached.get(one.id, one.address)) for one in self._others()
+            member._replace(address=self._reached.get(member.id, member.address))
+            for member in self._others()
         ]
 
     def clock_agrees(self) -> bool:
@@ -234,7 +240,9 @@ class Discovery:
         """
         voters = self._server.status().configuration.voter_ids
         now = self._clock()
-        agreeing = [one for one in voters if one == self._own.id or self._clocks.agrees(one, now)]
+        agreeing = [
+            voter for voter in voters if voter == self._own.id or self._clocks.agrees(voter, now)
+        ]
         return 2 * len(agreeing) > len(voters)
 
     def _pause_seconds(self) -> float:
@@ -244,14 +252,14 @@ class Discovery:
         status = self._server.status()
         addresses = self._reached | {self._own.id: self._own.address}
         is_healthy = all(
-            one.id not in self._silent_since and addresses.get(one.id) == one.address
-            for one in status.configuration.members
+            member.id not in self._silent_since and addresses.get(member.id) == member.address
+            for member in status.configuration.members
         ) and all(peer.contact_ticks < SILENT_TICKS for peer in status.peers)
         return LONG_PAUSE_SECONDS if is_healthy and not self.warnings else PAUSE_SECONDS
 
     def _others(self) -> list[Member]:
         members = self._server.status().configuration.members
-        return [one for one in members if one.id != self._own.id]
+        return [member for member in members if member.id != self._own.id]
 
     def _candidates(self, member: Member, announced: Announcement | None) -> list[str]:
         """The addresses at which to look for a member, the most recent one first."""
@@ -279,7 +287,9 @@ class Discovery:
             # Two processes with one id could vote twice in a term. The second one stays excluded
             # until it starts again, because only a starting node checks for outdated data.
             self._duplicates |= set(processes.values()) - {processes[present]}
-        usable = [address for address, one in processes.items() if one not in self._duplicates]
+        usable = [
+            address for address, process in processes.items() if process not in self._duplicates
+        ]
         if not usable and responses.get(present, self._own) is not None:
             return self._record_silence(member, present)
         self._silent_since.pop(member.id, None)
@@ -319,10 +329,10 @@ class Discovery:
         for text in warnings:
             if text not in self.warnings:
                 log.warning("%s", text)
-        unreachable = [one.name for one in others if self._is_unreachable(one)]
-        for one in others:
-            if one.name in self.unreachable and one.name not in unreachable:
-                log.info("the node %s is reachable again", one.name)
+        unreachable = [member.name for member in others if self._is_unreachable(member)]
+        for member in others:
+            if member.name in self.unreachable and member.name not in unreachable:
+                log.info("the node %s is reachable again", member.name)
         self.warnings = warnings
         self.unreachable = unreachable
 
@@ -335,7 +345,7 @@ class Discovery:
         async def send(seed: str) -> None:
             await self._announce(set(await self._resolve(seed)) - tried - {self._own.address})
 
-        if self._server.leader is None or any(one.id in self._silent_since for one in others):
+        if self._server.leader is None or any(member.id in self._silent_since for member in others):
             await asyncio.gather(*map(send, self._seeds))
 
     async def _search(self, responses: Responses, tried: set[str]) -> None:
@@ -358,7 +368,7 @@ class Discovery:
             return []
 
     async def _announce(self, addresses: Iterable[str]) -> Responses:
-        names = [one.name for one in self._server.status().configuration.members]
+        names = [member.name for member in self._server.status().configuration.members]
         request = msgspec.structs.replace(self._own, members=names)
         responses: Responses = {}
 
@@ -378,8 +388,10 @@ class Discovery:
                 self._failures[address] = diagnosis.of_refusal(error.text)
             except (OSError, ValueError) as error:
                 self._failures[address] = diagnosis.of_error(error)
-            if (one := responses.get(address)) and one.clock_seconds is not None:
-                self._clocks.record(one.id, one.clock_seconds, sent=sent, received=self._clock())
+            if (reply := responses.get(address)) and reply.clock_seconds is not None:
+                self._clocks.record(
+                    reply.id, reply.clock_seconds, sent=sent, received=self._clock()
+                )
 
         await asyncio.gather(*map(send, addresses))
         return responses
@@ -395,7 +407,7 @@ class Discovery:
             if (response := responses.get(address))
             and (response.id, response.address) == (node, address)
         }
-        seen_at = [one.reached.get(own.id) for one in filter(None, responses.values())]
+        seen_at = [response.reached.get(own.id) for response in filter(None, responses.values())]
         # The only voter can't wait for a learner, which may need this address to finish joining.
         is_alone = not seen_at and len(self._server.status().configuration.voter_ids) == 1
         if own.address in seen_at or is_alone:

@@ -129,5 +129,5 @@ async def _resolve(name: str, bind: str) -> set[str]:
         raise OSError(str(error)) from error
     hosts = {str(address[0]) for *_, address in found}
     is_ipv6 = ":" in parse_address(bind).host
-    usable = {one for one in hosts if (":" in one) == is_ipv6}
-    return {str(Address(one, port)) for one in usable or hosts}
+    usable = {host for host in hosts if (":" in host) == is_ipv6}
+    return {str(Address(host, port)) for host in usable or hosts}

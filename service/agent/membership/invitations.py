@@ -110,8 +110,8 @@ class Invitations(Admission):
         before = self._trust.history()
         previous = before.newest().get(member.name)
         has_known_secret = any(
-            peer.proven and (one.name, one.secret) == (member.name, peer.proven)
-            for one in before.records
+            peer.proven and (record.name, record.secret) == (member.name, peer.proven)
+            for record in before.records
         )
         if has_known_secret and self._trust.revocation(peer):
             raise Refused(
@@ -180,7 +180,7 @@ class Invitations(Admission):
     def released(self) -> dict[str, NodeId]:
         """The nodes that may join again after their removal: maps each name to its old id."""
         records = self._trust.history().newest().values()
-        return {one.name: one.id for one in records if one.released}
+        return {record.name: record.id for record in records if record.released}
 
     def _obstacle_to_revoking(self, member: Member) -> str | None:
         """The reason why a member's TLS key can't be revoked. Return None if it can be revoked, and
@@ -203,7 +203,9 @@ class Invitations(Admission):
     def _check_uninvited(self, name: str, peer: Credential, record: Record | None) -> None:
         is_revoked = record is not None and (record.removed or not record.fits(peer))
         patterns = self._settings.join_allowed.split(",")
-        is_open = not self._acl_enabled() or any(fnmatchcase(name, one.strip()) for one in patterns)
+        is_open = not self._acl_enabled() or any(
+            fnmatchcase(name, pattern.strip()) for pattern in patterns
+        )
         if not is_open or is_revoked or (not record and facts_of(peer.certificate).invited):
             cause = f"{self._trust.revocation(peer)}; " if is_revoked else ""
             raise Refused(
@@ -221,7 +223,7 @@ class Invitations(Admission):
         record = history.newest().get(wanted.name)
         # An operator can admit a server without its ticket. The record then has only the key.
         marks = {ticket.id, facts_of(peer.certificate).key}
-        used = [one for one in history.records if marks & {one.ticket, one.key}]
+        used = [record for record in history.records if marks & {record.ticket, record.key}]
         if used and (
             record is None or record not in used or record.removed or not record.fits(peer)
         ):

@@ -126,11 +126,11 @@ class Joining:
         ``begin``. Return whether this has succeeded.
         """
         self.waiting_for = "this node was added, and waits for the leader's list of members"
-        for one in response["members"]:
-            if one.get("leader"):
-                self.waiting_for += f" from {one['name']} at {one['address']}"
+        for member in response["members"]:
+            if member.get("leader"):
+                self.waiting_for += f" from {member['name']} at {member['address']}"
                 return await begin(
-                    str(response["cluster_id"]), str(one["name"]), str(one["address"])
+                    str(response["cluster_id"]), str(member["name"]), str(member["address"])
                 )
         return False
 
@@ -206,9 +206,13 @@ def _ask_api(url: str, operation: asking.Operation) -> Reply:
     try:
         with Client(url, answer_seconds=ASK_API_SECONDS, retry_seconds=0) as client:
             if isinstance(operation, asking.Add):
-                one = operation
+                newcomer = operation
                 return 200, client.add_member(
-                    one.name, one.address, voter=one.voter, replaces=one.replaces, id=one.id
+                    newcomer.name,
+                    newcomer.address,
+                    voter=newcomer.voter,
+                    replaces=newcomer.replaces,
+                    id=newcomer.id,
                 )
             return 200, client.members()
     except ClientError as error:

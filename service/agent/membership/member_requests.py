@@ -198,7 +198,7 @@ class MemberRequests:
         if self._server.leader is None:  # also true for a stopped server, which has no status
             return problem(ask.NO_LEADER, "no leader is known")
         members = self._server.status().configuration.members
-        leader = next((one for one in members if one.id == self._server.leader), None)
+        leader = next((member for member in members if member.id == self._server.leader), None)
         if leader is None or received.forwarded:
             return problem(ask.NO_LEADER, "no leader is known")
         envelope = msgspec.structs.replace(received, forwarded=True)

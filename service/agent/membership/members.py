@@ -30,7 +30,7 @@ def find(configuration: Configuration, name: str) -> Member:
     :raises Refused: when no member or more than one member matches.
     """
     found = [member for member in configuration.members if member.id == name] or [
-        one for one in configuration.members if one.name == name
+        member for member in configuration.members if member.name == name
     ]
     if not found:
         known = ", ".join(member.name for member in configuration.members)
@@ -53,25 +53,35 @@ def addition(configuration: Configuration, member: Member, wanted: ask.Add) -> C
     """
     old = predecessors(configuration, wanted)
     if taken := next(
-        (one for one in configuration.members if one.name == member.name and one not in old), None
+        (
+            other
+            for other in configuration.members
+            if other.name == member.name and other not in old
+        ),
+        None,
     ):
         raise Refused(
             ask.NAME_IN_USE,
             f"the member {taken.id} at {taken.address} is named {taken.name}; to replace"
             " this member, give its id or name in `replaces`",
         )
-    voters = [one for one in old if configuration.is_voter(one.id)]
-    learners = [one for one in old if one not in voters]
+    voters = [other for other in old if configuration.is_voter(other.id)]
+    learners = [other for other in old if other not in voters]
     # A member that returns under its own name gets its vote back.
-    wants_vote = wanted.voter or any(one.name == member.name for one in old)
+    wants_vote = wanted.voter or any(other.name == member.name for other in old)
     if not learners:
         return AddLearner(member, promote=wants_vote, replaces=voters[0].id if voters else None)
     promotion = next(
-        (one for one in configuration.promotions if one.learner == learners[-1].id), None
+        (
+            promotion
+            for promotion in configuration.promotions
+            if promotion.learner == learners[-1].id
+        ),
+        None,
     )
     replaces = voters[0].id if voters else promotion and promotion.replaces
     added = AddLearner(member, promote=wants_vote and bool(voters or promotion), replaces=replaces)
-    return JointChange((*(Remove(one.id) for one in learners), added))
+    return JointChange((*(Remove(learner.id) for learner in learners), added))
 
 
 def check_empty(hello: Hello, wanted: ask.Add, cluster_id: str, present: Configuration) -> None:
@@ -172,7 +182,9 @@ def for_non_member(response: dict[str, Any]) -> dict[str, Any]:
     its own removal, but no log indexes.
     """
     fields = ("id", "name", "address", "suffrage", "leader")
-    members = [{field: one.get(field) for field in fields} for one in response.get("members", [])]
+    members = [
+        {field: member.get(field) for field in fields} for member in response.get("members", [])
+    ]
     kept = {
         name: response[name] for name in ("cluster_id", "committed", "released") if name in response
     }

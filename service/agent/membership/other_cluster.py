@@ -97,7 +97,10 @@ class OtherCluster:
                 status, response = await sender_for(target, call)(asking.Members(stale=True))
                 if status == 200:
                     clusters[target] = str(response.get("cluster_id"))
-            wrong = next((one for one in clusters if clusters[one] != self._cluster_id), None)
+            wrong = next(
+                (cluster_id for cluster_id in clusters if clusters[cluster_id] != self._cluster_id),
+                None,
+            )
             if wrong is not None:
                 text = (
                     f"the setting join leads to cluster {_quoted(clusters[wrong])} at {wrong}, but"
@@ -119,4 +122,6 @@ class OtherCluster:
 
 def _quoted(text: str) -> str:
     """Truncate untrusted text and replace all but printable ASCII, for logs and HTTP headers."""
-    return "".join(one if " " <= one <= "~" else "?" for one in text[:_QUOTED_MAX])
+    return "".join(
+        character if " " <= character <= "~" else "?" for character in text[:_QUOTED_MAX]
+    )

@@ -95,4 +95,8 @@ def forget(data_dir: Path) -> None:
 async def members_among(addresses: list[str], cluster_id: str, call: Call) -> list[str]:
     """The addresses at which a node of this cluster responds."""
     found = zip(addresses, await ask_all(call, addresses), strict=True)
-    return [at for at, one in found if one and one.cluster and one.cluster.cluster_id == cluster_id]
+    return [
+        at
+        for at, hello in found
+        if hello and hello.cluster and hello.cluster.cluster_id == cluster_id
+    ]

@@ -28,7 +28,7 @@ async def addresses_of(resolver: Resolver, address: str, seconds: float) -> list
         raise ConnectionError(f"{address}: {error}") from error
     except TimeoutError as error:
         raise TimeoutError(f"{address} was not resolved within {seconds:g} s") from error
-    return [str(Address(*one)) for one in endpoints] if len(endpoints) > 1 else [address]
+    return [str(Address(*endpoint)) for endpoint in endpoints] if len(endpoints) > 1 else [address]
 
 
 async def all_addresses(places: Iterable[str]) -> list[str]:
@@ -42,7 +42,7 @@ async def all_addresses(places: Iterable[str]) -> list[str]:
             return []
 
     try:
-        found = await asyncio.gather(*(resolve(one) for one in places if "://" not in one))
+        found = await asyncio.gather(*(resolve(place) for place in places if "://" not in place))
     finally:
         await resolver.stop()
     return list(dict.fromkeys(address for some in found for address in some))
@@ -66,9 +66,9 @@ async def call_any(
         await resolver.stop()
     responses = []
     errors = []
-    for one in addresses:
+    for target in addresses:
         try:
-            status, content = await call(one, path, body, seconds)
+            status, content = await call(target, path, body, seconds)
         except OSError as error:
             errors.append(error)
             continue

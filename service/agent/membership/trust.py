@@ -273,7 +273,9 @@ class Trust(Guard):
         self._server = server
         self._node = None
         self._history_index = -1
-        self._first_addresses = [one for node, one in addresses.items() if node != server.node_id]
+        self._first_addresses = [
+            address for node, address in addresses.items() if node != server.node_id
+        ]
         self._cluster_id = cluster_id
         self._is_new = True
         self._heard = None
@@ -296,11 +298,11 @@ class Trust(Guard):
             except (StateUnreadable, TimeoutError) as error:
                 log.debug("this node can't read the keys of the members now: %s", error)
         self._configuration = node.configuration
-        members = {one.id: one.name for one in node.configuration.members}
+        members = {member.id: member.name for member in node.configuration.members}
         # A leader that removes itself must finish this change.
-        for one in node.configuration_at(node.commit_index).members:
-            if one.id == node.leader:
-                members[one.id] = one.name
+        for member in node.configuration_at(node.commit_index).members:
+            if member.id == node.leader:
+                members[member.id] = member.name
         history = self._history
         position = (status.last_term, status.configuration_index)
         self._is_new = self._is_new and node.node_id not in members
@@ -428,23 +430,23 @@ class Trust(Guard):
 
     async def _ask_all(self, server: RaftServer, others: Iterable[Member]) -> None:
         own = self._own or TrustView()
-        addresses = {one.address for one in others}
+        addresses = {member.address for member in others}
         addresses.update(self._first_addresses if self._is_new else ())
         found = await asyncio.gather(
             *(
-                self._ask(one, own, lambda peer: bool(self._accepted_names(own, peer)))
-                for one in addresses
+                self._ask(address, own, lambda peer: bool(self._accepted_names(own, peer)))
+                for address in addresses
             )
         )
-        responses = [(one[0], one[1], one[2]) for one in found if one and one[0]]
+        responses = [(reply[0], reply[1], reply[2]) for reply in found if reply and reply[0]]
         if not responses:
             return
-        peer, view, listed = max(responses, key=lambda one: (one[1].position, one[1].number))
+        peer, view, listed = max(responses, key=lambda reply: (reply[1].position, reply[1].number))
         self._heard = peer, view
         self.refresh()
         # Without these addresses, this node could not respond to the new members.
         known = server.driver.node.configuration
-        server.know({one.id: one.address for one in listed if one.id not in known})
+        server.know({member.id: member.address for member in listed if member.id not in known})
 
     async def _ask(
         self, address: str, own: TrustView, is_trusted: Callable[[Credential], bool]
@@ -462,7 +464,7 @@ class Trust(Guard):
             response = await _ROUTE.ask(partial(self.calling(check), address), _QUESTION)
         except (OSError, ValueError):
             return None
-        members = {one.id: one.name for one in response.members}
+        members = {member.id: member.name for member in response.members}
         position = (own.position[0], response.index) if response.index else (0, 0)
         return (
             next(iter(found), None),

@@ -134,7 +134,7 @@ class AclMaintenance:
 def _create_missing(settings: Settings, index: int, connection: Connection) -> AclChange | None:
     initial = settings.acl_initial_management
     builtin: list[Record] = [management_policy(), anonymous_token()]
-    missing = [one for one in builtin if acl_rows.find(connection, row_id_of(one)) is None]
+    missing = [record for record in builtin if acl_rows.find(connection, row_id_of(record)) is None]
     lacks_initial = bool(initial) and acl_rows.find_token(connection, secret_hash(initial)) is None
     if lacks_initial:
         keep = settings.acl_secrets == "shown"

@@ -120,7 +120,11 @@ class AclSwitch:
 
         :returns: whether this node must ask again, because its state may be outdated.
         """
-        others = [one for one in server.status().configuration.members if one.id != server.node_id]
+        others = [
+            member
+            for member in server.status().configuration.members
+            if member.id != server.node_id
+        ]
         hellos = await ask_all(call, (member.address for member in others))
         known = [Switch(hello.acl_enabled, hello.acl_denies) for hello in hellos if hello]
         if self._found is None:

@@ -53,7 +53,7 @@ class Pacing:
         values delays other writes only a little.
         """
         rank = asyncio.get_running_loop().time() + _OVERTAKING * size / BYTES_A_SECOND
-        insort(self._waiting, (rank, size, send), key=lambda one: one[0])
+        insort(self._waiting, (rank, size, send), key=lambda waiter: waiter[0])
         if self._timer is None:
             self._go_on()
 

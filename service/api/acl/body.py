@@ -65,7 +65,7 @@ def questions(body: bytes) -> list[dict[str, str]]:
                 f"Bad request: Refusing to process more than {QUESTIONS_MAX} authorizations at"
                 " once",
             )
-        return [_question(one) for one in found]
+        return [_question(question) for question in found]
     except JsonRefused as refused:
         raise RequestRefused(
             _BAD, f"Bad request: Failed to decode request body: {refused}"

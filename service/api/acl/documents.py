@@ -99,12 +99,13 @@ def _links(ids: list[str], known: dict[str, Policy] | dict[str, Role]) -> list[D
 def _identities(services: list[ServiceIdentity], nodes: list[NodeIdentity]) -> Document:
     return {
         "ServiceIdentities": [
-            {"ServiceName": one.service_name}
-            | ({"Datacenters": one.datacenters} if one.datacenters else {})
-            for one in services
+            {"ServiceName": identity.service_name}
+            | ({"Datacenters": identity.datacenters} if identity.datacenters else {})
+            for identity in services
         ],
         "NodeIdentities": [
-            {"NodeName": one.node_name, "Datacenter": one.datacenter} for one in nodes
+            {"NodeName": identity.node_name, "Datacenter": identity.datacenter}
+            for identity in nodes
         ],
     }
 

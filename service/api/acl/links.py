@@ -63,9 +63,9 @@ def service_identities(
     :raises RequestRefused: with Consul's error text.
     """
     merged: dict[str, dict[str, None] | None] = {}
-    for one in given:
-        name = one.get("ServiceName", "")
-        datacenters = one.get("Datacenters") or []
+    for identity in given:
+        name = identity.get("ServiceName", "")
+        datacenters = identity.get("Datacenters") or []
         if not name:
             raise RequestRefused(
                 FAILED, f"Service identity is missing the service name field on this {holder}"
@@ -95,9 +95,9 @@ def node_identities(given: list[dict[str, str]], holder: str) -> list[NodeIdenti
     :func:`service_identities`.
     """
     found: dict[NodeIdentity, None] = {}
-    for one in given:
-        name = one.get("NodeName", "")
-        datacenter = one.get("Datacenter", "")
+    for identity in given:
+        name = identity.get("NodeName", "")
+        datacenter = identity.get("Datacenter", "")
         if not name:
             raise RequestRefused(
                 FAILED, f"Node identity is missing the node name field on this {holder}"

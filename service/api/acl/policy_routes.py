@@ -42,7 +42,7 @@ def list_policies() -> ResponseTuple:
     """List all policies."""
     return read_records(
         POLICIES,
-        lambda acl, _: [documents.listed_policy(one) for one in acl.policies.values()],
+        lambda acl, _: [documents.listed_policy(policy) for policy in acl.policies.values()],
     )
 
 
@@ -98,9 +98,9 @@ def list_roles() -> ResponseTuple:
     def view(acl: Everything, params: Params) -> Any:
         policy = params.query.get("policy", ("",))[0]
         return [
-            documents.role(one, acl)
-            for one in acl.roles.values()
-            if not policy or policy in one.policies
+            documents.role(role, acl)
+            for role in acl.roles.values()
+            if not policy or policy in role.policies
         ]
 
     return read_records(ROLES, view)
@@ -151,7 +151,7 @@ def _put_policy(id_: str) -> ResponseTuple:
         raise RequestRefused(400, "Bad request: Cannot specify the ID when creating a new policy")
     data, status, headers = _put(
         lambda acl: policies.policy(id_, given, acl),
-        lambda one, _: documents.policy(one),
+        lambda policy, _: documents.policy(policy),
     )
     return data, status, [*headers, *policies.skipped(given.get("Rules", ""))]
 
@@ -160,7 +160,7 @@ def _read_role(find: Callable[[Everything], Role | None]) -> ResponseTuple:
     try:
         return read_records(
             ROLES,
-            lambda acl, _: documents.role(one, acl) if (one := find(acl)) else None,
+            lambda acl, _: documents.role(role, acl) if (role := find(acl)) else None,
         )
     except RequestRefused as refused:
         if refused.text != NOT_FOUND or refused.headers == NO_INDEX:
@@ -196,7 +196,7 @@ def _put(
 
 
 def _named(records: dict[str, _Named], name: str) -> _Named | None:
-    return next((one for one in records.values() if one.name == name), None)
+    return next((record for record in records.values() if record.name == name), None)
 
 
 def _shown(found: Policy | None) -> Document | None:

@@ -121,7 +121,9 @@ class Resolver:
         if found.token is None or is_expired(found.token):
             return Grants(None, {})
         policies = grants.policies_in(self._datacenter, found)
-        return Grants(found.token, {one.name: grants.rules_of(one, read_rules) for one in policies})
+        return Grants(
+            found.token, {policy.name: grants.rules_of(policy, read_rules) for policy in policies}
+        )
 
     def _resolve(self, secret: str) -> tuple[Authorizer, int]:
         if secret in _ROOTS:

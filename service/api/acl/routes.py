@@ -120,12 +120,12 @@ def authorize() -> ResponseTuple:
     asked = body.questions(read_body(request.environ, BODY_BYTES_MAX))
     who = local_rights()
     fields = []
-    for one in asked:
-        segment = {"Segment": one["Segment"]} if one["Segment"] else {}
+    for question in asked:
+        segment = {"Segment": question["Segment"]} if question["Segment"] else {}
         fields.append(
-            {"Resource": one["Resource"]}
+            {"Resource": question["Resource"]}
             | segment
-            | {"Access": one["Access"], "Allow": _allows(who, one)}
+            | {"Access": question["Access"], "Allow": _allows(who, question)}
         )
     return json_response(json(fields), indent=request_params(parse_for_write).pretty)
 

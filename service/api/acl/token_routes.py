@@ -109,16 +109,16 @@ def list_tokens() -> ResponseTuple:
         )
         found = sorted(
             acl.tokens.values(),
-            key=lambda one: (one.secret or one.secret_hash.hex(), one.accessor),
+            key=lambda token: (token.secret or token.secret_hash.hex(), token.accessor),
         )
         wanted = (
-            one
-            for one in found
-            if (not policy or policy in one.policies)
-            and (not role or role in one.roles)
+            token
+            for token in found
+            if (not policy or policy in token.policies)
+            and (not role or role in token.roles)
             and not method
         )
-        return [documents.listed_token(one, acl) for one in wanted if not is_expired(one)]
+        return [documents.listed_token(token, acl) for token in wanted if not is_expired(token)]
 
     return read_records(TOKENS, view)
 
@@ -131,7 +131,7 @@ def show_own_token() -> ResponseTuple:
     secret = secret_of(request.environ)
     hashed = secret_hash(secret or ANONYMOUS_SECRET)
     result = services().access.read(Query(_OWN_TOKEN, hashed), params)
-    found = next((one for one in result.found.tokens.values() if not is_expired(one)), None)
+    found = next((token for token in result.found.tokens.values() if not is_expired(token)), None)
     headers = services().access.headers(result, params)
     if found is None or not secret:
         raise RequestRefused(FORBIDDEN, NOT_FOUND, tuple(headers))

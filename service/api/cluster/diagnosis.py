@@ -57,7 +57,9 @@ def margin(voters_up: Iterable[bool]) -> Margin:
 
 def margin_of(report: NodeReport) -> Margin:
     """Compute from one node's report how many more voters may fail before the quorum is lost."""
-    return margin(one.name not in report.unreachable for one in report.members if one.voter)
+    return margin(
+        member.name not in report.unreachable for member in report.members if member.voter
+    )
 
 
 def spell(number: int) -> str:

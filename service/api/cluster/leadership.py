@@ -50,7 +50,7 @@ def transfer_like_consul() -> ResponseReturnValue:
         found = _transfer(wanted)
     except (Problem, BackendError) as error:
         return _plain(as_problem(error, request.method))
-    names = [one["name"] for one in found["members"] if one["id"] == found["id"]]
+    names = [member["name"] for member in found["members"] if member["id"] == found["id"]]
     return {"Success": wanted in {"", found["id"], *names}}
 
 

@@ -37,7 +37,7 @@ def show_leader() -> Response:
 def list_peers() -> Response:
     """List the addresses of the voters."""
     local_params()
-    return jsonify([one.peer for one in services().report().members if one.voter])
+    return jsonify([member.peer for member in services().report().members if member.voter])
 
 
 @blueprint.get("/v1/operator/raft/configuration")
@@ -45,7 +45,7 @@ def list_peers() -> Response:
 def show_configuration() -> Response:
     """List the members."""
     check_headers(request.environ, local_params())
-    return jsonify(Servers=[_server(one) for one in services().report().members], Index=0)
+    return jsonify(Servers=[_server(member) for member in services().report().members], Index=0)
 
 
 @blueprint.get("/v1/agent/self")
@@ -66,14 +66,14 @@ def reload() -> bytes:
     return b""
 
 
-def _server(one: MemberReport) -> dict[str, Any]:
+def _server(member: MemberReport) -> dict[str, Any]:
     return {
-        "ID": one.id,
-        "Node": one.name,
-        "Address": one.peer,
-        "Leader": one.leader,
+        "ID": member.id,
+        "Node": member.name,
+        "Address": member.peer,
+        "Leader": member.leader,
         "ProtocolVersion": "3",
-        "Voter": one.voter,
+        "Voter": member.voter,
     }
 
 
@@ -86,7 +86,7 @@ def _self() -> dict[str, Any]:
         report = services().report()
     except BackendError:
         report = NodeReport(name=settings.name)
-    own = next((one for one in report.members if one.id == report.id), MemberReport())
+    own = next((member for member in report.members if member.id == report.id), MemberReport())
     return {
         "Config": {
             "Datacenter": settings.datacenter,

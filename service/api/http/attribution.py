@@ -47,7 +47,7 @@ def _text(value: str, header: str, bytes_max: int) -> str:
 
 @lru_cache(256)
 def _networks(setting: str) -> list[IPv4Network | IPv6Network]:
-    return [ip_network(one, strict=False) for one in setting.split(",")]
+    return [ip_network(network, strict=False) for network in setting.split(",")]
 
 
 def _behind_proxies(peer: str, forwarded_for: str, trusted_proxies: str) -> str:

@@ -75,7 +75,9 @@ def _without_secrets(target: str) -> str:
     path = _MISPLACED_TOKEN.sub(_HIDDEN, path)
     if not path.startswith("/v1/kv/") or "/../" in path:
         path = _ID.sub(rf"\1{_HIDDEN}", path)
-    return path + mark + "&".join(_parameter(one) for one in query.split("&") if one)
+    return (
+        path + mark + "&".join(_parameter(parameter) for parameter in query.split("&") if parameter)
+    )
 
 
 def _parameter(text: str) -> str:

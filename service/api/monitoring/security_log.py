@@ -80,7 +80,7 @@ class SecurityLog:
         headers = [*headers, (REASON, reason)]
         if AS_PROBLEM in environ:
             _, problem = membership.problem(membership.DENIED, _DETAILS[reason])
-            headers = [PROBLEM, *(one for one in headers if one[0] != "Content-Type")]
+            headers = [PROBLEM, *(header for header in headers if header[0] != "Content-Type")]
             body = json(problem)
         return body, status, headers
 

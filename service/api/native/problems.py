@@ -82,5 +82,7 @@ def problem_response(
     cast("dict[str, object]", environ)[AS_PROBLEM] = True
     if type(error) is RequestRefused and error.status == HTTPStatus.FORBIDDEN:
         return error.response(method)  # the security log finds the reason in this text
-    names = (one.partition("=")[0] for one in environ.get("QUERY_STRING", "").split("&"))
+    names = (
+        parameter.partition("=")[0] for parameter in environ.get("QUERY_STRING", "").split("&")
+    )
     return as_problem(error, method).response(method, indent="pretty" in names)

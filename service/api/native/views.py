@@ -75,7 +75,7 @@ def marker_of(annotation: object, default: Marker) -> Marker:
     Return this object, or ``default`` if there is none.
     """
     markers = getattr(annotation, "__metadata__", ())
-    return next((one for one in markers if isinstance(one, type(default))), default)
+    return next((marker for marker in markers if isinstance(marker, type(default))), default)
 
 
 class NativeView:
@@ -92,10 +92,12 @@ class NativeView:
         # Probes and scrapers may send any parameters, so Consul's rules don't apply to them.
         self._is_text = self.signature.return_annotation is PlainText
         self.query: dict[str, tuple[inspect.Parameter, Parser]] = {}
-        for name, one in self.signature.parameters.items():
-            if one.kind is one.KEYWORD_ONLY:
-                parser = marker_of(one.annotation, TEXT if one.annotation is str else BYTES)
-                self.query[name.rstrip("_").replace("_", "-")] = one, parser
+        for name, parameter in self.signature.parameters.items():
+            if parameter.kind is parameter.KEYWORD_ONLY:
+                parser = marker_of(
+                    parameter.annotation, TEXT if parameter.annotation is str else BYTES
+                )
+                self.query[name.rstrip("_").replace("_", "-")] = parameter, parser
 
     def __call__(self, **variables: object) -> Any:
         """Call the view for the current request. ``variables`` are the values from the
@@ -115,9 +117,9 @@ class NativeView:
     def parse_query(self, params: Params) -> dict[str, Any]:
         """Return the view's keyword-only arguments. Raise ``Problem`` if one is invalid."""
         return {
-            one.name: parser.parse(name, params.query.get(name, ()))
-            for name, (one, parser) in self.query.items()
-            if name in params.query or one.default is one.empty
+            parameter.name: parser.parse(name, params.query.get(name, ()))
+            for name, (parameter, parser) in self.query.items()
+            if name in params.query or parameter.default is parameter.empty
         }
 
     def _arguments(self, params: Params, held: ExitStack) -> dict[str, object]:

@@ -98,7 +98,7 @@ def _operation(rule: Rule, view: NativeView, schemas: Schema) -> Schema:
     result = _content(view.signature.return_annotation, schemas)
     operation: Schema = {
         "summary": summary.removesuffix("."),
-        "description": " ".join(one.text for one in requirements_of(view)),
+        "description": " ".join(requirement.text for requirement in requirements_of(view)),
         "parameters": list(_parameters(rule, view, notes)),
         "responses": {
             "200": {"description": "The request has succeeded.", "content": result},
@@ -119,18 +119,23 @@ def _content(kind: Any, schemas: Schema) -> Schema:
     # msgspec can't describe a union of several objects.
     options = get_args(kind) if isinstance(kind, UnionType) else (kind,)
     media = marker_of(kind, Media(_JSON, options))
-    found = [_schema(one, schemas) for one in media.documents] or [_TEXT]
+    found = [_schema(document, schemas) for document in media.documents] or [_TEXT]
     return {media.content_type: {"schema": found[0] if len(found) == 1 else {"anyOf": found}}}
 
 
 def _parameters(rule: Rule, view: NativeView, notes: dict[str, str]) -> Iterator[Schema]:
     for name in _VARIABLE.findall(rule.rule):
         yield _parameter(name, "path", notes.get(name, ""), _TEXT, required=True)
-    for name, (one, parser) in view.query.items():
-        texts = notes.get(one.name), marker_of(one.annotation, msgspec.Meta()).description
+    for name, (parameter, parser) in view.query.items():
+        texts = (
+            notes.get(parameter.name),
+            marker_of(parameter.annotation, msgspec.Meta()).description,
+        )
         text = " ".join(filter(None, texts))
-        schema = parser.schema | ({"default": one.default} if type(one.default) is int else {})
-        yield _parameter(name, "query", text, schema, required=one.default is one.empty)
+        schema = parser.schema | (
+            {"default": parameter.default} if type(parameter.default) is int else {}
+        )
+        yield _parameter(name, "query", text, schema, required=parameter.default is parameter.empty)
     if "params" in view.signature.parameters:
         for name, text in _READ_PARAMETERS.items():
             yield _parameter(name, "query", text, _TEXT, required=False)

@@ -243,7 +243,7 @@ class Blocking:
         if len(self._waiters) < capacity:
             return
         client = getattr(gevent.getcurrent(), "client", "")
-        greediest = max(self._clients, key=lambda one: len(self._clients[one]), default=client)
+        greediest = max(self._clients, key=lambda other: len(self._clients[other]), default=client)
         waiting = self._clients.get(greediest, {})
         if len(waiting) <= len(self._clients.get(client, ())) + 1:
             text = f"Too many blocking queries: the limit is {capacity}."
@@ -326,8 +326,8 @@ class Blocking:
 
     def _mark_touched(self, message: Changed) -> None:
         touched = self._subscriptions.touched(message.keys, message.prefixes)
-        self._mark(self._groups[one] for one in touched if isinstance(one, Query))
-        _wake(one for one in touched if not isinstance(one, Query))
+        self._mark(self._groups[query] for query in touched if isinstance(query, Query))
+        _wake(query for query in touched if not isinstance(query, Query))
         for table in message.tables:
             _wake(feed for feed in self._feeds if table in feed.tables)
             self._mark(

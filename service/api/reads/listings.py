@@ -166,9 +166,9 @@ def gather(pieces: Iterator[bytes], directory: Path) -> bytes | Spool:
 
 def _joined(arrays: Iterable[bytes], indent: bool) -> Iterator[bytes]:
     opening = b"["
-    for one in arrays:
+    for array in arrays:
         yield opening
-        yield (pretty(one) if indent else one).rstrip()[1:-1].rstrip()
+        yield (pretty(array) if indent else array).rstrip()[1:-1].rstrip()
         opening = b","
     if opening == b",":
         yield b"\n]\n" if indent else b"]"

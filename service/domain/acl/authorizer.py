@@ -49,7 +49,7 @@ class Range(NamedTuple):
     def shared_with(self, other: "Range") -> "Range | None":
         """Return the names that are in both ranges; None if there are none."""
         first = max(self.first, other.first)
-        end = min((one for one in (self.end, other.end) if one is not None), default=None)
+        end = min((end for end in (self.end, other.end) if end is not None), default=None)
         return Range(first, end) if end is None or first < end else None
 
     def includes(self, name: bytes) -> bool:

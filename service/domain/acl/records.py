@@ -215,10 +215,14 @@ def _hashed(token: Token, *types: str) -> list[str]:
 
 def _identities(holder: Token | Role) -> list[str]:
     services = [
-        text for one in holder.service_identities for text in (one.service_name, *one.datacenters)
+        text
+        for identity in holder.service_identities
+        for text in (identity.service_name, *identity.datacenters)
     ]
     return services + [
-        text for one in holder.node_identities for text in (one.node_name, one.datacenter)
+        text
+        for identity in holder.node_identities
+        for text in (identity.node_name, identity.datacenter)
     ]
 
 

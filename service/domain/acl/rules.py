@@ -173,12 +173,12 @@ def _unfolded(value: Value) -> Iterator[tuple[list[str], Value]]:
     if isinstance(value, Literal):
         raise HclRefused(f"At {value.place}: unknown slice type: *ast.LiteralType")
     if isinstance(value, Values):
-        for one in value.values:
-            yield from _unfolded(one)
+        for element in value.values:
+            yield from _unfolded(element)
         return
     for item in value.items:
         if isinstance(item.value, Values):
-            yield from ((item.keys, one) for one in item.value.values)
+            yield from ((item.keys, element) for element in item.value.values)
         else:
             yield item.keys, item.value
 

@@ -110,7 +110,7 @@ class Listing:
         """Build the whole response, which also has the gates and the clients that only fetch."""
         instances = [*self.instances(view), *self._fetchers(view.fetchers)]
         index = self._revisions.of([self._keys])
-        gates = (one.process.report for one in view.gates.values() if one.is_running())
+        gates = (gate.process.report for gate in view.gates.values() if gate.is_running())
         headline = _headline(instances, index)
         return {
             "Index": index,
@@ -118,17 +118,19 @@ class Listing:
             "Summary": _summary(instances, headline, view.unreachable),
             "Unreachable": view.unreachable,
             "Clients": instances,
-            "Gates": sorted({one.name for one in gates if self._shared(ranges_of(one.prefixes))}),
+            "Gates": sorted(
+                {gate.name for gate in gates if self._shared(ranges_of(gate.prefixes))}
+            ),
         }
 
     def _shared(self, ranges: Iterable[Range]) -> list[Range]:
-        return [part for one in ranges if (part := one.shared_with(self._keys))]
+        return [part for key_range in ranges if (part := key_range.shared_with(self._keys))]
 
     def _scope(self, prefixes: tuple[str, ...]) -> _Scope | None:
         ranges = ranges_of(prefixes)
         if not (shared := self._shared(ranges)):
             return None
-        is_whole = all(self._who.may_on_all(READ, one.first) for one in ranges)
+        is_whole = all(self._who.may_on_all(READ, key_range.first) for key_range in ranges)
         self.is_filtered |= not is_whole
         return _Scope(self._revisions.of(ranges if is_whole else shared), is_whole)
 
@@ -157,18 +159,24 @@ class Listing:
 
     def _fetchers(self, fetchers: list[Fetcher]) -> Iterator[Instance]:
         indexes: dict[str, int] = {}
-        for one in fetchers:
-            if shared := self._shared(one.ranges):
-                name = f"{one.address} {one.accessor}".strip()
+        for fetcher in fetchers:
+            if shared := self._shared(fetcher.ranges):
+                name = f"{fetcher.address} {fetcher.accessor}".strip()
                 revision = self._revisions.of(shared)
                 # Any other index could be that of a hidden change.
-                index = revision if one.index >= revision else 0
+                index = revision if fetcher.index >= revision else 0
                 indexes[name] = max(index, indexes.get(name, 0))
         return (Instance(name, FETCHED, index) for name, index in sorted(indexes.items()))
 
 
-def _worst_first(one: Instance) -> tuple[int, bool, str, str, int]:
-    return STATES.index(one.state), one.healthy, one.group, one.name, one.index
+def _worst_first(instance: Instance) -> tuple[int, bool, str, str, int]:
+    return (
+        STATES.index(instance.state),
+        instance.healthy,
+        instance.group,
+        instance.name,
+        instance.index,
+    )
 
 
 def _joined(processes: list[Instance]) -> Instance:
@@ -177,15 +185,17 @@ def _joined(processes: list[Instance]) -> Instance:
     processes.sort(key=_worst_first)
     return msgspec.structs.replace(
         processes[0],
-        reason=next((one.reason for one in processes if one.reason), ""),
+        reason=next((process.reason for process in processes if process.reason), ""),
         processes=len(processes),
-        unknown=tuple(sorted({key for one in processes for key in one.unknown})[:UNKNOWN_MAX]),
+        unknown=tuple(
+            sorted({key for process in processes for key in process.unknown})[:UNKNOWN_MAX]
+        ),
         note=_note(processes),
-        healthy=all(one.healthy for one in processes),
-        checked=any(one.checked for one in processes),
-        rollout=max(one.rollout for one in processes),
-        crash=max(one.crash for one in processes),
-        opted_out=all(one.opted_out for one in processes),
+        healthy=all(process.healthy for process in processes),
+        checked=any(process.checked for process in processes),
+        rollout=max(process.rollout for process in processes),
+        crash=max(process.crash for process in processes),
+        opted_out=all(process.opted_out for process in processes),
     )
 
 
@@ -194,9 +204,9 @@ def _revision(instances: list[Instance], last_change: int) -> int | None:
 
     Instances can watch different prefixes, so their newest revisions can differ.
     """
-    current = {one.index for one in instances if one.state == CURRENT}
+    current = {instance.index for instance in instances if instance.state == CURRENT}
     newest = max([last_change, *current])
-    others = (one.index for one in instances if one.state in (REJECTED, BEHIND))
+    others = (instance.index for instance in instances if instance.state in (REJECTED, BEHIND))
     fits = current <= {newest} and all(index < newest for index in others)
     return newest if fits else None
 
@@ -207,12 +217,12 @@ def _note(processes: list[Instance]) -> str:
     :param processes: the processes of one instance, sorted with the worst state first.
     """
     processes = [
-        msgspec.structs.replace(one, state=UNHEALTHY)
-        if one.state in (BEHIND, CURRENT) and not one.healthy
-        else one
-        for one in processes
+        msgspec.structs.replace(process, state=UNHEALTHY)
+        if process.state in (BEHIND, CURRENT) and not process.healthy
+        else process
+        for process in processes
     ]
-    counts = Counter(one.state for one in processes)
+    counts = Counter(process.state for process in processes)
     if len(counts) == 1:
         return ""
     parts: list[str] = []
@@ -223,7 +233,10 @@ def _note(processes: list[Instance]) -> str:
         else:
             who = "the other" if len(processes) == 2 else str(count)
             verb = "is " if count == 1 else "are "
-        reason = next((one.reason for one in processes if one.state == state and one.reason), "")
+        reason = next(
+            (process.reason for process in processes if process.state == state and process.reason),
+            "",
+        )
         what = "rejected it" if state == REJECTED else verb + state
         why = f" (had rejected it: {reason})" if state == LOST else f": {reason}"
         parts.append(f"{who} {what}{why if reason else ''}")

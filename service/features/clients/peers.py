@@ -108,9 +108,11 @@ class Peers:
         This node knows only the exits since its own start, so it also asks the other members.
         """
         found = set(self._table.ended(processes))
-        if missing := [one for one in processes if one not in found]:
+        if missing := [process for process in processes if process not in found]:
             others = self._node.others()
-            found.update(*await asyncio.gather(*(self._ended(one, missing) for one in others)))
+            found.update(
+                *await asyncio.gather(*(self._ended(member, missing) for member in others))
+            )
         return found
 
     async def _ended(self, member: Member, missing: Sequence[bytes]) -> list[bytes]:
@@ -158,6 +160,6 @@ async def _ask(caller: Caller, request: Request) -> Response:
 
 
 def _add(survey: Survey, page: Page) -> None:
-    if sum(sum(map(len, one.chunks)) for one in survey.pages) > SURVEY_BYTES_MAX:
+    if sum(sum(map(len, fetched.chunks)) for fetched in survey.pages) > SURVEY_BYTES_MAX:
         raise ValueError(f"the entries of all nodes have more than {SURVEY_BYTES_MAX} bytes")
     survey.pages.append(page)

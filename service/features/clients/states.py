@@ -91,10 +91,10 @@ class Revisions:
     def of(self, ranges: Iterable[Range]) -> int:
         """Return the index of the most recent change to any key in ``ranges``."""
         found = 0
-        for one in ranges:
-            if one not in self._known:
-                self._known[one] = past.last_change(self._connection, one, self._now)
-            found = max(found, self._known[one])
+        for key_range in ranges:
+            if key_range not in self._known:
+                self._known[key_range] = past.last_change(self._connection, key_range, self._now)
+            found = max(found, self._known[key_range])
         return found
 
     def state(self, report: Report, silent_seconds: float, revision: int) -> str:

@@ -128,7 +128,7 @@ class Table:
 
     def ended(self, processes: Iterable[bytes]) -> list[bytes]:
         """Return those of the given process digests for which this node knows of a normal exit."""
-        return [one for one in processes if one in self._goodbyes]
+        return [process for process in processes if process in self._goodbyes]
 
     def forget(self, mark: Mark) -> None:
         """Remove the entry of a process, unless its report is newer than the report ``mark``."""

@@ -101,7 +101,7 @@ class Clients:
         """
         listens = self._listens()
         # A process does not wait for an election to say goodbye, and would then look lost.
-        entries = [one for one in request.entries if listens or _is_goodbye(one)]
+        entries = [entry for entry in request.entries if listens or _is_goodbye(entry)]
         stored = [self._table.store(entry) for entry in entries]
         self._has_records.set()
         for entry, is_stored in zip(entries, stored, strict=True):
@@ -178,8 +178,8 @@ class Clients:
         paused_at = 0
         for shard in range(SHARDS):
             found = table.sweep(shard)
-            processes += [one for one in found if not one.report.gate]
-            silent += [one.mark for one in found if heard - one.heard_at >= SILENT_SECONDS]
+            processes += [entry for entry in found if not entry.report.gate]
+            silent += [entry.mark for entry in found if heard - entry.heard_at >= SILENT_SECONDS]
             if len(processes) >= paused_at + SWEPT_AT_ONCE:
                 paused_at = len(processes)
                 await asyncio.sleep(0)
@@ -204,11 +204,11 @@ def _count(
     if engine.level(connection) < rows.LEVEL:
         return Counter()
     revisions = Revisions(connection, cluster)
-    distinct = {one.report.prefixes for one in processes}
+    distinct = {entry.report.prefixes for entry in processes}
     last = {prefixes: revisions.of(ranges_of(prefixes)) for prefixes in distinct}
     counts: Counter[str] = Counter()
-    for one in processes:
-        state = revisions.state(one.report, heard - one.heard_at, last[one.report.prefixes])
+    for entry in processes:
+        state = revisions.state(entry.report, heard - entry.heard_at, last[entry.report.prefixes])
         counts[state] += 1
-        counts[UNHEALTHY] += one.report.is_failing and state != LOST
+        counts[UNHEALTHY] += entry.report.is_failing and state != LOST
     return counts

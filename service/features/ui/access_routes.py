@@ -101,7 +101,7 @@ def _decision(grants: Grants, key: bytes, default_policy: str) -> documents.Acce
             for rule in rules
             if _matches(rule, key)
         ),
-        key=lambda one: (one[0].is_prefix, -len(_name(one[0])), -LEVELS[one[0].policy]),
+        key=lambda match: (match[0].is_prefix, -len(_name(match[0])), -LEVELS[match[0].policy]),
     )
     who = Authorizer((rule for rule, _ in matching), default_allows=default_policy == "allow")
     may = who.may(READ, "key", key), who.may(WRITE, "key", key)

@@ -58,8 +58,12 @@ def list_applications(params: Params) -> JsonResponse[Applications]:
     def query(who: Authorizer, connection: Connection) -> Applications:
         reports = _by_prefix(view)
         revisions = Revisions(connection, cluster)
-        protected = tuple(one.prefix for one in protections.overlapping(connection))
-        known = {*reports, *protected, *(one.prefix for one in schemas.overview(connection))}
+        protected = tuple(protection.prefix for protection in protections.overlapping(connection))
+        known = {
+            *reports,
+            *protected,
+            *(binding.prefix for binding in schemas.overview(connection)),
+        }
         readable = (prefix for prefix in sorted(known) if who.may_on_all(READ, prefix))
 
         def application(prefix: bytes) -> Application:
@@ -72,7 +76,9 @@ def list_applications(params: Params) -> JsonResponse[Applications]:
                 Prefix=documents.key_text(prefix, exact=params.exact_keys),
                 Protected=prefix.startswith(protected),
                 Instances=Counter(map(_state, instances)),
-                Reason=next(filter(None, (one.reason or one.crash for one in instances)), ""),
+                Reason=next(
+                    filter(None, (instance.reason or instance.crash for instance in instances)), ""
+                ),
                 Change=documents.attribution(change.index, change) if change else None,
             )
 
@@ -80,7 +86,9 @@ def list_applications(params: Params) -> JsonResponse[Applications]:
         return Applications(
             Applications=list(map(application, islice(readable, APPLICATIONS_MAX))),
             More=next(readable, None) is not None,
-            Rollouts=[describe(one) for one in active if who.may_on_all(READ, one.prefix)],
+            Rollouts=[
+                describe(rollout) for rollout in active if who.may_on_all(READ, rollout.prefix)
+            ],
             Unreachable=view.unreachable,
         )
 
@@ -97,5 +105,9 @@ def _by_prefix(view: ClusterReports) -> dict[bytes, ClusterReports]:
     return found
 
 
-def _state(one: Instance) -> str:
-    return UNHEALTHY if one.state in (BEHIND, CURRENT) and not one.healthy else one.state
+def _state(instance: Instance) -> str:
+    return (
+        UNHEALTHY
+        if instance.state in (BEHIND, CURRENT) and not instance.healthy
+        else instance.state
+    )

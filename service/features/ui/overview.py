@@ -34,20 +34,27 @@ class Overview:
         self._settings = settings
         self._timing = settings.raft_values
         self._timeout_ms = self._timing["election_timeout_ms"]
-        self.members = sorted(survey.members, key=lambda one: (one.name, one.id))
+        self.members = sorted(survey.members, key=lambda member: (member.name, member.id))
         self._fresh = [
             survey.own,
-            *(one.vitals for one in self.members if one.responds and one.vitals),
+            *(member.vitals for member in self.members if member.responds and member.vitals),
         ]
         self._term = max(vitals.term for vitals in self._fresh)
         named = {vitals.leader for vitals in self._fresh if vitals.term == self._term}
         self.leader = next(
-            (one for one in self.members if one.id in named and self.is_up(one)), None
+            (member for member in self.members if member.id in named and self.is_up(member)), None
         )
-        self.margin = diagnosis.margin(self.is_up(one) for one in self.members if one.voter)
+        self.margin = diagnosis.margin(
+            self.is_up(member) for member in self.members if member.voter
+        )
         # The members were asked at different moments. Only the leader's numbers fit each other.
         self._leading = next(
-            (one for one in self._fresh if one.role == "leader" and one.term == self._term), None
+            (
+                vitals
+                for vitals in self._fresh
+                if vitals.role == "leader" and vitals.term == self._term
+            ),
+            None,
         )
         self._newest = self._leading or max(self._fresh, key=lambda vitals: vitals.last_index)
 
@@ -80,7 +87,7 @@ class Overview:
             **msgspec.structs.asdict(self.margin),
             "election_timeout_ms": self._timeout_ms,
             "heartbeat_ms": self._timing["heartbeat_ms"],
-            "nodes": [self._node(one) for one in self.members],
+            "nodes": [self._node(member) for member in self.members],
             "problems": found,
             "events": [flat(event) for event in self._survey.events],
             "traffic": {
@@ -155,24 +162,26 @@ class Overview:
         return diagnosis.behind(member.name, lag) if lag > LAG_ENTRIES_MAX else None
 
     def _down(self) -> list[str]:
-        return [one.name for one in self.members if not self.is_up(one)]
+        return [member.name for member in self.members if not self.is_up(member)]
 
     def _problems(self) -> Iterator[Problem]:
         yield from diagnosis.outages(self._down(), self.margin, self._settings.start_command)
         if self.leader is None and self.margin.spare_voters >= 0:
             yield diagnosis.election()
         yield from filter(None, map(self._delay, filter(self.is_up, self.members)))
-        responding = [one for one in self.members if one.responds]
-        for one in responding:
-            if one.vitals and one.vitals.disk_free_bytes < DISK_FREE_BYTES_MIN:
-                yield diagnosis.low_disk(one.name, one.vitals.disk_free_bytes)
-            for warning in one.vitals.certificate_warnings if one.vitals else ():
-                yield diagnosis.certificate(one.name, warning)
-            for warning in one.vitals.raft_warnings if one.vitals else ():
-                yield diagnosis.replication(one.name, warning)
+        responding = [member for member in self.members if member.responds]
+        for member in responding:
+            if member.vitals and member.vitals.disk_free_bytes < DISK_FREE_BYTES_MIN:
+                yield diagnosis.low_disk(member.name, member.vitals.disk_free_bytes)
+            for warning in member.vitals.certificate_warnings if member.vitals else ():
+                yield diagnosis.certificate(member.name, warning)
+            for warning in member.vitals.raft_warnings if member.vitals else ():
+                yield diagnosis.replication(member.name, warning)
         yield from map(diagnosis.wrong_address, self._survey.warnings)
         yield from map(diagnosis.wrong_clock, self._survey.clock_warnings)
-        versions = {one.vitals.version if one.vitals else "an older version" for one in responding}
+        versions = {
+            member.vitals.version if member.vitals else "an older version" for member in responding
+        }
         if len(versions) > 1:
             yield diagnosis.mixed_versions(sorted(versions))
 
@@ -187,7 +196,9 @@ class Overview:
         if spare < 0:
             missing = f"{spell(len(down))} of {spell(count)} nodes"
             summary = f"No change can be saved here: {missing} can't be reached."
-            voters = [one.name for one in self.members if one.voter and not self.is_up(one)]
+            voters = [
+                member.name for member in self.members if member.voter and not self.is_up(member)
+            ]
             some = f"{spell(-spare)} of " if -spare < len(voters) else ""
             wanted = " or ".join(voters) if spare == -1 else some + listed(voters)
             return "no-quorum", summary, f"Start or reconnect {wanted}."

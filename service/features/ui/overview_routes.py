@@ -99,7 +99,7 @@ class _Streams:
         while not node.backend.node_state.quitting:
             lines: list[dict[str, Any]] = []
             if news.events:
-                lines.append({"type": "raft", "events": [flat(one) for one in news.events]})
+                lines.append({"type": "raft", "events": [flat(event) for event in news.events]})
             if news.survey:
                 lines.append({"type": "overview", **_overview(node, news).document()})
                 due = time.monotonic() + OVERVIEW_SECONDS

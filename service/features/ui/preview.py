@@ -32,9 +32,9 @@ def preview(cluster: Overview, action: str, wanted: str, *, voter: bool) -> Prev
         ``transfer`` it can be empty, and the leader then chooses.
     :param voter: for ``add``, whether the new node gets a vote.
     """
-    matches = [one for one in cluster.members if wanted in (one.id, one.name)]
+    matches = [member for member in cluster.members if wanted in (member.id, member.name)]
     member = matches[0] if len(matches) == 1 else None
-    votes = {one.id: cluster.is_up(one) for one in cluster.members if one.voter}
+    votes = {member.id: cluster.is_up(member) for member in cluster.members if member.voter}
     had_vote = member is not None and member.voter
     if member and action in _LOSE_VOTE:
         votes.pop(member.id, None)
@@ -64,7 +64,7 @@ def _obstacles(
         if not NAME.fullmatch(wanted):
             yield f"{wanted!r} is not a valid name. A name is {NAME_RULE}."
     elif action == "transfer" and not wanted:
-        if all(any(_obstacles_of_member(cluster, action, one)) for one in cluster.members):
+        if all(any(_obstacles_of_member(cluster, action, member)) for member in cluster.members):
             yield "No other voter is up to date."
     elif not matches:
         yield f"No member has the name or id {wanted!r}."

@@ -172,7 +172,9 @@ class Surveyor:
             for event in self._events.after(request.cursor)
             if event.node == own.name and event.details.get("to") != request.name
         ]
-        traffic = {step: one for step, one in self._traffic.items() if step >= request.first_step}
+        traffic = {
+            step: traffic for step, traffic in self._traffic.items() if step >= request.first_step
+        }
         vitals = vitals_of(self._node, self._url)
         cursor = self._events.cursor
         journal = self._journal.events(vitals.at_ms)
@@ -184,7 +186,7 @@ class Surveyor:
         if server is None:
             return ClusterView()
         node = server.driver.node
-        names = {one.id: one.name for one in node.configuration.members}
+        names = {member.id: member.name for member in node.configuration.members}
         leader = names.get(server.leader) if server.leader else None
         unreachable = frozenset(discovery.unreachable if discovery else ())
         return ClusterView(leader, node.term, frozenset(names.values()), unreachable)
@@ -214,11 +216,11 @@ class Surveyor:
         self._peers = {id_: peer for id_, peer in self._peers.items() if id_ in configuration}
         known = self._peers | {server.node_id: _Peer(True, own.at_ms, own, traffic=self._traffic)}
         members = []
-        for one in configuration.members:
-            peer = known.get(one.id, _Peer())
-            voter = configuration.is_voter(one.id)
+        for member in configuration.members:
+            peer = known.get(member.id, _Peer())
+            voter = configuration.is_voter(member.id)
             seen = peer.responds, peer.responded_at_ms, peer.vitals
-            members.append(Surveyed(one.id, one.name, one.address, voter, *seen))
+            members.append(Surveyed(member.id, member.name, member.address, voter, *seen))
         discovery = node.discovery
         warnings = (discovery.address_warnings, discovery.clock_warnings) if discovery else ([], [])
         events = merge(chain(journal, *(peer.journal for peer in self._peers.values())))

@@ -49,7 +49,7 @@ def complete(connection: Connection, tables: Sequence[StateTable], at: int) -> N
     level can be missing, if an early version of kvorum has created the file.
     """
     wanted = at_level(tables, at)
-    _create_missing(connection, [one.table for one in wanted])
+    _create_missing(connection, [definition.table for definition in wanted])
     _create_triggers(connection, wanted)
 
 
@@ -72,7 +72,9 @@ def _create_triggers(connection: Connection, tables: Sequence[StateTable]) -> No
 
 
 def _create_first_level(connection: Connection, tables: Sequence[StateTable]) -> None:
-    _create_missing(connection, [meta, *(one.table for one in at_level(tables, FIRST))])
+    _create_missing(
+        connection, [meta, *(definition.table for definition in at_level(tables, FIRST))]
+    )
     for statement in index_offset.index_triggers(0).values():
         connection.execute(statement)
     complete(connection, tables, FIRST)

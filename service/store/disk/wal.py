@@ -150,7 +150,7 @@ def _stored(content: bytes, at: int) -> tuple[int, int]:
 
 def _add(words: Struct, so_far: tuple[int, int], piece: bytes) -> tuple[int, int]:
     first, second = so_far
-    for one, other in words.iter_unpack(piece):
-        first = (first + one + second) & _MASK
-        second = (second + other + first) & _MASK
+    for even, odd in words.iter_unpack(piece):
+        first = (first + even + second) & _MASK
+        second = (second + odd + first) & _MASK
     return first, second

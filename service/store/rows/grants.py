@@ -47,7 +47,9 @@ def with_links(token: Token | None, connection: Connection) -> TokenRecords:
 
 def policies_in(datacenter: str, found: TokenRecords) -> list[Policy]:
     """The policies of a token that apply in a datacenter."""
-    return [one for one in found.policies if datacenter in (one.datacenters or [datacenter])]
+    return [
+        policy for policy in found.policies if datacenter in (policy.datacenters or [datacenter])
+    ]
 
 
 def rules_of(policy: Policy, parse: Parse = read) -> tuple[Rule, ...]:
@@ -60,7 +62,7 @@ def rules_of(policy: Policy, parse: Parse = read) -> tuple[Rule, ...]:
 
 def all_rules(datacenter: str, found: TokenRecords, parse: Parse = read) -> list[Rule]:
     """All rules of a token that apply in a datacenter."""
-    rules = [rule for one in policies_in(datacenter, found) for rule in rules_of(one, parse)]
+    rules = [rule for policy in policies_in(datacenter, found) for rule in rules_of(policy, parse)]
     holders: list[Token | Role] = [found.token, *found.roles] if found.token else []
     for holder in holders:
         rules += _identity_rules(datacenter, holder)

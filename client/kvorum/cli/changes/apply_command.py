@@ -112,7 +112,7 @@ def apply(
     """
     _check_usage(prefix, steps)
     folder = as_folder(prefix)
-    totals = [one.strip() for one in steps.split(",")] if steps else []
+    totals = [step.strip() for step in steps.split(",")] if steps else []
     how: dict[str, Any] = {"prune": prune, "steps": totals, "bake": bake, "confirm": confirm_time}
     how |= {"emergency": emergency, "gates": gates}
     with nodes.writer() as client, advised(folder):
@@ -123,8 +123,8 @@ def apply(
         unproven = list(_show_active(client, plan, keys, prune=prune))
         if unproven and steps and not (dry_run or plan.count):
             # A repeated job must not succeed with a change that is then reverted.
-            ended = [follow(client, one) for one in unproven]
-            finish(min(ended, key=lambda one: one.state == "done"), output)
+            ended = [follow(client, rollout) for rollout in unproven]
+            finish(min(ended, key=lambda rollout: rollout.state == "done"), output)
             return
         if dry_run or not plan.count:
             if output == "json":
@@ -197,7 +197,9 @@ def _wanted(source: Source, path: Path, folder: str) -> NewValues:
     if len(source.records) > KEYS_MAX:
         raise ImportInvalid(f"{path} has {len(source.records):,} keys; the limit is {KEYS_MAX:,}")
     # An export has whole keys. With the prefix added again, it could never return to its place.
-    is_whole = source.is_export and all(one.key.startswith(folder * 2) for one in source.records)
+    is_whole = source.is_export and all(
+        record.key.startswith(folder * 2) for record in source.records
+    )
     wanted: dict[str, bytes | Content] = {}
     size = 0
     for record in source.records:
@@ -236,7 +238,7 @@ def _plan(
     :param tidies: also delete stored keys that conflict with a list or a map in the file, such as
         the extra items of a list that has become shorter.
     """
-    marks = {key: marked(b"", getattr(one, "flags", 0)) for key, one in wanted.items()}
+    marks = {key: marked(b"", getattr(content, "flags", 0)) for key, content in wanted.items()}
     leftovers = find_leftovers(client, folder, marks) if tidies else {}
     keys = {**wanted, **dict.fromkeys(leftovers)}
     plan = client.plan(folder, keys, **how)
@@ -253,7 +255,7 @@ def _show(plan: Plan, folder: str, detail: str, output: str, *, asks: bool) -> N
     if not plan.count:
         say(f"no difference: the keys below {printable(folder)} already have these values")
     elif output != "json" or asks:
-        dated = sorted(set(plan.deadlines) - {one.key for one in plan.keys})
+        dated = sorted(set(plan.deadlines) - {difference.key for difference in plan.keys})
         dated = dated[: display.KEYS_BRIEF_MAX] if detail == BRIEF else dated
         lines = [printable(f"  ~ {key.removeprefix(folder)}  no longer expires") for key in dated]
         count = plan.count - len(dated)
@@ -267,8 +269,8 @@ def _show(plan: Plan, folder: str, detail: str, output: str, *, asks: bool) -> N
         say(f"note: one instance in each of {plan.groups:,} groups tries the change first")
     if plan.untried:
         say(f"warning: the change will reach {counted(plan.untried, 'client')} without a trial")
-    for one in plan.warnings:
-        say(printable(f"warning: {one.key} {one.rule}"))
+    for violation in plan.warnings:
+        say(printable(f"warning: {violation.key} {violation.rule}"))
     if plan.count and plan.unchecked:
         say(
             f"warning: no health check in {plan.unchecked:,} of"
@@ -281,13 +283,18 @@ def _show_active(client: Client, plan: Plan, keys: NewValues, *, prune: bool) ->
     """Print a note about each running rollout that ``plan`` lists. Yield those that have already
     written keys which this command also sets or prunes, and may still revert them.
     """
-    for one in (client.rollout(id_, keys=True) for id_ in plan.active):
-        changed = {difference.key for difference in one.keys or ()}
-        if one.index and (prune or len(changed) < one.count or not changed.isdisjoint(keys)):
-            say(f"note: rollout {word(one.id)} is still confirming these keys, and may revert them")
-            yield one
+    for rollout in (client.rollout(id_, keys=True) for id_ in plan.active):
+        changed = {difference.key for difference in rollout.keys or ()}
+        if rollout.index and (
+            prune or len(changed) < rollout.count or not changed.isdisjoint(keys)
+        ):
+            say(
+                f"note: rollout {word(rollout.id)} is still confirming these keys, and may revert"
+                " them"
+            )
+            yield rollout
         else:
-            say(printable(f"note: rollout {one.id} is active below {one.prefix}"))
+            say(printable(f"note: rollout {rollout.id} is active below {rollout.prefix}"))
 
 
 @contextmanager

@@ -95,7 +95,7 @@ class _Gate:
         # The time is taken first, so that a run with the names of one step can't pass the next.
         began_at = time.monotonic()
         results = {}
-        name, prefix = (quote(os.fsencode(one), safe="") for one in (self.name, self.prefix))
+        name, prefix = (quote(os.fsencode(text), safe="") for text in (self.name, self.prefix))
         for step in self.client.call("GET", f"/v1/gates/{name}?prefix={prefix}"):
             _, code, line = self.results.get(step["Rollout"], (0, NO_DATA, ""))
             if code != FAILED:  # a failure stays, so that a new leader sees it too

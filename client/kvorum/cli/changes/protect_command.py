@@ -30,7 +30,9 @@ def protect(*, prefix: str, remove: bool, output: str, nodes: Nodes, **rule: Any
     """Let only rollouts with these steps change the keys below PREFIX. This replaces the whole rule
     of PREFIX, and needs operator:write. Without options, list the rules.
     """
-    if any(one not in (None, ()) for one in rule.values()) and (remove or not rule["steps"]):
+    if any(setting not in (None, ()) for setting in rule.values()) and (
+        remove or not rule["steps"]
+    ):
         raise click.UsageError("give either --remove, or a rule with --steps such as 1,25%")
     with nodes.writer() as client:
         if remove:
@@ -44,9 +46,11 @@ def protect(*, prefix: str, remove: bool, output: str, nodes: Nodes, **rule: Any
         rows = [(x.prefix, ",".join(x.steps), x.bake, x.confirm, ",".join(x.gates)) for x in found]
         titles = "PREFIX", "STEPS", "BAKE", "CONFIRM", "GATES"
         click.echo(columns([titles, *(list(map(printable, row)) for row in rows)]))
-        for name, made in ((one.prefix, made) for one in found for made in one.emergencies):
+        for name, made in (
+            (protection.prefix, made) for protection in found for made in protection.emergencies
+        ):
             click.echo("\n".join(["", *heading(made, f"  [emergency {printable(name)}]")]))
     else:
         say("no protected prefixes" + "; to protect this one, add --steps" * bool(prefix))
-    for other in (name for one in found for name in one.unprotected):
+    for other in (name for protection in found for name in protection.unprotected):
         say(f"warning: the instances also read {printable(other)}, which is not protected")

@@ -128,9 +128,9 @@ def list_schemas(*, prefix: str, output: str, nodes: Nodes) -> None:
     """List the prefixes that have a schema."""
     with nodes.client() as client:
         found = client.schemas(prefix)
-    rows = [(printable(one.prefix), one.mode, one.index) for one in found]
+    rows = [(printable(binding.prefix), binding.mode, binding.index) for binding in found]
     table = columns([("PREFIX", "MODE", "CHANGE"), *rows]) if rows else None
-    print_result(output, [_fields(one) for one in found], table)
+    print_result(output, [_fields(binding) for binding in found], table)
     if not found:
         say("no schema is bound")
 
@@ -166,13 +166,13 @@ def _imported(name: str) -> Any:
 
 
 def _report(bound: Binding, output: str) -> None:
-    violations = [{"Key": one.key, "Rule": one.rule} for one in bound.violations]
+    violations = [{"Key": violation.key, "Rule": violation.rule} for violation in bound.violations]
     print_result(output, _fields(bound, Violations=violations))
     say(f"{printable(bound.prefix)} has this schema in the mode {bound.mode}")
     if violations:
         say("these existing values don't match:")
-    for one in bound.violations:
-        say(printable(f"  {one.key} {one.rule}"))
+    for violation in bound.violations:
+        say(printable(f"  {violation.key} {violation.rule}"))
 
 
 def _fields(bound: Binding, **more: object) -> dict[str, object]:

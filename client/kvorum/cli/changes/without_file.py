@@ -19,7 +19,7 @@ _EMPTY = {b"", b"[]", b"{}"}
 def edited(client: Client, folder: str, sets: Sequence[str], deletes: Sequence[str]) -> NewValues:
     """Return the writes for ``--set`` and ``--delete``. A name includes the keys below it."""
     wanted = _parse(folder, sets, deletes)
-    stored = {one.key: one for one in client.entries(folder)}
+    stored = {entry.key: entry for entry in client.entries(folder)}
     replaced = [key for key in stored if not wanted.keys().isdisjoint(with_folders([key]))]
     writes: dict[str, Content | None] = dict.fromkeys(replaced)
     for key, value in wanted.items():
@@ -44,7 +44,7 @@ def _mark(key: str, value: bytes, old_flags: int) -> int:
 
 def _parse(folder: str, sets: Sequence[str], deletes: Sequence[str]) -> dict[str, bytes | None]:
     pairs: list[tuple[str, bytes | None]] = [(name.removesuffix("/"), None) for name in deletes]
-    for name, equals, text in (one.partition("=") for one in sets):
+    for name, equals, text in (assignment.partition("=") for assignment in sets):
         if not equals:
             raise click.UsageError(f"--set {name!r} has no value; write NAME=VALUE")
         pairs.append((name, os.fsencode(text)))
@@ -63,7 +63,10 @@ def copied(client: Client, folder: str, origin: str) -> NewValues:
     entries = list(client.entries(origin))
     if client.filtered or not entries:
         raise ImportInvalid(f"--from {word(origin)}: {FILTERED if client.filtered else 'no keys'}")
-    return {folder + one.key.removeprefix(origin): Content(one.value, one.flags) for one in entries}
+    return {
+        folder + entry.key.removeprefix(origin): Content(entry.value, entry.flags)
+        for entry in entries
+    }
 
 
 def repeated(client: Client, folder: str, origin: str, index: int) -> NewValues:
@@ -75,12 +78,14 @@ def repeated(client: Client, folder: str, origin: str, index: int) -> NewValues:
         raise ImportInvalid(f"--from {word(origin)}: {FILTERED}")
     if change is None or change.index != index or not change.keys:
         raise ImportInvalid(f"no keys of change {index} were found; see: kvorum log {word(origin)}")
-    if change.trimmed or any(one.new and one.new.value is None for one in change.keys):
+    if change.trimmed or any(
+        difference.new and difference.new.value is None for difference in change.keys
+    ):
         raise ImportInvalid(f"the history no longer has all values of change {index}; use --set")
-    moved = {folder + one.key.removeprefix(origin): one for one in change.keys}
-    stored = {one.key: Content(one.value, one.flags) for one in client.entries(folder)}
-    for key, one in moved.items():
-        if stored.get(key) not in {one.old, one.new}:
-            verb = "may differ" if one.old and one.old.value is None else "differs"
+    moved = {folder + difference.key.removeprefix(origin): difference for difference in change.keys}
+    stored = {entry.key: Content(entry.value, entry.flags) for entry in client.entries(folder)}
+    for key, difference in moved.items():
+        if stored.get(key) not in {difference.old, difference.new}:
+            verb = "may differ" if difference.old and difference.old.value is None else "differs"
             say(printable(f"warning: {key} {verb} from the value that change {index} replaced"))
-    return {key: one.new for key, one in moved.items()}
+    return {key: difference.new for key, difference in moved.items()}

@@ -199,7 +199,9 @@ def _lost_links(old: list[dict[str, str]], new: list[dict[str, str]]) -> list[di
     """Return the links to policies or roles in ``old`` that are missing from ``new``. Links match
     by name or by id.
     """
-    return [one for one in old if not any(link.items() <= one.items() for link in new)]
+    return [
+        old_link for old_link in old if not any(link.items() <= old_link.items() for link in new)
+    ]
 
 
 def _common(kind: str) -> list[click.Command]:
@@ -218,7 +220,9 @@ def _common(kind: str) -> list[click.Command]:
             print_json(found)
             return
         titles = _KINDS[kind][2]
-        click.echo(columns([titles, *([_cell(one.get(name)) for name in titles] for one in found)]))
+        click.echo(
+            columns([titles, *([_cell(record.get(name)) for name in titles] for record in found)])
+        )
 
     @click.command("read", help=f"Show the {kind} NAME.", cls=Command, examples=examples)
     @_name
@@ -305,5 +309,5 @@ def _show(kind: str, record: Mapping[str, Any], output: str) -> None:
 
 def _cell(value: Any) -> str:
     if isinstance(value, list):
-        return ", ".join(str(one.get("Name") or one.get("ID")) for one in value)
+        return ", ".join(str(link.get("Name") or link.get("ID")) for link in value)
     return printable(str(value or ""))

@@ -50,8 +50,8 @@ def clients(*, prefix: str, output: str, nodes: Nodes) -> None:
             click.echo("\n" + columns([head, *map(_row, found.clients)]))
         if found.gates:
             click.echo("\nrunning gates: " + printable(", ".join(found.gates)))
-        stuck = (one for one in found.clients if one.state in {"rejected", "lost"})
-        if in_use := [one.index for one in stuck if one.reason]:
+        stuck = (instance for instance in found.clients if instance.state in {"rejected", "lost"})
+        if in_use := [instance.index for instance in stuck if instance.reason]:
             # The newest revision is rejected, but an earlier change may be the cause.
             since = ["--since", str(min(in_use))] if min(in_use) else []
             command = shlex.join(filter(None, ["kvorum", "log", prefix, *since]))
@@ -60,12 +60,26 @@ def clients(*, prefix: str, output: str, nodes: Nodes) -> None:
         say("some instances also use keys that the token may not read, so details are missing")
 
 
-def _row(one: Instance) -> tuple[object, ...]:
-    unknown = one.unknown and f"unknown keys: {', '.join(one.unknown)}"
-    texts = [one.note] if one.note else [one.reason, _SOURCES.get(one.source)]
-    texts.append(one.rollout and f"runs the candidate of rollout {one.rollout}")
-    more = one.crash and f"crashed: {one.crash}", one.opted_out and "takes no part in rollouts"
+def _row(instance: Instance) -> tuple[object, ...]:
+    unknown = instance.unknown and f"unknown keys: {', '.join(instance.unknown)}"
+    texts = [instance.note] if instance.note else [instance.reason, _SOURCES.get(instance.source)]
+    texts.append(instance.rollout and f"runs the candidate of rollout {instance.rollout}")
+    more = (
+        instance.crash and f"crashed: {instance.crash}",
+        instance.opted_out and "takes no part in rollouts",
+    )
     details = printable("; ".join(text for text in (*texts, *more, unknown) if text))
-    processes = None if one.state == "fetched" else one.processes
-    state = "unhealthy" if one.state in {"current", "behind"} and not one.healthy else one.state
-    return printable(one.name), printable(one.group), state, one.index or None, processes, details
+    processes = None if instance.state == "fetched" else instance.processes
+    state = (
+        "unhealthy"
+        if instance.state in {"current", "behind"} and not instance.healthy
+        else instance.state
+    )
+    return (
+        printable(instance.name),
+        printable(instance.group),
+        state,
+        instance.index or None,
+        processes,
+        details,
+    )

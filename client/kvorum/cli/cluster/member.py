@@ -172,7 +172,7 @@ def keep(*, names: tuple[str, ...], drain: int, output: str, nodes: Nodes) -> No
     no quorum. Names that are not members have no effect, and you can repeat the command.
     """
     done = _keep(names, nodes, prepare=True)
-    surplus = ", ".join(sorted({one["name"] for one in done["members"]} - set(names)))
+    surplus = ", ".join(sorted({member["name"] for member in done["members"]} - set(names)))
     if surplus:
         say(f"unready now, and removed in {drain} s: {printable(surplus)}")
         threading.Event().wait(drain)
@@ -192,7 +192,7 @@ def transfer(*, name: str, output: str, nodes: Nodes) -> None:
     with nodes.client() as client:
         done = client.transfer_leadership(name)
     leader = next(
-        (one for one in done.get("members") or [] if one["id"] == done.get("id")),
+        (member for member in done.get("members") or [] if member["id"] == done.get("id")),
         {"id": "?", "name": "?"},
     )
     missed = name not in {"", leader["id"], leader["name"]}
@@ -259,18 +259,18 @@ def _show(content: Mapping[str, Any], output: str) -> None:
         print_json(content)
     else:
         members = content.get("members") or []
-        rows = [[_cell(one, name) for _title, name in _COLUMNS] for one in members]
+        rows = [[_cell(member, name) for _title, name in _COLUMNS] for member in members]
         click.echo(columns([[title for title, _name in _COLUMNS], *rows]))
 
 
-def _cell(one: Mapping[str, Any], name: str) -> str:
-    value = one.get(name)
+def _cell(member: Mapping[str, Any], name: str) -> str:
+    value = member.get(name)
     if name == "promotion" and isinstance(value, dict):
         return "voter" + (
             f", replacing {printable(str(value['replaces']))}" if value.get("replaces") else ""
         )
     if name == "last_contact_ms":
-        return last_contact(one)
+        return last_contact(member)
     if value is None or isinstance(value, bool):
         return {True: "yes", False: "no", None: "-"}[value]
     return printable(str(value))

@@ -130,22 +130,22 @@ def list_backups(*, place: str, everything: bool, output: str) -> None:
     if not backups:
         raise KvorumError(f"{place} contains no scheduled backups")
     if not everything:
-        newest = {one.cluster: one for one in backups}
-        backups = sorted(newest.values(), key=lambda one: one.seconds)
+        newest = {backup.cluster: backup for backup in backups}
+        backups = sorted(newest.values(), key=lambda backup: backup.seconds)
     rows = [
         {
-            "cluster": one.cluster,
-            "time": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(one.seconds)),
-            "keys": one.keys,
-            "index": one.index,
-            "bytes": sizes[one.name],
-            "file": f"{place.rstrip('/')}/{one.name}",
+            "cluster": backup.cluster,
+            "time": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(backup.seconds)),
+            "keys": backup.keys,
+            "index": backup.index,
+            "bytes": sizes[backup.name],
+            "file": f"{place.rstrip('/')}/{backup.name}",
         }
-        for one in backups
+        for backup in backups
     ]
     titles = tuple(name.upper() for name in rows[0])
     print_result(output, rows, columns([titles, *(tuple(row.values()) for row in rows)]))
-    if len({one.cluster for one in backups}) > 1:
+    if len({backup.cluster for backup in backups}) > 1:
         say("several clusters have backups here; the newest can be that of a new, empty cluster")
 
 

@@ -80,8 +80,12 @@ def status(nodes: Nodes, output: str) -> None:
         warnings = [*warnings, f"the last backup failed: {backup['failure']}"]
     if (cache := content.get("cache")) and cache["state"] == "failing":
         warnings = [*warnings, f"the cache does not work: {cache['cause']}"]
-    problems = list({(one["title"], one["detail"]): one for one in (*found, *own)}.values())
-    is_cut_off = any(one["kind"] == "down" and one["node"] == node["leader_name"] for one in own)
+    problems = list(
+        {(problem["title"], problem["detail"]): problem for problem in (*found, *own)}.values()
+    )
+    is_cut_off = any(
+        problem["kind"] == "down" and problem["node"] == node["leader_name"] for problem in own
+    )
     if output == "json":
         print_json({"verdict": verdict, **content, "problems": problems})
     else:

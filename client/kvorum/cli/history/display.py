@@ -85,7 +85,7 @@ def effect(keys: Sequence[Difference], count: int) -> str:
     """Summarize a planned change, as in "5 keys will change (2 deleted)". ``count`` is the total
     number of affected keys; the list ``keys`` may be truncated.
     """
-    deleted = sum(one.new is None for one in keys)
+    deleted = sum(changed_key.new is None for changed_key in keys)
     bound = "" if len(keys) == count else "at least "
     return f"{counted(count, 'key')} will change" + (
         f" ({bound}{deleted:,} deleted)" if deleted else ""
@@ -103,8 +103,8 @@ def differences(
     """
     shown = keys[:KEYS_BRIEF_MAX] if detail == BRIEF else keys
     indent = "  " if folder else "    "
-    for one in shown:
-        yield from (indent + line for line in difference(one, detail, more, folder))
+    for changed_key in shown:
+        yield from (indent + line for line in difference(changed_key, detail, more, folder))
     if count > len(shown):
         yield f"{indent}… and {counted(count - len(shown), 'more key')}" + (
             f"; {more}" if detail == BRIEF else ""
@@ -112,7 +112,7 @@ def differences(
 
 
 def difference(
-    one: Difference, detail: str, more: str = "", folder: str = "", within: str = ""
+    changed_key: Difference, detail: str, more: str = "", folder: str = "", within: str = ""
 ) -> Iterator[str]:
     """Format the old and the new value of one key as lines. Short values take only one line.
 
@@ -121,18 +121,24 @@ def difference(
     :param within: prefixes that the caller has already removed from the key. If they or the key
         contain a word such as "password", the values are hidden.
     """
-    verb = "created" if one.old is None else "deleted" if one.new is None else "changed"
-    name = printable(one.key.removeprefix(folder) or one.key)
+    verb = (
+        "created"
+        if changed_key.old is None
+        else "deleted"
+        if changed_key.new is None
+        else "changed"
+    )
+    name = printable(changed_key.key.removeprefix(folder) or changed_key.key)
     first = f"{_MARKS[verb]} {name}" if folder else f"{verb}  {name}"
     if detail == NAMES:
         yield first
         return
-    old, new = one.old or Content(b""), one.new or Content(b"")
+    old, new = changed_key.old or Content(b""), changed_key.new or Content(b"")
     texts = _text(old), _text(new)
-    hides = any(is_hidden(within + one.key, text or "") for text in texts)
+    hides = any(is_hidden(within + changed_key.key, text or "") for text in texts)
     sides = [
         ("(hidden)" if hides and side.value else value_text(side), color)
-        for side, color in ((one.old, "red"), (one.new, "green"))
+        for side, color in ((changed_key.old, "red"), (changed_key.new, "green"))
         if side
     ]
     values = " -> ".join(
@@ -140,7 +146,7 @@ def difference(
         for text, color in sides
     )
     change = f" (flags {describe_flags(old.flags)} -> {describe_flags(new.flags)})"
-    flags = change if one.new and old.flags != new.flags else ""
+    flags = change if changed_key.new and old.flags != new.flags else ""
     yield f"{first}{' ' if folder else ':'} {values}{flags}"
     if hides:
         return

@@ -88,7 +88,7 @@ def log(
         shown = islice(changes, SHOWN_BY_DEFAULT if is_limited else count or None)
         if output == "json":
             print_array(shown)
-        elif not (kinds := {_print_change(one, detail) for one in shown}):
+        elif not (kinds := {_print_change(change, detail) for change in shown}):
             say("no changes")
         else:
             if is_limited and next(changes, None):
@@ -165,7 +165,8 @@ def diff(
         if output == "json":
             print_array(keys)
         elif not _print_all(
-            "\n".join(display.difference(one, detail, within=within)) for one in keys
+            "\n".join(display.difference(changed_key, detail, within=within))
+            for changed_key in keys
         ):
             say("no differences")
         _warn_if_filtered(client)

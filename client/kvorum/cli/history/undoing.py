@@ -54,7 +54,8 @@ def revert(
     """
     with nodes.writer() as client, explained():
         change = next(
-            (one for one in islice(client.changes(until=index), 1) if one.index == index), None
+            (change for change in islice(client.changes(until=index), 1) if change.index == index),
+            None,
         )
         with _advised(partial(_revert_advice, client, index, change)):
             plan = client.revert(index, dry_run=True, force=force, emergency=emergency)
@@ -120,8 +121,8 @@ def _agreed(plan: Undone, action: str, *, dry_run: bool, yes: bool, output: str)
     elif output != "json" or not (yes or dry_run):
         effect = f"To {action}, {display.effect(plan.keys, plan.count)}:"
         click.echo("\n".join([effect, *lines]), err=output == "json")
-    for one in plan.warnings:
-        say(printable(f"warning: by today's schema, {one.key} {one.rule}"))
+    for violation in plan.warnings:
+        say(printable(f"warning: by today's schema, {violation.key} {violation.rule}"))
     if dry_run or not plan.count:
         if output == "json":
             click.echo(as_json(plan))
@@ -177,9 +178,10 @@ def _revert_advice(
     yield "to undo the whole change and overwrite the later values, run:"
     yield f"  kvorum revert {index} --force"
     others = [
-        one.key
-        for one in (change.keys if change else ())
-        if one.key not in error.keys and not one.key.endswith("/")  # a slash would mean a prefix
+        changed_key.key
+        for changed_key in (change.keys if change else ())
+        if changed_key.key not in error.keys
+        and not changed_key.key.endswith("/")  # a slash would mean a prefix
     ]
     if others:
         yield "to keep the later values, put back only its other keys:"

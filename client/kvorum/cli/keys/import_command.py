@@ -94,7 +94,9 @@ def import_command(
     # The bulk writer has its own pauses, which a signal can end.
     with nodes.writer(retry_seconds=0) as client:
         known = _stored(client, prefix) if skip_unchanged else None
-        keys = {one.key: marked(b"", one.flags) for one in source.records if source.is_nested}
+        keys = {
+            record.key: marked(b"", record.flags) for record in source.records if source.is_nested
+        }
         warnings = leftover_warnings(client, as_folder(prefix), keys) if keys else []
         with progress("importing", len(source.records)) as advance:
             bulk = BulkWriter(client, parallel, patience_seconds, since=_index(client), known=known)

@@ -35,7 +35,7 @@ def health_check(check: str, program: Program, timings: Timings) -> Callable[[],
 
 
 def _get(url: str, program: Program, seconds: float) -> None:
-    variables = {os.fsdecode(name): os.fsdecode(one) for name, one in program.environ.items()}
+    variables = {os.fsdecode(name): os.fsdecode(value) for name, value in program.environ.items()}
     url = Template(url).safe_substitute(variables)
     try:
         with requests.Session() as session:

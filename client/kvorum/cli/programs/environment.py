@@ -48,7 +48,7 @@ class Environment:
         self._prefix = name_prefix
         self._inherited = dict(inherited)
         self._bytes_max = min(os.sysconf("SC_ARG_MAX"), _TOTAL_BYTES_MAX) - _RESERVE_BYTES
-        self._bytes_max -= sum(len(os.fsencode(one)) + _ENTRY_BYTES for one in arguments)
+        self._bytes_max -= sum(len(os.fsencode(argument)) + _ENTRY_BYTES for argument in arguments)
 
     def build(self, keys: Mapping[str, bytes]) -> dict[bytes, bytes]:
         """Return the program's environment: the inherited variables, plus one variable per key.

@@ -223,10 +223,10 @@ def program_name(arguments: tuple[str, ...]) -> str:
     they can differ between instances or contain secrets.
     """
     program = PurePath(arguments[0]).name
-    for before, one in pairwise(("", *arguments)):
-        is_script = one.endswith(_SCRIPTS) and not {" ", "=", ":"}.intersection(one)
+    for before, argument in pairwise(("", *arguments)):
+        is_script = argument.endswith(_SCRIPTS) and not {" ", "=", ":"}.intersection(argument)
         if is_script or (before == "-m" and program.startswith("python")):
-            return PurePath(one).name
+            return PurePath(argument).name
     return program
 
 

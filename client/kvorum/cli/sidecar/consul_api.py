@@ -82,7 +82,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _route(self) -> None:
         headers = self.headers.items()
-        if is_browser({f"HTTP_{name.upper().replace('-', '_')}": one for name, one in headers}):
+        if is_browser({f"HTTP_{name.upper().replace('-', '_')}": value for name, value in headers}):
             raise ClientError("the sidecar refuses requests of browsers", status=403)
         if not self.path.startswith("/v1/"):
             raise ClientError("the sidecar serves only paths below /v1/", status=404)
@@ -133,11 +133,11 @@ class _Handler(BaseHTTPRequestHandler):
         elif "raw" in query and not is_tree:
             self._respond(200, found[0][1], headers | {"Content-Type": "text/plain"})
         else:
-            self._respond(200, json.dumps([_entry(*one) for one in found]).encode(), headers)
+            self._respond(200, json.dumps([_entry(*entry) for entry in found]).encode(), headers)
 
     def _check_operation(self, fields: dict[str, object]) -> None:
         """Refuse an object of a transaction if it writes a served key, or checks its index."""
-        texts = {name.lower(): str(one) for name, one in fields.items()}
+        texts = {name.lower(): str(value) for name, value in fields.items()}
         if not (verb := texts.get("verb", "get")).startswith("get"):
             self._check_write(texts.get("key", ""), is_tree=verb == "delete-tree")
 

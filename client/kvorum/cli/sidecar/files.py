@@ -41,7 +41,7 @@ def files_of(keys: Keys, rendered: Sequence[str]) -> Keys:
 
 def digest(*contents: Keys) -> str:
     """Return a name that differs for different keys or files."""
-    text = ascii([sorted(one.items()) for one in contents])
+    text = ascii([sorted(content.items()) for content in contents])
     return hashlib.sha256(text.encode()).hexdigest()[:24]
 
 

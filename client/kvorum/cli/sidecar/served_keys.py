@@ -40,7 +40,7 @@ class ServedKeys:
                 key: self._index if key in new else self._modified[key] for key in keys
             }
             self._keys = keys
-            folders = tuple(one[:-1] for one in self._asked if one.endswith("*"))
+            folders = tuple(path[:-1] for path in self._asked if path.endswith("*"))
             unseen = _differing(self._fetched, keys)
             self._awaited = {key for key in unseen if key in self._asked or key.startswith(folders)}
             if not self._awaited:
@@ -88,7 +88,7 @@ class ServedKeys:
             report["Index"] = self._fetched_revision
         if not has_files:
             fits = len(asked) <= ASKED_MAX and len(json.dumps(asked)) <= _ASKED_BYTES_MAX
-            report["Asked"] = asked if fits else [f"{one}*" for one in self.prefixes]
+            report["Asked"] = asked if fits else [f"{prefix}*" for prefix in self.prefixes]
 
 
 def _differing(old: Keys, new: Keys) -> set[str]:

@@ -79,7 +79,7 @@ def is_ending(frame: FrameType | None) -> bool:
     SIGTERM even after a crash, so this signal does not prove a normal shutdown.
     """
     stack = traceback.walk_stack(frame)
-    return any(place(one) == ("billiard.pool", "_do_exit") for one, _line in stack)
+    return any(place(caller) == ("billiard.pool", "_do_exit") for caller, _line in stack)
 
 
 def is_uwsgi() -> bool:

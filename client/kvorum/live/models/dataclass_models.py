@@ -27,7 +27,7 @@ _DURATION = re.compile(f"P(?=.*[0-9]){_AMOUNT * 2}(?:T{_AMOUNT * 3})?".format(*"
 def _duration(text: str) -> timedelta:
     if (found := _DURATION.fullmatch(text)) is None:
         raise ValueError("not a duration of ISO 8601")
-    weeks, days, hours, minutes, seconds = (float(one or 0) for one in found.groups())
+    weeks, days, hours, minutes, seconds = (float(number or 0) for number in found.groups())
     return timedelta(weeks=weeks, days=days, hours=hours, minutes=minutes, seconds=seconds)
 
 
@@ -60,12 +60,14 @@ _SCALARS: dict[object, tuple[Schema, Callable[[Any], Any]]] = {
     IPv6Address: (_text("ipv6"), IPv6Address),
     IPv4Network: (_text("ipv4network"), IPv4Network),
     IPv6Network: (_text("ipv6network"), IPv6Network),
-    **{one: (_text("path"), one) for one in (Path, PurePath, PurePosixPath)},
+    **{path_type: (_text("path"), path_type) for path_type in (Path, PurePath, PurePosixPath)},
 }
-CONVERSIONS = {one["format"]: convert for one, convert in _SCALARS.values() if "format" in one}
+CONVERSIONS = {
+    schema["format"]: convert for schema, convert in _SCALARS.values() if "format" in schema
+}
 """For each format, the function that reads it. It raises a ValueError or an ArithmeticError."""
 _COLLECTIONS: dict[object, type] = {
-    **{one: one for one in (list, tuple, set, frozenset)},
+    **{container: container for container in (list, tuple, set, frozenset)},
     abc.Sequence: list,
     abc.Set: frozenset,
 }
@@ -103,15 +105,21 @@ class DataclassModel:
         if inner := getattr(hint, "__supertype__", None) or getattr(hint, "__value__", None):
             return self._shape(inner, place)  # a NewType, or the statement "type"
         if origin in {Union, UnionType}:
-            return self._union([self._shape(one, place) for one in arguments])
+            return self._union([self._shape(argument, place) for argument in arguments])
         if origin is Literal or (isinstance(hint, type) and issubclass(hint, Enum)):
             return _choice(arguments or list(hint))
         if origin in _COLLECTIONS:
-            parts = [self._shape(one, place) for one in arguments or [Any] if one is not ...]
+            parts = [
+                self._shape(argument, place)
+                for argument in arguments or [Any]
+                if argument is not ...
+            ]
             is_fixed = origin is tuple and bool(arguments) and ... not in arguments
             return _fixed(parts) if is_fixed else _collection(_COLLECTIONS[origin], parts[0])
         if origin in {dict, abc.Mapping}:
-            return self._map(*(self._shape(one, place) for one in arguments or (str, Any)))
+            return self._map(
+                *(self._shape(argument, place) for argument in arguments or (str, Any))
+            )
         return self._class(hint, place)
 
     def _class(self, hint: Any, place: str) -> _Shape:
@@ -125,9 +133,11 @@ class DataclassModel:
         return self._classes.get(hint) or self._dataclass(hint)
 
     def _dataclass(self, model: Any) -> _Shape:
-        given = [one for one in dataclasses.fields(model) if one.init]
+        given = [field for field in dataclasses.fields(model) if field.init]
         required = [
-            one.name for one in given if one.default is one.default_factory is dataclasses.MISSING
+            field.name
+            for field in given
+            if field.default is field.default_factory is dataclasses.MISSING
         ]
         parts: dict[str, _Shape] = {}
 
@@ -150,10 +160,10 @@ class DataclassModel:
         title = f"{model.__name__}{len(self._classes)}"
         shape = self._classes[model] = _Shape({"$ref": f"#/$defs/{title}"}, build)
         hints = _hints(model)
-        for one in given:
-            parts[one.name] = self._shape(hints[one.name], f"{model.__name__}.{one.name}")
+        for field in given:
+            parts[field.name] = self._shape(hints[field.name], f"{model.__name__}.{field.name}")
         properties = {
-            one.name: {**parts[one.name].schema, "default": _default(one)} for one in given
+            field.name: {**parts[field.name].schema, "default": _default(field)} for field in given
         }
         self._definitions[title] = {
             "type": "object",
@@ -165,7 +175,9 @@ class DataclassModel:
 
     def _union(self, options: list[_Shape]) -> _Shape:
         def build(content: Any, key: str, keys: Keys) -> Any:
-            rated = [(fields.misfit(self.schema, one.schema, content), one) for one in options]
+            rated = [
+                (fields.misfit(self.schema, option.schema, content), option) for option in options
+            ]
             problems = []
             for misfit, option in sorted(rated, key=lambda pair: pair[0]):
                 if not misfit[0]:
@@ -175,7 +187,7 @@ class DataclassModel:
                         problems.append(problem)
             raise problems[0]
 
-        return _Shape({"anyOf": [one.schema for one in options]}, build)
+        return _Shape({"anyOf": [option.schema for option in options]}, build)
 
     def _map(self, names: _Shape, values: _Shape) -> _Shape:
         def build(content: Any, key: str, keys: Keys) -> Any:
@@ -225,13 +237,15 @@ def _scalar(schema: Schema, convert: Callable[[Any], Any]) -> _Shape:
 
 
 def _choice(members: abc.Sequence[Any]) -> _Shape:
-    values = [one.value if isinstance(one, Enum) else one for one in members]
+    values = [member.value if isinstance(member, Enum) else member for member in members]
     return _scalar({"enum": values}, lambda value: members[values.index(value)])
 
 
 def _collection(kind: type, item: _Shape) -> _Shape:
     def build(content: Any, key: str, keys: Keys) -> Any:
-        return kind(item.build(one, below(key, place), keys) for place, one in enumerate(content))
+        return kind(
+            item.build(element, below(key, place), keys) for place, element in enumerate(content)
+        )
 
     return _Shape({"type": "array", "items": item.schema}, build)
 
@@ -239,8 +253,11 @@ def _collection(kind: type, item: _Shape) -> _Shape:
 def _fixed(items: list[_Shape]) -> _Shape:
     def build(content: Any, key: str, keys: Keys) -> Any:
         return tuple(
-            one.build(content[place], below(key, place), keys) for place, one in enumerate(items)
+            shape.build(content[place], below(key, place), keys)
+            for place, shape in enumerate(items)
         )
 
     size = {"minItems": len(items), "maxItems": len(items)}
-    return _Shape({"type": "array", "prefixItems": [one.schema for one in items], **size}, build)
+    return _Shape(
+        {"type": "array", "prefixItems": [shape.schema for shape in items], **size}, build
+    )

@@ -143,7 +143,7 @@ def entry_key(keys: Keys, key: str, name: str) -> str:
     If the name comes from inside a JSON value, it may be secret, so a placeholder replaces it.
     """
     for inner in (below(key, escape(name)), below(key, name)):
-        if inner in keys or any(one.startswith(f"{inner}/") for one in keys):
+        if inner in keys or any(relative_key.startswith(f"{inner}/") for relative_key in keys):
             return inner
     return below(key, HIDDEN)
 
@@ -229,7 +229,7 @@ class Reader:
     def read_keys(self, keys: Keys) -> Result:
         """Parse keys into nested dicts and lists, with the types that the root schema declares."""
         self._top = Folder(None, dict(keys))
-        self._has_typed = any(isinstance(one, Typed) for one in keys.values())
+        self._has_typed = any(isinstance(value, Typed) for value in keys.values())
         return self.read(self.root, self._top, "")
 
     def read(self, schema: Schema | bool, node: Any, key: str) -> Result:
@@ -242,10 +242,10 @@ class Reader:
             return self._best(options, node, key) or _wrong(key, expected(options))
         if node.own is None:
             return self._folder(options, node, key)
-        if node.keys and any(one["type"] in {"array", "object"} for one in options):
+        if node.keys and any(option["type"] in {"array", "object"} for option in options):
             return _wrong(key, KEY_AND_FOLDER)
         result = self._text(options, node.own, key)
-        result.unknown += [below(key, one) for one in node.keys]
+        result.unknown += [below(key, name) for name in node.keys]
         return result
 
     def field_keys(self, schema: Schema | bool, key: str, levels: int) -> Iterator[str]:
@@ -263,8 +263,8 @@ class Reader:
         shapes = ["array", "object"] if is_list else ["object", "array"]
         if _has_all_types(options) or (_is_typed(node) and not has_gaps):
             del shapes[1]
-        fitting = (one for shape in shapes for one in options if one["type"] == shape)
-        found = [self._container(one, node, key) for one in fitting]
+        fitting = (option for shape in shapes for option in options if option["type"] == shape)
+        found = [self._container(option, node, key) for option in fitting]
         given = TYPES[shapes[0]][1] if _is_typed(node) else "a folder of keys"
         wrong = _wrong(key, f"{expected(options)}, not {given}")
         return min(found, key=Result.misfit, default=wrong)
@@ -276,9 +276,9 @@ class Reader:
         if isinstance(value, Typed) and not isinstance(data, str | bytes):
             advice = "; put it in quotes" * bool(value and self._best(options, value.decode(), key))
             return self._best(options, data, key) or _wrong(key, expected(options) + advice)
-        if not value and data is None and any(one["type"] == "null" for one in options):
+        if not value and data is None and any(option["type"] == "null" for option in options):
             return Result(None)
-        if any(one.get("format") == "binary" for one in options):
+        if any(option.get("format") == "binary" for option in options):
             return Result(bytes(value))
         return self._spelled(options, value, data, key)
 
@@ -293,7 +293,7 @@ class Reader:
         if isinstance(value, Typed):
             return self._best(options, text, key) or _wrong(key, expected(options))
         # A float would lose digits of a Decimal, and 0644 usually means an octal number.
-        reads_digits = any(one.get("format") in {"decimal", "duration"} for one in options)
+        reads_digits = any(option.get("format") in {"decimal", "duration"} for option in options)
         is_unsafe = type(data) in {int, float} and (reads_digits or _OCTAL.fullmatch(text))
         first = None
         for meaning in _meanings(text if is_unsafe or isinstance(data, bytes) else data, text):
@@ -301,8 +301,10 @@ class Reader:
                 is_rounded = type(meaning) is float and type(result.value) is int and meaning
                 return Result(int(Decimal(text))) if is_rounded else result
             first = first or result
-        is_json = any(one["type"] in {"array", "object"} for one in options)
-        example = ', such as ["a", "b"] or [1, 2]' * any(one["type"] == "array" for one in options)
+        is_json = any(option["type"] in {"array", "object"} for option in options)
+        example = ', such as ["a", "b"] or [1, 2]' * any(
+            option["type"] == "array" for option in options
+        )
         return first or _wrong(key, expected(options) + " in JSON" * is_json + example)
 
     def _best(self, options: list[Schema], value: Any, key: str) -> Result | None:
@@ -357,13 +359,13 @@ class Reader:
             name = unescape(level) if is_folder else level
             inner = below(key, level if is_folder or name in known else HIDDEN)
             if (part := self.part_of(schema, name)) is not None:
-                if names := next((one for one in defaults if name in one), None):
+                if names := next((default for default in defaults if name in default), None):
                     default = defaults.pop(names)
                     part = {"allOf": [part], "default": lambda default=default: default}
                 result.value[name] = result.merge(self.read(part, child, inner))
             else:
                 result.unknown += [inner] * (not is_folder or child.own is not None)
-                result.unknown += [below(inner, one) for one in child.keys] if is_folder else []
+                result.unknown += [below(inner, name) for name in child.keys] if is_folder else []
                 self.ignore(result.value, name, child, inner)
         result.value.update({names[0]: value for names, value in defaults.items()})
         if is_folder:
@@ -382,7 +384,7 @@ class Reader:
         values = list(schema.get("patternProperties", {}).values())
         if not values or schema.get("additionalProperties"):
             values.append(schema.get("additionalProperties", True))
-        types = {one["type"] for part in values for one in self.options(part)}
+        types = {option["type"] for part in values for option in self.options(part)}
         if schema.get("properties") or types & {"array", "object"} or _is_typed(folder):
             return folder.children()
         # The values have no parts, so a slash belongs to a name, as in "/api/v1".
@@ -412,15 +414,15 @@ def _default_parts(option: Schema) -> dict[tuple[str, ...], Any]:
 
 
 def _is_typed(folder: Folder) -> bool:
-    return all(isinstance(one, Typed) for one in folder.keys.values())
+    return all(isinstance(value, Typed) for value in folder.keys.values())
 
 
 def _has_all_types(options: list[Schema]) -> bool:
-    return len({one["type"] for one in options}) == len(TYPES)
+    return len({option["type"] for option in options}) == len(TYPES)
 
 
 def _allows_anything(options: list[Schema]) -> bool:
-    return _has_all_types([one for one in options if _GUIDING.isdisjoint(one)])
+    return _has_all_types([option for option in options if _GUIDING.isdisjoint(option)])
 
 
 def _is_no_list(option: Schema) -> bool:
@@ -468,10 +470,10 @@ def _adapted(schema: Schema, value: Any) -> Any:
 def expected(options: list[Schema]) -> str:
     """Build the error text "must be X or Y" from the types and enum values that are allowed."""
     words: list[str] = []
-    for one in options:
-        if "enum" in one:
-            words += [json.dumps(value, ensure_ascii=False) for value in one["enum"]]
+    for option in options:
+        if "enum" in option:
+            words += [json.dumps(value, ensure_ascii=False) for value in option["enum"]]
         else:
-            words.append(FORMATS.get(one.get("format", ""), TYPES[one["type"]][1]))
+            words.append(FORMATS.get(option.get("format", ""), TYPES[option["type"]][1]))
     *others, last = dict.fromkeys(words or ["absent"])
     return f"must be {', '.join(others)} or {last}" if others else f"must be {last}"

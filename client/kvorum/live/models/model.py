@@ -64,11 +64,11 @@ class Model(Generic[T]):
         fold: Callable[[str], str] = str if self._config["case_sensitive"] else str.lower
         exact = fields.field_keys(self.schema)
         prefix = fold(self._config["env_prefix"])
-        known = {fold(start + one): one for start in ("", prefix) for one in exact}
+        known = {fold(start + key): key for start in ("", prefix) for key in exact}
         delimiter = self._config["env_nested_delimiter"] or "/"
-        known |= {name.replace("/", delimiter): one for name, one in known.items()}
+        known |= {name.replace("/", delimiter): key for name, key in known.items()}
         for key, value in keys.items():
-            starts = [one for one in with_folders([key]) if fold(one) in known]
+            starts = [path for path in with_folders([key]) if fold(path) in known]
             if starts and starts[-1] not in exact:
                 yield known[fold(starts[-1])] + key.removeprefix(starts[-1]), value
             else:

@@ -55,7 +55,7 @@ class Options:
         schemas ``true`` and ``false`` both expand to all types.
         """
         if id(schema) not in self._known:
-            found = [one for merged in self._alternatives(schema) for one in _typed(merged)]
+            found = [option for merged in self._alternatives(schema) for option in _typed(merged)]
             self._known[id(schema)] = schema, found  # a part that is kept also keeps its id
         return self._known[id(schema)][1]
 
@@ -71,9 +71,9 @@ class Options:
         found: list[Schema] = [own]
         for parts in choices:
             combined: list[Schema] = []
-            for other in (one for part in parts for one in self._alternatives(part)):
+            for other in (option for part in parts for option in self._alternatives(part)):
                 self._spend(len(combined) + len(found))
-                combined += [_both(one, other) for one in found]
+                combined += [_both(option, other) for option in found]
             found = combined
         return found
 
@@ -85,7 +85,7 @@ def _types(schema: Schema) -> list[str]:
 
 def _typed(schema: Schema) -> Iterator[Schema]:
     for name in _types(schema):
-        if "enum" not in schema or any(has_type(name, one) for one in schema["enum"]):
+        if "enum" not in schema or any(has_type(name, value) for value in schema["enum"]):
             yield {**schema, "type": name}
 
 
@@ -95,16 +95,16 @@ def _both(first: Schema, second: Schema) -> Schema:
     """
     both = {**second, **first}
     for name in first.keys() & second.keys():
-        one, other = first[name], second[name]
+        own, other = first[name], second[name]
         if name == "type":
             pairs = [{a, b} for b in _types(second) for a in _types(first)]
             fitting = (min(two) for two in pairs if len(two) == 1 or two == {"integer", "number"})
             both[name] = list(dict.fromkeys(fitting))
         elif name in {"properties", "patternProperties"}:
-            shared = {key: {"allOf": [one[key], other[key]]} for key in one.keys() & other.keys()}
-            both[name] = {**other, **one, **shared}
+            shared = {key: {"allOf": [own[key], other[key]]} for key in own.keys() & other.keys()}
+            both[name] = {**other, **own, **shared}
         elif name in {"items", "additionalProperties"}:
-            both[name] = False if one is False or other is False else {"allOf": [one, other]}
+            both[name] = False if own is False or other is False else {"allOf": [own, other]}
         elif name == "required":
-            both[name] = [*one, *other]
+            both[name] = [*own, *other]
     return both

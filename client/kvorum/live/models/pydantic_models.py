@@ -77,7 +77,7 @@ class _Generator(GenerateJsonSchema):
 
     def dataclass_schema(self, schema: core_schema.DataclassSchema) -> JsonSchemaValue:
         found = super().dataclass_schema(schema)
-        names = {one: (one,) for one in schema["fields"] if one in found.get("properties", ())}
+        names = {name: (name,) for name in schema["fields"] if name in found.get("properties", ())}
         return {**found, fields.PARTS: partial(_parts, schema["cls"], names)}
 
     def model_schema(self, schema: core_schema.ModelSchema) -> JsonSchemaValue:
@@ -88,7 +88,7 @@ class _Generator(GenerateJsonSchema):
         for name, field in schema["cls"].model_fields.items():
             alias = field.validation_alias or name
             choices = alias.choices if isinstance(alias, AliasChoices) else [alias]
-            names = [one for one in choices if isinstance(one, str)]
+            names = [choice for choice in choices if isinstance(choice, str)]
             if config.get("populate_by_name") or config.get("validate_by_name"):
                 names.append(name)
             if names and names[0] in known:

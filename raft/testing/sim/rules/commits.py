@@ -168,7 +168,10 @@ class CommitRules:
         configurations = next(
             those for commit, those in self._shadows[node.id].commits if commit >= entry.index
         )
-        if not any(is_quorum(one.voter_ids, one.outgoing_ids, holders) for one in configurations):
+        if not any(
+            is_quorum(configuration.voter_ids, configuration.outgoing_ids, holders)
+            for configuration in configurations
+        ):
             fail(
                 "durable quorum",
                 node.id,

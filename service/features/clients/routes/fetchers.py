@@ -58,7 +58,11 @@ class Fetchers:
 
     def look(self) -> None:
         """Tell the agent about watching clients that are new, or whose index has changed."""
-        news = [one for one in dict(self._waiting()).items() if self._sent.get(one[0]) != one[1]]
+        news = [
+            waiter
+            for waiter in dict(self._waiting()).items()
+            if self._sent.get(waiter[0]) != waiter[1]
+        ]
         self._sent.update(news)
         for start in range(0, len(news), BATCH_MAX):
             if entries := list(self._entries(news[start : start + BATCH_MAX])):

@@ -121,7 +121,9 @@ def _forbidden(who: Authorizer, access: str, prefixes: tuple[str, ...]) -> str |
     """Return the first prefix with a key to which the token lacks this access; None if none."""
     if who is EVERYTHING:
         return None
-    return next((one for one in prefixes if not who.may_on_all(access, one.encode())), None)
+    return next(
+        (prefix for prefix in prefixes if not who.may_on_all(access, prefix.encode())), None
+    )
 
 
 def _clean(report: Report) -> None:
@@ -143,7 +145,9 @@ def _clean(report: Report) -> None:
     report.unknown = tuple(map(_plain, report.unknown[:UNKNOWN_MAX]))
     report.rejected = _plain_rejection(report.rejected)
     if verdicts := report.verdicts[:VERDICTS_MAX]:
-        report.verdicts = tuple(replace(one, output=_plain(one.output)) for one in verdicts)
+        report.verdicts = tuple(
+            replace(verdict, output=_plain(verdict.output)) for verdict in verdicts
+        )
     if trial := report.trial:
         report.trial = replace(trial, rejected=_plain_rejection(trial.rejected))
     if check := report.check:
@@ -165,4 +169,7 @@ def _plain(text: str) -> str:
         text = text[: TEXT_CHARACTERS_MAX - 3] + "..."
     if text.isprintable():
         return text
-    return "".join(one if one.isprintable() else " " if one.isspace() else "\ufffd" for one in text)
+    return "".join(
+        character if character.isprintable() else " " if character.isspace() else "\ufffd"
+        for character in text
+    )

@@ -84,17 +84,17 @@ def _read(
     shared: Services, environ: Environ, params: Params, prefix: Prefixes, at: Moment | None = None
 ) -> JsonResponse[SettingsAtMoment]:
     def query(who: Authorizer, connection: Connection) -> JsonResponse[SettingsAtMoment]:
-        ranges = [Range.below(one) for one in prefix]
-        for one in prefix:
-            if not who.may_on_all(READ, one):  # a hidden key would look like a deleted one
-                raise denied(READ, "key_prefix", one)
+        ranges = [Range.below(folder) for folder in prefix]
+        for folder in prefix:
+            if not who.may_on_all(READ, folder):  # a hidden key would look like a deleted one
+                raise denied(READ, "key_prefix", folder)
         index = past.now(connection) if at is None else at.resolve(connection)
         past.check_readable(connection, ranges, index)
         keys = _keys(connection, ranges, index, exact=params.exact_keys)
         found: SettingsAtMoment = {
             "Cluster": shared.backend.node_state.cluster_id,
             "Index": index,
-            "Revision": max(past.last_change(connection, one, index) for one in ranges),
+            "Revision": max(past.last_change(connection, key_range, index) for key_range in ranges),
             "Keys": keys,
         }
         return JsonResponse(found)
