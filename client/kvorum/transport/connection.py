@@ -6,10 +6,8 @@ import random
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from http.cookiejar import DefaultCookiePolicy
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 from urllib.parse import urlencode, urlsplit
-from weakref import WeakSet
 
 import requests
 from requests.adapters import HTTPAdapter
@@ -22,6 +20,7 @@ from kvorum.text import escaped
 from kvorum.transport import tls
 from kvorum.transport.endpoint import checked, find_token, find_urls
 from kvorum.transport.network_errors import cause, is_timeout, never_left
+from kvorum.transport.process import Closable, Process
 from kvorum.variables import Variables
 
 CONNECT_SECONDS = 3.0
@@ -70,38 +69,11 @@ class Request(NamedTuple):
         return self.method != "GET" and not self.reads
 
 
-class Closable(Protocol):
-    """Something that ends when its client is closed."""
-
-    def close(self) -> None:
-        """Stop this object's work, because its client is being closed."""
-
-
 class _Latest(threading.local):
     """The node that got a thread's latest request, and the headers of the response."""
 
     url = ""
     headers = NOTHING
-
-
-class _Process:
-    """The HTTP session and mutex of one process. A forked child needs its own: the parent still
-    reads from the inherited sockets, and the inherited mutex may stay locked for ever.
-    """
-
-    def __init__(self, adapter: HTTPAdapter, parent: "_Process | None") -> None:
-        self.pid = os.getpid()
-        self.lock = threading.Lock()
-        self.dependents: WeakSet[Closable] = WeakSet()
-        self.adapter = adapter
-        self.session = requests.Session()
-        self.session.headers["User-Agent"] = "kvorum"
-        self.session.trust_env = False  # ignore proxies and ~/.netrc
-        # Threads can't share a cookie jar that changes.
-        self.session.cookies.set_policy(DefaultCookiePolicy(allowed_domains=[]))
-        self.session.mount("http://", adapter)
-        self.session.mount("https://", adapter)
-        self._parent = parent  # collecting its pools as garbage would take their locks
 
 
 class Connection:
@@ -141,7 +113,7 @@ class Connection:
         if user := variables.get("HTTP_AUTH"):
             name, _, password = user.partition(":")
             self._auth = (_as_sent(name), _as_sent(password))
-        self._made: _Process | None = None
+        self._made: Process | None = None
         self._process()
 
     @property
@@ -154,12 +126,12 @@ class Connection:
         """The headers of this thread's latest response."""
         return self._latest.headers
 
-    def _process(self) -> _Process:
+    def _process(self) -> Process:
         if (made := self._made) is None or made.pid != os.getpid():
             adapter = self._new_adapter(
                 pool_connections=len(self.urls), pool_maxsize=IDLE_CONNECTIONS_MAX
             )
-            made = self._made = _Process(adapter, made)
+            made = self._made = Process(adapter, made)
         return made
 
     def separate(self) -> "Connection":
