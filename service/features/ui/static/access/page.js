@@ -21,8 +21,8 @@ export async function accessPage({ rest, query, context }) {
   const [tokens, policies] = mayRead
     ? await Promise.all([get("acl/tokens"), get("acl/policies")])
     : [[], []];
-  tokens.sort((one, other) => one.Description.localeCompare(other.Description));
-  policies.sort((one, other) => one.Name.localeCompare(other.Name));
+  tokens.sort((token, other) => token.Description.localeCompare(other.Description));
+  policies.sort((policy, other) => policy.Name.localeCompare(other.Name));
   const hidden = h("p.empty",
     "Your token isn't allowed to see them. It needs the rule ", h("code", 'acl = "read"'), ".");
   return [

@@ -14,7 +14,8 @@ import { deleteRecordPage, isBuiltIn, saveRecord } from "./records.js";
 const EXAMPLE = { Rules: 'key_prefix "app/" {\n  policy = "read"\n}\n' };
 
 export function policyList(policies, mayWrite) {
-  const row = (one) => [h("a", { href: `access/policies/${one.ID}` }, one.Name), one.Description];
+  const row = (policy) =>
+    [h("a", { href: `access/policies/${policy.ID}` }, policy.Name), policy.Description];
   return section("Policies", mayWrite && linkButton("New policy", "access/policies/new"),
     table("policies", ["Policy", "Description"], policies.map(row)));
 }

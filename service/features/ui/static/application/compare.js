@@ -22,8 +22,9 @@ export async function comparePage(application, typed) {
   const other = typed && pathOf(typed.replace(/\/?$/, "/"));
   const href = (name) => applicationHref(path, { do: "compare", with: name });
   const prefix = input({ required: true, value: nameOf(other), autofocus: !other });
-  const links = (await relatives(path)).filter((one) => one !== other).slice(0, SUGGESTIONS_MAX)
-    .map((one) => h("a", { href: href(nameOf(one)) }, nameOf(one)));
+  const links = (await relatives(path)).filter((relative) => relative !== other)
+    .slice(0, SUGGESTIONS_MAX)
+    .map((relative) => h("a", { href: href(nameOf(relative)) }, nameOf(relative)));
   return [
     pageHead(`Compare ${nameOf(path)}`, null, linkButton("Back to the values", applicationHref(path))),
     form(() => go(href(prefix.value.trim())),
@@ -37,14 +38,16 @@ export async function comparePage(application, typed) {
 async function relatives(path) {
   const [known, beside] = await Promise.all(
     [applicationPaths(), listFolder(parentOf(path), "", SUGGESTIONS_MAX).catch(() => null)]);
-  const folders = (beside?.entries ?? []).filter((one) => one.folder).map((one) => canonical(one.path));
+  const folders = (beside?.entries ?? []).filter((entry) => entry.folder)
+    .map((entry) => canonical(entry.path));
   const own = path.split("/");
-  const differing = (one) => one.split("/").flatMap((part, at) => (part === own[at] ? [] : at));
+  const differing = (folder) =>
+    folder.split("/").flatMap((part, at) => (part === own[at] ? [] : at));
   const near = [...new Set([...known, ...folders])]
-    .filter((one) => one.split("/").length === own.length && differing(one).length === 1);
+    .filter((folder) => folder.split("/").length === own.length && differing(folder).length === 1);
   // Any part may name the environment. There are usually fewer environments than services.
-  return Object.values(Object.groupBy(near, (one) => differing(one)[0]))
-    .sort((one, other) => one.length - other.length).flat();
+  return Object.values(Object.groupBy(near, (folder) => differing(folder)[0]))
+    .sort((group, other) => group.length - other.length).flat();
 }
 
 async function comparison(application, other) {

@@ -64,8 +64,9 @@ export function valueControl(name, content, rule, change) {
 function fieldFor(text, rule) {
   const choices = rule.type === "boolean" ? [true, false] : rule.enum;
   if (choices) {
-    const spelled = (one) => (typeof one === "string" ? one : JSON.stringify(one));
-    return select([...new Set([...choices.map(spelled), text])].map((one) => [one, one]), text);
+    const spelled = (choice) => (typeof choice === "string" ? choice : JSON.stringify(choice));
+    return select(
+      [...new Set([...choices.map(spelled), text])].map((choice) => [choice, choice]), text);
   }
   const rows = Math.min(text.split("\n").length, ROWS_MAX);
   if (rows > 1) return h("textarea", { ...VERBATIM, rows }, text);

@@ -31,7 +31,8 @@ export function draftOf(path, owner = "") {
 
 /** Nothing shows whether a binary value is secret, so it counts as one. */
 const mayStore = (edit) =>
-  !isSecret(edit) && [edit.before, edit.after].every((one) => !one || textIn(one) !== null);
+  !isSecret(edit)
+  && [edit.before, edit.after].every((content) => !content || textIn(content) !== null);
 
 const pack = (content) => content && [textIn(content), content.flags];
 const unpack = (packed) => packed && { value: toBytes(packed[0]), flags: packed[1] };
@@ -51,7 +52,7 @@ class Draft {
   }
 
   get differences() {
-    return [...this.edits.values()].sort((one, other) => one.path.localeCompare(other.path));
+    return [...this.edits.values()].sort((edit, other) => edit.path.localeCompare(other.path));
   }
 
   /** Add or replace an edit. An edit that changes nothing leaves the draft. */

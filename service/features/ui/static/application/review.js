@@ -76,8 +76,9 @@ function draftView(application, differences) {
   const name = ({ path }) => h("code", shortName(application, path));
   const titles = ["Now", "After the change"];
   return [
-    short && table("sides", ["Name", ...titles], short.map((one) => [name(one), ...sideBySide(one)])),
-    long?.map((one) => h("div", h("p.differing", name(one)), differenceView(one, ...titles))),
+    short && table("sides", ["Name", ...titles],
+      short.map((edit) => [name(edit), ...sideBySide(edit)])),
+    long?.map((edit) => h("div", h("p.differing", name(edit)), differenceView(edit, ...titles))),
   ];
 }
 

@@ -82,4 +82,4 @@ export class Recording {
 
 const isVictory = (event, term) => event.role === "leader" && event.term === term;
 
-const byTime = (one, other) => one.at_ms - other.at_ms;
+const byTime = (event, other) => event.at_ms - other.at_ms;

@@ -39,7 +39,7 @@ export function stateMark(state) {
 /** A list with a row for each `Group`: its name, its marks, and the words `say(members)`. */
 export function groupMarks(instances, say) {
   const groups = [...Map.groupBy(instances, ({ Group }) => Group || "Group not shown")]
-    .sort(([one], [other]) => one.localeCompare(other));
+    .sort(([name], [other]) => name.localeCompare(other));
   const row = ([name, members]) =>
     h("li", h("bdi", name), instanceMarks(members), h("small", say(members)));
   return h("ul.by-group", { "aria-label": "Groups" },

@@ -87,13 +87,13 @@ function groupsOf(clients, isUnfolded) {
   const { rejected = [], unhealthy, changed, behind, lost, current, fetched } =
     Object.groupBy(clients, (c) => c.State);
   const reasons = [...Map.groupBy(rejected, ({ Reason }) => Reason).values()]
-    .sort((one, other) => other.length - one.length);
+    .sort((members, other) => other.length - members.length);
   const rest = reasons.slice(REASONS_MAX).flat();
   const group = (members, rows) =>
     members?.length && { members, named: members.slice(0, isUnfolded ? ROWS.unfolded : rows) };
   return [
     ...[unhealthy, ...reasons.slice(0, REASONS_MAX), rest, changed, behind, lost]
-      .map((one) => group(one, ROWS.folded)),
+      .map((members) => group(members, ROWS.folded)),
     isUnfolded && group(current),
     group(fetched, 0),
   ].filter(Boolean);
@@ -101,8 +101,8 @@ function groupsOf(clients, isUnfolded) {
 
 function groupView({ members, named }) {
   const [{ State, Reason }] = members;
-  const reason = members.every((one) => one.Reason === Reason) ? Reason : null;
-  const count = (one, many) => counted(members.length, one, many);
+  const reason = members.every((instance) => instance.Reason === Reason) ? Reason : null;
+  const count = (singular, many) => counted(members.length, singular, many);
   const title = {
     rejected: [
       count("rejected it", "rejected it"),
@@ -120,7 +120,7 @@ function groupView({ members, named }) {
   return h("div",
     h("p", State !== "fetched" && stateMark(State), title),
     named.length > 0 && h("ul",
-      named.map((one) => row(one, State !== "rejected" || reason === null)),
+      named.map((instance) => row(instance, State !== "rejected" || reason === null)),
       rest > 0 && h("li", h("small", `and ${number(rest)} more`))));
 }
 

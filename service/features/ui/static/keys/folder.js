@@ -94,7 +94,9 @@ function listing(path, from, { entries, next }, heads) {
   const pageLink = (label, first) => h("a", { href: folderHref(path, { from: first }) }, label);
   // Pages follow the order of the store, so folders can come first only if there is one page.
   const hasPages = Boolean(from || next);
-  const rows = hasPages ? entries : entries.toSorted((one, other) => !one.folder - !other.folder);
+  const rows = hasPages
+    ? entries
+    : entries.toSorted((entry, other) => !entry.folder - !other.folder);
   if (next) previousPages.set(path + inside(next), from);
   const previous = previousPages.get(path + from);
   const back = previous === undefined ? "Back to the start" : "Previous";

@@ -55,7 +55,7 @@ async function withoutSecrets(rows, wanted) {
   const read = (path) => get(`${path}?consistency=available`);
   const bound = rows.length > 0 ? (await read("schemas").catch(nullIf(501)))?.Schemas ?? [] : [];
   const covers = ({ Prefix }, { key }) => key.startsWith(Prefix);
-  const needed = bound.filter((one) => rows.some((row) => covers(one, row)));
+  const needed = bound.filter((binding) => rows.some((row) => covers(binding, row)));
   const schemas = await Promise.all(needed.map(({ Prefix }) => read(`schema/${pathOf(Prefix)}`)));
   const isSecret = (row) =>
     schemas.some((schema) => covers(schema, row) && editOf({ schema }, row.path).secret);

@@ -84,7 +84,8 @@ export const isProblem = (error, ...types) =>
 function parseJson(text) {
   const isTooLarge = (literal) => /^\d+$/.test(literal) && !Number.isSafeInteger(Number(literal));
   const literals = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
-  return JSON.parse(text.replace(literals, (one) => (isTooLarge(one) ? `"${one}"` : one)));
+  return JSON.parse(
+    text.replace(literals, (literal) => (isTooLarge(literal) ? `"${literal}"` : literal)));
 }
 
 function noAnswer(uncertain) {

@@ -16,8 +16,8 @@ export const number = (value) => NUMBER.format(value);
 export const spelled = (value) => SMALL[value] ?? number(value);
 
 /** "1 key", or "2,318 keys". */
-export const counted = (value, one, many = `${one}s`) =>
-  `${number(value)} ${value === 1 ? one : many}`;
+export const counted = (value, singular, many = `${singular}s`) =>
+  `${number(value)} ${value === 1 ? singular : many}`;
 
 /** "n1, n2 and n3". */
 export const listed = (names) => LIST.format(names);

@@ -79,7 +79,7 @@ function headline(scene, past, player) {
   }
   // A vote can arrive after the election is won. Then the result is still the news.
   const last = past.at(-1);
-  const isResult = (one) => one.milestone === `${scene.leader} elected`;
+  const isResult = (step) => step.milestone === `${scene.leader} elected`;
   const isLateVote = player.mode === "live" && last?.messages[0]?.kind === "vote";
   const step = (isLateVote && past.findLast(isResult)) || last;
   if (step && player.timeMs - step.at_ms < HEADLINE_MS) return step;

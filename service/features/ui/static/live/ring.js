@@ -31,7 +31,7 @@ export function ring(scene, flights) {
   const bottom = Math.max(0, ...[...places.values()].map(({ y }) => y)) + MARGIN;
   const viewBox = `-260 ${top} 520 ${bottom - top}`;
   const states = nodes.map((node) => `${node.name}: ${activityOf(node).word}`).join(", ");
-  const pairs = nodes.flatMap((one, index) => nodes.slice(0, index).map((other) => [one, other]));
+  const pairs = nodes.flatMap((node, index) => nodes.slice(0, index).map((other) => [node, other]));
   return svg("svg.ring", { viewBox, role: "img", "aria-label": `Term ${term}. ${states}` },
     svg("g", pairs.map((pair) => link(pair, places, leader))),
     svg("text.term", { y: -14 }, `Term ${number(term)}`),

@@ -58,7 +58,7 @@ export const CHANGES = {
     nextPage: "live",
     async run(member) {
       const { id, members } = await send("POST", withQuery("cluster/transfer", { to: member }));
-      return `The leadership went to ${members.find((one) => one.id === id)?.name ?? id}`;
+      return `The leadership went to ${members.find((node) => node.id === id)?.name ?? id}`;
     },
   },
 };

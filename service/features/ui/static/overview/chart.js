@@ -34,7 +34,7 @@ export function logarithmic(values) {
 export function chart(title, lines, show, scale, data) {
   const { points, stepMs, nowMs, milestones, showsLatest } = data;
   const fields = Object.entries(lines);
-  const { labels, height } = scale(points.flatMap((one) => fields.map(([, key]) => one[key])));
+  const { labels, height } = scale(points.flatMap((point) => fields.map(([, key]) => point[key])));
   const spanMs = Math.max(SPAN_MS_MIN, nowMs - (points[0]?.at_ms ?? nowMs));
   const x = (timeMs) => (100 - (100 * (nowMs - timeMs)) / spanMs).toFixed(2);
   const y = (value) => (100 - 100 * height(value)).toFixed(2);

@@ -85,14 +85,14 @@ function withoutApplications(visit) {
 
 /** Trouble comes first, then what is changing. The others keep the order of their names. */
 function ranked({ Applications, Rollouts }) {
-  const overlap = (one, other) => one.startsWith(other) || other.startsWith(one);
+  const overlap = (prefix, other) => prefix.startsWith(other) || other.startsWith(prefix);
   const rank = ({ isFailing, rollouts }) => (isFailing ? 2 : Math.sign(rollouts.length));
-  return Applications.map((one) => ({
-    ...one,
-    path: pathOfExact(one.Prefix),
-    isFailing: FAILING.some((state) => one.Instances[state]),
-    rollouts: Rollouts.filter(({ Prefix }) => overlap(Prefix, one.Prefix)),
-  })).sort((one, other) => rank(other) - rank(one));
+  return Applications.map((application) => ({
+    ...application,
+    path: pathOfExact(application.Prefix),
+    isFailing: FAILING.some((state) => application.Instances[state]),
+    rollouts: Rollouts.filter(({ Prefix }) => overlap(Prefix, application.Prefix)),
+  })).sort((application, other) => rank(other) - rank(application));
 }
 
 function headline(applications, { Rollouts }, isOld) {
@@ -124,14 +124,16 @@ function clusterState({ overview, lost }) {
 const content = (applications, { Unreachable, More }) => [
   h("div", troubles(applications)),
   table("applications", ["Application", "Instances", "Last change", "Rollout"],
-    applications.map((one) => row(one, applications.length > MARKED_ROWS_MAX ? 0 : MARKS_MAX))),
+    applications.map((application) =>
+      row(application, applications.length > MARKED_ROWS_MAX ? 0 : MARKS_MAX))),
   Unreachable.length > 0
     && h("p.hint", `${listed(Unreachable)} could not be asked, so instances may be missing.`),
   More && h("p.hint", "There are more applications than this list can show."),
 ];
 
 const titleOf = ({ path }) => nameOf(path) || "All keys";
-const link = (one) => h("a", { href: `applications/${one.path}` }, titleOf(one));
+const link = (application) =>
+  h("a", { href: `applications/${application.path}` }, titleOf(application));
 
 /** "2 unhealthy, 6 healthy". */
 const health = ({ Instances }) =>
@@ -140,7 +142,7 @@ const health = ({ Instances }) =>
 
 /** If most applications have lost instances, one notice replaces those that would blame changes. */
 function troubles(applications) {
-  const running = applications.filter((one) => health(one));
+  const running = applications.filter((application) => health(application));
   const losing = running.filter(({ Instances }) => Instances.lost).length;
   const isShared = losing >= SHARED_LOSS_FROM && losing > running.length / 2;
   const separate = running.filter(({ isFailing, Instances }) =>

@@ -72,7 +72,7 @@ export function nameCheck(name, ...buttons) {
   const hint = h("span", { "aria-live": "polite" });
   typed.oninput = () => {
     const differs = typed.value.trim() !== name.trim();
-    for (const one of buttons) one.disabled = differs;
+    for (const button of buttons) button.disabled = differs;
     patch(hint, differs && typed.value !== "" && "The name does not match yet.");
   };
   typed.oninput();

@@ -31,7 +31,7 @@ export function changes(before, after) {
 export function merge(base, mine, theirs) {
   const lines = splitLines(base);
   const all = [mine, theirs].flatMap((text) => changes(lines, splitLines(text)));
-  all.sort((one, other) => one.start - other.start);
+  all.sort((change, other) => change.start - other.start);
   const collides = (change, place) => {
     const next = all[place + 1];
     const lacksEnd = /[^\r\n]$/.test(change.added.join(""));

@@ -68,7 +68,7 @@ export class TextField {
   set text(text) {
     this.#original = text;
     const ends = lineEndsOf(text);
-    const offered = Object.entries(LINE_ENDS).filter(([one]) => one !== "mixed" || one === ends);
+    const offered = Object.entries(LINE_ENDS).filter(([kind]) => kind !== "mixed" || kind === ends);
     fill(this.#lineEnds, [...select(offered).options]);
     this.#lineEnds.value = ends;
     this.area.value = text;
