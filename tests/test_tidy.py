@@ -53,7 +53,6 @@ TOLD_TARGET = re.compile(r"(?:`|^\s*)make ([a-z][a-z-]*)", re.MULTILINE)
 TOLD_COMMAND = re.compile(r"(?:`|\.venv/bin/)kvorum ([a-z]+(?: [a-z][a-z-]*)?)")
 
 BANNED_CALLS = {
-    "time.sleep": "wait on a condition or an event with a time limit",
     "os.system": "subprocess.run with a list",
     "os.fork": "subprocess.Popen",
     "eval": "a parser",

@@ -1,6 +1,5 @@
 """``kvorum kubernetes``: the commands that the Jobs of the Helm chart run."""
 
-import threading
 import time
 import uuid
 from base64 import b64decode, b64encode
@@ -183,7 +182,7 @@ def prepare(statefulset: str, replicas: int, settings: tuple[str, ...], output: 
                 f"a restart of another pod would cost the quorum, because these are not ready:"
                 f" {', '.join(down)}; nothing was changed, so repair them and try again"
             )
-        threading.Event().wait(1)
+        time.sleep(1)
     if replicas < present:
         leave(run(["member", "keep", f"--drain={DRAIN_SECONDS}", *pods]))
     print_result(output, {"shrunk": replicas < present})

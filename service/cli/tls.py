@@ -1,6 +1,6 @@
 """``kvorum tls``: creates, renews and shows the certificates of nodes and clients."""
 
-import threading
+import time
 from collections.abc import Iterator
 from datetime import timedelta
 from math import isfinite
@@ -231,7 +231,6 @@ def keep(places: tuple[str, ...], directory: Path, days: float, output: str) -> 
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     if not (directory / KEY).exists():
         Authority.create(directory)
-    pause = threading.Event()
     said = ""
     while True:
         authority = Authority.load(directory)
@@ -242,7 +241,7 @@ def keep(places: tuple[str, ...], directory: Path, days: float, output: str) -> 
             if folder.provide(authority, name, place, _lifetime(days)):
                 print_result(output, {"name": name, "directory": str(place)})
                 say(f"{name}: created a certificate in {place}")
-        pause.wait(min(RENEW_SECONDS, _lifetime(days).total_seconds() / 10))
+        time.sleep(min(RENEW_SECONDS, _lifetime(days).total_seconds() / 10))
 
 
 def _signing(directory: Path) -> Authority:

@@ -7,6 +7,7 @@ import os
 import random
 import signal
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -100,7 +101,7 @@ def test_restore_is_atomic_if_a_node_is_killed(
     request.addfinalizer(watcher.stop)
     with ThreadPoolExecutor(1) as pool:
         job = pool.submit(send, through, archive)
-        threading.Event().wait(draw.uniform(0.0, 0.6))
+        time.sleep(draw.uniform(0.0, 0.6))
         if whom == "worker":
             for pid in victim.worker_pids():
                 os.kill(pid, signal.SIGKILL)

@@ -7,6 +7,7 @@ import os
 import threading
 from collections.abc import Callable
 
+from kvorum.live.lifecycle import process
 from kvorum.live.lifecycle.servers import current_stacks
 
 _POLL_SECONDS = 0.1
@@ -39,7 +40,7 @@ def blocking(function: Callable[..., object]) -> Callable[..., object]:
                 return asyncio.run(coroutine)
             log.warning("a health check or a callback waits for the program's event loop to start")
         while (loop := find_loop()) is None:
-            threading.Event().wait(_POLL_SECONDS)
+            process.pause(_POLL_SECONDS)
         return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
 
     return call

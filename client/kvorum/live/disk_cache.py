@@ -6,6 +6,7 @@ import logging
 import os
 import sys
 import threading
+import time
 from base64 import b64decode, b64encode
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -249,7 +250,7 @@ def _locked(path: Path) -> Iterator[None]:
             except BlockingIOError:
                 if not attempts_left:
                     raise
-                threading.Event().wait(_LOCK_PAUSE_SECONDS)
+                time.sleep(_LOCK_PAUSE_SECONDS)
         try:
             yield
         finally:

@@ -2,7 +2,6 @@
 
 import logging
 import os
-import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Generic, TypeVar
@@ -109,4 +108,4 @@ class FileWatcher(Generic[T]):
                     self._switch.offer(snapshot, None, "file")
                 except Invalid as error:
                     log.warning("the settings stay as they are: %s", error)
-            threading.Event().wait(_POLL_SECONDS)
+            process.pause(_POLL_SECONDS)

@@ -4,7 +4,6 @@ the cache on disk (the *copy*).
 
 import logging
 import random
-import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -175,7 +174,7 @@ class Start(Generic[T]):
                 error = max(failures, key=lambda failure: (failure.status == 403, failure.status))
                 error.args = ("; ".join(map(str, failures)),)
                 raise error from None
-            threading.Event().wait(random.uniform(0.1, _NEXT_NODE_SECONDS))  # noqa: S311 - no secret
+            time.sleep(random.uniform(0.1, _NEXT_NODE_SECONDS))  # noqa: S311 - no secret
 
     def _ask_each_node(self) -> tuple[tuple[str, Snapshot] | None, list[ClientError]]:
         urls = self._remote.node.urls

@@ -237,7 +237,7 @@ class Connection:
             may_pass = any(_may_pass(failure, is_first, doubt is not None) for failure in failures)
             if time.monotonic() >= give_up_at or not may_pass:
                 raise _summary(failures, doubt)
-            threading.Event().wait(random.uniform(pause / 2, pause))  # noqa: S311 - no secret
+            time.sleep(random.uniform(pause / 2, pause))  # noqa: S311 - no secret
             pause = min(2 * pause, _PAUSE_SECONDS_MAX)
             is_first = False
 

@@ -146,7 +146,7 @@ def _serve(parent: int) -> None:
 
     def watch() -> None:
         while os.getppid() == parent:
-            threading.Event().wait(ORPHAN_CHECK_S)
+            time.sleep(ORPHAN_CHECK_S)
         os._exit(1)
 
     threading.Thread(target=watch, daemon=True).start()

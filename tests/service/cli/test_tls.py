@@ -1,6 +1,6 @@
 """``kvorum tls``."""
 
-import threading
+import time
 from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
@@ -81,12 +81,12 @@ def test_tls_keep_subcommand_creates_and_renews_certificates(
     seen: list[bytes] = []
     monkeypatch.setattr(folder, "now", lambda: now() + timedelta(seconds=80 * len(seen)))
 
-    def wait(_event: threading.Event, _seconds: float) -> None:
+    def sleep(_seconds: float) -> None:
         seen.append((tmp_path / "volume" / folder.CERTIFICATE).read_bytes())
         if len(seen) == 3:
             raise KeyboardInterrupt
 
-    monkeypatch.setattr(threading.Event, "wait", wait)
+    monkeypatch.setattr(time, "sleep", sleep)
     ran = kvorum(
         "tls", "keep", "--days", "0.0005", "--dir", str(tmp_path / "a"), f"n1={tmp_path}/volume"
     )
@@ -108,12 +108,12 @@ def test_an_authority_signs_only_while_it_is_valid(
         ran = kvorum("tls", *command.split(), "--dir", str(tmp_path))
         assert (ran.code, f"authority.pem {reason}" in ran.err) == (1, True)
 
-    def wait(_event: threading.Event, _seconds: float) -> None:
+    def sleep(_seconds: float) -> None:
         if (tmp_path / "n1").exists():
             raise KeyboardInterrupt
         Authority.begin_replacement(tmp_path)
 
     monkeypatch.setattr(authority, "SETTLED_SECONDS", -1.0)
-    monkeypatch.setattr(threading.Event, "wait", wait)
+    monkeypatch.setattr(time, "sleep", sleep)
     assert reason in kvorum("tls", "keep", "--dir", str(tmp_path), f"n1={tmp_path}/n1").err
     assert not folder.problem_in(tmp_path / "n1", "n1")

@@ -7,6 +7,7 @@ import http.client
 import json
 import socket
 import threading
+import time
 from array import array
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
@@ -176,7 +177,7 @@ class Connection:
             self._traffic.add(answer, is_write=method != "GET" and not only_reads)
         if answer.outcome is not Outcome.ANSWERED:
             self._move()
-            threading.Event().wait(BACK_OFF_SECONDS)
+            time.sleep(BACK_OFF_SECONDS)
         return answer
 
     def insist(

@@ -2,7 +2,6 @@
 applications is untrusted, so it is escaped for the terminal.
 """
 
-import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -78,7 +77,7 @@ def _read_patiently(client: Client, id: str) -> Rollout:
 
 
 def _pause() -> None:
-    threading.Event().wait(POLL_SECONDS)
+    time.sleep(POLL_SECONDS)
 
 
 def _progress(rollout: Rollout) -> list[str]:

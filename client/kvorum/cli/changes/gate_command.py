@@ -3,7 +3,6 @@
 import os
 import shutil
 import signal
-import threading
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -87,7 +86,7 @@ class _Gate:
                         raise
                     say(printable(f"trying again: {error}"))
                 reporter.wake()
-                threading.Event().wait(self.interval)
+                time.sleep(self.interval)
         finally:
             reporter.close("")
 

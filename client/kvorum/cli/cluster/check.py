@@ -3,7 +3,6 @@
 import json
 import time
 from collections.abc import Mapping
-from threading import Event
 from typing import Any
 
 import click
@@ -43,13 +42,12 @@ def check(nodes: Nodes, seconds: float, output: str) -> None:
     nodes continue to serve requests. The exit code is 0 only if every node has computed a digest
     and all digests are equal.
     """
-    nothing = Event()  # the API has no notification, so poll
     with nodes.client() as client, progress("comparing"):
         index = client.begin_check()
         deadline = time.monotonic() + seconds
         found = client.check(index)
         while _is_pending(found) and time.monotonic() < deadline:
-            nothing.wait(POLL_SECONDS)
+            time.sleep(POLL_SECONDS)  # the API has no notification
             found = client.check(index)
     click.echo(json.dumps(found, indent=2) if output == "json" else _table(found))
     say(_told(found, seconds))

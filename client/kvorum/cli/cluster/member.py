@@ -2,7 +2,6 @@
 and forwards them to the leader.
 """
 
-import threading
 import time
 from collections.abc import Mapping
 from typing import Any
@@ -175,7 +174,7 @@ def keep(*, names: tuple[str, ...], drain: int, output: str, nodes: Nodes) -> No
     surplus = ", ".join(sorted({member["name"] for member in done["members"]} - set(names)))
     if surplus:
         say(f"unready now, and removed in {drain} s: {printable(surplus)}")
-        threading.Event().wait(drain)
+        time.sleep(drain)
         done = _keep(names, nodes, prepare=False)
     _tell(done, f"removed: {surplus}" if surplus else "there are no other members", output)
 
@@ -220,7 +219,7 @@ def _keep(names: tuple[str, ...], nodes: Nodes, *, prepare: bool) -> dict[str, A
             if not (may_pass or error.status == 503) or time.monotonic() >= deadline:
                 raise
             say(f"trying again: {printable(str(error))}")
-        threading.Event().wait(1)
+        time.sleep(1)
 
 
 def _ask(client: Client, action: str, name: str) -> None:

@@ -298,7 +298,7 @@ class Child:
             handler = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
             os.killpg(0, signal.SIGTSTP)
             # The signal stops this process within this time, unless no shell could continue it.
-            select.select([], [], [], _GLANCE_SECONDS)
+            time.sleep(_GLANCE_SECONDS)
             signal.signal(signal.SIGTSTP, handler)
         self._signals.append(signal.SIGCONT)
 

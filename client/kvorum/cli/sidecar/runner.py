@@ -2,6 +2,7 @@
 
 import signal
 import threading
+import time
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -100,7 +101,7 @@ class Sidecar:
         try:
             say(f"kvorum: serving revision {watcher.index} of {self._prefixes}")
             while True:
-                threading.Event().wait(1)  # a signal to another thread does not end this wait
+                time.sleep(1)  # a signal to another thread does not end this wait
         finally:
             watcher.close()
             self._lock.acquire()  # for good: a change under way ends, and no other one begins

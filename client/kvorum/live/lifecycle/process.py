@@ -73,6 +73,13 @@ def in_background(name: str, function: Callable[..., None], *arguments: object) 
     return thread
 
 
+def pause(seconds: float) -> None:
+    """Sleep in a background thread. gevent can patch ``threading`` without ``time``. The thread is
+    then a greenlet, and a loop around ``time.sleep`` would stop the whole program.
+    """
+    threading.Event().wait(seconds)
+
+
 def after_the_fork(launch: Callable[[], None]) -> None:
     """From a fork hook, schedule ``launch`` to run in a new thread, without blocking. Under gevent,
     blocking (as ``Thread.start`` does) would let other greenlets run before ``fork`` has returned.
@@ -82,7 +89,7 @@ def after_the_fork(launch: Callable[[], None]) -> None:
 
     def run() -> None:
         if may_patch:  # as gunicorn's workers do first of all; running threads would break
-            threading.Event().wait(_PATCH_SECONDS)
+            pause(_PATCH_SECONDS)
         launch()
         if may_patch:  # the new threads may be greenlets, which live only as long as this thread
             _wait_for_ever()
@@ -100,7 +107,7 @@ def _wait_for_ever() -> None:
     kills = [sys.modules["greenlet"].GreenletExit] if _current_greenlet() else []
     while True:
         with suppress(*kills):
-            threading.Event().wait(3600)  # without a limit, gevent would report a deadlock
+            pause(3600)  # without a limit, gevent would report a deadlock
 
 
 def _current_greenlet() -> Any:
