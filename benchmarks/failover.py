@@ -40,7 +40,8 @@ class Writer(threading.Thread):
 
     def run(self) -> None:
         """Write until told to stop."""
-        session, url = requests.Session(), next(self._urls)
+        session = requests.Session()
+        url = next(self._urls)
         while not self.stopping.is_set():
             self.attempted += 1
             began = time.monotonic()
@@ -74,7 +75,8 @@ def measure(cluster: Cluster, writers: list[Writer], kills: int) -> list[float]:
     """
     gaps: list[float] = []
     while len(gaps) < kills:
-        number, leader = len(gaps) + 1, cluster.leader()
+        number = len(gaps) + 1
+        leader = cluster.leader()
         before = leader.status()["node"]
         if before["role"] != "leader":
             # Nodes that start take the processors, and may have cost it the leadership meanwhile.

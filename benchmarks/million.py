@@ -74,7 +74,8 @@ def get(node: Node, target: str, seconds: float = 60.0) -> tuple[int, bytes, flo
 
 def holdings(cluster: Cluster, when: str) -> dict[str, float]:
     """Memory of the leader and of a follower, by process, and the disk of a node."""
-    leader, followers = cluster.leader(), cluster.followers()
+    leader = cluster.leader()
+    followers = cluster.followers()
     found: dict[str, float] = {}
     for whose, nodes in (("leader", [leader]), ("follower", followers)):
         each = [memory(node) for node in nodes]
@@ -174,10 +175,8 @@ def _until_read(node: Node, target: str, began: float) -> None:
 def check(cluster: Cluster, keys: int) -> None:
     """Wait until every node holds the last key, then read some at random from each."""
     dice = random.Random(1)
-    last, some = (
-        workload.key(keys - 1).decode(),
-        [workload.key(dice.randrange(keys)).decode() for _ in range(CHECKED)],
-    )
+    last = workload.key(keys - 1).decode()
+    some = [workload.key(dice.randrange(keys)).decode() for _ in range(CHECKED)]
     for node in cluster.nodes:
         wait_until(partial(_holds, node, last), f"{node.name} holds {last}")
     for node in cluster.nodes:
@@ -197,7 +196,8 @@ def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, float]:
     for node in cluster.nodes:
         acl.wait_until_enforced(node.url)
     time.sleep(REST_SECONDS)
-    found, leader = {LOAD: 0.0, **holdings(cluster, "empty")}, cluster.leader()
+    found = {LOAD: 0.0, **holdings(cluster, "empty")}
+    leader = cluster.leader()
     seconds = workload.fill(
         leader.url,
         options.keys,

@@ -11,8 +11,15 @@ from collections.abc import Callable, Iterator
 from functools import cache
 from typing import cast
 
-DATA, HEADERS, RESET, SETTINGS, PING, WINDOW_UPDATE = 0, 1, 3, 4, 6, 8
-END_STREAM, ACK, END_HEADERS = 1, 1, 4
+DATA = 0
+HEADERS = 1
+RESET = 3
+SETTINGS = 4
+PING = 6
+WINDOW_UPDATE = 8
+END_STREAM = 1
+ACK = 1
+END_HEADERS = 4
 _WINDOW_BYTES = 1 << 30
 _INITIAL_WINDOW_SIZE = 4
 _HEAD = struct.Struct(">IBI")  # the length with the type, the flags, the stream
@@ -34,7 +41,8 @@ PREFACE = (
 
 def frames(data: bytes) -> Iterator[tuple[int, int, int, int, int]]:
     """For each whole frame: its type, flags and stream, and where its payload starts and ends."""
-    end, size = 0, len(data)
+    end = 0
+    size = len(data)
     while (start := end + 9) <= size:
         first, flags, stream = _HEAD.unpack_from(data, end)
         if (end := start + (first >> 8)) > size:
@@ -73,7 +81,9 @@ class Channel(asyncio.Protocol):
     def __init__(self) -> None:
         self._calls: dict[int, Callable[[bool | None], None]] = {}
         self._with_message: set[int] = set()
-        self._stream, self._received, self._rest = -1, 0, b""
+        self._stream = -1
+        self._received = 0
+        self._rest = b""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send the preface."""
@@ -87,7 +97,8 @@ class Channel(asyncio.Protocol):
         """
         stream = self._stream = self._stream + 2
         self._calls[stream] = done
-        number, second = stream.to_bytes(4), request[2] + 14
+        number = stream.to_bytes(4)
+        second = request[2] + 14
         self._transport.write(
             b"".join((request[:5], number, request[9:second], number, request[second + 4 :]))
         )
@@ -98,7 +109,8 @@ class Channel(asyncio.Protocol):
         if self._received > _WINDOW_BYTES // 2:
             self._transport.write(frame(WINDOW_UPDATE, 0, 0, self._received.to_bytes(4)))
             self._received = 0
-        data, end = self._rest + data, 0
+        data = self._rest + data
+        end = 0
         for kind, flags, stream, start, end in frames(data):
             if kind == DATA:
                 self._with_message.add(stream)

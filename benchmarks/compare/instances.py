@@ -29,8 +29,11 @@ _SELECTION = b"?prefix=shop%2F&exact-keys"
 
 def change(system: System, clients: int) -> list[float]:
     """Let all clients wait, and then write one key. The times count from sending the write."""
-    value, opened, arrived = next(dialects.values()), list[int](), list[float]()
-    dialect, index = system.dialect, _touch(system)
+    value = next(dialects.values())
+    opened: list[int] = []
+    arrived: list[float] = []
+    dialect = system.dialect
+    index = _touch(system)
     encoded = value if isinstance(dialect, dialects.Etcd) else b64encode(value)
 
     def has_value(data: bytes) -> bool | None:
@@ -78,7 +81,9 @@ def start(system: System, clients: int) -> list[float]:
     An instance of kvorum then reports and opens its stream, as our client does. These
     requests compete with the first reads of the other instances. A peer gets only the first read.
     """
-    dialect, index, arrived = system.dialect, _touch(system), list[float]()
+    dialect = system.dialect
+    index = _touch(system)
+    arrived: list[float] = []
     first = dialect.preface + dialect.read_prefix(PREFIX)
     if system.is_kvorum:
         first = http(b"GET /v1/settings%b&consistency=available" % _SELECTION, CLIENT_HEADERS)

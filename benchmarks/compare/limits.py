@@ -13,7 +13,8 @@ from benchmarks.compare.dialects import Names
 from benchmarks.compare.systems import ASK_SECONDS, System, Void
 
 CONNECTIONS = 256
-WRITES_AT_ONCE, TRANSACTIONS_AT_ONCE = 10_000, 400
+WRITES_AT_ONCE = 10_000
+TRANSACTIONS_AT_ONCE = 400
 STEPS_MAX = 200
 FULL = 0.999
 
@@ -42,7 +43,8 @@ def fill(system: System, names: Names) -> str:
         used, limit = history()
         return used >= FULL * limit
 
-    real, txn = system.dialect.real_put(names), system.dialect.txn(names)
+    real = system.dialect.real_put(names)
+    txn = system.dialect.txn(names)
     writes = until(lambda: _has_forgotten(system), real, WRITES_AT_ONCE, CONNECTIONS)
     transactions = until(is_history_full, txn, TRANSACTIONS_AT_ONCE, 16)
     return (

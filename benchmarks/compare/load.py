@@ -206,7 +206,8 @@ class Load:
                 *(connect(lambda: Connection(self), *next(places)) for _ in range(missing))
             )
             self.connections += [protocol for _, protocol in made]
-        cpu, self.figures.began = time.process_time(), time.monotonic()
+        cpu = time.process_time()
+        self.figures.began = time.monotonic()
         self.until = self.figures.began + self.figures.seconds
         self.begin()
         with suppress(TimeoutError):
@@ -234,7 +235,8 @@ class Load:
 
     def answered(self, connection: Connection, good: bool) -> None:
         """An answer is whole: note it, and go on."""
-        now, figures = time.monotonic(), self.figures
+        now = time.monotonic()
+        figures = self.figures
         self.outstanding -= 1
         if good:
             figures.ended.append(now)
@@ -311,7 +313,9 @@ class Open(Load):
         self._arrive()  # the first, for which no tick comes
 
     def _arrive(self) -> None:
-        now, began, rate = time.monotonic(), self.figures.began, self._rate
+        now = time.monotonic()
+        began = self.figures.began
+        rate = self._rate
         while (due := began + self._arrived / rate) <= min(now, self.until):
             self._arrived += 1
             self.waiting.append(due)

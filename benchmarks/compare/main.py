@@ -84,7 +84,8 @@ def compare(options: argparse.Namespace, folder: Path, stack: ExitStack) -> dict
     :param stack: stops the systems.
     :raises Void: when a system can't be filled.
     """
-    began, facts = time.monotonic(), [_about(options, folder)]
+    began = time.monotonic()
+    facts = [_about(options, folder)]
 
     def tell(text: str) -> None:
         minutes, seconds = divmod(int(time.monotonic() - began), 60)
@@ -100,7 +101,9 @@ def compare(options: argparse.Namespace, folder: Path, stack: ExitStack) -> dict
             facts.append(limits.fill(system, rows.KEYS))
             tell(facts[-1])
     facts.append(f"Versions: {', '.join(f'{one.name} {one.release}' for one in running)}.")
-    peers, results, written = [one.name for one in running[1:]], dict[str, Result](), []
+    peers = [one.name for one in running[1:]]
+    results: dict[str, Result] = {}
+    written = []
     for name in options.only:
         row = ROWS[name]
         if row.crowd and options.clients:

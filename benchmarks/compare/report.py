@@ -8,7 +8,8 @@ from pathlib import Path
 from benchmarks.compare.rows import Result
 from benchmarks.processes import table
 
-PAGE, RAW = "compare.md", "compare.json"
+PAGE = "compare.md"
+RAW = "compare.json"
 METHOD = """\
 * Each ratio says how many times faster kvorum is, so a ratio below 1 is a loss. It is the median of
   the pairs. A cell is void if any request has failed.

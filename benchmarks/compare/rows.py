@@ -225,7 +225,8 @@ def _prepare(row: Row, system: System) -> Run:
 
     def run(seconds: float) -> Sample:
         if row.crowd:
-            cpu, began = time.process_time(), time.monotonic()
+            cpu = time.process_time()
+            began = time.monotonic()
             times = row.crowd(system, row.connections)
             return _sample(0, times, (time.process_time() - cpu) / (time.monotonic() - began))
         before = hits()

@@ -28,7 +28,9 @@ CONSUL_SETTINGS = (
 """The election timeout is Consul's default; with a short one, 10,000 clients can depose the leader.
 All metrics but one are off, so that their export does not slow Consul down.
 """
-_IDLE_CORES, _IDLE_SECONDS, _IDLE_TRIES = 0.5, 0.1, 50
+_IDLE_CORES = 0.5
+_IDLE_SECONDS = 0.1
+_IDLE_TRIES = 50
 
 
 class Void(Exception):
@@ -45,7 +47,10 @@ class System:
     def __init__(
         self, name: str, release: str, cluster: Cluster, dialect: dialects.Dialect
     ) -> None:
-        self.name, self.release, self.cluster, self.dialect = name, release, cluster, dialect
+        self.name = name
+        self.release = release
+        self.cluster = cluster
+        self.dialect = dialect
 
     @property
     def is_kvorum(self) -> bool:
@@ -82,7 +87,8 @@ class System:
 
         :raises Void: unless all requests succeed.
         """
-        address, channels = self.address(follower=follower), self.dialect.channels
+        address = self.address(follower=follower)
+        channels = self.dialect.channels
         figures = load.run((address,), stream, connections, seconds, rate=rate, channels=channels)
         if figures.bad or not figures.rate:
             raise Void(f"{figures.bad} requests failed, and {len(figures.ended)} succeeded")
@@ -91,7 +97,9 @@ class System:
 
 class _EtcdNode(Node):
     def __init__(self, name: str, directory: Path, port: int, peers: dict[str, str]) -> None:
-        self.name, self.url, self.process = name, f"http://127.0.0.1:{port}", None
+        self.name = name
+        self.url = f"http://127.0.0.1:{port}"
+        self.process = None
         self.log_path = directory / f"{name}.log"
         self._options = {
             "name": name,

@@ -25,7 +25,8 @@ def test_a_put_is_encoded_as_protobuf() -> None:
 
 def test_a_call_succeeds_only_if_its_response_contains_a_message() -> None:
     """The responses arrive byte by byte. A ping is acknowledged, and an open call ends as lost."""
-    channel, outcomes = grpc.Channel(), list[bool | None]()
+    channel = grpc.Channel()
+    outcomes: list[bool | None] = []
     sent: Any = Transport()
     channel.connection_made(sent)
     sent.clear()
@@ -46,6 +47,7 @@ def test_a_call_succeeds_only_if_its_response_contains_a_message() -> None:
 
 def test_a_message_in_several_frames_counts_only_when_complete() -> None:
     """A message can span several frames. A call that ends without a message has failed."""
-    first, second = frame(DATA, 0, 1, b"\0\0\0\0\x04ab"), frame(DATA, 0, 1, b"cd")
+    first = frame(DATA, 0, 1, b"\0\0\0\0\x04ab")
+    second = frame(DATA, 0, 1, b"cd")
     received = [first, first + second[:-1], first + second, frame(HEADERS, END, 1)]
     assert list(map(Etcd().outcome, received)) == [None, None, True, False]

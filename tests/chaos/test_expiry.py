@@ -31,7 +31,8 @@ def test_a_key_that_expires_despite_a_timely_ttl_renewal_is_a_violation(
     second: float, etag: str, violations: int
 ) -> None:
     """Only a late renewal may create the key again."""
-    run, step = Run({}, 0), Step("client", "PUT", second, second + 0.1)
+    run = Run({}, 0)
+    step = Step("client", "PUT", second, second + 0.1)
     assert Expiry(run).judge_write(LEASE._replace(deadline=second + 3, etag=etag, step=step), LEASE)
     assert len(run.record.violations) == violations
 

@@ -33,7 +33,8 @@ def read(at: int, **saw: Version) -> Operation:
     return Operation("read", Answer("reader", "n2", at, at + 0.5, Outcome.ANSWERED), saw=saw)
 
 
-X, Y = ("x", 1), ("y", 2)
+X = ("x", 1)
+Y = ("y", 2)
 RIGHT = {
     "reads during a write": [write(2, 2, a="y", until=9), read(3, a=X), read(4, a=Y)],
     "a read during a deletion": [write(2, 2, a="", until=9), read(3, a=MISSING)],

@@ -33,7 +33,8 @@ def test_a_callback_with_partial_invalid_or_outdated_settings_is_a_violation(
     number: int, twin: int, problem: str
 ) -> None:
     """A callback is compared with the last one of the same instance."""
-    run, new = Run({"node1": "http://unused"}, 1), Pair(0, 0)
+    run = Run({"node1": "http://unused"}, 1)
+    new = Pair(0, 0)
     vars(new).update(number=number, twin=twin)  # as a library would that skips the validation
     workload = Settings(run)
     workload.changed("a", Pair(0, 0), Pair(5, 5))

@@ -15,7 +15,8 @@ BLUE = Change(20, "bob", "second", (("k", "red", "blue"),))
 def ledger_with(outcome: Outcome = Outcome.ANSWERED, at: int = 20) -> tuple[Ledger, Run]:
     """A ledger with the writes of RED and BLUE. The parameters are the result of the second."""
     run = Run({}, seed=0)
-    ledger, steps = Ledger(run), (Step("writer", "PUT k", 1, 2),)
+    ledger = Ledger(run)
+    steps = (Step("writer", "PUT k", 1, 2),)
     for write in (
         Write("ann", "first", ("k",), "red", Outcome.ANSWERED, 10, steps),
         Write("bob", "second", ("k",), "blue", outcome, at, steps),

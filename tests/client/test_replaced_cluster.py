@@ -15,10 +15,12 @@ from tests.support.trial_node import PREFIX, TrialNode
 def test_watch_ends_if_the_cluster_was_replaced() -> None:
     """The stand-in accepts any index, like a node of version 1.1."""
     with TrialNode(size=1) as node, Client(node.url) as client:
-        watch, remote = client.watch(since=1), Remote(client, Prefixes(PREFIX))
+        watch = client.watch(since=1)
+        remote = Remote(client, Prefixes(PREFIX))
         with closing(watch.connect()) as first, closing(remote.node):
             next(first)
-            live, node.cluster = remote.watch(remote.read(), "process"), "new"
+            live = remote.watch(remote.read(), "process")
+            node.cluster = "new"
             for one in (watch, live, client.watch(since=1, cluster=watch.cluster)):
                 with pytest.raises(HistoryGone, match="c was replaced by new"):
                     next(one.events())

@@ -331,7 +331,8 @@ def test_token_file_overrides_the_token_variable(tmp_path: Path) -> None:
     """
     (tmp_path / "full").write_text(" from-file\n")
     (tmp_path / "empty").write_text("\n")
-    full, empty = str(tmp_path / "full"), str(tmp_path / "empty")
+    full = str(tmp_path / "full")
+    empty = str(tmp_path / "empty")
     for environ, expected in (
         ({"CONSUL_HTTP_TOKEN": "a", "CONSUL_HTTP_TOKEN_FILE": full}, "from-file"),
         ({"CONSUL_HTTP_TOKEN": "a", "CONSUL_HTTP_TOKEN_FILE": empty}, "a"),

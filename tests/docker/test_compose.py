@@ -211,7 +211,8 @@ def test_web_ui_of_a_killed_node_links_to_the_others(cluster: Cluster) -> None:
 @with_one_compose
 def test_data_survive_losing_all_containers_and_one_volume(cluster: Cluster) -> None:
     """Every byte survives when all containers are killed. A node without its volume gets a copy."""
-    nodes, value = list(cluster.nodes.values()), bytes(range(256)) * 2048
+    nodes = list(cluster.nodes.values())
+    value = bytes(range(256)) * 2048
     assert requests.put(f"{nodes[0].url}/v1/kv/outlives", value, timeout=30).json() is True
     cluster.stop(nodes, kill=True)
     cluster.start(nodes)

@@ -160,7 +160,8 @@ def test_cert_manager_certificate_has_valid_fields() -> None:
 def test_the_chart_includes_monitoring_files_and_scrapes_each_pod_once() -> None:
     """The files arrive unchanged, and Prometheus scrapes each pod once, also if it is unready."""
     objects = render(*EVERYTHING)
-    rules, monitor = objects["PrometheusRule/kvorum"], objects["ServiceMonitor/kvorum"]
+    rules = objects["PrometheusRule/kvorum"]
+    monitor = objects["ServiceMonitor/kvorum"]
     assert rules["spec"] == yaml.safe_load((CHART / "files/alerts.yaml").read_text())
     dashboard = objects["ConfigMap/kvorum-dashboard"]["data"]["kvorum.json"]
     assert dashboard == (CHART / "files/dashboard.json").read_text()

@@ -65,7 +65,8 @@ def test_cron_job_renews_the_certificate_without_restarts(
 ) -> None:
     """The CronJob replaces a certificate that is 80 days old. No pod restarts."""
     (tmp_path / authority.KEY).write_bytes(release.secret("kvorum-authority")[authority.KEY])
-    signer, earlier = authority.Authority.load(tmp_path), authority.now() - timedelta(days=80)
+    signer = authority.Authority.load(tmp_path)
+    earlier = authority.now() - timedelta(days=80)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(authority, "now", lambda: earlier)
         hosts = [f"kvorum.{release.namespace}{end}" for end in ("", ".svc")]

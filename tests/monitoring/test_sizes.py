@@ -11,7 +11,8 @@ from service.store.reader import Totals
 
 def test_size_metrics_are_cached_for_100_times_as_long_as_they_took_to_compute() -> None:
     """Requests during a count, and for a hundred times its duration, start no other count."""
-    now, counts = [0.0], []
+    now = [0.0]
+    counts = []
 
     def totals() -> Totals:
         now[0] += 0.05

@@ -30,7 +30,8 @@ def shared(cluster_of_the_file: Cluster) -> Cluster:
     A test may leave nodes stopped or wiped, because they are started again for the next test. So
     the test that stops the most nodes should be the last one of its file.
     """
-    made, first = cluster_of_the_file, cluster_of_the_file.nodes[0]
+    made = cluster_of_the_file
+    first = cluster_of_the_file.nodes[0]
 
     def all_vote() -> bool:
         voters = {one["id"] for one in first.members() if one["suffrage"] == "voter"}

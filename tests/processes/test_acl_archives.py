@@ -183,8 +183,10 @@ def test_acl_archive_moves_from_consul_to_kvorum_and_back(
     all of it.
     """
     real = Api(consul.url, consul.token)
-    archive, back = str(tmp_path / "consul.tgz"), str(tmp_path / "kvorum.tgz")
-    secrets, before = fill(real, "from-consul"), kvorum.token
+    archive = str(tmp_path / "consul.tgz")
+    back = str(tmp_path / "kvorum.tgz")
+    secrets = fill(real, "from-consul")
+    before = kvorum.token
     source = real.everything()
     consul.command("snapshot", "save", archive, token=real.token)
     consul.command("snapshot", "restore", archive, token=before, url=kvorum.url)
@@ -202,7 +204,8 @@ def test_acl_archive_moves_from_consul_to_kvorum_and_back(
         source = real.everything()
 
     # Consul refuses kvorum's own format before it changes anything.
-    url, headers = "/v1/snapshot?format=kvorum", {"X-Consul-Token": real.token}
+    url = "/v1/snapshot?format=kvorum"
+    headers = {"X-Consul-Token": real.token}
     own = requests.get(kvorum.url + url, headers=headers, timeout=60).content
     refused = requests.put(consul.url + url, own, headers=headers, timeout=60)
     assert (refused.status_code, "unsupported snapshot version" in refused.text) == (500, True)

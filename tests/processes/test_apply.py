@@ -164,7 +164,8 @@ def test_apply_prints_schema_violations_as_errors_or_warnings(
 
 def test_a_repeated_apply_takes_effect_once(client: Client) -> None:
     """The repetition gets the first result, although the key has changed again."""
-    once, keys = Once.new(), {"once/a": "1"}
+    once = Once.new()
+    keys = {"once/a": "1"}
     seen = client.plan("once/", keys).index
     first = client.apply("once/", keys, seen=seen, once=once)
     client.put("once/a", "2")

@@ -44,7 +44,8 @@ def metric(node: Node, name: str) -> float:
 
 def ask(node: Node, token: str, method: str, path: str, **options: Any) -> Any:
     """Send a request that must succeed."""
-    url, headers = f"{node.url}/v1/{path}", {"X-Consul-Token": token}
+    url = f"{node.url}/v1/{path}"
+    headers = {"X-Consul-Token": token}
     answer = requests.request(method, url, headers=headers, timeout=REQUEST_SECONDS, **options)
     assert answer.ok, answer.text
     return answer.json()

@@ -60,7 +60,8 @@ def test_check_finds_a_changed_value_on_one_node(shared: Cluster) -> None:
     """One value changed in the state file of a stopped follower, its sums too: exit code 1, and its
     digest is the one that differs. A dead node is no match.
     """
-    follower, leader = shared.followers()[0], shared.leader()
+    follower = shared.followers()[0]
+    leader = shared.leader()
     assert leader.put("colour", b"blue").text == "true"
     wait_until(
         lambda: follower.get("colour", "stale&raw").content == b"blue",

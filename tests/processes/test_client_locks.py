@@ -47,7 +47,9 @@ def holder(client: Client, key: str = KEY) -> str:
 
 def test_threads_hold_a_lock_one_at_a_time_with_rising_fencing_tokens(client: Client) -> None:
     """A release causes no lock delay, and leaves no session."""
-    before, tokens, inside = client.call("GET", "/v1/session/list"), [], threading.Lock()
+    before = client.call("GET", "/v1/session/list")
+    tokens = []
+    inside = threading.Lock()
 
     def work(_number: int) -> None:
         with client.lock(KEY, timeout=50, **LONG) as lock:

@@ -28,7 +28,8 @@ def test_no_elections_under_load(shared: Cluster) -> None:
     before = shared.leader().status()["node"]["term"]
 
     def write(number: int) -> None:
-        node, value = shared.nodes[number % 3], b"x" * (400_000 if number == 0 else 100)
+        node = shared.nodes[number % 3]
+        value = b"x" * (400_000 if number == 0 else 100)
         for count in range(15):
             answer = node.put(f"load/{number}-{count}", value)
             assert answer.status_code == 200, answer.text
@@ -59,7 +60,8 @@ def test_acknowledged_writes_survive_the_kill_of_everything(shared: Cluster) -> 
     stopping = threading.Event()
 
     def write(number: int) -> None:
-        node, key = shared.nodes[number % 3], f"writer/{number}"
+        node = shared.nodes[number % 3]
+        key = f"writer/{number}"
         for value in range(1, 100_000):
             if stopping.is_set():
                 return
@@ -141,7 +143,8 @@ def test_a_node_without_a_quorum_reports_no_leader_but_serves_stale_reads(shared
     assert (stale.status_code, stale.content) == (200, b"before")
     assert int(stale.headers["X-Consul-LastContact"]) > 0
     with ThreadPoolExecutor(2) as pool:
-        read, write = pool.submit(node.get, "kept"), pool.submit(node.put, "kept", b"after")
+        read = pool.submit(node.get, "kept")
+        write = pool.submit(node.put, "kept", b"after")
         assert (read.result().status_code, read.result().text) == (500, "No cluster leader")
         assert (write.result().status_code, write.result().text) == (500, "No cluster leader")
         assert write.result().headers["X-Kvorum-Outcome"] == "rejected"

@@ -158,7 +158,8 @@ def test_a_node_stops_serving_but_keeps_its_data_if_its_peers_have_lost_writes(
     """Two nodes continue without writes, because one has an older copy and the other had stopped.
     The third node then serves nothing and says why, also after a restart. Its data can be read.
     """
-    cluster, copy = Cluster(tmp_path), tmp_path / "copy"
+    cluster = Cluster(tmp_path)
+    copy = tmp_path / "copy"
     try:
         cluster.start_all()
         keeper, restored, behind = cluster.leader(), *cluster.followers()
@@ -294,7 +295,8 @@ def test_a_node_started_from_an_old_data_directory_is_repaired_by_its_peers(
     cluster: Cluster,
 ) -> None:
     """The files of such a copy agree with each other, so only the peers can reveal the loss."""
-    node, copy = cluster.followers()[0], cluster.directory / "copy"
+    node = cluster.followers()[0]
+    copy = cluster.directory / "copy"
     old = node.status()["node"]["id"]
     node.terminate()
     shutil.copytree(node.data_dir, copy, ignore=shutil.ignore_patterns("*.sock"))
@@ -333,7 +335,8 @@ def test_two_damaged_nodes_of_three_do_not_repair_themselves(cluster: Cluster) -
     """Without a quorum of the others the damaged data may be the last copy: both wait, say why,
     and set nothing aside. They can be stopped meanwhile.
     """
-    nodes, whole = cluster.followers(), {}
+    nodes = cluster.followers()
+    whole = {}
     for node in nodes:
         node.kill()
         fold(node.data_dir / "log.db")

@@ -196,7 +196,8 @@ def test_indexes_may_differ_from_consul_for_listings_inside_a_deleted_prefix() -
     """That is the difference that is meant; elsewhere the same contradiction is another matter."""
     found = []
     for path in ("<P>a", "<P>ab", "<P>b"):
-        both, order = memories(), Order()
+        both = memories()
+        order = Order()
         order.add(5, 50)
         for memory in both:
             memory.learn(

@@ -54,7 +54,8 @@ class Shop:
     """A prefix with the key ``db-pool.size``."""
 
     def __init__(self, admin: Client) -> None:
-        self.admin, self.prefix = admin, f"{uuid4().hex}/"
+        self.admin = admin
+        self.prefix = f"{uuid4().hex}/"
         self.first = self.put("db-pool.size", "1")
 
     def put(self, key: str, value: str) -> int:
@@ -111,7 +112,8 @@ def test_only_a_valid_change_restarts_the_program(shop: Shop) -> None:
 
 def test_burst_of_changes_is_applied_once(shop: Shop) -> None:
     """The watcher applies only the end of a burst, and later skips the burst's events."""
-    applied, is_over = [], threading.Event()
+    applied = []
+    is_over = threading.Event()
 
     def pauses() -> Iterator[float]:
         for size in () if is_over.is_set() else ("3", "4"):

@@ -54,7 +54,9 @@ def test_a_seed_gives_the_same_batch() -> None:
 
 def test_fuzzer_generates_every_command_class() -> None:
     """Each class of commands is drawn in a form that nodes can read, and many others are not."""
-    dice, found, refused = Random(1), set(), 0
+    dice = Random(1)
+    found = set()
+    refused = 0
     for _ in range(10_000):
         for one in commands.make(dice):
             try:
@@ -67,7 +69,8 @@ def test_fuzzer_generates_every_command_class() -> None:
 
 def test_fuzzed_peer_messages_have_impossible_terms_or_indexes() -> None:
     """A message that the codec takes speaks of a term or an index that no cluster reaches."""
-    dice, taken = Random(1), 0
+    dice = Random(1)
+    taken = 0
     for _ in range(2_000):
         (one,) = peers.make(dice)
         head, _, body = one.data.partition(b"\r\n\r\n")

@@ -55,7 +55,8 @@ def test_all_nodes_list_the_same_history(tmp_path: Path) -> None:
     trims a busy key without harm to the others.
     """
     with running(tmp_path, settings=SHORT_LOG) as cluster:
-        leader, seen = cluster.leader(), [{"Index": 0}]
+        leader = cluster.leader()
+        seen = [{"Index": 0}]
         requests.put(f"{leader.url}/v1/retention", json={"Bytes": 65_536}, timeout=REQUEST_SECONDS)
         for round_ in range(2):
             lost = cluster.leader()

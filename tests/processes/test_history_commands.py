@@ -171,7 +171,8 @@ def test_a_write_retried_after_a_lost_response_is_applied_only_once(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each write is carried out, but its first response is lost. The caller gets its result."""
-    send, sent = requests.Session.send, set()
+    send = requests.Session.send
+    sent = set()
 
     def losing(session: requests.Session, request: Any, **options: Any) -> requests.Response:
         response = send(session, request, **options)

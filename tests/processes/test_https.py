@@ -42,7 +42,8 @@ def variables(tls: Path, url: str, token: str) -> dict[str, str]:
 
 def test_https_client_needs_a_certificate_and_a_token(tmp_path: Path) -> None:
     """The node accepts only HTTPS. A client needs a certificate and a token."""
-    port, token = free_ports(1)[0], str(uuid.uuid4())
+    port = free_ports(1)[0]
+    token = str(uuid.uuid4())
     cluster = Cluster(
         tmp_path,
         1,
@@ -55,7 +56,8 @@ def test_https_client_needs_a_certificate_and_a_token(tmp_path: Path) -> None:
             "KVORUM_ACL_INITIAL_MANAGEMENT": token,
         },
     )
-    node, url = cluster.nodes[0], f"https://localhost:{port}"
+    node = cluster.nodes[0]
+    url = f"https://localhost:{port}"
     environ = variables(tmp_path / "tls", url, token)
     try:
         node.start()
@@ -99,7 +101,8 @@ def test_https_client_needs_a_certificate_and_a_token(tmp_path: Path) -> None:
 
 def _use_programs(environ: dict[str, str]) -> None:
     """Read with curl. Write and read with Consul's command line."""
-    url, token = environ["CONSUL_HTTP_ADDR"], environ["CONSUL_HTTP_TOKEN"]
+    url = environ["CONSUL_HTTP_ADDR"]
+    token = environ["CONSUL_HTTP_TOKEN"]
     asked = ["curl", "-sS", "--fail", "--cacert", environ["CONSUL_CACERT"]]
     shown = ["--cert", environ["CONSUL_CLIENT_CERT"], "--key", environ["CONSUL_CLIENT_KEY"]]
     header = ["-H", f"X-Consul-Token: {token}"]

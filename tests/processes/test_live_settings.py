@@ -61,7 +61,8 @@ def test_valid_changes_apply_atomically_and_invalid_ones_are_reported_as_rejecte
     shop: Shop,
 ) -> None:
     """Keys switch together. An invalid change or an emptied prefix leaves the old settings."""
-    settings, seen = shop.start(name="web"), []
+    settings = shop.start(name="web")
+    seen = []
     settings.on_change(lambda _old, new: seen.append((new, settings.current)))
     good = shop.write(pool_size=2, label="two", pool_szie=3)
     shop.listed(Name="web", State="current", Index=good, Unknown=["pool_szie"])
@@ -82,7 +83,8 @@ def test_valid_changes_apply_atomically_and_invalid_ones_are_reported_as_rejecte
 
 def test_the_old_settings_are_restored_if_a_change_callback_raises(shop: Shop) -> None:
     """The old settings return, also for earlier callbacks. A new connection does not try again."""
-    settings, seen = shop.start(), []
+    settings = shop.start()
+    seen = []
     settings.on_change(lambda _old, _new: seen.append(settings.current.pool_size))
     settings.on_change(lambda _old, new: int(new.label or 0))
     shop.write(pool_size=2, label=SECRET)
@@ -116,7 +118,8 @@ def test_a_change_is_rejected_if_its_callback_raises_cancelled_error(shop: Shop)
 
 def test_a_client_keeps_reporting_its_status_while_a_slow_callback_runs(shop: Shop) -> None:
     """The process goes on reporting the old revision until the callback has returned."""
-    settings, release = shop.start(timings=replace(QUICK, report_seconds=0.05)), threading.Event()
+    settings = shop.start(timings=replace(QUICK, report_seconds=0.05))
+    release = threading.Event()
     settings.on_change(lambda _old, _new: release.wait(PATIENCE_SECONDS))
     index = shop.write(pool_size=2)
     wait_until(lambda: shop.calls, "the callbacks have begun")
@@ -165,7 +168,8 @@ def test_a_client_ignores_outdated_settings_from_a_lagging_node(shop: Shop) -> N
             self.wfile.write(b"HTTP/1.0 200 OK\r\n\r\n" + old)
 
     shop.write(pool_size=2)
-    settings, server = shop.start(), HTTPServer(("127.0.0.1", 0), Lagging)
+    settings = shop.start()
+    server = HTTPServer(("127.0.0.1", 0), Lagging)
     shop.stack.enter_context(server)
     threading.Thread(target=server.serve_forever, args=[0.01]).start()
     shop.stack.callback(server.shutdown)

@@ -61,7 +61,8 @@ def test_a_write_with_the_fencing_token_of_an_expired_lock_is_refused(shared: Cl
     go through, those that check its lock do not.
     """
     first, second, third = shared.nodes
-    sleeper, other = create(first, TTL="10s", LockDelay="0s"), create(second, LockDelay="0s")
+    sleeper = create(first, TTL="10s", LockDelay="0s")
+    other = create(second, LockDelay="0s")
     assert acquire(first, "k", sleeper)
     fence = row(first, "k")["ModifyIndex"]
     assert guarded(first, fence, b"while it holds").status_code == 200
@@ -97,7 +98,8 @@ def test_the_lock_of_an_ended_session_cannot_be_acquired_during_the_lock_delay(
     """Once a session has died, nobody takes its lock before the delay is over, at any node, before
     and after a failover; a release has no delay.
     """
-    leader, followers = shared.leader(), shared.followers()
+    leader = shared.leader()
+    followers = shared.followers()
     delays = {"long": "60s", "short": f"{DELAY_SECONDS:g}s"}
     holders = {key: create(followers[0], LockDelay=delay) for key, delay in delays.items()}
     taker = create(followers[1], LockDelay="0s")

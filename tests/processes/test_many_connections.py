@@ -20,7 +20,8 @@ def test_idle_connections_above_the_file_limit_block_nobody(tmp_path: Path) -> N
     """
     api, peer = free_ports(2)
     node = Node("n1", tmp_path, api_port=api, peer_port=peer, initial="", settings={})
-    program, limited = Path(node.python).with_name("kvorum"), tmp_path / "kvorum"
+    program = Path(node.python).with_name("kvorum")
+    limited = tmp_path / "kvorum"
     limited.write_text(
         f'#!/bin/sh\nulimit -Sn {FILES // 2} && ulimit -Hn {FILES} && exec "{program}" "$@"\n'
     )

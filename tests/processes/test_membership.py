@@ -53,7 +53,8 @@ def test_cluster_grows_and_shrinks_by_two_nodes(tmp_path: Path) -> None:
     hold what was written. A follower and the leader are removed.
     """
     with running(tmp_path) as cluster:
-        leader, (gone, other) = cluster.leader(), cluster.followers()
+        leader = cluster.leader()
+        gone, other = cluster.followers()
         assert leader.put("before", b"1").text == "true"
         by_url = cluster.newcomer("n4", join=f"http://127.0.0.1:1,{gone.url}")
         by_peer = cluster.newcomer("n5", join=other.peer)

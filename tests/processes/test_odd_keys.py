@@ -78,9 +78,11 @@ def test_unusual_keys_and_values_survive_export_and_import(
     """Every key survives export, import, the client and the command line. To save time, kv put
     writes half of the keys, and kv get reads the other half.
     """
-    wanted, file = generated(), str(tmp_path / "export.json")
+    wanted = generated()
+    file = str(tmp_path / "export.json")
     entries = [(key, *rest) for key, rest in wanted.items()]
-    by_command, by_client = entries[::2], entries[1::2]
+    by_command = entries[::2]
+    by_client = entries[1::2]
     for start in range(0, len(by_client), 20):
         client.put_all(by_client[start : start + 20])
     for key, value, flags in by_command:
@@ -124,7 +126,8 @@ def test_every_operation_works_with_odd_keys(client: Client, key: str, tmp_path:
 def test_keys_with_invalid_utf8_stay_distinct(client: Client, form: str, tmp_path: Path) -> None:
     """Listings, export and import keep keys apart that Consul's JSON shows with the same name."""
     keys = ["a\udcff", "a\udcfe", "a\ufffd", "a\\udcff", "\udced\udcb3\udcbf", "ä\udcc3/😀\udc80"]
-    wanted, path = {key: (ascii(key).encode(), 0) for key in keys}, str(tmp_path / "export")
+    wanted = {key: (ascii(key).encode(), 0) for key in keys}
+    path = str(tmp_path / "export")
     for key, (value, _flags) in wanted.items():
         client.put(key, value)
     assert run(["kv", "export", "--format", form, "--to", path]) == 0

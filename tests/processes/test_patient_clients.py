@@ -52,7 +52,8 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         """Show a value, a lock or all keys."""
         target = urlsplit(self.path)
-        key, rows = target.path.removeprefix("/v1/kv/"), self.server.rows
+        key = target.path.removeprefix("/v1/kv/")
+        rows = self.server.rows
         if "raw" in parse_qs(target.query, keep_blank_values=True):
             self._send(rows.get(key, b""))
             return

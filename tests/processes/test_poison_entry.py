@@ -63,7 +63,8 @@ def metric(node: Node, name: str) -> float:
 
 def test_a_command_that_fails_on_every_node_stops_no_node(cluster: Cluster) -> None:
     """Bytes that are no command are refused. A command that fails later is counted everywhere."""
-    leader, follower = cluster.leader(), cluster.followers()[0]
+    leader = cluster.leader()
+    follower = cluster.followers()[0]
     for node in (leader, follower):
         assert propose(node, b"\x01\xff").startswith("RequestRejected: ")
         assert metric(node, "commands_failed_total") == 0

@@ -83,7 +83,8 @@ class Writers:
     def _write(self, node: Node) -> None:
         count = 0
         while not self._stop.wait(0.05):
-            key, value = f"{node.name}/{count}", b"%d" % count
+            key = f"{node.name}/{count}"
+            value = b"%d" % count
             answer = node.put(key, value)
             if answer.text == "true":
                 self.acknowledged[key] = value

@@ -22,7 +22,8 @@ class Changing:
     """
 
     def __init__(self, cluster: Cluster, urls: dict[str, str]) -> None:
-        self.cluster, self.urls = cluster, urls
+        self.cluster = cluster
+        self.urls = urls
         self.in_use = list(cluster.nodes)
 
     def await_voters(self) -> None:
@@ -89,7 +90,8 @@ def test_replacing_every_node_under_load_loses_no_acknowledged_write(cluster: Cl
     """One node joins, a follower and the leader are replaced, and the last of the first three is
     removed: no acknowledged write is lost, no answer is wrong.
     """
-    leader, (follower, last) = cluster.leader(), cluster.followers()
+    leader = cluster.leader()
+    follower, last = cluster.followers()
     with working(cluster, Keys, Writes, Equal) as run:
         changing = Changing(cluster, run.urls)
         changing.grow("n4")

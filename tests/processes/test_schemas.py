@@ -90,7 +90,8 @@ def test_schema_commands_print_violations_and_warnings(
 
 def judged(client: Client, start: int, letters: list[str]) -> Iterator[str]:
     """The values in the history. Each must begin with the letter of the schema of its moment."""
-    allowed, upcoming = "", iter(letters)
+    allowed = ""
+    upcoming = iter(letters)
     for change in sorted(client.changes("race/"), key=lambda change: change.index):
         if change.kind == "schema" and change.index > start:
             allowed = next(upcoming)
@@ -106,7 +107,8 @@ def test_writes_that_race_with_schema_changes_are_always_validated(
     """Writers at all nodes race against changes of the schema. In the history, each value matches
     the schema of its moment, and exactly the acknowledged values appear.
     """
-    stop, start = threading.Event(), client.set_schema("race/", {}).index
+    stop = threading.Event()
+    start = client.set_schema("race/", {}).index
     written: list[str] = []
     refused: list[str] = []
 
@@ -146,10 +148,11 @@ def test_writes_that_race_with_schema_changes_are_always_validated(
 
 def test_no_write_follows_a_protection_even_at_a_lagging_follower(shared: Cluster) -> None:
     """Each node has a writer. All acknowledged keys exist, and the rule is the last change."""
-    leader, lagging = shared.leader(), shared.followers()[0]
+    leader = shared.leader()
+    lagging = shared.followers()[0]
 
     def write_until_refused(number: int) -> set[str]:
-        written = set[str]()
+        written: set[str] = set()
         for serial in range(10_000):
             key = f"guarded/{number}/{serial}"
             if (status := shared.nodes[number].put(key, b"v").status_code) == 409:

@@ -114,7 +114,8 @@ def test_logs_and_errors_hold_no_secret(tmp_path: Path) -> None:
     finally:
         cluster.stop_all()
     follower.join(30)
-    log, followed = node.log(), b"\n".join(follower.lines).decode()
+    log = node.log()
+    followed = b"\n".join(follower.lines).decode()
     assert '"level": "debug"' in log
     inspected = subprocess.run(
         [

@@ -139,7 +139,9 @@ def test_indexes_after_a_restore_are_higher_than_those_of_the_archive(shared: Cl
     """After the restore of another cluster's archive, every node serves higher indexes. An import
     starts from such an index, a killed node keeps the offset, and the states can be compared.
     """
-    high, writer, first = 10**12, Writer(io.BytesIO()), shared.nodes[0]
+    high = 10**12
+    writer = Writer(io.BytesIO())
+    first = shared.nodes[0]
     writer.write(consul_records.pack_header(high))
     archive = b"".join(writer.finish(high, 1, 0))
     wait_until(lambda: send(first, archive), "the archive is restored")

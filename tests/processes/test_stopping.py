@@ -43,12 +43,10 @@ class Client(threading.Thread):
         self.last_answers = 0
         self.sent_at = 0.0
         self.unanswered: list[str] = []
-        self._node, self._number, self._pause_seconds, self._keeps = (
-            node,
-            number,
-            pause_seconds,
-            keeps,
-        )
+        self._node = node
+        self._number = number
+        self._pause_seconds = pause_seconds
+        self._keeps = keeps
 
     def run(self) -> None:
         """Write."""

@@ -79,7 +79,8 @@ def test_a_rollout_completes_despite_the_loss_of_the_leader(tmp_path: Path) -> N
     deny = ACL | {"KVORUM_ACL_DEFAULT_POLICY": "deny"}
     with running(tmp_path, settings=deny) as cluster, ExitStack() as stack:
         cluster.token = MANAGEMENT
-        leader, shop = cluster.leader(), Shop(cluster.followers()[0], tmp_path, stack)
+        leader = cluster.leader()
+        shop = Shop(cluster.followers()[0], tmp_path, stack)
         shop.write(pool_size=1)
         rules = f'key_prefix "{shop.prefix}" {{ policy = "read" }}'
         policy = shop.admin.call("PUT", "/v1/acl/policy", {"Name": "reader", "Rules": rules})
@@ -103,7 +104,8 @@ UWSGI = (
 )
 UVICORN = f"{sys.executable} -m uvicorn --fd {{}} --lifespan off served_shop:asgi"
 CELERY = "/usr/bin/python3 -m celery -A served_shop worker --without-mingle --without-gossip"
-UNHEALTHY, CRASH = (4, "the health check returned false"), (5, "exit code 5")
+UNHEALTHY = (4, "the health check returned false")
+CRASH = (5, "exit code 5")
 SERVERS = {
     "gunicorn": (f"{GUNICORN} -w2", (6, "aborted a worker")),
     "gunicorn-preload": (f"{GUNICORN} -w2 --preload --max-requests 3", UNHEALTHY),
@@ -122,12 +124,14 @@ def serve(shop: Shop, command: str) -> subprocess.Popen[bytes]:
     has_celery = Path("/usr/lib/python3/dist-packages/celery").exists()
     if not shutil.which(command.split(maxsplit=1)[0]) or (CELERY in command and not has_celery):
         pytest.skip("needs Debian's uwsgi-plugin-python3, python3-celery and python3-requests")
-    root, home = Path(__file__).parents[2], str(shop.directory)
+    root = Path(__file__).parents[2]
+    home = str(shop.directory)
     shutil.copy(root / "tests/support/served_shop.py", home)
     environ = {"PREFIX": shop.prefix, "KVORUM_HTTP_ADDR": shop.node.url, "HOME": home}
     environ |= {"PYTHONPATH": str(root / "client"), "PATH": os.defpath}
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        url, number = f"http://127.0.0.1:{listener.getsockname()[1]}", listener.fileno()
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        number = listener.fileno()
         words = shlex.split(command.format(number))
         server = subprocess.Popen(words, cwd=home, env=environ, pass_fds=[number], process_group=0)
     shop.stack.enter_context(server)

@@ -34,7 +34,8 @@ def test_rejected_write_is_never_applied(shared: Cluster) -> None:
     The leader keeps the writes that it took without a quorum, and commits them later. So it must
     not call them rejected.
     """
-    leader, (first, second) = shared.leader(), shared.followers()
+    leader = shared.leader()
+    first, second = shared.followers()
     with working(shared, Writes, Keys, Equal) as run:
         await_checks(run, Promise.ONCE, 30)
         with first.paused():
@@ -76,7 +77,8 @@ def test_paused_lock_holder_notices_the_loss_on_resuming(shared: Cluster) -> Non
 
 def test_a_write_wakes_blocking_queries_begun_before_the_leader_was_killed(shared: Cluster) -> None:
     """Many queries for a key, a prefix or a missing key end by a change, not by a time limit."""
-    leader, followers = shared.leader(), shared.followers()
+    leader = shared.leader()
+    followers = shared.followers()
     leader.store("w/key", b"old")
 
     def follow(node: Node, key: str, query: str) -> None:

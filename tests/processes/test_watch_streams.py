@@ -22,7 +22,8 @@ def watch(node: Node, position: int | None = None) -> closing[Watcher]:
 
 def test_a_watch_resumes_at_another_node_without_lost_or_repeated_changes(cluster: Cluster) -> None:
     """The stream's node is cut off, and the next one stops. The client gets each change once."""
-    leader, (first, second) = cluster.leader(), cluster.followers()
+    leader = cluster.leader()
+    first, second = cluster.followers()
     changes = f"{first.url}/v1/changes"
     wait_until(lambda: requests.get(changes, timeout=REQUEST_SECONDS), "the history has begun")
     with watch(first) as watcher:

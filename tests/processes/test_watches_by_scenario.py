@@ -15,7 +15,8 @@ from tests.support.cluster import Cluster, Node, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
 
-WATCHERS, SLOW = 1000, 100
+WATCHERS = 1000
+SLOW = 100
 WRITES = 20
 VALUE_BYTES = 256 * 1024
 """Of the value that slow readers wait for: more than the buffers of a socket hold, so that the
@@ -87,7 +88,8 @@ class Reader:
 
     def __init__(self, node: Node, key: str, gate: asyncio.Event) -> None:
         self._port = int(node.url.rpartition(":")[2])
-        self._key, self._gate = key, gate
+        self._key = key
+        self._gate = gate
         self._read = asyncio.Event()
         self.value = b""
         self.index = 0
@@ -150,10 +152,12 @@ def test_all_watchers_get_the_latest_value_even_if_some_read_slowly(shared: Clus
     """
 
     async def scenario() -> None:
-        writer, watched = shared.nodes[0], shared.nodes[1]
+        writer = shared.nodes[0]
+        watched = shared.nodes[1]
         await write_many(writer, "fast", 1, small)
         await write_many(writer, "large", 1, large)
-        opened, closed = asyncio.Event(), asyncio.Event()
+        opened = asyncio.Event()
+        closed = asyncio.Event()
         opened.set()
         quick = [Reader(watched, "fast", opened) for _ in range(WATCHERS - SLOW)]
         slow = [Reader(watched, "large", closed) for _ in range(SLOW)]

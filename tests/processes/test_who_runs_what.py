@@ -25,7 +25,8 @@ def test_any_node_lists_the_clients_of_the_whole_cluster(
     cluster: Cluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """A goodbye outlives its node, and the last node still answers without a quorum."""
-    first, (second, third) = cluster.leader(), cluster.followers()
+    first = cluster.leader()
+    second, third = cluster.followers()
     url = f"{first.url}/v1/settings?prefix=app/"
     wait_until(lambda: requests.get(url, timeout=REQUEST_SECONDS), "the history has begun")
     first.store("app/pool_size", b"64")

@@ -144,11 +144,14 @@ def test_one_surviving_node_is_recovered_as_a_new_cluster(new_disk: Callable[[],
     """
 
     async def scenario() -> None:
-        network, old, empty = MemoryNetwork(), new_disk().fill(1, 1, 2), new_disk()
+        network = MemoryNetwork()
+        old = new_disk().fill(1, 1, 2)
+        empty = new_disk()
         assert old.recover() == Boundary(4, 3, ALONE)
         assert old.log.hard_state() == HardState(3, None, 1)
         assert old.log.get("cluster") == b"new"
-        survivor, newcomer = old.server("a", network), empty.server("d", network)
+        survivor = old.server("a", network)
+        newcomer = empty.server("d", network)
         await survivor.start()
         await newcomer.start()
         newcomer.know({"a": "a"})
@@ -318,7 +321,8 @@ def test_a_restored_cluster_starts_with_the_given_state(new_disk: Callable[[], D
     """
 
     async def scenario() -> None:
-        network, disks = MemoryNetwork(), {name: new_disk() for name in "abc"}
+        network = MemoryNetwork()
+        disks = {name: new_disk() for name in "abc"}
         for disk in disks.values():
             restore(disk, Boundary(70, 5, OLD))
             assert disk.log.get("cluster") == b"new"

@@ -40,7 +40,8 @@ def open_files() -> int:
 
 def failing_lookups(port: int) -> Callable[..., Any]:
     """Replace ``getaddrinfo``: at first, the name is unknown or leads to a closed port, in turn."""
-    real, attempts = socket.getaddrinfo, count()
+    real = socket.getaddrinfo
+    attempts = count()
 
     def look_up(host: str, asked: int, *others: Any, **options: Any) -> Any:
         if asked == port and (attempt := next(attempts)) < 2 * FAILURES:
@@ -61,7 +62,8 @@ def test_peer_is_reached_again_after_a_long_outage(
 
     async def scenario() -> None:
         async with opened(HttpWorld(limits)) as world:
-            address, files = world.addresses["b"], open_files()
+            address = world.addresses["b"]
+            files = open_files()
             monkeypatch.setattr(socket, "getaddrinfo", failing_lookups(int(address.split(":")[1])))
             if outside_raft:
                 for _ in range(2 * FAILURES):
@@ -69,7 +71,8 @@ def test_peer_is_reached_again_after_a_long_outage(
                         await call(address, VERSIONS_PATH, b"", 60)
                 assert (await call(address, VERSIONS_PATH, b"", 60))[0] == 200
             else:
-                send, message = world.transports["a"].send, control("a", "b", 1)
+                send = world.transports["a"].send
+                message = control("a", "b", 1)
                 arrived = asyncio.Event()
                 world.recorders["b"].receive = lambda _messages: arrived.set()
                 world.recorders["a"].unreachable = lambda _peer: send((message,))
@@ -84,7 +87,9 @@ def test_worker_reconnects_to_its_agent_after_a_long_outage(
     worker: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The socket is missing meanwhile."""
-    real, attempts, files = agent_client.connect, count(), open_files()
+    real = agent_client.connect
+    attempts = count()
+    files = open_files()
     monkeypatch.setattr(agent_client, "RECONNECT_SECONDS_MAX", 0)
     monkeypatch.setattr(
         agent_client, "connect", lambda path: real(path if next(attempts) >= FAILURES else "/gone")
@@ -99,7 +104,9 @@ def test_watch_continues_after_a_long_outage(monkeypatch: pytest.MonkeyPatch) ->
     """A node refuses it meanwhile."""
     monkeypatch.setattr(watch, "PAUSE_SECONDS_MAX", 0)
     with TrialNode(pool_size=1) as node, kvorum.Client(node.url, environ={}) as client:
-        node.refused, files, changes = ("/",), open_files(), client.watch(since=1)
+        node.refused = ("/",)
+        files = open_files()
+        changes = client.watch(since=1)
         events = changes.events()
         assert {type(event) for event in islice(events, FAILURES)} == {kvorum.Disconnected}
         node.refused = ()
@@ -112,11 +119,13 @@ def test_live_settings_resume_watching_and_reporting_after_a_long_outage(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The connections of both loops are refused meanwhile."""
-    real, failures = socket.getaddrinfo, {"kvorum-settings": 0, "kvorum-reports": 0}
+    real = socket.getaddrinfo
+    failures = {"kvorum-settings": 0, "kvorum-reports": 0}
 
     def look_up(host: str, port: int, *others: Any) -> Any:
         if failures.get(thread := current_thread().name, FAILURES) < FAILURES:
-            failures[thread], port = failures[thread] + 1, 1
+            failures[thread] = failures[thread] + 1
+            port = 1
         return real(host, port, *others)
 
     monkeypatch.setattr(socket, "getaddrinfo", look_up)

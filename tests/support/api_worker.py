@@ -294,7 +294,8 @@ class _SharedRoutes(Application):
 
     def refuse_other_methods(self) -> None:
         """Take all routes."""
-        self.url_map, self.view_functions = _routed().url_map, dict(_routed().view_functions)
+        self.url_map = _routed().url_map
+        self.view_functions = dict(_routed().view_functions)
 
 
 class Worker:

@@ -391,7 +391,8 @@ class Cluster:
         """Kill a follower, and wait for an election timeout. Until then, the leader would still
         store snapshots for it.
         """
-        lost, timeout_ms = self.followers()[0], int(STEADY["KVORUM_RAFT_ELECTION_TIMEOUT_MS"])
+        lost = self.followers()[0]
+        timeout_ms = int(STEADY["KVORUM_RAFT_ELECTION_TIMEOUT_MS"])
         lost.kill()
         wait_until(
             lambda: any(

@@ -22,7 +22,8 @@ class CommandLine:
     """Sends every request of the client to one worker."""
 
     def __init__(self, worker: Worker, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.worker, self.folder = worker, folder
+        self.worker = worker
+        self.folder = folder
         worker.raise_level()
 
         def send(adapter: HTTPAdapter, request: Any, **_options: Any) -> Any:

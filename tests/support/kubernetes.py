@@ -41,7 +41,8 @@ def wait_for(what: str, condition: Callable[[], Any]) -> Any:
 
     :raises ClusterError: after :data:`PATIENCE_SECONDS`.
     """
-    deadline, failure = time.monotonic() + PATIENCE_SECONDS, ""
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    failure = ""
     while time.monotonic() < deadline:
         try:
             if value := condition():
@@ -60,7 +61,8 @@ class Release:
     """
 
     def __init__(self, directory: Path, image: str) -> None:
-        self.directory, self.image = directory, image
+        self.directory = directory
+        self.image = image
         self.namespace = f"kvorum-test-{secrets.token_hex(4)}"
         repository, _, tag = image.rpartition(":")
         self.values: dict[str, Any] = {
@@ -265,7 +267,8 @@ class Writer:
         one cluster has ever answered.
         """
         self.wait_for_writes()
-        written, clusters = set(self.lines("ok")), set(self.lines("cluster"))
+        written = set(self.lines("ok"))
+        clusters = set(self.lines("cluster"))
         for pod in self._release.pods():
             # After a machine's failure, the API server may still have dead connections to its pod.
             read = partial(self._release.ask, "/v1/kv/load/?recurse&consistent", pod)

@@ -47,7 +47,9 @@ class Shop:
     """A prefix, and settings that reach it through a relay."""
 
     def __init__(self, node: Node, directory: Path, stack: ExitStack) -> None:
-        self.node, self.directory, self.stack = node, directory, stack
+        self.node = node
+        self.directory = directory
+        self.stack = stack
         self.prefix = f"{uuid4().hex}/"
         self.admin = stack.enter_context(Client(node.url, MANAGEMENT, environ={}))
         self.relay = stack.enter_context(Relay(node.url))

@@ -28,7 +28,9 @@ ROUTES = (
     "/kvorum/v1/survey",
     "/kvorum/v1/clients",
 )
-CLOSED, FORBIDDEN, CONTINUE = "closed", "403", "100"
+CLOSED = "closed"
+FORBIDDEN = "403"
+CONTINUE = "100"
 PATIENCE_SECONDS = 60
 
 
@@ -42,7 +44,8 @@ def check_refusals(place: Path, members: Sequence[Mapping[str, str]]) -> int:
     :param members: at least three members, as ``/v1/cluster/members`` lists them.
     :returns: the number of refused requests.
     """
-    ours, refused = Authority.load(place), 0
+    ours = Authority.load(place)
+    refused = 0
     with tempfile.TemporaryDirectory() as directory:
         foreign = Authority.create(Path(directory))
 
@@ -56,7 +59,8 @@ def check_refusals(place: Path, members: Sequence[Mapping[str, str]]) -> int:
             return made
 
         for number, receiver in enumerate(members):
-            sender, third = members[number - 1], members[number - 2]
+            sender = members[number - 1]
+            third = members[number - 2]
             name = sender["name"]
             cases = (
                 ("no TLS", None, CLOSED),

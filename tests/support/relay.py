@@ -31,7 +31,8 @@ class Relay(ThreadingTCPServer):
 
     def lead_to(self, url: str) -> None:
         """Break all connections, and pass new ones on to a URL."""
-        self.target, self.silent = ("127.0.0.1", int(url.rpartition(":")[2])), False
+        self.target = ("127.0.0.1", int(url.rpartition(":")[2]))
+        self.silent = False
         for one in list(self.clients):
             with suppress(OSError):
                 one.shutdown(socket.SHUT_RDWR)
@@ -45,7 +46,8 @@ class _Handler(BaseRequestHandler):
     server: Relay
 
     def handle(self) -> None:
-        client, request = self.request, b""
+        client = self.request
+        request = b""
         self.server.clients.add(client)
         with suppress(OSError), socket.create_connection(self.server.target) as node:
             for one in (client, node):

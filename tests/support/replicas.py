@@ -64,7 +64,8 @@ class Replicas:
     def elect(self, worker: Worker) -> None:
         """Let another node lead."""
         self.catch_up(worker)
-        self.leader, self._term = worker, self._term + 1
+        self.leader = worker
+        self._term = self._term + 1
         self._append(worker, None)
 
     def restart(self, worker: Worker) -> None:
@@ -74,7 +75,8 @@ class Replicas:
 
     def install_snapshot(self, worker: Worker) -> None:
         """Replace a node's state with the leader's."""
-        capture, image = self.leader.agent.machine.capture(), io.BytesIO()
+        capture = self.leader.agent.machine.capture()
+        image = io.BytesIO()
         capture.write(image.write)
         capture.close()
         image.seek(0)

@@ -31,7 +31,8 @@ class Agent:
     cluster_id = "c1"
 
     def __init__(self, name: str, agents: "Agents") -> None:
-        self.node, self._agents = self, agents
+        self.node = self
+        self._agents = agents
         self.identity = SimpleNamespace(name=name, incarnation=name)
         self.condition = "up"
         self.restart()
@@ -79,7 +80,8 @@ class Agents:
     """Three agents behind one worker. The worker talks to the agent ``at``."""
 
     def __init__(self, worker: Worker, level: int = FEATURE_LEVEL) -> None:
-        self.worker, self.now = worker, 1000.0
+        self.worker = worker
+        self.now = 1000.0
         self.nodes = [Agent(f"n{number}", self) for number in (1, 2, 3)]
         self.at = self.nodes[0]
         self.token = ""

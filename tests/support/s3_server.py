@@ -13,7 +13,8 @@ import requests
 from tests.support.cluster import free_ports, wait_until
 
 BUCKET = "backups"
-KEY_ID, SECRET = "kvorum-tests", "the-secret-of-the-tests"
+KEY_ID = "kvorum-tests"
+SECRET = "the-secret-of-the-tests"
 needs_s3_server = pytest.mark.skipif(
     not shutil.which("weed"), reason="weed is not on PATH; conda-forge has it as seaweedfs"
 )

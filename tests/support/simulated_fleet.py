@@ -52,10 +52,12 @@ class Fleet(Agents):
 
     def __init__(self, worker: Worker, token: str = "", level: int = FEATURE_LEVEL) -> None:
         super().__init__(worker, level)
-        self.token, self.term = token, 1
+        self.token = token
+        self.term = 1
         self.processes: list[Process] = []
         self.proposed: list[Command] = []
-        self.node, self.settings = self.nodes[0], worker.settings
+        self.node = self.nodes[0]
+        self.settings = worker.settings
         self.server = SimpleNamespace(status=lambda: self)
         self._driver = Driver(self, lambda: self.now)  # type: ignore[arg-type]  # a double
         self.put("app/size", b"20")

@@ -45,7 +45,8 @@ class Stub:
         self._thread.join()
 
     async def _serve(self) -> None:
-        self._loop, self._over = asyncio.get_running_loop(), asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        self._over = asyncio.Event()
         server = await self._loop.create_server(lambda: _Client(self), *self.address)
         self.address = server.sockets[0].getsockname()
         self._ready.set()
@@ -63,7 +64,8 @@ class _Client(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
-        stub, number = self._stub, len(self._stub.requests)
+        stub = self._stub
+        number = len(self._stub.requests)
         stub.requests.append(data)
         if number == stub.pause_at:
             time.sleep(stub.pause_seconds)  # the loop, and so every client

@@ -35,7 +35,9 @@ class TrialNode(ThreadingHTTPServer):
         self.receipt: dict[str, Any] = {}
         self.refused: tuple[str, ...] = ()
         self.is_closed = False
-        self.cluster, self.consistency, self.reads = "c", "leader", 0
+        self.cluster = "c"
+        self.consistency = "leader"
+        self.reads = 0
         self.write(**values)
 
     def __enter__(self) -> Self:

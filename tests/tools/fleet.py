@@ -40,7 +40,8 @@ class Instance(asyncio.Protocol):
 
     def __init__(self, port: int, token: str) -> None:
         self.changed_at = 0.0
-        self._port, self._id = port, secrets.token_hex(16)
+        self._port = port
+        self._id = secrets.token_hex(16)
         self._headers = f"Host: localhost\r\nX-Consul-Token: {token}\r\n"
         self._state = {"Name": f"shop@{self._id[:12]}", "Prefixes": [PREFIX], "Sequence": 0}
         self._due = asyncio.Event()
@@ -65,7 +66,8 @@ class Instance(asyncio.Protocol):
 
     async def keep_reporting(self) -> None:
         """Report at once, after each change, and regularly."""
-        loop, pause = asyncio.get_running_loop(), random.uniform(0, REPORT_SECONDS)
+        loop = asyncio.get_running_loop()
+        pause = random.uniform(0, REPORT_SECONDS)
         while True:
             self._due.clear()
             self._state["Sequence"] += 1
@@ -128,7 +130,8 @@ class Measurement:
     """Three nodes with some settings, and a token that may read them."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._session = cluster, requests.Session()
+        self._cluster = cluster
+        self._session = requests.Session()
         self._session.headers["X-Consul-Token"] = self._call("PUT", "acl/bootstrap")["SecretID"]
         rules = f'key_prefix "{PREFIX}" {{ policy = "read" }}'
         self._call("PUT", "acl/policy", {"Name": "shop", "Rules": rules})
@@ -142,7 +145,8 @@ class Measurement:
     def run(self, count: int, idle_seconds: float, changes: int) -> None:
         """Print all figures."""
         print(f"without instances: {self._cores(idle_seconds / 3)}")
-        before, began = self._memory(), time.monotonic()
+        before = self._memory()
+        began = time.monotonic()
         self._start(count)
         self._latest("changed_at")  # waits until all have started
         wait_until(lambda: self._current() == count, "all instances report")
@@ -155,7 +159,8 @@ class Measurement:
             self._call("PUT", f"kv/{PREFIX}pool_size", number)
             while self._current() < count:
                 time.sleep(POLL_SECONDS)
-            shown, reached = time.monotonic() - began, self._latest("changed_at") - began
+            shown = time.monotonic() - began
+            reached = self._latest("changed_at") - began
             print(f"a change reaches the last one in {reached:.2f} s; listed in {shown:.2f} s")
             time.sleep(1)
         began = time.monotonic()
@@ -166,7 +171,8 @@ class Measurement:
         """Print how bad changes and a good one end, and whether there was an election."""
         term = self._term()
         for value in [*[BAD] * bad_changes, GOOD]:
-            began, keys = time.monotonic(), [{"Key": f"{PREFIX}quality", "New": value}]
+            began = time.monotonic()
+            keys = [{"Key": f"{PREFIX}quality", "New": value}]
             plan = {"Steps": ["1", "25%"], "Bake": f"{BAKE_SECONDS}s"}
             found = self._call("POST", "rollouts", {"Prefix": PREFIX, "Keys": keys, **plan})
             while found["State"] in {"trying", "confirming"}:
@@ -188,7 +194,8 @@ class Measurement:
     def _start(self, count: int) -> None:
         for number, node in enumerate(self._cluster.nodes):
             ours, theirs = multiprocessing.Pipe()
-            port, share = int(node.url.rpartition(":")[2]), len(range(number, count, 3))
+            port = int(node.url.rpartition(":")[2])
+            share = len(range(number, count, 3))
             arguments = port, self._token, share, theirs
             multiprocessing.Process(target=simulate, args=arguments, daemon=True).start()
             theirs.close()

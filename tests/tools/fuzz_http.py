@@ -119,17 +119,16 @@ def check(case: Case, noted: Noted) -> str:
     :returns: the name of what differs between them, as is meant; empty when nothing does.
     :raises Wrong: something is not as it must be.
     """
-    ours, theirs = Remembering(), Application()
+    ours = Remembering()
+    theirs = Application()
     try:
         answered, stock = serve(case, Own(ours), Stock(theirs), noted)
     except (Exception, gevent.Timeout) as error:
         raise Wrong("".join(traceback.format_exception(error))) from error
     if noted.failed or b"HTTP/1.1 500 " in answered:
         raise Wrong(f"it failed: {answered!r}\n{noted.failed}")
-    own, other = (
-        Served(answered, ours.seen, ours.connections),
-        Served(stock, theirs.seen, theirs.connections),
-    )
+    own = Served(answered, ours.seen, ours.connections)
+    other = Served(stock, theirs.seen, theirs.connections)
     if own == other:
         return ""
     if not (case.mutated or case.breaks):
@@ -272,9 +271,12 @@ def run_noting(noted: Noted, first: int, step: int, requests: int, *, speaks: bo
     :param step: from one seed to the next.
     :param speaks: tell now and then how far it is, and end the program when it hangs.
     """
-    differences, looks = Counter[str](), list[Look]()
+    differences: Counter[str] = Counter()
+    looks: list[Look] = []
     sent = cases = malformed = by_sockets = cut = hindered = 0
-    wrong, seed, speak_at = "", first, time.monotonic()
+    wrong = ""
+    seed = first
+    speak_at = time.monotonic()
     while sent < requests and not wrong:
         if speaks and time.monotonic() >= speak_at:
             speak_at += PROGRESS_SECONDS
@@ -289,7 +291,9 @@ def run_noting(noted: Noted, first: int, step: int, requests: int, *, speaks: bo
                 f"{problem}\nsent: {case.pieces!r}\nagain: python -m tests.tools fuzz-http"
                 f" --requests 1 --seed {seed}"
             )
-        sent, cases, seed = sent + case.requests, cases + 1, seed + step
+        sent = sent + case.requests
+        cases = cases + 1
+        seed = seed + step
         malformed += case.mutated * case.requests
         by_sockets += case.by_sockets * case.requests
         cut += len(case.pieces) > 1
@@ -332,9 +336,8 @@ def report(parts: Sequence[Done], seed: int, seconds: float) -> None:
     )
     print(f"{malformed} of them on malformed connections, {by_sockets} through the kernel")
     print(f"{cut} connections in pieces, {hindered} reset or slow to read")
-    for difference, count in sum(
-        (part.differences for part in parts), Counter[str]()
-    ).most_common():
+    differences: Counter[str] = sum((part.differences for part in parts), Counter())
+    for difference, count in differences.most_common():
         print(f"{count:>9} connections on which gunicorn does otherwise: {difference}")
     for part in parts:
         for when, taken in (

@@ -127,7 +127,8 @@ def test_key_page_lists_and_restores_revisions(admin: Tab, api: Api) -> None:
 
 def test_a_deleted_folder_is_found_and_brought_back(admin: Tab, api: Api) -> None:
     """A folder says who changed its keys. The search and the folders lead to deleted keys."""
-    url, headers = f"{api.url}/v1/kv/gone/sub/%FF?raw", {"X-Consul-Token": MANAGEMENT}
+    url = f"{api.url}/v1/kv/gone/sub/%FF?raw"
+    headers = {"X-Consul-Token": MANAGEMENT}
     requests.put(url, b"\0binary", headers=headers, timeout=60).raise_for_status()
     api.by("maria").put({"gone/sub/needle": b"v"})
     admin.open("keys/gone/sub/")

@@ -31,7 +31,8 @@ def written(data: bytes) -> bytes:
 
 def read(archive: bytes, piece: int = 1 << 20) -> tuple[Meta, bytes]:
     """What an archive says and holds."""
-    stream, found = io.BytesIO(archive), bytearray()
+    stream = io.BytesIO(archive)
+    found = bytearray()
 
     def take(read_state: Callable[[int], bytes]) -> None:
         while data := read_state(piece):
@@ -46,7 +47,8 @@ def made(files: dict[str, bytes], *, plain: bool = False, kind: bytes = tarfile.
     with tarfile.open(fileobj=out, mode="w", format=tarfile.GNU_FORMAT) as tar:
         for name, data in files.items():
             entry = tarfile.TarInfo(name)
-            entry.size, entry.type = len(data), kind
+            entry.size = len(data)
+            entry.type = kind
             tar.addfile(entry, io.BytesIO(data))
         end = out.tell() + 1024
     return gzip.compress(out.getvalue() if plain else out.getvalue()[:end], mtime=0)

@@ -64,7 +64,8 @@ def test_apply_keeps_polling_through_an_outage_and_reports_the_withdrawn_rollout
     ]
     assert ran.err.startswith("rollout 812 has started\nstep 1 of 2: trying on shop@web-3\ntrying")
     _plan, start = [at for at, (method, _path) in enumerate(node.requests) if method == "POST"]
-    sent, headers = json.loads(node.bodies[start]), node.headers[start]
+    sent = json.loads(node.bodies[start])
+    headers = node.headers[start]
     assert (sent["Prefix"], sent["Seen"], sent["Steps"]) == ("shop/prod/", 7, ["1", "25%"])
     assert (headers["X-Change-Reason"], "Idempotency-Key" in headers) == ("save", True)
 

@@ -151,7 +151,8 @@ def test_status_reports_unknown_health_if_the_cluster_overview_is_unavailable(
     node: Any, kvorum: Run
 ) -> None:
     """A cluster whose state is unknown is not called healthy, and the node is still shown."""
-    node.status, node.documents = STATUS, {}
+    node.status = STATUS
+    node.documents = {}
     ran = kvorum("status")
     assert (ran.code, b"inc-1" in ran.out) == (10, True)
     assert ran.out.startswith(b"The state of the cluster is unknown: ")

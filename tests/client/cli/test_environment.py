@@ -36,7 +36,8 @@ def test_error_for_an_invalid_variable_name_does_not_show_the_value(key: str) ->
 
 def test_oversized_values_and_values_with_nul_bytes_are_refused() -> None:
     """The largest environment that is accepted can start a program."""
-    rules, longest = Environment("", ["true"], {}), b"x" * (VARIABLE_BYTES_MAX - len("K000="))
+    rules = Environment("", ["true"], {})
+    longest = b"x" * (VARIABLE_BYTES_MAX - len("K000="))
     for value in (b"a\0b", longest + b"x"):
         with pytest.raises(Invalid, match=r"^k000 "):
             rules.build({"k000": value})

@@ -52,7 +52,8 @@ def test_empty_export_does_not_overwrite_a_file(
     node.store("a", b"1")
     assert kvorum("kv", "export", "--to", "backup.json").code == 0
     good = Path("backup.json").read_bytes()
-    node.data, node.extra = {}, headers
+    node.data = {}
+    node.extra = headers
     ran = kvorum("kv", "export", "--to", "backup.json")
     assert (ran.code, "token" in ran.err, Path("backup.json").read_bytes()) == (1, True, good)
     assert kvorum("kv", "export")[:2] == ((1, b"") if headers else (0, b"[]\n"))

@@ -62,7 +62,8 @@ def test_a_pending_cache_write_is_postponed_only_if_the_settings_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A revision with an equal value takes over the write that waits."""
-    copy, timers = copy_in(tmp_path), []
+    copy = copy_in(tmp_path)
+    timers = []
     monkeypatch.setattr(disk_cache, "in_background", lambda _name, timer: timers.append(timer))
     for index, value in [(1, "a"), (2, "b"), (4, "b"), (3, "late")]:
         copy.store_after(0, snapshot(index), value)
@@ -150,7 +151,8 @@ def test_outdated_cache_files_of_stopped_application_versions_are_removed(
     monkeypatch.setattr(disk_cache, "in_background", lambda _name, timer: timer())
     for index, version in [(1, "ended"), (2, "running"), (9, "ahead")]:
         copy_in(tmp_path, version).store(snapshot(index))
-    copy, running = copy_in(tmp_path), copy_in(tmp_path, "running")
+    copy = copy_in(tmp_path)
+    running = copy_in(tmp_path, "running")
     running.claim()
     for kept in ([9, 5, 2], [9, 5]):
         copy.store_after(0, snapshot(5), "value")

@@ -48,7 +48,8 @@ def test_overriding_fixed_settings_validates_the_values_and_runs_callbacks() -> 
     """An override changes only the given fields, and only within its block."""
     with kvorum.fixed_settings({"db/host": "a"}, hosts=["x", "y"]):
         settings = kvorum.settings(App, prefix="shop/")
-    before, calls = settings.current, []
+    before = settings.current
+    calls = []
     settings.on_change(lambda old, new: calls.append((old, new)))
     with settings.override(db={"port": 1}, hosts=[]) as during:
         assert settings.current == during == App(Db("a", 1))

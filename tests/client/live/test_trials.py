@@ -35,7 +35,8 @@ class Shop:
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
         self.node = stack.enter_context(TrialNode(pool_size=1, label=SECRET))
-        self.directory, self.stack = directory, stack
+        self.directory = directory
+        self.stack = stack
         self.options: dict[str, Any] = {}
         self.calls: list[tuple[int, int]] = []
 
@@ -91,7 +92,8 @@ def test_a_start_reads_again_only_if_its_keys_may_be_stale(
 
 def test_the_stored_settings_return_when_a_rollout_is_withdrawn(shop: Shop) -> None:
     """Callbacks run in one thread, and reports keep describing the stored keys."""
-    settings, threads = shop.start(), set()
+    settings = shop.start()
+    threads = set()
     settings.on_change(lambda _old, _new: threads.add(threading.get_ident()))
     report = shop.try_out(pool_size=2, label=None)
     assert report["Trial"] == {"Rollout": "7", "Rejected": None}
@@ -156,7 +158,8 @@ def test_rollout_values_override_keys_written_during_the_rollout(shop: Shop) -> 
 
 def test_a_failing_callback_cannot_block_the_withdrawal_of_a_rollout(shop: Shop) -> None:
     """All callbacks learn of the return, even if one of them raises."""
-    settings, later = shop.start(), []
+    settings = shop.start()
+    later = []
     settings.on_change(lambda old, new: old.pool_size == 2 and int(new.label))
     settings.on_change(lambda _old, new: later.append(new.pool_size))
     shop.try_out(pool_size=2)
@@ -313,7 +316,8 @@ def test_a_watch_tries_only_one_node_during_a_trial(shop: Shop) -> None:
 
 def test_hanging_health_check_counts_as_failing(shop: Shop) -> None:
     """It counts as failing, and is not called again until it returns."""
-    release, calls = threading.Event(), []
+    release = threading.Event()
+    calls = []
     shop.start(lambda: calls.append(threading.get_ident()) or release.wait(PATIENCE_SECONDS))
     shop.check(Failing=True, Problem="the health check hangs")
     wait_until(lambda: calls, "the check has begun")
@@ -362,7 +366,8 @@ def test_a_callback_that_hangs_makes_the_process_unhealthy(shop: Shop, healthy: 
 
 def test_callback_registered_late_gets_missed_changes(shop: Shop) -> None:
     """It can still reject a candidate, and also learns of a change that was taken back."""
-    settings, seen = shop.start(), []
+    settings = shop.start()
+    seen = []
     shop.try_out(pool_size=2)
     settings.on_change(lambda old, new: (old.pool_size, new.pool_size) == (1, 2) and refuse())
     shop.node.reported(lambda one: one["Trial"]["Rejected"] and settings.source == "cluster")
@@ -385,7 +390,8 @@ def test_a_process_with_rollouts_disabled_uses_only_the_stored_settings(shop: Sh
 
 def test_a_health_check_begun_before_a_rollout_does_not_count_for_it(shop: Shop) -> None:
     """A check that began with the old settings proves nothing."""
-    begun, results = [], SimpleQueue[bool]()
+    begun = []
+    results = SimpleQueue[bool]()
     shop.start(lambda: begun.append(1) or results.get(timeout=PATIENCE_SECONDS))
     wait_until(lambda: begun, "a check has begun")
     shop.try_out(pool_size=2)
@@ -399,7 +405,8 @@ def test_a_health_check_begun_before_a_rollout_does_not_count_for_it(shop: Shop)
 
 def test_failed_health_checks_at_startup_are_ignored_until_one_has_passed(shop: Shop) -> None:
     """Within it, failures count only after the first success."""
-    works, calls = threading.Event(), []
+    works = threading.Event()
+    calls = []
     shop.start(lambda: calls.append(1) or works.is_set(), start_period_seconds=3600)
     wait_until(lambda: len(calls) > 4, "several checks have failed")
     assert not shop.node.pass_reports()["Check"]["Failing"]

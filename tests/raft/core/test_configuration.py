@@ -56,7 +56,8 @@ def test_deeply_nested_json_is_refused_as_malformed() -> None:
 def test_a_joint_configuration_survives_encoding_and_decoding() -> None:
     """Both halves, learners to be, promotions and the way out come back as they were."""
     found = configuration("abc", "d")
-    voters, outgoing = found.voters[:2], found.voters[1:]
+    voters = found.voters[:2]
+    outgoing = found.voters[1:]
     whole = Configuration(
         voters,
         found.learners,

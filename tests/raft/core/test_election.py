@@ -98,7 +98,9 @@ def test_a_message_of_an_earlier_term_changes_nothing(role: Role, message: Messa
     cluster = in_role(role)
     cluster.tick("a")
     cluster.pump("a")
-    before, term, mark = knowledge(cluster["a"].state), cluster["a"].term, len(cluster.sent)
+    before = knowledge(cluster["a"].state)
+    term = cluster["a"].term
+    mark = len(cluster.sent)
     cluster.hand_over(message)
     assert knowledge(cluster["a"].state) == before
     cluster.pump("a")
@@ -251,7 +253,8 @@ def test_a_candidate_refused_by_a_majority_becomes_a_follower_at_once(role: Role
     nothing.
     """
     cluster = in_role(role)
-    term, answer = cluster["a"].term, VoteResponse if role is Role.CANDIDATE else PreVoteResponse
+    term = cluster["a"].term
+    answer = VoteResponse if role is Role.CANDIDATE else PreVoteResponse
     cluster.hand_over(answer("b", "a", term, granted=False))
     cluster.hand_over(answer("b", "a", term, granted=False))
     assert cluster["a"].role is role  # one voter, however often it says so

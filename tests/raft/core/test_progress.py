@@ -2,7 +2,8 @@
 
 from raft.core.progress import Progress, ProgressState
 
-APPENDS, BYTES = 3, 100
+APPENDS = 3
+BYTES = 100
 
 
 def probing(match: int = 0, next_index: int = 5) -> Progress:

@@ -127,8 +127,10 @@ def test_a_joint_quorum_needs_both_majorities_for_every_split_of_six_voters(coun
     ids = IDS[:count]
     for first, last in combinations(range(count + 2), 2):
         # Who stands before ``first`` is new, who stands after ``last`` is old.
-        incoming, outgoing = (ids[: last - 1], ids[first:])
-        new, old = naive_majorities(incoming), naive_majorities(outgoing)
+        incoming = ids[: last - 1]
+        outgoing = ids[first:]
+        new = naive_majorities(incoming)
+        old = naive_majorities(outgoing)
         for answers in product((True, False, None), repeat=count):
             votes = {
                 voter: answer

@@ -6,7 +6,8 @@ from raft.core.reads import PendingRead, ReadQueue
 def test_draining_the_queue_returns_every_pending_read_once() -> None:
     """Waiting reads and those under way come back, and the queue is empty after it."""
     queue = ReadQueue()
-    under_way, waiting = PendingRead("a", 1), PendingRead("b", 2)
+    under_way = PendingRead("a", 1)
+    waiting = PendingRead("b", 2)
     queue.add(under_way)
     queue.begin_round(3, take_reads=True)
     queue.add(waiting)

@@ -243,7 +243,8 @@ def test_a_snapshot_at_or_below_the_commit_index_is_ignored() -> None:
     for number in range(5):
         cluster.write("a", b"%d" % number)
     cluster.run(2 * H)
-    before, mark = cluster["b"].status(), len(cluster.sent)
+    before = cluster["b"].status()
+    mark = len(cluster.sent)
     for index in (1, 6):
         cluster.hand_over(InstallSnapshot("a", "b", 1, Boundary(index, 1, configuration("abc"))))
     cluster.pump("b")

@@ -29,7 +29,8 @@ from raft.ports.storage import WriteBatch
 from raft.storage.memory import MemoryLog
 from raft.testing.scripts.cluster import QUICK, Cluster
 
-T, HEARTBEAT = QUICK.election_ticks, QUICK.heartbeat_ticks
+T = QUICK.election_ticks
+HEARTBEAT = QUICK.heartbeat_ticks
 
 
 def with_entries(count: int) -> Cluster:
@@ -46,7 +47,8 @@ def with_entries(count: int) -> Cluster:
 def copy_of(cluster: Cluster, node: str) -> MemoryLog:
     """A copy of a node's disk as it is now."""
     log = cluster.servers[node].log
-    loaded, copy = log.load(), MemoryLog()
+    loaded = log.load()
+    copy = MemoryLog()
     copy.reset(loaded.boundary, log.hard_state())
     copy.write(WriteBatch(log.hard_state(), loaded.entries))
     return copy
@@ -184,7 +186,8 @@ def test_a_running_node_stops_if_a_peer_remembers_a_term_that_the_node_forgot() 
     """
     cluster = restored_beside_a_lagging_node()
     cluster.run(2 * T, "b", "c")
-    start, forgotten = cluster["b"].state.startup, cluster["b"].term + 1
+    start = cluster["b"].state.startup
+    forgotten = cluster["b"].term + 1
     assert start is not None
     cluster["b"].step(PreVoteResponse("c", "b", forgotten + 1, granted=False))
     with pytest.raises(AcknowledgedDataLost, match="a remembers"):

@@ -13,7 +13,9 @@ pytestmark = pytest.mark.slow
 
 def test_the_fingerprint_table_behaves_like_a_set() -> None:
     """The flat table knows exactly what was added, through many enlargements."""
-    rng, table, known = Random(7), Fingerprints(), set()
+    rng = Random(7)
+    table = Fingerprints()
+    known = set()
     for _ in range(10_000):
         value = rng.choice((rng.getrandbits(64), rng.getrandbits(9) << 50)) or 1
         assert table.add(value) == (value not in known)

@@ -91,7 +91,8 @@ CONTENT = {
 
 def chance_run(space: Space, state: Whole, seed: int, steps: int) -> tuple[list[str], Whole]:
     """Make moves by chance. :returns: their texts, and where they lead."""
-    rng, texts = Random(seed), []
+    rng = Random(seed)
+    texts = []
     for _ in range(steps):
         moves = sorted(space.moves(state), key=space.text)
         move = moves[rng.randrange(len(moves))]
@@ -124,7 +125,8 @@ def test_a_copied_node_is_equal_and_shares_no_mutable_state(part: str) -> None:
     walk(space, starts, seed=1, states=500)
     freezer = space._freezer
     for frozen in space._frozen:
-        copy, other = freezer.thaw(frozen), freezer.thaw(frozen)
+        copy = freezer.thaw(frozen)
+        other = freezer.thaw(frozen)
         assert freezer.freeze(copy) == frozen
         for kind in (State, RaftLog, ConfigurationTrail, ReadQueue, Outbox, list, deque, dict):
             assert not {id(item) for item in changing(copy, kind)} & {

@@ -30,7 +30,8 @@ IMAGES = 60
 
 def crashed(library: Path, workspace: Path, role: str, *classes: str) -> Summary:
     """Record the role, make the images and check them."""
-    recording, summary = record_script(library, workspace, role), Summary()
+    recording = record_script(library, workspace, role)
+    summary = Summary()
     crash(recording, workspace, summary, count=IMAGES, seed=1, failures_max=3, only=classes)
     return summary
 
@@ -85,7 +86,8 @@ def test_a_node_starts_after_a_power_loss_during_file_creation(
 
 def around(library: Path, workspace: Path, role: str, kind: type[Operation]) -> list[str]:
     """What is wrong with images of the calls that belong to operations of this kind alone."""
-    recording, summary = record_script(library, workspace, role), Summary()
+    recording = record_script(library, workspace, role)
+    summary = Summary()
     crash(
         recording,
         workspace,
@@ -131,13 +133,15 @@ def test_a_single_node_acknowledges_a_write_only_after_syncing_it_to_disk(
     call of a write.
     """
     recording = record_script(library, workspace, LEADER)
-    synced, marks = False, 0
+    synced = False
+    marks = 0
     for event in recording.events:
         if isinstance(event, Marked):
             assert synced or not isinstance(recording.operations[marks], Write), (
                 f"operation {marks} was acknowledged without a sync"
             )
-            synced, marks = False, marks + 1
+            synced = False
+            marks = marks + 1
         synced = synced or isinstance(event, Synced)
     assert marks == len(recording.operations)
     assert around(library, workspace, LEADER, Write) == []

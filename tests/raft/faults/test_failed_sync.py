@@ -82,7 +82,9 @@ def test_a_failed_sync_of_a_checkpoint_stops_the_node(library: Path, workspace: 
     """
     whole = record_script(library, workspace, FOLLOWER)
     names: dict[int, str] = {}
-    syncs, seen, of_log = 0, 0, 0
+    syncs = 0
+    seen = 0
+    of_log = 0
     for event in whole.events:
         seen += isinstance(event, Marked)
         if isinstance(event, Opened):

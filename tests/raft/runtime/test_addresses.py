@@ -108,11 +108,9 @@ async def start_at(servers: Servers, name: str, address: str) -> RaftServer:
     """Start a server at an address of its own; a new one has an empty disk."""
     if name not in servers.logs:
         servers.names += (name,)
-        servers.logs[name], servers.snapshots[name], servers.observations[name] = (
-            SlowLog(),
-            MemorySnapshots(),
-            [],
-        )
+        servers.logs[name] = SlowLog()
+        servers.snapshots[name] = MemorySnapshots()
+        servers.observations[name] = []
         servers.logs[name].reset(Boundary(), HardState())
     servers.machines[name] = ListMachine()
     ports = replace(servers.ports(name), transport=servers.network.transport(name, address))

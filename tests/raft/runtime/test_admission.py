@@ -122,7 +122,8 @@ def test_a_refused_call_leaves_the_node_unchanged(run: Run, who: str) -> None:
             @settings(max_examples=400, deadline=None, derandomize=True, database=None)
             @given(call=CALLS)
             def whatever(call: tuple[str, Any, Any]) -> None:
-                before, told = everything(driver), []
+                before = everything(driver)
+                told = []
                 try:
                     do(driver, call, told.append)
                 except (TypeError, ValueError) as error:

@@ -67,7 +67,8 @@ def test_a_snapshot_that_is_never_installed_stops_blocking_others_after_a_timeou
     """When nobody tells the node of a snapshot the next may come after a while; never while one is
     being installed.
     """
-    store, now = MemorySnapshots(), [100.0]
+    store = MemorySnapshots()
+    now = [100.0]
     arrivals = Arrivals(store, accept, clock=lambda: now[0])
     arrivals.begin(arriving(10)).commit()
     now[0] += FORGOTTEN_SECONDS
@@ -83,7 +84,8 @@ def test_only_the_newest_received_snapshot_can_be_installed() -> None:
     """A snapshot that was forgotten and replaced, one that is settled and one that never came are
     not to be installed; the newest is.
     """
-    store, now = MemorySnapshots(), [100.0]
+    store = MemorySnapshots()
+    now = [100.0]
     arrivals = Arrivals(store, accept, clock=lambda: now[0])
     arrivals.begin(arriving(10)).commit()
     now[0] += FORGOTTEN_SECONDS
@@ -99,7 +101,8 @@ def test_a_snapshot_older_than_the_stored_one_is_refused() -> None:
     """The store keeps the newest: one that is older than what had arrived before is refused, for it
     could never be found again.
     """
-    store, now = MemorySnapshots(), [100.0]
+    store = MemorySnapshots()
+    now = [100.0]
     arrivals = Arrivals(store, accept, clock=lambda: now[0])
     arrivals.begin(arriving(20)).commit()
     now[0] += FORGOTTEN_SECONDS

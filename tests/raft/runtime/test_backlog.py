@@ -36,7 +36,9 @@ def test_entries_in_quick_succession_are_applied_together_after_a_delay(run: Run
         left: list[tuple[Entry, ...]] = []
         loop = asyncio.get_running_loop()
         gathering = Backlog(loop, into(left))
-        first, second, third = entries(1, 1), entries(1, first=3), entries(1, 1, first=4)
+        first = entries(1, 1)
+        second = entries(1, first=3)
+        third = entries(1, 1, first=4)
         since = loop.time()
         gathering.add(first, awaited=False)
         await until(lambda: left == [first], "the first have left")

@@ -109,7 +109,8 @@ def test_the_leader_compacts_its_log_after_a_failed_snapshot_transfer(
 
     async def scenario() -> None:
         async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
-            sending, broken = asyncio.Event(), asyncio.Event()
+            sending = asyncio.Event()
+            broken = asyncio.Event()
 
             async def send_snapshot(*_: object) -> None:
                 sending.set()

@@ -123,7 +123,8 @@ def test_a_full_disk_postpones_compaction(
 
     async def scenario() -> None:
         async with Servers("a", config=SHORT_LOG, keeps=keeps) as servers:
-            server, machine = servers["a"], servers.machines["a"]
+            server = servers["a"]
+            machine = servers.machines["a"]
             machine.failing_checkpoint = StorageFull("writing the state", "no space")
             count = 0
             while server.put_off < 3:
@@ -207,7 +208,8 @@ def test_a_node_stops_cleanly_during_a_compaction(run: Run, step: str) -> None:
 
     async def scenario() -> None:
         async with Servers("a", config=SHORT_LOG) as servers:
-            machine, log = servers.machines["a"], servers.logs["a"]
+            machine = servers.machines["a"]
+            log = servers.logs["a"]
             gate = machine.capture_gate if step == "capture" else log.compact_gate
             gate.shut()
             waiting = [
@@ -279,7 +281,8 @@ def test_a_request_to_erase_log_and_snapshots_succeeds_while_a_follower_is_down(
     async def scenario() -> None:
         async with Servers("abc", keeps=True) as servers:
             leader = await servers.led()
-            server, late = servers[leader], others(leader)[0]
+            server = servers[leader]
+            late = others(leader)[0]
             await servers.stop(late)
             await server.propose([b"x"])
             (await server.snapshot()).close()

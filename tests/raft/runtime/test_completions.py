@@ -84,7 +84,9 @@ def commands(term: int, first: int, *data: bytes) -> tuple[Entry, ...]:
 
 async def open_follower(directory: Path) -> tuple[RaftServer, GatedLog, Wire, ListMachine]:
     """Server ``a`` of five, with one entry of term 1 from ``b`` on its disk."""
-    log, wire, machine = GatedLog(directory), Wire(), ListMachine(keeps=True)
+    log = GatedLog(directory)
+    wire = Wire()
+    machine = ListMachine(keeps=True)
     log.reset(Boundary(configuration=VOTERS), HardState())
     snapshots = FileSnapshots(directory / "snapshots")
     ports = Ports(

@@ -63,7 +63,8 @@ def test_a_leader_keeps_leading_if_each_disk_write_ends_within_the_stall_timeout
     async def scenario() -> None:
         async with Servers("abc", config=EAGER) as servers:
             leader = await servers.led()
-            term, gate = servers[leader].status().term, servers.logs[leader].gate
+            term = servers[leader].status().term
+            gate = servers.logs[leader].gate
             for number in range(4):
                 gate.shut()
                 waiting = asyncio.create_task(servers[leader].propose([b"%d" % number]))

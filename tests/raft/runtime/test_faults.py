@@ -121,7 +121,8 @@ def test_a_failed_disk_write_stops_the_node(run: Run, who: str) -> None:
         async with Servers("abc") as servers:
             leader = await servers.led()
             broken = leader if who == "leader" else others(leader)[0]
-            server, log = servers[broken], servers.logs[broken]
+            server = servers[broken]
+            log = servers.logs[broken]
             await server.barrier()
             before = log.load()
             log.failing = True

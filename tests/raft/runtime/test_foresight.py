@@ -38,7 +38,8 @@ class Foreseeing(Servers):
     async def start(self, name: str) -> RaftServer:
         """Start a server with a machine that begins afresh."""
         self.machines[name] = ListMachine()
-        foresee, on_lease = partial(self._foresee, name), partial(self._on_lease, name)
+        foresee = partial(self._foresee, name)
+        on_lease = partial(self._on_lease, name)
         server = RaftServer(
             node_id=name,
             config=self.config,
@@ -181,7 +182,8 @@ def test_queued_entries_are_applied_at_once_for_a_read_a_result_or_an_election(
             await ask(servers, leader, b"x")
             await until(lambda: servers[leader].holds_lease, "the leader has its lease")
             name = other if need == "follower" else leader
-            server, machine = servers[name], servers.machines[name]
+            server = servers[name]
+            machine = servers.machines[name]
             assert machine.commands == []
             if need == "lease":  # the read must not wait for the next turn of the driver
                 server.driver.requests.read(lambda _: None, lease=True)
@@ -360,7 +362,9 @@ def test_a_proposal_never_gets_the_predicted_result_of_an_entry_of_another_term(
     that; applied, it is lost.
     """
     proposals = Proposals(1.0)
-    gone, cut, kept = in_log(proposals, 2), in_log(proposals, 3, 2), in_log(proposals, 5, term=2)
+    gone = in_log(proposals, 2)
+    cut = in_log(proposals, 3, 2)
+    kept = in_log(proposals, 5, term=2)
     tell(proposals, entries(2, 1, 2, 2, first=2), [b"a", b"b", b"c", b"d"])
     assert (gone, cut, kept) == ([], [], [(b"d",)])
     applied(proposals, 2, 1, 2, 2, first=2)

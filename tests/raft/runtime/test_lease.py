@@ -272,7 +272,8 @@ def test_a_follower_read_sees_all_acknowledged_writes(run: Run) -> None:
             leader = await led(servers)
             for number in range(30):
                 command = b"%d" % number
-                proposer, reader = "abc"[number % 3], "abc"[number // 3 % 3]
+                proposer = "abc"[number % 3]
+                reader = "abc"[number // 3 % 3]
                 index = int((await servers[proposer].propose([command]))[0].split(b":")[0])
                 assert await servers[reader].barrier(lease=True) >= index
                 assert command in servers.machines[reader].commands

@@ -46,7 +46,8 @@ def test_a_read_ends_when_the_node_stops(run: Run) -> None:
     async def scenario() -> None:
         async with Servers("a") as servers:
             await servers.led()
-            server, gate = servers.running.pop("a"), servers.machines["a"].apply_gate
+            server = servers.running.pop("a")
+            gate = servers.machines["a"].apply_gate
             gate.shut()
             proposing = asyncio.create_task(server.propose([b"x"]))
             await until(lambda: gate.waiting, "the machine is at work")
@@ -99,7 +100,8 @@ def test_the_measure_callback_gets_the_durations_of_operations() -> None:
     """
 
     async def scenario() -> None:
-        servers, seconds = Servers("a"), dict[Measured, float]()
+        servers = Servers("a")
+        seconds: dict[Measured, float] = {}
         server = RaftServer(
             node_id="a", config=BRISK, ports=servers.ports("a"), measure=seconds.__setitem__
         )

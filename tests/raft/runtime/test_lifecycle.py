@@ -435,7 +435,8 @@ def test_a_start_that_fails_leaves_nothing_behind(run: Run, tmp_path: Path) -> N
     async def scenario() -> None:
         taken = HttpServer("127.0.0.1:0")
         await taken.start()
-        ahead, broken = ListMachine(), ListMachine()
+        ahead = ListMachine()
+        broken = ListMachine()
         ahead.position = (99, 9)
         broken.applied = lambda: 1 // 0  # type: ignore[method-assign,assignment,return-value]  # a fault is planted
         plans: list[tuple[str, ListMachine, type[Exception]]] = [

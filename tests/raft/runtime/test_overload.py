@@ -23,7 +23,8 @@ from raft.testing.servers import BRISK, Servers, outcome, until
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 COMMAND = b"x" * (1_000 - ENTRY_OVERHEAD_BYTES)
-QUOTA, WINDOW = 100_000, 20_000
+QUOTA = 100_000
+WINDOW = 20_000
 TIGHT = replace(
     BRISK,
     proposal_bytes_max=1_000,

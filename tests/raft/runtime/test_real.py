@@ -164,7 +164,8 @@ def test_a_proposal_after_the_leader_has_died_waits_for_the_next(scenario: Tell)
     async def story(servers: RealServers) -> None:
         leader = await servers.led()
         follower = servers.running[next(name for name in NAMES if name != leader)]
-        dead, own = servers.running[leader].driver, follower.driver._transport
+        dead = servers.running[leader].driver
+        own = follower.driver._transport
         dead.stop()  # without a handover
         await dead._transport.stop()
         await until(lambda: not own._peers[leader].bulk._connection, "the connection has ended")

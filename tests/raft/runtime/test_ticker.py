@@ -22,7 +22,8 @@ def test_a_woken_ticker_counts_only_deferred_ticks_that_have_passed(
     monkeypatch: pytest.MonkeyPatch, now: float, ticks: int, timer: float
 ) -> None:
     """The first tick is at 1, and those from 2 to 5 are deferred."""
-    loop, tick = Mock(time=lambda: 0), Mock()
+    loop = Mock(time=lambda: 0)
+    tick = Mock()
     monkeypatch.setattr(asyncio, "get_running_loop", lambda: loop)
     ticker = Ticker(1, tick, lambda: 4)
     ticker.start()
@@ -42,7 +43,8 @@ def test_a_sleeping_follower_counts_its_ticks_before_a_message(run: Run) -> None
         async with Servers("ab", config=SLEEPY) as servers:
             driver = servers["a" if await servers.led() == "b" else "b"].driver
             await until(lambda: driver._ticker.deferred, "the follower sleeps")
-            expected, seen = driver.node.state.tick_count + driver._ticker.deferred, []
+            expected = driver.node.state.tick_count + driver._ticker.deferred
+            seen = []
             driver._ticker._due = driver.loop.time()
             silent = driver.silent_ticks
             driver.tap = lambda _: seen.append(driver.node.state.tick_count)

@@ -74,7 +74,8 @@ def nobody_leads(_name: int) -> None:
 
 def test_a_batch_completes_when_its_last_entry_is_applied() -> None:
     """Results gather over several applied pieces and are told once, in order."""
-    proposals, told = Proposals(1.0), Told()
+    proposals = Proposals(1.0)
+    told = Told()
     in_log(proposals, 1, 2, told=told, count=3)
     proposals.applied(applied(entries(1, 1, first=1)))
     assert told.outcomes == []
@@ -87,7 +88,9 @@ def test_a_batch_overwritten_in_another_term_has_an_unknown_outcome() -> None:
     """When an entry of another term is applied at its place, a batch is lost: nobody knows what
     became of it.
     """
-    proposals, lost, kept = Proposals(1.0), Told(), Told()
+    proposals = Proposals(1.0)
+    lost = Told()
+    kept = Told()
     in_log(proposals, 1, 2, told=lost)
     in_log(proposals, 2, 3, told=kept, term=2)
     proposals.applied(applied(entries(2, 2, first=2)))
@@ -97,7 +100,8 @@ def test_a_batch_overwritten_in_another_term_has_an_unknown_outcome() -> None:
 
 def test_a_proposal_has_an_unknown_outcome_if_a_snapshot_replaces_its_entries() -> None:
     """When entries after its place are applied first, its results will never come."""
-    proposals, told = Proposals(1.0), Told()
+    proposals = Proposals(1.0)
+    told = Told()
     in_log(proposals, 1, 2, told=told)
     in_log(proposals, 2, 9, told=Told())
     proposals.applied(applied(entries(1, first=9)))
@@ -108,7 +112,9 @@ def test_a_pending_proposal_fails_when_a_later_one_takes_its_log_index() -> None
     """A later leadership of the same node that appends at an index of an earlier batch has cut that
     one off.
     """
-    proposals, told, later = Proposals(1.0), Told(), Told()
+    proposals = Proposals(1.0)
+    told = Told()
+    later = Told()
     in_log(proposals, 1, 5, told=told)
     in_log(proposals, 2, 4, told=later, term=3)
     assert told.error is LeadershipLost
@@ -140,7 +146,10 @@ def test_on_timeout_unsent_proposals_fail_and_sent_ones_have_an_unknown_outcome(
     leaves one election timeout more.
     """
     proposals = Proposals(1.0)
-    held, sent, handed, logged = Told(), Told(), Told(), Told()
+    held = Told()
+    sent = Told()
+    handed = Told()
+    logged = Told()
     proposals.hold(batch(1, Told(), deadline=99))
     proposals.hold(batch(2, held))
     proposals.forwarded(batch(3, sent), "b")
@@ -159,7 +168,8 @@ def test_on_timeout_unsent_proposals_fail_and_sent_ones_have_an_unknown_outcome(
 
 def test_a_proposal_refused_by_the_old_leader_is_retried_with_its_full_deadline() -> None:
     """The shorter wait after a change of leader applies only to the attempt that was under way."""
-    proposals, told = Proposals(1.0), Told()
+    proposals = Proposals(1.0)
+    told = Told()
     proposals.forwarded(refused := batch(1, told), "b")
     proposals.leadership_moved(5.0)
     assert proposals.answered(ProposeResponse("b", "a", 1, 1, (), retry=True)) is refused
@@ -171,7 +181,9 @@ def test_a_proposal_refused_by_the_old_leader_is_retried_with_its_full_deadline(
 
 def test_a_broken_connection_fails_only_the_batches_forwarded_over_it() -> None:
     """Only batches forwarded to that peer are unknown."""
-    proposals, gone, there = Proposals(1.0), Told(), Told()
+    proposals = Proposals(1.0)
+    gone = Told()
+    there = Told()
     proposals.forwarded(batch(1, gone), "b")
     proposals.forwarded(batch(2, there), "c")
     proposals.unreachable("b")
@@ -205,7 +217,8 @@ def test_the_timeout_of_an_unsent_batch_names_its_cause() -> None:
     rejections.
     """
     for leader, error in ((None, NotLeader), ("b", DeadlinePassed)):
-        proposals, told = Proposals(1.0), Told()
+        proposals = Proposals(1.0)
+        told = Told()
         proposals.hold(batch(1, told, deadline=1.0))
         proposals.expire(1.0, leader)
         assert told.error is error
@@ -214,7 +227,10 @@ def test_the_timeout_of_an_unsent_batch_names_its_cause() -> None:
 def test_on_shutdown_unsent_proposals_fail_and_sent_ones_have_an_unknown_outcome() -> None:
     """What was held had no effect; of the rest nobody knows."""
     proposals = Proposals(1.0)
-    held, sent, handed, logged = Told(), Told(), Told(), Told()
+    held = Told()
+    sent = Told()
+    handed = Told()
+    logged = Told()
     proposals.hold(batch(1, held))
     proposals.forwarded(batch(2, sent), "b")
     proposals.submitted(batch(3, handed))
@@ -231,7 +247,9 @@ def test_on_shutdown_unsent_proposals_fail_and_sent_ones_have_an_unknown_outcome
 
 def test_a_read_completes_once_its_read_index_is_confirmed_and_applied() -> None:
     """A confirmed read is served at once when its index is applied, else as soon as it is."""
-    reads, now, later = Reads(1.0), Told(), Told()
+    reads = Reads(1.0)
+    now = Told()
+    later = Told()
     reads.add(Read(now, 10.0))
     reads.ask(asked, 1, 0.0)
     reads.add(Read(later, 10.0))
@@ -248,7 +266,8 @@ def test_a_read_completes_once_its_read_index_is_confirmed_and_applied() -> None
 
 def test_reads_are_retried_until_their_deadline() -> None:
     """A refused or unanswered round is begun anew; at its deadline a read is refused."""
-    reads, told = Reads(1.0), Told()
+    reads = Reads(1.0)
+    told = Told()
     reads.add(Read(told, 10.0))
     reads.ask(asked, 1, 0.0)
     reads.answered(ReadState(1, 0), applied=5)
@@ -270,7 +289,9 @@ def test_a_read_ends_at_its_own_deadline() -> None:
     """A read whose round is not answered is refused when its time is up, not when the round is
     asked for anew; those beside it wait on.
     """
-    reads, early, late = Reads(10.0), Told(), Told()
+    reads = Reads(10.0)
+    early = Told()
+    late = Told()
     reads.add(Read(early, 2.0))
     reads.add(Read(late, 50.0))
     reads.ask(asked, 1, 0.0)
@@ -283,7 +304,9 @@ def test_a_read_ends_at_its_own_deadline() -> None:
 
 def test_a_read_whose_index_is_never_reached_is_refused() -> None:
     """When the machine does not get there in time the read is refused, the others keep waiting."""
-    reads, early, late = Reads(1.0), Told(), Told()
+    reads = Reads(1.0)
+    early = Told()
+    late = Told()
     for context, (told, deadline) in enumerate(((early, 5.0), (late, 50.0))):
         reads.add(Read(told, deadline))
         reads.ask(asked, context, 0.0)
@@ -326,7 +349,8 @@ def test_merged_disk_writes_have_the_same_effect_as_separate_ones() -> None:
 
 def test_a_retried_read_gets_a_longer_timeout_than_its_first_attempt() -> None:
     """Each response needs longer than the first attempt waits, so a later attempt waits longer."""
-    reads, told = Reads(1.0), Told()
+    reads = Reads(1.0)
+    told = Told()
     reads.add(Read(told, deadline=10.0))
     for context, asked in ((1, 0.0), (2, 1.5)):
         reads.take_held()

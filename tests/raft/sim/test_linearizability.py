@@ -205,7 +205,9 @@ def long_history(seed: int, count: int) -> list[Operation]:
     for client in range(8):
         now = dice.random()
         for number in range(count // 8):
-            called, happened, returned = now, now + dice.random(), now + 1 + dice.random()
+            called = now
+            happened = now + dice.random()
+            returned = now + 1 + dice.random()
             now = returned + dice.random()
             if dice.random() < 0.5:
                 moments.append(
@@ -224,7 +226,8 @@ def long_history(seed: int, count: int) -> list[Operation]:
                         Operation(f"c{client}", "k", Kind.WRITE, f"{client}-{number}", called, end),
                     )
                 )
-    held, made = None, []
+    held = None
+    made = []
     for _happened, _client, one in sorted(moments, key=lambda moment: moment[:2]):
         held = one.value if one.kind is Kind.WRITE else held
         made.append(one._replace(value=held))
@@ -262,11 +265,13 @@ def test_the_history_keeps_unknown_writes_and_omits_failed_operations() -> None:
     """
     ticking = clock()
     history = History(lambda: next(ticking))
-    acknowledged, failed = history.write("c", "k", "a"), history.write("c", "k", "b")
+    acknowledged = history.write("c", "k", "a")
+    failed = history.write("c", "k", "b")
     acknowledged.succeeded()
     failed.failed()
     history.write("c", "k", "c")
-    answered, _unanswered = history.read("c", "k"), history.read("c", "k")
+    answered = history.read("c", "k")
+    _unanswered = history.read("c", "k")
     answered.found("a")
     assert history.operations() == [
         Operation("c", "k", Kind.WRITE, "a", 0, 2),

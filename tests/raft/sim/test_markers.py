@@ -68,7 +68,8 @@ def test_coverage_counts_an_old_term_entry_that_is_on_a_quorum_but_uncommitted()
     cluster.elect("a")
     state = cluster["a"].state
     accepted = AppendAccepted("b", "a", state.term, state.log.last_index)
-    state.log.commit, state.term_start = 1, state.log.last_index + 1
+    state.log.commit = 1
+    state.term_start = state.log.last_index + 1
     state.progress["b"].match = 1
     assert "old-term entry withheld" in noted(state, accepted)
     state.term_start = 1
@@ -110,7 +111,7 @@ def test_coverage_counts_outdated_snapshots_and_appends_separately() -> None:
     assert noted(state, InstallSnapshot("b", "a", 3, Boundary(2, 1, ABC))) == {
         "snapshot discarded as old"
     }
-    kept = Counter[str]()
+    kept: Counter[str] = Counter()
     ARRIVING[InstallSnapshot](kept, state, InstallSnapshot("b", "a", 3, Boundary(3, 2, ABC)))
     assert kept["snapshot kept the tail of the log"] == 1
     assert noted(state, AppendRequest("b", "a", 2, 3, 2, (), 2)) == {
@@ -144,8 +145,9 @@ def test_coverage_counts_an_election_during_a_joint_membership_change() -> None:
     state = state_of(terms=(1,), term=2)
     joint = Configuration(voters=ABC.voters, outgoing=ABC.voters)
     state.trail._trail.append((1, joint))
-    state.role, state.term_start = Role.LEADER, 2
-    counts = Counter[str]()
+    state.role = Role.LEADER
+    state.term_start = 2
+    counts: Counter[str] = Counter()
     markers.noted(counts, state, RoleChanged(Role.LEADER, 2, "elected"))
     assert counts["elected in a joint change"] == 1
     assert counts["elected with a change not committed"] == 1
@@ -156,7 +158,7 @@ def test_coverage_counts_an_election_during_a_joint_membership_change() -> None:
 
 def test_coverage_counts_a_log_truncation_that_removes_a_configuration() -> None:
     """A tail that held a configuration is told from one that did not."""
-    counts = Counter[str]()
+    counts: Counter[str] = Counter()
     markers.truncated(counts, entries(1, 1))
     markers.truncated(counts, (Entry(1, 1, EntryKind.CONFIGURATION, b""),))
     assert (counts["logs truncated"], counts["configuration truncated"]) == (2, 1)

@@ -86,10 +86,8 @@ def test_the_log_opens_after_a_torn_write_of_any_length(tmp_path: Path) -> None:
     before = (live / "log.db-wal").stat().st_size
     store.write(WriteBatch(HardState(2, "b", 20), entries_of(15, 80, term=2)))
     after = (live / "log.db-wal").stat().st_size
-    old, new = (
-        (HardState(1, "a", 0), entries_of(1, 20)),
-        (HardState(2, "b", 20), entries_of(1, 14) + entries_of(15, 80, term=2)),
-    )
+    old = (HardState(1, "a", 0), entries_of(1, 20))
+    new = (HardState(2, "b", 20), entries_of(1, 14) + entries_of(15, 80, term=2))
     for length in range(before, after + 1, 515):
         image = tmp_path / f"image-{length}"
         image.mkdir()
@@ -117,7 +115,8 @@ def test_acknowledged_writes_survive_repeated_power_losses(tmp_path: Path) -> No
     live = tmp_path / "live-0"
     live.mkdir()
     store = SqliteLog(live)
-    term, last = 1, 0
+    term = 1
+    last = 0
     for loss in range(1, 61):
         for _ in range(random_source.randrange(4)):
             count = random_source.randrange(1, 40)
@@ -125,7 +124,8 @@ def test_acknowledged_writes_survive_repeated_power_losses(tmp_path: Path) -> No
                 WriteBatch(HardState(term, None, last), entries_of(last + 1, last + count, term))
             )
             last += count
-        state, acknowledged = store.hard_state(), store.load().entries
+        state = store.hard_state()
+        acknowledged = store.load().entries
         before = (live / "log.db-wal").read_bytes() if (live / "log.db-wal").exists() else b""
         database = (live / "log.db").read_bytes()
         under_way = entries_of(last + 1, last + random_source.randrange(1, 300), term + 1)
@@ -138,13 +138,15 @@ def test_acknowledged_writes_survive_repeated_power_losses(tmp_path: Path) -> No
         )
         store.close()
         shutil.rmtree(live)
-        live, store = image, SqliteLog(image)
+        live = image
+        store = SqliteLog(image)
         found = (store.hard_state(), store.load().entries)
         assert found in (
             (state, acknowledged),
             (HardState(term + 1, "x", last), acknowledged + under_way),
         )
-        last, term = len(found[1]), term + 2
+        last = len(found[1])
+        term = term + 2
     store.close()
 
 
@@ -165,7 +167,8 @@ def test_an_interrupted_compaction_is_finished_at_the_next_start(tmp_path: Path)
     """A crash between the boundary and the removal of what lies before it leaves dead rows, which
     load() skips and removes.
     """
-    live, image = tmp_path / "live", tmp_path / "image"
+    live = tmp_path / "live"
+    image = tmp_path / "image"
     live.mkdir()
     image.mkdir()
     store = SqliteLog(live)

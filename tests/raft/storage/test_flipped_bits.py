@@ -59,7 +59,8 @@ def flipped(files: Files, name: str, look: Callable[[Path], object]) -> Counter[
     """What became of single flips in one file: an error's name, or ``harmless`` when the
     same is found as without it.
     """
-    chosen, outcomes = random.Random(SEED), Counter[str]()
+    chosen = random.Random(SEED)
+    outcomes: Counter[str] = Counter()
     with workspace_directory() as workspace:
         image = Path(workspace) / "image"
         due = look(put_down(image, files))

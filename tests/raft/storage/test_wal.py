@@ -78,8 +78,10 @@ def test_lost_sectors_of_the_last_transaction_do_not_count_as_damage(check: Chec
     """It was never synced, and an earlier round of the log, in which every frame committed, shows
     through: that is a torn end, not damage.
     """
-    new, old = log_of([True] * 40 + [False] * 5 + [True], 7), log_of([True] * 46, 99)
-    first, last = frame_at(40) // SECTOR + 1, (len(new) - 1) // SECTOR
+    new = log_of([True] * 40 + [False] * 5 + [True], 7)
+    old = log_of([True] * 46, 99)
+    first = frame_at(40) // SECTOR + 1
+    last = (len(new) - 1) // SECTOR
     for sector in range(first, last + 1):
         check(mixed(new, old, {sector}))
         check(mixed(new, old, {sector, frame_at(STRADDLING) // SECTOR}))
@@ -93,7 +95,8 @@ def test_a_stale_commit_frame_left_by_a_torn_write_does_not_count_as_damage(chec
     """
     split = 62
     assert (frame_at(split) + 8) // SECTOR != (frame_at(split) + 16) // SECTOR
-    new, old = log_of([True] * 60 + [False] * 5 + [True], 7), log_of([True] * 66, 99)
+    new = log_of([True] * 60 + [False] * 5 + [True], 7)
+    old = log_of([True] * 66, 99)
     check(mixed(new, old, {frame_at(split) // SECTOR}))
 
 

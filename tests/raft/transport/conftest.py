@@ -71,11 +71,9 @@ class HttpWorld:
         recorder = Recorder()
         await transport.start(recorder)
         self.addresses[node] = server.address
-        self.servers[node], self.transports[node], self.recorders[node] = (
-            server,
-            transport,
-            recorder,
-        )
+        self.servers[node] = server
+        self.transports[node] = transport
+        self.recorders[node] = recorder
 
     async def close(self) -> None:
         """Stop both."""
@@ -200,10 +198,8 @@ async def single_node(
     address: str, limits: HttpLimits = IMPATIENT
 ) -> tuple[HttpTransport, Recorder]:
     """A node ``a`` whose peer ``b`` is at the address."""
-    transport, recorder = (
-        HttpTransport(HttpServer("127.0.0.1:0", limits=limits), "a", CLUSTER),
-        Recorder(),
-    )
+    transport = HttpTransport(HttpServer("127.0.0.1:0", limits=limits), "a", CLUSTER)
+    recorder = Recorder()
     await transport.start(recorder)
     transport.connect({"a": transport.address, "b": address})
     return transport, recorder

@@ -172,11 +172,9 @@ def damages(draw: st.DrawFn) -> Callable[[bytes], bytes]:
     cut off or something follows it.
     """
     kind = draw(st.sampled_from(["flip", "lose", "double", "insert", "cut", "extend", "swap"]))
-    at, length, extra = (
-        draw(st.integers(0, 10_000)),
-        draw(st.integers(1, 40)),
-        draw(st.binary(min_size=1, max_size=20)),
-    )
+    at = draw(st.integers(0, 10_000))
+    length = draw(st.integers(1, 40))
+    extra = draw(st.binary(min_size=1, max_size=20))
 
     def damage(body: bytes) -> bytes:
         place = at % (len(body) + 1)

@@ -49,10 +49,12 @@ class MemoryWorld:
 
     async def bring_back(self, node: NodeId) -> None:
         """Start a node."""
-        transport, recorder = self.network.transport(node, f"{node}:1"), Recorder()
+        transport = self.network.transport(node, f"{node}:1")
+        recorder = Recorder()
         await transport.start(recorder)
         transport.connect({"a": "a:1", "b": "b:1"})
-        self.transports[node], self.recorders[node] = transport, recorder
+        self.transports[node] = transport
+        self.recorders[node] = recorder
 
     async def stall_bulk(self, sender: NodeId, to: NodeId) -> None:
         """Hold the bulk lane."""

@@ -290,7 +290,8 @@ def test_the_next_address_is_tried_after_any_error_or_timeout(
     monkeypatch: pytest.MonkeyPatch, raw_peer: Any, number: int | None
 ) -> None:
     """Every error of the first address leads to the second one, and so does silence (None)."""
-    timeout, limits = asyncio.timeout, []
+    timeout = asyncio.timeout
+    limits = []
 
     def record(seconds: float) -> asyncio.Timeout:
         limits.append(timeout(seconds))
@@ -298,7 +299,8 @@ def test_the_next_address_is_tried_after_any_error_or_timeout(
 
     async def scenario() -> None:
         async with raw_peer(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok") as peer:
-            loop, port = asyncio.get_running_loop(), int(peer.address.rpartition(":")[2])
+            loop = asyncio.get_running_loop()
+            port = int(peer.address.rpartition(":")[2])
             connect = loop.create_connection
 
             async def resolve(*_: object) -> list[tuple[str, int]]:

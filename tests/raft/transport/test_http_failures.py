@@ -154,7 +154,8 @@ def test_thousands_of_failures_leak_nothing(
                 refusing, replace(impatient, control=rude, bulk=rude)
             )
             transport.connect({"b": refusing, "c": hanging_up})
-            files, tasks = open_files(), len(asyncio.all_tasks())
+            files = open_files()
+            tasks = len(asyncio.all_tasks())
             while len(recorder.lost) < 2_000:
                 transport.send(
                     (

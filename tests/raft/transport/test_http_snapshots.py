@@ -112,7 +112,8 @@ def test_older_snapshot_does_not_replace_a_newer_one(
 
     async def scenario() -> None:
         async with open_http_world(impatient) as world:
-            newer, older = snapshot_message("a", "b", term=4), snapshot_message("a", "b", term=3)
+            newer = snapshot_message("a", "b", term=4)
+            older = snapshot_message("a", "b", term=3)
             source = MemorySource(newer.boundary, bytes(300_000))
             loop = asyncio.get_running_loop()
             outcomes: list[BaseException | None] = []

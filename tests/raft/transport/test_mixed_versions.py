@@ -199,7 +199,8 @@ def test_the_protocol_version_follows_upgrades_and_downgrades_of_a_peer(
             for old in (True, False, True):
                 if old:
                     make_old(world, "b")
-                asked, answered = world.recorder("b").messages, world.recorder("a").messages
+                asked = world.recorder("b").messages
+                answered = world.recorder("a").messages
                 answered.clear()
                 while not asked and not answered:  # the first may be lost with an old connection
                     world.transport("a").send((PositionRequest("a", "b", 1, 1),))

@@ -257,10 +257,12 @@ def test_unauthenticated_clients_cannot_use_up_the_sockets(run: Run, authority: 
 
 def test_tls_sessions_are_never_resumed(authority: Authority) -> None:
     """A resumed connection would not check the certificate again, which may have expired."""
-    server, client = own(authority, "a").listening, own(authority, "b").client
+    server = own(authority, "a").listening
+    client = own(authority, "b").client
     session = None
     for _ in range(2):
-        to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+        to_server = ssl.MemoryBIO()
+        to_client = ssl.MemoryBIO()
         one = server.wrap_bio(to_server, to_client, server_side=True)
         other = client.wrap_bio(to_client, to_server, session=session)
         for side in (other, one, other, one):

@@ -35,7 +35,8 @@ from raft.transport.codec import (
 )
 from raft.transport.versions import FIELDS_SINCE, MESSAGES_SINCE, common_version
 
-S, T = "n1", "n2"
+S = "n1"
+T = "n2"
 CONFIGURATION = Configuration(
     voters=(Member("n1", "one", "one:8300"), Member("n2", "two", "two:8300")),
     learners=(Member("n3", "three", "three:8300"),),
@@ -85,7 +86,8 @@ def test_the_message_format_of_version_1_never_changes(message: Message, written
 
 def test_the_snapshot_format_of_version_1_never_changes() -> None:
     """The same for a piece of a snapshot."""
-    piece, body = SnapshotPiece(SNAPSHOT, 10, "a" * 64, 2, b"data"), bytes.fromhex(PIECE_HEX)
+    piece = SnapshotPiece(SNAPSHOT, 10, "a" * 64, 2, b"data")
+    body = bytes.fromhex(PIECE_HEX)
     assert encode_piece("c1", piece, 1) == body
     assert decode_piece(body, "c1", T, 1_000) == piece
 

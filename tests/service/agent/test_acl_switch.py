@@ -35,7 +35,8 @@ class Node:
         self.told: list[Switch] = []
         self.switch = AclSwitch(load(environ), self.told.append)
         self.others: dict[str, bool | None] = {"n2": False, "n3": False}
-        self.node_id, self.leads = "n1", True
+        self.node_id = "n1"
+        self.leads = True
         self.failing = 0
         self.proposed: list[SwitchAcl] = []
 

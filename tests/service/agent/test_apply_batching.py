@@ -16,7 +16,8 @@ from service.ipc.protocol import Interest, Subscribe
 from service.store.changes import BYTES_MAX, ChangeLog
 from tests.support.agent.fake_workers import Node, run
 
-NEVER, USUAL = 1e9, 0.02
+NEVER = 1e9
+USUAL = 0.02
 
 
 def entry(command: Command) -> Entry:

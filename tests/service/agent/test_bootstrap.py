@@ -84,7 +84,8 @@ async def join(node: Bootstrap) -> Cluster:
     """Find the cluster and tell others of it, as the agent does."""
     cluster = await node.find()
     assert isinstance(cluster, Cluster)
-    node.cluster, node.waiting_for = cluster, ""
+    node.cluster = cluster
+    node.waiting_for = ""
     return cluster
 
 
@@ -155,7 +156,8 @@ def test_node_that_finds_its_cluster_already_formed_can_be_added_to_it() -> None
     moved = Cluster("c1", [FormedMember("n2", "n2-a", "10.0.0.2:8300")])
     network = Network()
     network.start("n2", cluster=moved)
-    node, by_operator = network.start("n1"), Add("n1", "n1:8300")
+    node = network.start("n1")
+    by_operator = Add("n1", "n1:8300")
     with pytest.raises(Refused, match="is waiting to form a new cluster"):
         check_empty(node.hello(), by_operator, "c1", moved.configuration())
     check_empty(node.hello(), Add("n1", "n1:8300", id="n1-a"), "c1", moved.configuration())

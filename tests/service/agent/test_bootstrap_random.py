@@ -100,7 +100,8 @@ class World:
             await self.crash(process)
             if self._wiping and self._random.random() < 0.3:
                 self._incarnations += 1
-                process.incarnation, process.record = f"{process.name}-{self._incarnations}", None
+                process.incarnation = f"{process.name}-{self._incarnations}"
+                process.record = None
         elif self._requests:
             await self._advance(self._random.choice(self._requests), lossy=not calm)
 

@@ -100,7 +100,8 @@ def test_cluster_recovers_after_all_nodes_restart_with_new_addresses() -> None:
         assert len(first) == 1
         for node in pods.running.values():
             await node.knows()
-        pods.cached, old = pods.hosts(), dict(pods.running)
+        pods.cached = pods.hosts()
+        old = dict(pods.running)
         await asyncio.gather(*(node.stop() for node in old.values()))
         pods.start("a")
         for name in "bc":

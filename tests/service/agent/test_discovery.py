@@ -198,7 +198,8 @@ def test_unreachable_member_warning_gives_the_cause(
     world: World, error: OSError, cause: str
 ) -> None:
     """An operator can tell a firewall from a refused certificate."""
-    world.errors["b:1"], world.delay_seconds = error, SILENT_SECONDS
+    world.errors["b:1"] = error
+    world.delay_seconds = SILENT_SECONDS
     world.settle()
     [warning] = world.at["a:1"].warnings
     assert cause in warning
@@ -228,7 +229,8 @@ def test_clock_difference_is_reported_on_both_sides(world: World) -> None:
     assert world.at["a:1"].warnings == ["the clock of b is 3,600 s ahead of the clock of this node"]
     assert world.at["a:1"].clock_warnings == world.at["a:1"].warnings
     assert ["3,600 s behind" in text for text in world.at["b:1"].warnings] == [True, True]
-    world.ahead_seconds["b"], world.delay_seconds = 0, 60
+    world.ahead_seconds["b"] = 0
+    world.delay_seconds = 60
     world.settle()
     assert [one.warnings for one in world.at.values()] == [[], [], []]
 
@@ -246,7 +248,8 @@ def test_only_a_member_itself_can_announce_its_address(
     world: World, announcement: Announcement, sender: str, status: int
 ) -> None:
     """Only a member itself can announce its address."""
-    discovery, body = world.at["a:1"], msgspec.json.encode(announcement)
+    discovery = world.at["a:1"]
+    body = msgspec.json.encode(announcement)
     assert discovery.handle_peer(body, Origin(names=(sender,)))[0] == status
     asyncio.run(discovery.poll())
     assert discovery.warnings == []

@@ -157,7 +157,8 @@ class Leader:
     """A machine, and what is told of its entries before it gets them."""
 
     def __init__(self, directory: Path) -> None:
-        self.machine, self.reader = KvMachine(directory, REGISTRY), Reader(directory)
+        self.machine = KvMachine(directory, REGISTRY)
+        self.reader = Reader(directory)
         self.page = LeasePage()
         self.view = LeaseView(self.page.path)
         self.foresight = EarlyResults(
@@ -213,7 +214,8 @@ def test_predicted_result_equals_the_applied_result(log: list[Command | None], s
     with TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as directory:
         leader = Leader(Path(directory))
         for begin in range(0, len(log), step):
-            batch, restores = log[begin : begin + step], False
+            batch = log[begin : begin + step]
+            restores = False
             for command, (told, answer) in zip(batch, leader.commit(batch), strict=True):
                 restores |= isinstance(command, RestoreCommit)
                 certain = isinstance(command, KvDeleteTree) or (
@@ -283,7 +285,8 @@ def test_read_waits_for_every_pending_change_of_its_key(log: list[Command | None
     """
     with TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as directory:
         leader = Leader(Path(directory))
-        before, changed = leader.rows(), dict.fromkeys(KEYS, 0)
+        before = leader.rows()
+        changed = dict.fromkeys(KEYS, 0)
         for index, command in enumerate(log, 1):
             leader.commit([command])
             after = leader.rows()
@@ -384,7 +387,8 @@ def test_write_results_are_not_predicted_while_a_restore_is_pending(tmp_path: Pa
     """A write is not predicted before an earlier restore is applied, even if another leader has
     committed the restore. Afterwards, the prediction has the data index.
     """
-    leader, put = Leader(tmp_path), KvPut(b"a", b"1")
+    leader = Leader(tmp_path)
+    put = KvPut(b"a", b"1")
     restore = [commands.RestoreBegin("r"), commands.RestoreCommit("r", 0, 1, 1, last_index=500)]
     told, answer = leader.commit([*restore, put])[-1]
     assert (told, results.decode(answer).index) == (None, 502)
@@ -418,7 +422,8 @@ def test_put_refused_by_a_schema_is_not_predicted_to_succeed(log: list[Command],
 
 def test_a_write_below_a_protected_prefix_is_not_acknowledged_early(tmp_path: Path) -> None:
     """The rule holds from the next entry of its batch on. Other writes are soon predicted again."""
-    leader, put = Leader(tmp_path), KvPut(b"a/b", b"1")
+    leader = Leader(tmp_path)
+    put = KvPut(b"a/b", b"1")
     inside = [
         put,
         commands.KvDelete(b"a/b"),
@@ -437,7 +442,9 @@ def test_result_of_a_put_is_predicted_only_if_no_schema_can_apply_to_its_key(
     tmp_path: Path,
 ) -> None:
     """Once the schema is applied, puts outside its prefix are predicted again."""
-    leader, inside, outside = Leader(tmp_path), KvPut(b"a/b", b"1"), KvPut(b"ab", b"1")
+    leader = Leader(tmp_path)
+    inside = KvPut(b"a/b", b"1")
+    outside = KvPut(b"ab", b"1")
     leader.commit([commands.RaiseLevel(FEATURE_LEVEL)])
     pairs = leader.commit([inside, commands.SetSchema(b"a/", b"{}"), inside, outside])
     pairs += leader.commit([inside, outside])
@@ -450,8 +457,10 @@ def test_every_command_has_only_its_declared_effects(tmp_path: Path, kind: type)
     """Random commands of each class do only what ``effects`` says, and a put that follows in the
     same batch gets the predicted result.
     """
-    dice, make = Random(1), maker_of(msgspec.inspect.type_info(kind))
-    leader, tried = Leader(tmp_path), 0
+    dice = Random(1)
+    make = maker_of(msgspec.inspect.type_info(kind))
+    leader = Leader(tmp_path)
+    tried = 0
     leader.commit(
         [commands.RaiseLevel(FEATURE_LEVEL), *(KvPut(key, b"old") for key in DRAWN_KEYS if key)]
     )
@@ -462,7 +471,9 @@ def test_every_command_has_only_its_declared_effects(tmp_path: Path, kind: type)
         except CommandInvalid:
             continue
         tried += 1
-        found, before, acl_index = effects(command), leader.rows(), leader.reader.versions()[1]
+        found = effects(command)
+        before = leader.rows()
+        acl_index = leader.reader.versions()[1]
         pairs = leader.commit([command, Permitted(acl_index, KvDelete(b"no such key"))])
         after = leader.rows()
         changed = {key for key in before | after if before.get(key) != after.get(key)}

@@ -37,7 +37,8 @@ class Leader:
         self.observers: list[Callable[[Any], None]] = []
         self.steps = 0
         self.outcomes: list[float | Exception] = []
-        self.state, self.reader = KvMachine(directory, REGISTRY), Reader(directory)
+        self.state = KvMachine(directory, REGISTRY)
+        self.reader = Reader(directory)
         self.context, self.registered = make_context(self, self.state, self.reader)
 
     def observe(self, observer: Callable[[Any], None]) -> Callable[[], None]:

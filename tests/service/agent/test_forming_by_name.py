@@ -16,7 +16,8 @@ from tests.support.agent.forming_world import NAME, World
 
 SEEDS = 100
 STEPS = 600
-OURS, THEIRS = Cluster("ours", []), Cluster("theirs", [])
+OURS = Cluster("ours", [])
+THEIRS = Cluster("theirs", [])
 
 
 @pytest.fixture(autouse=True)

@@ -62,7 +62,8 @@ def test_tls_key_of_a_replaced_member_is_refused() -> None:
             await bootstrap.ask_hello(a._trust.calling(a._trust.objection), impostor.address)
         await impostor.stop()
 
-        own, node_id = Holder(new.flags), new.server.node_id
+        own = Holder(new.flags)
+        node_id = new.server.node_id
         await a.operate(ask.Remove("c"))
         for id_ in (node_id, ""):  # an empty id would match every server
             _, problem = await own.ask(a, ask.Add("c", "x:1", id=id_, ticket=invitation.ticket))

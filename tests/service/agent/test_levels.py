@@ -53,7 +53,8 @@ class Leader:
 
     def status(self) -> Status:
         """As the core describes itself."""
-        voters, learners = tuple(self.members[:3]), tuple(self.members[3:])
+        voters = tuple(self.members[:3])
+        learners = tuple(self.members[3:])
         configuration = Configuration(voters=voters, learners=learners)
         return Status(
             "i1",

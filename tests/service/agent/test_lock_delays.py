@@ -36,7 +36,8 @@ if TYPE_CHECKING:
     from raft.runtime.server import RaftServer
     from service.domain.commands import Command
 
-LOSER, TAKER = "11111111-aaaa-4aaa-8aaa-111111111111", "22222222-bbbb-4bbb-8bbb-222222222222"
+LOSER = "11111111-aaaa-4aaa-8aaa-111111111111"
+TAKER = "22222222-bbbb-4bbb-8bbb-222222222222"
 MILLISECOND = 10**6
 DELAY = 15_000 * MILLISECOND
 

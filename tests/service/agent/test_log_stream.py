@@ -32,7 +32,8 @@ async def _spread(*lines: tuple[int, str]) -> None:
 
 async def _follow(stream: io.StringIO) -> tuple[list[str], list[str]]:
     monitors = LogStream()
-    errors, everything = Worker(), Worker()
+    errors = Worker()
+    everything = Worker()
     everybody: list[Any] = [errors, everything]
     await _spread((40, "before"))
     monitors.want(everybody[0], logging.ERROR)
@@ -54,7 +55,8 @@ def test_each_worker_gets_the_log_lines_of_its_level() -> None:
     also when it is set anew meanwhile.
     """
     root = logging.getLogger()
-    before, level = root.handlers[:], root.level
+    before = root.handlers[:]
+    level = root.level
     stream = io.StringIO()
     try:
         logs.configure("info", "text", "n1", stream)

@@ -32,7 +32,9 @@ from tests.support.agent.membership_cluster import (
 )
 from tests.support.steady_loop import no_pauses  # noqa: F401 - a fixture
 
-A, B, C = Member("a", "a", "a:1"), Member("b", "b", "b:1"), Member("c", "c", "c:1")
+A = Member("a", "a", "a:1")
+B = Member("b", "b", "b:1")
+C = Member("c", "c", "c:1")
 NEW = Member("new", "b", "b:1")
 
 

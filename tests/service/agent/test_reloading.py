@@ -174,7 +174,8 @@ def test_readers_never_see_partly_reloaded_settings(tmp_path: Path) -> None:
 
         async def look() -> None:
             while not done:
-                settings, config = agent.reloading.settings, servers["a"].driver.node.state.config
+                settings = agent.reloading.settings
+                config = servers["a"].driver.node.state.config
                 assert (config.heartbeat_ms, config.disk_stall_ms) == (
                     settings.raft_heartbeat_ms,
                     settings.raft_disk_stall_ms,

@@ -59,7 +59,8 @@ class Peers:
     """Answer to whoever asks for the members."""
 
     def __init__(self, status: int = 200, **changes: Any) -> None:
-        self.status, self.answer = status, ANSWER | changes
+        self.status = status
+        self.answer = ANSWER | changes
         self.asked: list[str] = []
 
     async def call(
@@ -165,8 +166,10 @@ def test_repair_waits_until_the_others_have_a_quorum(
     class Recovering(Peers):
         async def call(self, *request: Any) -> tuple[int, bytes]:
             if len(self.asked) == 20:
-                self.status, self.answer = 200, ANSWER
-            loop, later = asyncio.get_running_loop(), 3_600.0 * len(self.asked)
+                self.status = 200
+                self.answer = ANSWER
+            loop = asyncio.get_running_loop()
+            later = 3_600.0 * len(self.asked)
             loop.time = lambda: time.monotonic() + later  # type: ignore[method-assign]  # hours pass
             return await super().call(*request)
 
@@ -232,7 +235,8 @@ def test_next_start_finishes_an_interrupted_repair(
     the new one.
     """
     before = names(directory) - {"NAME", "unrelated"}
-    rename, moved = Path.rename, 0
+    rename = Path.rename
+    moved = 0
 
     def stop_at_three(path: Path, target: Path) -> Path:
         nonlocal moved

@@ -158,7 +158,8 @@ def test_prepared_cluster_resize_can_be_cancelled_and_never_undoes_an_explicit_r
         assert not set_aside(c)
 
     def misses(node: Node, gone: str) -> bool:
-        ticks, peers = node.server.driver.node.config.election_ticks, node.server.status().peers
+        ticks = node.server.driver.node.config.election_ticks
+        peers = node.server.status().peers
         return node.server.leads and any(
             one.peer == gone and one.contact_ticks >= ticks for one in peers
         )

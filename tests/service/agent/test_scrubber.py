@@ -82,7 +82,8 @@ def test_false_damage_report_does_not_stop_the_scrubber(machine: ObservedMachine
     check = machine.store.check_all
 
     async def scenario() -> None:
-        loop, done = asyncio.get_running_loop(), asyncio.Event()
+        loop = asyncio.get_running_loop()
+        done = asyncio.Event()
 
         def checked() -> None:
             check()

@@ -37,7 +37,8 @@ if TYPE_CHECKING:
 
     from service.domain.commands import Command
 
-ONE, TWO = "11111111-aaaa-4aaa-8aaa-111111111111", "22222222-bbbb-4bbb-8bbb-222222222222"
+ONE = "11111111-aaaa-4aaa-8aaa-111111111111"
+TWO = "22222222-bbbb-4bbb-8bbb-222222222222"
 SECOND = 10**9
 TTL = 10.0
 

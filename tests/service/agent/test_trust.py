@@ -31,7 +31,8 @@ from tests.support.agent.membership_cluster import member_requests_of
 
 pytestmark = pytest.mark.slow
 
-MESSAGES, SNAPSHOT = "/raft/v1/messages", "/raft/v1/snapshot"
+MESSAGES = "/raft/v1/messages"
+SNAPSHOT = "/raft/v1/snapshot"
 FORGED_TERM = 1_000_000
 
 
@@ -70,7 +71,8 @@ def test_removed_member_loses_all_access_to_its_peers() -> None:
 
     async def scenario(cluster: AgentCluster) -> None:
         a, b, c = await cluster.form("a", "b", "c")
-        former, dialer = Holder(c.flags), Dialer(Holder(c.flags).security)
+        former = Holder(c.flags)
+        dialer = Dialer(Holder(c.flags).security)
         still_open = Caller(a.address, SECONDS, dialer)
         assert (await still_open.call(MESSAGES, b"", SECONDS))[0] == 400
         assert "the key of c is revoked" in (await a.operate(ask.Remove("c")))["notice"]
@@ -241,7 +243,8 @@ def test_revoked_tls_keys_stay_revoked_while_a_node_rebuilds_its_state(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The node has applied no entry yet, and still accepts the present members."""
-    may_apply, usual = threading.Event(), KvMachine.apply
+    may_apply = threading.Event()
+    usual = KvMachine.apply
 
     def apply(*arguments: Any, **more: Any) -> Any:
         may_apply.wait(SECONDS)

@@ -229,7 +229,8 @@ def test_worker_gets_the_node_state_on_connect_and_change() -> None:
         state = node.worker.last()
         assert (state.leader_known, state.leading, state.reason) == (True, True, "")
         assert abs(state.contact - time.clock_gettime(time.CLOCK_BOOTTIME)) < 5
-        node.server.leads, node.server.leader = False, None
+        node.server.leads = False
+        node.server.leader = None
         node.requests.send_state()
         assert (node.worker.last().leader_known, node.worker.last().contact) == (
             False,

@@ -226,7 +226,8 @@ def test_permission_must_still_hold_when_a_write_is_applied(
     """
     made = acl.token(RULES)
     assert acl.put("/v1/kv/a/1", b"v", made["SecretID"]) == (200, "true")
-    agent, (method, path, body) = acl.worker.agent, WRITES[what]
+    agent = acl.worker.agent
+    method, path, body = WRITES[what]
     machine = agent.machine
 
     def meanwhile(_: Any) -> None:

@@ -27,7 +27,8 @@ def wait(worker: Any, uri: str) -> Any:
 
 def until_it_waits(worker: Any, job: Any) -> None:
     """Come back when a blocking query has evaluated once, or was answered."""
-    waiting, original = set(), module.Latch.wait
+    waiting = set()
+    original = module.Latch.wait
 
     def note(latch: Any, seconds: float) -> Any:
         waiting.add(gevent.getcurrent())
@@ -120,7 +121,8 @@ def test_disconnect_ends_only_that_clients_query(worker: Any, query: str) -> Non
     """
     worker.put("a")
     uri = f"/v1/kv/a?index={worker.index('/v1/kv/a')}&{LONG}{query}"
-    gone, stays = wait(worker, uri), wait(worker, uri)
+    gone = wait(worker, uri)
+    stays = wait(worker, uri)
     worker.fast.gone(gevent.getcurrent())
     worker.fast.gone(gone)
     worker.fast.gone(gone)
@@ -250,9 +252,12 @@ class Landing:
     """
 
     def __init__(self, worker: Any, dice: random.Random) -> None:
-        self.moment, self._nudged = "", False
-        self._worker, self._dice = worker, dice
-        reads, client = worker.blocking._reads, worker.client
+        self.moment = ""
+        self._nudged = False
+        self._worker = worker
+        self._dice = dice
+        reads = worker.blocking._reads
+        client = worker.client
         reads.read = partial(self._evaluate, reads.read)
         reads.local = partial(self._evaluate, reads.local)
         client.subscribe = partial(self._subscribe, client.subscribe)
@@ -267,7 +272,8 @@ class Landing:
         """Write if this is the drawn moment, and let anybody else go on before or after it."""
         if here != self.moment or (here == "evaluated anew" and not self._nudged):
             return
-        self.moment, self._nudged = "", False
+        self.moment = ""
+        self._nudged = False
         for _ in range(self._dice.randrange(3)):
             gevent.sleep(0)
         value = b"%d" % self._dice.getrandbits(64)
@@ -304,7 +310,8 @@ def test_write_racing_with_a_new_query_always_wakes_it(make_worker: Any) -> None
     """A write that lands at any moment between a query's arrival and its waiting ends it: four
     thousand interleavings, forced and at random.
     """
-    worker, seed = make_worker(), random.SystemRandom().randrange(1 << 32)
+    worker = make_worker()
+    seed = random.SystemRandom().randrange(1 << 32)
     print(f"seed {seed}")  # noqa: T201 - a failing run must name it
     dice = random.Random(seed)
     landing = Landing(worker, dice)
@@ -330,10 +337,8 @@ def test_write_racing_with_a_new_query_always_wakes_it(make_worker: Any) -> None
 def test_changes_during_a_lost_agent_connection_are_noticed(worker: Any) -> None:
     """What changed while the socket was broken is noticed after the reconnection."""
     index = worker.put("a")
-    job, other = (
-        wait(worker, f"/v1/kv/a?index={index}&{LONG}"),
-        wait(worker, f"/v1/kv/b?index={index + 1000}&{LONG}"),
-    )
+    job = wait(worker, f"/v1/kv/a?index={index}&{LONG}")
+    other = wait(worker, f"/v1/kv/b?index={index + 1000}&{LONG}")
     worker.agent.stop()
     worker.until(lambda: not worker.client.connected)
     worker.agent.apply(codec.stamp(codec.encode(commands.KvPut(b"a", b"new")), 1))
@@ -362,10 +367,8 @@ def test_queries_keep_waiting_after_a_global_change_notice_if_their_result_is_th
     changed.
     """
     index = worker.put("a")
-    job, other = (
-        wait(worker, f"/v1/kv/a?index={index}&{LONG}"),
-        wait(worker, f"/v1/kv/?keys&index={index + 1000}&{LONG}"),
-    )
+    job = wait(worker, f"/v1/kv/a?index={index}&{LONG}")
+    other = wait(worker, f"/v1/kv/?keys&index={index + 1000}&{LONG}")
     worker.agent.machine.apply([(worker.agent.machine.applied_index + 1, 1, None)])
     worker.agent.announce(protocol.Changed(99, [], [], everything=True))
     settle(worker)

@@ -123,7 +123,8 @@ def test_new_read_does_not_share_a_read_barrier_that_was_already_sent(worker: An
     """Reads that come while barriers are under way share the next one, which is sent when one of
     those was answered, the first or another.
     """
-    agent, early = worker.agent, []
+    agent = worker.agent
+    early = []
     agent.mute = True
     for count in range(1, UNDER_WAY_MAX + 1):
         early.append(gevent.spawn(worker.client.barrier))
@@ -324,10 +325,8 @@ def test_requests_time_out_early_while_the_agent_is_unreachable(
     time from then on.
     """
     monkeypatch.setattr(module, "UNREACHABLE_SECONDS_MAX", 0.05)
-    proposal, read = (
-        gevent.spawn(outcome, apart.client.propose, put("a")),
-        gevent.spawn(outcome, apart.client.barrier),
-    )
+    proposal = gevent.spawn(outcome, apart.client.propose, put("a"))
+    read = gevent.spawn(outcome, apart.client.barrier)
     apart.until(lambda: proposal.ready() and read.ready())
     assert isinstance(proposal.value, RequestRejected)
     assert isinstance(read.value, OutcomeUnknown)

@@ -19,7 +19,8 @@ GZIP = {"HTTP_ACCEPT_ENCODING": "gzip"}
 def test_long_text_is_compressed(worker: Any, uri: str, copies: int) -> None:
     """The fast path and Flask both compress, on the event loop and in a thread."""
     worker.put("a", TEXT * copies)
-    plain, packed = worker.call("GET", uri), worker.call("GET", uri, Accept_Encoding="gzip")
+    plain = worker.call("GET", uri)
+    packed = worker.call("GET", uri, Accept_Encoding="gzip")
     assert gzip.decompress(packed.body) == plain.body
     assert packed.headers == plain.headers | {
         "Content-Encoding": "gzip",
@@ -58,7 +59,8 @@ def test_compression_skips_short_bodies_random_bytes_and_acl_responses() -> None
 
 def test_compressed_bytes_per_second_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """In each second, a worker compresses a limited number of bytes. Idle time is not saved up."""
-    one, clock = compression.Compression(), SimpleNamespace()
+    one = compression.Compression()
+    clock = SimpleNamespace()
     monkeypatch.setattr(compression, "time", clock)
     for now in (100.0, 101.0, 900.0):
         clock.monotonic = now.__float__

@@ -28,7 +28,8 @@ NEED_A_LEADER = (
 
 def begin(worker: Any, uri: str, **headers: str) -> Any:
     """Send a blocking query, and return when its first evaluation is over."""
-    reads, evaluated = worker.blocking._reads, gevent.event.Event()
+    reads = worker.blocking._reads
+    evaluated = gevent.event.Event()
     original = reads.read
 
     def read(*arguments: Any, **options: Any) -> Any:
@@ -129,12 +130,14 @@ def test_result_shared_by_blocking_queries_includes_all_earlier_writes(
     worker: Any, ending: str
 ) -> None:
     """A slow evaluation for other clients can't hide a write that preceded the request."""
-    reads, uri = worker.blocking._reads, "/v1/kv/?keys&index=1000000&wait="
+    reads = worker.blocking._reads
+    uri = "/v1/kv/?keys&index=1000000&wait="
     other = begin(worker, uri + "60s")
     (group,) = worker.blocking._groups.values()
     worker.put("a")
     worker.until(lambda: group.latest is not None and not group.evaluating)
-    old, go = group.latest, gevent.event.Event()
+    old = group.latest
+    go = gevent.event.Event()
     reads.local = lambda _: go.wait() and old
     worker.put("b")
     job = begin(worker, uri + ("1ms" if ending == "time is over" else "60s"))

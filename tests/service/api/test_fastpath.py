@@ -143,7 +143,8 @@ def test_plain_get_and_put_bypass_wsgi(worker: Any) -> None:
     """GET and PUT of one key are answered directly, a chunked body and one that is too long
     included, and transactions; nothing else is.
     """
-    chunked, long = {"HTTP_TRANSFER_ENCODING": "chunked"}, {"CONTENT_LENGTH": "600000"}
+    chunked = {"HTTP_TRANSFER_ENCODING": "chunked"}
+    long = {"CONTENT_LENGTH": "600000"}
     assert worker.fast.fast("PUT", "/v1/kv/a", chunked, b"v").body == b"true"
     assert worker.fast.fast("GET", "/v1/kv/a?raw", {}, b"").body == b"v"
     assert worker.fast.fast("PUT", "/v1/kv/a", long, b"x" * 600_000).status.startswith(b"413 ")

@@ -10,7 +10,8 @@ LONG = 600.0
 
 def test_latch_delivers_a_value_set_before_or_during_the_wait() -> None:
     """Both end the wait."""
-    early, late = Latch[int](), Latch[int]()
+    early = Latch[int]()
+    late = Latch[int]()
     early.set(1)
     gevent.spawn(late.set, 2)
     early.wait(LONG)

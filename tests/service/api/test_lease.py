@@ -29,7 +29,8 @@ class Behind:
     def __init__(self, worker: Any, page: LeasePage) -> None:
         self._agent = worker.agent
         self._agent.mute = True
-        self._foresight, self._page = EarlyResults(page, lambda: (0, 0), lambda: (0, 0)), page
+        self._foresight = EarlyResults(page, lambda: (0, 0), lambda: (0, 0))
+        self._page = page
         self._waiting: list[bytes] = []
         self._answered = len(self.barriers)
 
@@ -213,7 +214,9 @@ class Changing:
     """
 
     def __init__(self, worker: Any, page: LeasePage, look: int) -> None:
-        self._words, self._page, self._left = worker.client.lease._words, page, look
+        self._words = worker.client.lease._words
+        self._page = page
+        self._left = look
         worker.client.lease._words = self
 
     def __getitem__(self, number: int) -> int:

@@ -123,7 +123,8 @@ def test_a_change_of_hidden_keys_wakes_no_listing(
         index = acl.call("GET", "/v1/kv/?keys", token=token).headers["X-Consul-Index"]
         return gevent.spawn(acl.get, f"/v1/kv/?keys&index={index}", token)
 
-    anonymous, limited = watch(""), watch(secret)
+    anonymous = watch("")
+    limited = watch(secret)
     acl.worker.until(lambda: acl.worker.blocking.waiting == 2)
     store(acl, "app/hidden/a", "other/a")
     acl.call("DELETE", "/v1/kv/app/hidden/?recurse")

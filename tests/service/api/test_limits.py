@@ -137,7 +137,9 @@ def test_parsing_a_long_body_does_not_block_other_requests(
     worker: Any, path: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """While a long body is read, other requests of the worker are answered."""
-    decode, began, served = gojson.decode, threading.Event(), threading.Event()
+    decode = gojson.decode
+    began = threading.Event()
+    served = threading.Event()
 
     def slowly(*arguments: Any) -> Any:
         began.set()
@@ -157,7 +159,8 @@ def test_parsing_long_rules_does_not_block_other_requests(
 ) -> None:
     """Long rules of the ACL, which are text inside of a body, are read in another thread too."""
     rules = 'key "a" { policy = "read" }\n' * 200 + "x"
-    read, threads = policies.read, set()
+    read = policies.read
+    threads = set()
 
     def note(text: str, **options: Any) -> Any:
         if text == rules:

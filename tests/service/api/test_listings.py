@@ -15,7 +15,8 @@ from service.ipc.protocol import Propose
 from service.store.rows import scans
 from service.worker import spool
 
-VALUE_BYTES, KEYS = 100_000, 120
+VALUE_BYTES = 100_000
+KEYS = 120
 
 
 @pytest.mark.parametrize("uri", ["/v1/kv/k?recurse", "/v1/kv/%6b?recurse&pretty", "/v1/snapshot"])
@@ -60,7 +61,8 @@ def test_listing_sent_from_a_file_is_not_cached(
     """The cache of responses would keep the headers without the body."""
     monkeypatch.setattr(listings, "IN_MEMORY_BYTES_MAX", 10)
     worker.put("k")
-    head, variables = b"GET /v1/kv/k?recurse HTTP/1.1", {}
+    head = b"GET /v1/kv/k?recurse HTTP/1.1"
+    variables = {}
     for _ in range(3):
         made = worker.fast.fast(
             "GET", "/v1/kv/k?recurse", variables, b"", worker.fast.lookup_cached(head)
@@ -87,7 +89,8 @@ def test_a_listing_does_not_fill_the_disk(
 
 def test_stuck_reads_of_one_client_do_not_block_the_reads_of_another() -> None:
     """A client's read is served while many reads of another client are stuck."""
-    threads, gate = listings.Threads(), get_original("threading", "Event")()
+    threads = listings.Threads()
+    gate = get_original("threading", "Event")()
     stuck = [gevent.Greenlet(threads.apply, gate.wait, (60,)) for _ in range(10)]
     for one in stuck:
         one.client = "a"
@@ -186,7 +189,8 @@ def started(threads: listings.Threads, client: str, read: Any, name: str | None 
 @pytest.mark.parametrize(("busy", "asking"), [("aa", "aaa"), ("abc", "def")])
 def test_identical_reads_share_a_result_only_if_neither_has_started(busy: str, asking: str) -> None:
     """A call that has begun is not shared, because it may miss a write."""
-    threads, gate = listings.Threads(), get_original("threading", "Event")()
+    threads = listings.Threads()
+    gate = get_original("threading", "Event")()
     running = [started(threads, client, gate.wait, "x") for client in busy]
     equal = [started(threads, client, object, "x") for client in asking]
     other = started(threads, asking[0], object, "y")
@@ -197,7 +201,8 @@ def test_identical_reads_share_a_result_only_if_neither_has_started(busy: str, a
 
 def test_a_shared_read_does_not_wait_in_the_queue_of_another_client() -> None:
     """The equal read of the client at its limit still waits afterwards."""
-    threads, gate = listings.Threads(), get_original("threading", "Event")()
+    threads = listings.Threads()
+    gate = get_original("threading", "Event")()
     stuck = [started(threads, "a", gate.wait, "x") for _ in range(3)]
     assert started(threads, "b", gate.is_set, "x").get() is False
     gate.set()
@@ -206,7 +211,8 @@ def test_a_shared_read_does_not_wait_in_the_queue_of_another_client() -> None:
 
 def test_cancelling_a_shared_read_spares_the_other_clients() -> None:
     """They read for themselves."""
-    threads, gate = listings.Threads(), get_original("threading", "Event")()
+    threads = listings.Threads()
+    gate = get_original("threading", "Event")()
     stuck = [started(threads, "a", gate.wait) for _ in range(2)]
     first, second = (started(threads, "a", lambda: "found", "x") for _ in range(2))
     first.kill()

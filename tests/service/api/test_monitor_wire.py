@@ -57,10 +57,8 @@ def test_monitor_streams_log_lines_in_consuls_format(worker: Any) -> None:
 
 def test_each_monitor_gets_its_own_level_and_format(worker: Any) -> None:
     """The lowest level that anybody wants is asked of the agent; each gets what it wants."""
-    errors, everything = (
-        follow(worker, f"{MONITOR}?loglevel=err"),
-        follow(worker, f"{MONITOR}?loglevel=trace&logjson=true"),
-    )
+    errors = follow(worker, f"{MONITOR}?loglevel=err")
+    everything = follow(worker, f"{MONITOR}?loglevel=trace&logjson=true")
     assert [frame.level for frame in worker.agent.received(protocol.Monitor)] == [logging.ERROR, 1]
     for line in (LINES[0], LINES[3]):
         worker.agent.send(line)

@@ -92,7 +92,8 @@ def test_redirect_is_escaped_as_in_go() -> None:
     """Location and body are escaped as Go does it; the query is kept, an empty one too; only GET
     has a body.
     """
-    path, query = "/v1/kv/€!*'();:@&=+$,[]~ ".encode(), "?x=%20<>\"'"
+    path = "/v1/kv/€!*'();:@&=+$,[]~ ".encode()
+    query = "?x=%20<>\"'"
     shown = "/v1/kv/%E2%82%AC%21%2A%27%28%29;:@&=+$,%5B%5D~%20?x=%20<>\"'"
     link = "/v1/kv/%E2%82%AC%21%2A%27%28%29;:@&amp;=+$,%5B%5D~%20?x=%20&lt;&gt;&#34;&#39;"
     headers = [("Content-Type", "text/html; charset=utf-8"), ("Location", shown)]

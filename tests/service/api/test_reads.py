@@ -106,7 +106,8 @@ def test_read_shows_nothing_written_after_its_permission_ended(acl: Any, uri: st
 
     def resolve_and_remove(secret: str) -> Any:
         resolver.resolve = plain
-        found, as_of = plain(secret), resolver.as_of
+        found = plain(secret)
+        as_of = resolver.as_of
         acl.call("DELETE", f"/v1/acl/policy/{token['Policies'][0]['ID']}")
         acl.put("/v1/kv/a", b"secret")
         resolver.as_of = as_of

@@ -17,11 +17,9 @@ def client(acl: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
     def send(_session: object, request: Any, **_options: object) -> requests.Response:
         reply = acl.call(request.method, request.path_url, request.body or b"", token="")
         response = requests.Response()
-        response.status_code, response._content, response._content_consumed = (
-            reply.status,
-            reply.body,
-            True,
-        )
+        response.status_code = reply.status
+        response._content = reply.body
+        response._content_consumed = True
         response.headers.update(reply.headers)
         return response
 

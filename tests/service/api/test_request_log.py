@@ -24,7 +24,8 @@ def lines(worker: Any) -> list[str]:
 
 def test_requests_are_reported_only_while_a_monitor_listens(worker: Any) -> None:
     """The fast path, the cache and Flask each report a request once."""
-    head, variables = b"GET /v1/kv/a HTTP/1.1", {"HTTP_HOST": "x"}
+    head = b"GET /v1/kv/a HTTP/1.1"
+    variables = {"HTTP_HOST": "x"}
     worker.put("a")
     for _ in range(2):
         worker.fast.fast("GET", "/v1/kv/a", variables, b"", worker.fast.lookup_cached(head))

@@ -203,7 +203,8 @@ def test_cache_is_dropped_when_the_agent_reconnects(worker: Any, reads: list[byt
 
 def test_response_read_across_a_reconnect_is_not_cached() -> None:
     """It comes from the files of the agent before, which may have set them aside."""
-    cache, made = make_cache(), EncodedResponse("200 OK", [], b"")
+    cache = make_cache()
+    made = EncodedResponse("200 OK", [], b"")
     for connection in (1, 1, 2):
         cache.find(b"GET /v1/kv/a", connection)
         cache.store(based_on(b"GET /v1/kv/a", 1), made, 200, CLIENT)
@@ -255,7 +256,8 @@ def test_requests_with_unique_headers_are_not_cached(worker: Any, reads: list[by
 def test_cached_response_is_not_served_to_another_token(acl: Keeper) -> None:
     """Other header lines are another request: a token opens nothing to whoever comes behind it."""
     acl.put("/v1/kv/a", b"v")
-    keeper, nobody = MappingProxyType({"HTTP_X_CONSUL_TOKEN": acl.secret}), MappingProxyType({})
+    keeper = MappingProxyType({"HTTP_X_CONSUL_TOKEN": acl.secret})
+    nobody = MappingProxyType({})
     for _ in range(3):
         assert get(acl.worker, "/v1/kv/a?raw", keeper) == b"v"
         assert get(acl.worker, "/v1/kv/a?raw", nobody) == b"Permission denied"

@@ -98,7 +98,8 @@ def test_page_is_consistent_despite_concurrent_writes(
     was.
     """
     fill(worker, [b"a", b"b"])
-    plain, machine = scans.read, worker.agent.machine
+    plain = scans.read
+    machine = worker.agent.machine
 
     def overtaken(*arguments: Any) -> Any:
         entry = (1).to_bytes(8, "big") + encode(KvPut(b"b", b"new"))

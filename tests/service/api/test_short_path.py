@@ -44,7 +44,8 @@ class Client:
     """
 
     def __init__(self, worker: Any, stack: ExitStack) -> None:
-        self.server, self.normal = Own(worker.fast), 0
+        self.server = Own(worker.fast)
+        self.normal = 0
         self.server.service.fast = self._counting(worker.fast.fast)
         self.server.service.lookup_cached = self._counting(worker.fast.lookup_cached)
         self.sock = stack.enter_context(connected(self.server.serve))
@@ -115,8 +116,10 @@ def both_paths(worker: Any, request: bytes) -> list[tuple[bytes, list[Any]]]:
     """Return the responses and the commands, with the short path and without it."""
     found = []
     for take in (worker.fast.handle_short, None):
-        server, commands = Own(worker.fast), []
-        server.service.handle_short, worker.agent.on_command = take, commands.append
+        server = Own(worker.fast)
+        commands = []
+        server.service.handle_short = take
+        worker.agent.on_command = commands.append
         found.append((NUMBERS.sub(b"", exchange(server, [request])), commands))
     return found
 
@@ -265,7 +268,8 @@ def test_short_path_obeys_the_write_limits(
 
 def test_short_path_checks_permissions(acl: Keeper, connect: Any) -> None:
     """A token writes only its own keys, and only until it is deleted."""
-    client, token = connect(acl.worker), acl.token('key "a" { policy = "write" }')
+    client = connect(acl.worker)
+    token = acl.token('key "a" { policy = "write" }')
     line = f"Authorization: Bearer {token['SecretID']}"
     client.warm(put("a", b"v", line))
     assert b" 403 " in client.ask(put("b", b"w", line))
@@ -289,7 +293,8 @@ def test_responses_keep_their_order(worker: Any, client: Client) -> None:
 
 def test_a_client_can_disconnect_during_a_write(worker: Any, client: Client) -> None:
     """The connection ends after the result, and the watch forgets it."""
-    number, watch = held(worker, client), ConnectionTimeouts(worker.fast)
+    number = held(worker, client)
+    watch = ConnectionTimeouts(worker.fast)
     (connection,) = client.server.connections
     client.server.service.finished = watch.finished
     watch.add(connection)
@@ -418,7 +423,8 @@ def test_uncached_plain_read_has_the_response_of_the_normal_path(acl: Keeper, co
     for key in ("a", "a2", "a-ttl?ttl=1h", "b"):
         acl.put(f"/v1/kv/{key}", b"v")
     acl.put("/v1/kv/a-long", b"v" * 1_200)
-    client, lines = connect(acl.worker), [f"X-Consul-Token: {token['SecretID']}"]
+    client = connect(acl.worker)
+    lines = [f"X-Consul-Token: {token['SecretID']}"]
     lines.append("Accept-Encoding: gzip")
     for key in ("a", "a-ttl", "a-long", "a-missing", "b"):
         normal = client.ask(get(key, *lines, "X-Unknown: 1"), short=False)

@@ -42,7 +42,8 @@ def test_worker_tells_the_agent_which_keys_its_blocking_queries_watch(
 
 def waiting(acl: Any, uri: str, token: str) -> Any:
     """Start a blocking query, and return its greenlet after the first evaluation."""
-    alarm, subscribed = acl.worker.blocking.alarm, []
+    alarm = acl.worker.blocking.alarm
+    subscribed = []
     subscribe = alarm.subscribe
     alarm.subscribe = lambda fail: subscribed.append(subscribe(fail))
     job = gevent.spawn(acl.get, uri, token)
@@ -74,7 +75,8 @@ def test_cost_of_a_change_to_forbidden_keys_does_not_grow_with_waiting_listings(
     secret = acl.token(APP)["SecretID"]
     checks: list[None] = []
     monkeypatch.setattr(Range, "includes", lambda *_: checks.append(None))
-    jobs, counts = [], []
+    jobs = []
+    counts = []
     for number in range(3):
         uri = f"/v1/kv/?keys&separator={number}&index=999"
         jobs += [waiting(acl, uri, token) for token in (secret, "")]

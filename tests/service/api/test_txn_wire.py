@@ -379,7 +379,9 @@ def test_transaction_wakes_blocking_queries_on_each_key_it_changes(worker: Any) 
     """A transaction wakes whoever waits for one of its keys, for a prefix of one, or for a key that
     it deletes.
     """
-    first, second, old = worker.put("a/1"), worker.put("a/2"), worker.put("old")
+    first = worker.put("a/1")
+    second = worker.put("a/2")
+    old = worker.put("old")
     waiting = [
         gevent.spawn(worker.call, "GET", f"/v1/kv/{uri}index={index}&wait=10m")
         for uri, index in (

@@ -37,7 +37,8 @@ def shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[str, ..
 
     :returns: the names that the server sees in the client's certificate.
     """
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     one = server.wrap_bio(to_server, to_client, server_side=True)
     other = client.wrap_bio(to_client, to_server)
     for _ in range(4):

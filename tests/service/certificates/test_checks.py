@@ -146,7 +146,8 @@ def test_node_keeps_its_loaded_certificate_if_the_file_becomes_invalid(
 ) -> None:
     """This holds for connections between nodes and for HTTPS. The warning ends with the repair."""
     good = copytree(place, place.parent / "good")
-    agent, worker = Certificates(settings(place)), Certificate(https_files(settings(place)))
+    agent = Certificates(settings(place))
+    worker = Certificate(https_files(settings(place)))
 
     def in_use() -> tuple[ssl.SSLContext, ssl.SSLContext]:
         agent.poll()

@@ -47,7 +47,8 @@ def objects(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Objects
 
         do_GET = do_POST = do_PUT = answer  # noqa: N815 - the names are given
 
-    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority = trustme.CA()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(context)
     authority.cert_pem.write_to_path(tmp_path / "ca.crt")
     (tmp_path / "token").write_text("account")
@@ -94,7 +95,8 @@ def test_only_an_old_certificate_is_renewed(
 ) -> None:
     """The token and the authority stay."""
     kvorum(*SECRETS)
-    before, later = deepcopy(objects), time.time() + days * 86_400
+    before = deepcopy(objects)
+    later = time.time() + days * 86_400
     monkeypatch.setattr(time, "time", lambda: later)
     assert kvorum(*SECRETS).code == 0
     assert changed(before, objects) == expected

@@ -30,7 +30,8 @@ class Node:
     """A state with its shared memory."""
 
     def __init__(self, directory: Path) -> None:
-        self.machine, self.reader = open_machine(directory), Reader(directory)
+        self.machine = open_machine(directory)
+        self.reader = Reader(directory)
         self.reader.key_read.add(ttl_rows.TABLE, "at_ms", ttl_rows.LEVEL)
         self.page = LeasePage()
         self.view = LeaseView(self.page.path)
@@ -38,7 +39,8 @@ class Node:
 
     def apply(self, command: Command, stamp_ms: int = STAMP_MS) -> int:
         """Record, apply and mark an entry as the agent does. Return its index."""
-        index, data = self.machine.applied_index + 1, codec.stamp(codec.encode(command), stamp_ms)
+        index = self.machine.applied_index + 1
+        data = codec.stamp(codec.encode(command), stamp_ms)
         self._record([Entry(index, 1, EntryKind.COMMAND, data)])
         self.machine.apply([(index, 1, data)])
         self.page.mark(index, raised_marks(self.machine.take_changes()))
@@ -72,7 +74,8 @@ def node(tmp_path: Path) -> Iterator[Node]:
 @pytest.mark.slow
 def test_every_command_outdates_each_response_that_it_changes(node: Node) -> None:
     """This holds for the marks and for the leader's slots. A new command must be added here."""
-    author, seen = Author(node.reader, FEATURE_LEVEL, seed=1), set()
+    author = Author(node.reader, FEATURE_LEVEL, seed=1)
+    seen = set()
     scripted: dict[int, Command] = {
         0: commands.RaiseLevel(FEATURE_LEVEL),
         900: rollouts.SetProtection(b"s/", rollouts.Trial(["1"], 1_000, 1_000)),
@@ -88,7 +91,8 @@ def test_every_command_outdates_each_response_that_it_changes(node: Node) -> Non
         author.now_ms += BATCH_MS
         command = scripted.get(number) or author.command() or commands.CheckState()
         seen |= {type(command), type(getattr(command, "command", None))}
-        index, after = node.apply(command, author.now_ms), list(node.responses())
+        index = node.apply(command, author.now_ms)
+        after = list(node.responses())
         for (old, depends_on, place), (new, *_) in zip(before, after, strict=True):
             if old != new:
                 assert node.view.valid_until(depends_on, index - 1) == 0, (command, old)
@@ -152,5 +156,6 @@ def test_fences_separate_the_marks_from_the_marked_index(node: Node) -> None:
     ):
         node.page.mark(2, [0])
         node.view.valid_until((0,), 1)
-    marked, mark = shared_memory._MARKED, shared_memory._FIRST_MARK
+    marked = shared_memory._MARKED
+    mark = shared_memory._FIRST_MARK
     assert steps == [marked, mark, "fence", marked, marked, "fence", mark]

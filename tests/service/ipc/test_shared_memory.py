@@ -201,7 +201,8 @@ def test_closing_the_shared_memory_ends_the_lease_for_its_readers() -> None:
     """Whoever has it open sees that it ended; nobody new finds it."""
     page = LeasePage()
     page.publish(FAR, 7)
-    view, path = LeaseView(page.path), page.path
+    view = LeaseView(page.path)
+    path = page.path
     page.close()
     page.close()
     assert view.index() is None

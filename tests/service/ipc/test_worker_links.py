@@ -68,7 +68,9 @@ def run(directory: Path, scenario: Scenario) -> None:
     """Run a scenario against a listening agent; clients have read the agent's hello already."""
 
     async def main() -> None:
-        handler, path, clients = Handler(), directory / "agent.sock", []
+        handler = Handler()
+        path = directory / "agent.sock"
+        clients = []
         listener = await listen(path, handler)
 
         async def connect() -> Client:
@@ -155,7 +157,8 @@ def test_responses_of_one_loop_turn_share_one_write(
 
     class Counting:
         def __init__(self, transport: Any, writes: list[bytes]) -> None:
-            self._transport, self._writes = transport, writes
+            self._transport = transport
+            self._writes = writes
 
         def write(self, data: bytes) -> None:
             self._writes.append(data)
@@ -195,7 +198,8 @@ def test_bad_frames_end_the_connection(
     """
 
     async def scenario(handler: Handler, connect: Any) -> None:
-        good, bad = await connect(), await connect()
+        good = await connect()
+        bad = await connect()
         await good.send(HELLO)
         await bad.send(data)
         assert await bad.receive() is None

@@ -69,7 +69,9 @@ def test_recovery_keeps_all_entries_and_leaves_one_voter(directory: Path) -> Non
     before = contents(directory)
     assert recover(directory, "--yes") == 0
     log = SqliteLog(directory)
-    loaded, hard_state, cluster = log.load(), log.hard_state(), load_cluster(log)
+    loaded = log.load()
+    hard_state = log.hard_state()
+    cluster = load_cluster(log)
     assert load_identity(log, "n1").incarnation == "id-of-n1"
     log.close()
     assert [entry.index for entry in loaded.entries] == [1, 2, 3, 4, 5, 6]

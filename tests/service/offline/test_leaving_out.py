@@ -50,7 +50,8 @@ def keys_after_start(directory: Path) -> dict[str, int]:
     """Start from a directory as a node does, and apply its whole log: each key with the index that
     made it.
     """
-    log, machine = SqliteLog(directory), KvMachine(directory, REGISTRY)
+    log = SqliteLog(directory)
+    machine = KvMachine(directory, REGISTRY)
     found = start(
         log_store=log,
         stable_store=log,
@@ -192,15 +193,11 @@ def test_recovery_handles_a_received_but_uninstalled_snapshot(tmp_path: Path) ->
     end of the log, and nothing of it is lost.
     """
     ahead = data_directory(tmp_path / "n2", "n2", terms=(1,) * 8, commit=8)
-    path, other = (
-        data_directory(tmp_path / "n1"),
-        data_directory(tmp_path / "n3", "n3", terms=(1, 1, 1, 2, 2, 2)),
-    )
+    path = data_directory(tmp_path / "n1")
+    other = data_directory(tmp_path / "n3", "n3", terms=(1, 1, 1, 2, 2, 2))
     machine = KvMachine(ahead, REGISTRY)
-    capture, sink = (
-        machine.capture(),
-        FileSnapshots(path / "snapshots").create(Boundary(8, 1, cluster_of().configuration())),
-    )
+    capture = machine.capture()
+    sink = FileSnapshots(path / "snapshots").create(Boundary(8, 1, cluster_of().configuration()))
     capture.write(sink.write)
     sink.commit()
     capture.close()

@@ -27,7 +27,8 @@ from service.features.state import REGISTRY
 from service.ipc import protocol
 from service.store.machine import KvMachine
 
-VALUE, SECRET = "VALUE-of-a-key", "SECRET-of-a-token"
+VALUE = "VALUE-of-a-key"
+SECRET = "SECRET-of-a-token"
 KINDS = get_args(Command)
 OTHERS = tuple(map(get_args, (results.Result, protocol.FromWorker, protocol.FromAgent)))
 HARMLESS = """

@@ -143,7 +143,9 @@ def test_settings_path_that_is_no_regular_text_file_is_refused(tmp_path: Path) -
     """A pipe (which would hold a reload up for ever), a directory, and what is too long or too deep
     for a settings file.
     """
-    pipe, long, deep = tmp_path / "pipe", tmp_path / "long", tmp_path / "deep"
+    pipe = tmp_path / "pipe"
+    long = tmp_path / "long"
+    deep = tmp_path / "deep"
     os.mkfifo(pipe)
     long.write_text("#" * 2_000_000)
     deep.write_text("name = " + "[" * 100_000)
@@ -246,7 +248,8 @@ def test_single_node_bound_to_a_wildcard_address_advertises_its_host_name() -> N
 def test_socket_is_put_in_the_temp_directory_if_the_data_path_is_too_long(tmp_path: Path) -> None:
     """A Unix socket's path is short; two directories never share one."""
     long = tmp_path / ("d" * 100)
-    first, second = load({"KVORUM_DATA_DIR": str(long)}), load({"KVORUM_DATA_DIR": str(long) + "2"})
+    first = load({"KVORUM_DATA_DIR": str(long)})
+    second = load({"KVORUM_DATA_DIR": str(long) + "2"})
     assert len(bytes(first.socket_path)) <= 100
     assert first.socket_path != second.socket_path
     assert first.socket_path == load({"KVORUM_DATA_DIR": str(long)}).socket_path

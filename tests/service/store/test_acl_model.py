@@ -124,10 +124,10 @@ class Model:
         """Nothing stays of what was there; an archive without records changes nothing."""
         if not archive.records:
             return
-        self.records, self.indexes = (
-            {},
-            {name: min(at, index) for name, at in archive.indexes.items()} | {"acl": index},
-        )
+        self.records = {}
+        self.indexes = {name: min(at, index) for name, at in archive.indexes.items()} | {
+            "acl": index
+        }
         for record in archive.records:
             self._keep(record, min(record.create_index, index), min(record.modify_index, index))
 
@@ -232,7 +232,9 @@ def stamp_of(index: int) -> int:
 
 def played(log: list[Any]) -> tuple[list[Command], list[bool], Model]:
     """The entries that a log comes to, what becomes of each, and the model at its end."""
-    model, entries, expected = Model(), list[Command](), list[bool]()
+    model = Model()
+    entries: list[Command] = []
+    expected: list[bool] = []
     for step in log:
         index = len(entries) + 1
         if isinstance(step, Archive):
@@ -318,11 +320,9 @@ def test_acl_tables_match_the_reference_model_regardless_of_batch_size(
         at = {name: Path(directory) / name for name in ("whole", "cut", "single", "copy")}
         for path in at.values():
             path.mkdir()
-        whole, cut, copy = (
-            KvMachine(at["whole"], REGISTRY),
-            KvMachine(at["cut"], REGISTRY),
-            KvMachine(at["copy"], REGISTRY),
-        )
+        whole = KvMachine(at["whole"], REGISTRY)
+        cut = KvMachine(at["cut"], REGISTRY)
+        copy = KvMachine(at["copy"], REGISTRY)
         assert apply(whole, entries, set()) == expected
         assert apply(cut, entries, cuts) == expected
         single = KvMachine(at["single"], REGISTRY)

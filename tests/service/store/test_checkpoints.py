@@ -57,7 +57,8 @@ def test_long_wal_is_reset_under_load(node: Node, monkeypatch: pytest.MonkeyPatc
     """
     monkeypatch.setattr(machine, "LOG_FRAMES_MAX", 20)
     log = wal.path_of(files.state_path(node.directory, 1))
-    pages, steps = node.machine._pages, 0
+    pages = node.machine._pages
+    steps = 0
 
     def busy(*arguments: Any) -> None:
         nonlocal steps

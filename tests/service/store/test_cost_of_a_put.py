@@ -47,7 +47,8 @@ def test_plain_put_stays_within_its_budget_of_function_calls(tmp_path: Path) -> 
         predict = EarlyResults(page, lambda: machine.acl_seen, lambda: machine.offset_seen)
 
         def write(count: int) -> None:
-            first, entries = machine.applied_index + 1, []
+            first = machine.applied_index + 1
+            entries = []
             for index in range(first, first + count):
                 data = codec.encode(Permitted(0, KvPut(b"%d" % index, b"v")))
                 entries.append(Entry(index, 1, EntryKind.COMMAND, codec.admit(data, 1)))

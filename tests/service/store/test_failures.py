@@ -143,7 +143,8 @@ def test_rolled_back_command_reports_no_changes(node: Node) -> None:
 
 def test_failed_restore_part_can_be_sent_again(node: Node) -> None:
     """The restore is where it was before, and takes the same part without the fault."""
-    good, bad = Row(b"k", b"v", 0, 0, None, 1, 1), Row(b"l", b"v", 0, TOO_MUCH, None, 1, 1)
+    good = Row(b"k", b"v", 0, 0, None, 1, 1)
+    bad = Row(b"l", b"v", 0, TOO_MUCH, None, 1, 1)
     parts = [RestorePart(RESTORE, 0, [good, bad]), RestorePart(RESTORE, 0, [good])]
     answers = apply(node.machine, [RestoreBegin(RESTORE), *parts])
     assert failed(answers) == [2]
@@ -301,7 +302,8 @@ def drawn_entries(dice: Random) -> list[bytes]:
     return [data]
 
 
-COMMAND, PART = inspect.type_info(Command), inspect.type_info(RestorePart)
+COMMAND = inspect.type_info(Command)
+PART = inspect.type_info(RestorePart)
 
 
 @pytest.mark.slow

@@ -143,11 +143,9 @@ def strike(directory: Path, name: str, count: int, workplace: Path) -> Counter[s
     """Flip one bit of a file at a time, each time from a sound copy."""
     with closing(KvMachine(shutil.copytree(directory, workplace / "sound"), REGISTRY)) as machine:
         sound = answers(workplace / "sound", machine)
-    chosen, content, seen = (
-        random.Random(f"{SEED}/{name}"),
-        (directory / name).read_bytes(),
-        Counter[str](),
-    )
+    chosen = random.Random(f"{SEED}/{name}")
+    content = (directory / name).read_bytes()
+    seen: Counter[str] = Counter()
     for _ in range(count):
         bit = chosen.randrange(len(content) * 8)
         shutil.rmtree(workplace / "damaged", ignore_errors=True)

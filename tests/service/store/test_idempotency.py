@@ -95,7 +95,8 @@ def test_one_token_cannot_evict_the_idempotency_keys_of_another(
     flood = [once(str(number), blog, size=500) for number in range(10)]
     log = [once("a", shop), RaiseLevel(5), once("b", shop), *flood]
     log += [once("b", shop), flood[0], once("b", shop, entries=5)]
-    together, singly = make_node("together").machine, make_node("singly").machine
+    together = make_node("together").machine
+    singly = make_node("singly").machine
     answers = apply(together, *log)
     assert answers == [apply(singly, one)[0] for one in log]
     assert together.digest() == singly.digest()

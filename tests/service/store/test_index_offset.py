@@ -45,7 +45,8 @@ def test_index_offset_is_the_same_regardless_of_batch_size(
         Txn([TxnOperation("set", b"b", b"1")]),
     ]
     log = [*writes, *restore("one", 900), *writes, *restore("two", 500), *writes]
-    whole, stepwise = make_node("whole"), make_node("stepwise")
+    whole = make_node("whole")
+    stepwise = make_node("stepwise")
     _apply(whole, log)
     for start in range(0, len(log), step):
         _apply(stepwise, log[start : start + step])
@@ -63,7 +64,9 @@ def test_installing_a_snapshot_adopts_the_index_offset_of_its_source(
     make_node: Callable[[str], Any],
 ) -> None:
     """A node that installs a snapshot continues with the same indexes as its source."""
-    source, target, file = make_node("source"), make_node("target"), io.BytesIO()
+    source = make_node("source")
+    target = make_node("target")
+    file = io.BytesIO()
     source.apply(*restore("one", 900))
     captured = source.machine.capture()
     captured.write(file.write)

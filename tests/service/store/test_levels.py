@@ -46,7 +46,8 @@ def test_feature_level_rises_and_never_falls(make_node: Callable[[str], Node]) -
     """A new state is at the first level, whichever version makes it. Raising it is an entry like
     any other: it lasts, shows in the digest, and a lower or equal level changes nothing.
     """
-    node, other = make_node("node"), make_node("other")
+    node = make_node("node")
+    other = make_node("other")
     assert node.machine.level == FIRST
     node.apply(KvPut(b"k", b"v"), RaiseLevel(FEATURE_LEVEL), KvPut(b"l", b"v"))
     other.apply(KvPut(b"k", b"v"), None, KvPut(b"l", b"v"))
@@ -70,7 +71,8 @@ def test_table_exists_only_from_its_feature_level_on(
     with monkeypatch.context() as later:
         moved = [replace(one, level=2) if one.name == "events" else one for one in REGISTRY.tables]
         later.setattr(REGISTRY, "tables", moved)
-        node, behind = make_node("node"), make_node("behind")
+        node = make_node("node")
+        behind = make_node("behind")
         names = {name for _, name, _, _ in schema.schema_text(node.machine._connection)}
         assert "kv" in names
         assert "events" not in names
@@ -92,7 +94,8 @@ def test_snapshot_with_an_unsupported_feature_level_is_refused(
     make_node: Callable[[str], Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A version that does not know the level of a snapshot names both numbers and goes on."""
-    node, old = make_node("node"), make_node("old")
+    node = make_node("node")
+    old = make_node("old")
     node.apply(RaiseLevel(FEATURE_LEVEL))
     old.apply(KvPut(b"k", b"v"))
     picture = picture_of(node)

@@ -107,18 +107,18 @@ class Model:
 
     def _txn(self, index: int, command: Txn) -> tuple[bool, set[bytes], set[bytes]]:
         before = dict(self.entries), dict(self.graves), self.table_index
-        ok, keys, prefixes = (
-            all(
-                operation.key or operation.verb == "delete-tree" for operation in command.operations
-            ),
-            set(),
-            set(),
+        ok = all(
+            operation.key or operation.verb == "delete-tree" for operation in command.operations
         )
+        keys = set()
+        prefixes = set()
         for operation in command.operations:
             done, changed, deleted = (
                 self._operation(index, operation) if ok else (False, set(), set())
             )
-            ok, keys, prefixes = ok and done, keys | changed, prefixes | deleted
+            ok = ok and done
+            keys = keys | changed
+            prefixes = prefixes | deleted
         if ok:
             return True, keys, prefixes
         self.entries, self.graves, self.table_index = before

@@ -164,7 +164,9 @@ def test_writes_authorized_by_an_outdated_acl_are_skipped_regardless_of_batch_si
     """What comes too late is as if it had not been there, in whichever batches the log is
     applied.
     """
-    acl_index, log, late = 0, [], set()
+    acl_index = 0
+    log = []
+    late = set()
     for index, (kind, knows, command) in enumerate(steps, 1):
         seen = acl_index if knows else max(acl_index - 1, 0)
         log.append(

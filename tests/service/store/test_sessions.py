@@ -30,7 +30,8 @@ if TYPE_CHECKING:
     from service.domain.commands import Command
     from tests.support.state_node import EntryOf, Node
 
-ONE, TWO = "11111111-aaaa-4aaa-8aaa-111111111111", "22222222-bbbb-4bbb-8bbb-222222222222"
+ONE = "11111111-aaaa-4aaa-8aaa-111111111111"
+TWO = "22222222-bbbb-4bbb-8bbb-222222222222"
 DELAY_NS = 15 * 10**9
 TTL_NS = 10 * 10**9
 
@@ -68,7 +69,8 @@ class Applying:
     """Applies commands one by one."""
 
     def __init__(self, node: Node, entry_of: EntryOf) -> None:
-        self._node, self._entry_of = node, entry_of
+        self._node = node
+        self._entry_of = entry_of
 
     def raw(self, command: Command) -> bytes:
         """The result in bytes."""
@@ -350,7 +352,8 @@ def test_session_commands_give_the_same_state_regardless_of_batch_size(
         SessionDestroy(TWO),
         EndLockDelay(b"l", 9),
     ]
-    answers, digests = [], []
+    answers = []
+    digests = []
     for name, step in (("one", len(log)), ("two", 2), ("single", 1)):
         node = make_node(name)
         entries = [(index, 1, entry_of(command)) for index, command in enumerate(log, 1)]

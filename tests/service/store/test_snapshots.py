@@ -224,7 +224,8 @@ def test_reader_copes_with_many_restores_in_a_row(
     with closing(node.machine.capture()) as capture:
         picture = image_of(capture)
     other = make_node("other")
-    position, waiting = reading._position, list(range(12))
+    position = reading._position
+    waiting = list(range(12))
 
     def overtaken(*arguments: Any) -> tuple[int, int]:
         if waiting:

@@ -169,7 +169,8 @@ def test_bulk_set_gives_the_same_result_as_the_general_path(
     session = Session(
         "11111111-2222-3333-4444-555555555555", "", "n", 0, "release", "", 0, None, None
     )
-    found, answered = [], []
+    found = []
+    answered = []
     for name, only_sets, awaited in (
         ("quick", txn._only_sets, True),
         ("plain", lambda _: False, True),

@@ -25,7 +25,8 @@ class Terminal(io.StringIO):
 def _restore() -> Iterator[None]:
     """Give the root logger back as it was."""
     root = logging.getLogger()
-    handlers, level = root.handlers[:], root.level
+    handlers = root.handlers[:]
+    level = root.level
     yield
     root.handlers[:] = handlers
     root.setLevel(level)
@@ -79,7 +80,8 @@ def test_changing_the_level_does_not_affect_listeners() -> None:
     """What is written follows the new level; who listens hears what it heard, and the level stays
     when it has gone.
     """
-    stream, heard = io.StringIO(), []
+    stream = io.StringIO()
+    heard = []
     logs.configure("info", "json", "n1", stream)
     listener = logs.Listener(lambda record: heard.append(record.getMessage()))
     listener.listen(logging.DEBUG)
@@ -112,7 +114,8 @@ def test_blocked_output_drops_lines_and_reports_them(
                 patch.setattr(os, "open", refuse)
             logs.configure("info", "json", "n1", stream)
         assert isinstance(logging.getLogger().handlers[-1], logs.DroppingHandler)
-        log, data = logging.getLogger("a"), b""
+        log = logging.getLogger("a")
+        data = b""
         while logs.dropped_lines() < 3:
             log.info("x" * length)
         assert os.get_blocking(writing)

@@ -45,7 +45,8 @@ def test_the_current_directory_is_not_on_the_module_path(tmp_path: Path) -> None
 
 def test_a_pause_of_the_machine_kills_no_worker(monkeypatch: pytest.MonkeyPatch) -> None:
     """A worker that stays silent while the watchdog runs is still killed."""
-    arbiter, now = object.__new__(PauseAwareArbiter), 0
+    arbiter = object.__new__(PauseAwareArbiter)
+    now = 0
     worker = Mock(tmp=WorkerTmp(Config()), aborted=False)
     vars(arbiter).update(WORKERS={1: worker}, timeout=30, log=Mock(), kill_worker=Mock())
     monkeypatch.setattr(time, "monotonic", lambda: now)

@@ -237,7 +237,8 @@ def test_debug_log_has_one_line_per_request_without_tokens(
     """With the level ``debug`` there is a line a request, without what may hold a token, and
     however it is answered.
     """
-    application, asked = make(), b"GET /a?token=secret HTTP/1.1\r\nHost: x\r\n\r\n"
+    application = make()
+    asked = b"GET /a?token=secret HTTP/1.1\r\nHost: x\r\n\r\n"
     answer(application, asked)
     assert caplog.text == ""
     caplog.set_level("DEBUG", "service.worker.connection")

@@ -133,7 +133,8 @@ def test_application_learns_of_a_disconnect_while_it_waits(ends: str) -> None:
     """The application hears of it, once and of the right greenlet; a request that takes no second
     is never watched.
     """
-    gate, waiting = gevent.event.Event(), []
+    gate = gevent.event.Event()
+    waiting = []
 
     class Waiting(Application):
         def fast(self, *_: Any) -> Any:

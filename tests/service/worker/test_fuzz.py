@@ -137,7 +137,8 @@ def test_fuzzer_detects_smuggled_requests() -> None:
     """The comparison notices a request that only one of two servers sees, and one with another
     body; fewer are no harm.
     """
-    get, put = Seen("GET", "/", b""), Seen("PUT", "/", b"v")
+    get = Seen("GET", "/", b"")
+    put = Seen("PUT", "/", b"v")
     assert fuzz.is_within([get], [get, put])
     assert fuzz.is_within([put], [put._replace(body=None)])
     assert not fuzz.is_within([get, put], [get])

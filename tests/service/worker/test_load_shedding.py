@@ -13,8 +13,10 @@ from service.worker import load_shedding
 from service.worker.parser import Refused
 from service.worker.shared import Service
 
-READ, HEALTH = b"GET /v1/kv/a HTTP/1.1", b"GET /readyz HTTP/1.1"
-DELETE, RENEW = b"DELETE /v1/kv/a HTTP/1.1", b"PUT /v1/session/renew/a HTTP/1.1"
+READ = b"GET /v1/kv/a HTTP/1.1"
+HEALTH = b"GET /readyz HTTP/1.1"
+DELETE = b"DELETE /v1/kv/a HTTP/1.1"
+RENEW = b"PUT /v1/session/renew/a HTTP/1.1"
 LONG_DELETE = b"DELETE /v1/kv/a?token=" + b"x" * 40_000
 TURNS = 40
 

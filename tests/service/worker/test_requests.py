@@ -194,7 +194,9 @@ def test_chunked_body_is_parsed_in_any_fragmentation() -> None:
     """
     data = b'3;a=b; c="d;\\""\r\nabc\r\n0a\r\n0123456789\r\n0;x\r\nX-After: 1\r\n\r\nrest'
     for size in range(1, len(data) + 1):
-        decoder, body, behind = ChunkedDecoder(), b"", b""
+        decoder = ChunkedDecoder()
+        body = b""
+        behind = b""
         for start in range(0, len(data), size):
             piece = data[start : start + size]
             if decoder.done:
@@ -234,10 +236,8 @@ def test_repeated_request_head_is_not_parsed_again() -> None:
     that goes on.
     """
     application = Remembering()
-    known, other = (
-        b"GET /a HTTP/1.1\r\nHost: x\r\n\r\n",
-        b"PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: 20\r\n\r\n",
-    )
+    known = b"GET /a HTTP/1.1\r\nHost: x\r\n\r\n"
+    other = b"PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: 20\r\n\r\n"
     answered = exchange(
         Own(application),
         [

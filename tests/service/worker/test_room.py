@@ -235,7 +235,8 @@ def test_accept_is_retried_if_file_descriptors_run_out(
     ones end for it.
     """
     idle = [serving.connect() for _ in range(PLACES)]
-    plain, failed = gevent.server.StreamServer.do_read, []
+    plain = gevent.server.StreamServer.do_read
+    failed = []
 
     def do_read(self: Any) -> Any:
         if len(failed) < 2:
@@ -251,7 +252,8 @@ def test_accept_is_retried_if_file_descriptors_run_out(
 
 def test_pipelined_requests_do_not_starve_other_clients() -> None:
     """Between two requests of one piece others are served."""
-    application, seen = Application(), set()
+    application = Application()
+    seen = set()
 
     def look() -> None:
         while True:

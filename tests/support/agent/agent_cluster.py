@@ -41,7 +41,8 @@ class Node(Agent):
         super().__init__(
             settings, RaftConfig(**settings.raft_values), Sources(flags, {}, None), FEATURES
         )
-        self.flags, self.address = flags, settings.peer_advertise
+        self.flags = flags
+        self.address = settings.peer_advertise
         self.task = asyncio.create_task(self.run())
 
     @property

@@ -71,7 +71,9 @@ class Node:
         self.machine = ObservedMachine(
             SimpleNamespace(applied_index=9, data_index=109, generation=4, level=2), Path()
         )  # type: ignore[arg-type]  # all that is asked of it
-        self.has_diverged, self.cluster_id, self.leaving = False, "", ""
+        self.has_diverged = False
+        self.cluster_id = ""
+        self.leaving = ""
         self.waits_for = "the cluster is not formed yet"
         self.raft_log = RaftEventLog()
         self.features = Registrations()

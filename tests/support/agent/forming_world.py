@@ -69,14 +69,16 @@ class World:
         self._steps += 1
         for _ in range(3):
             await asyncio.sleep(0)
-        pod, dice = self._random.choice(self.pods), self._random.random()
+        pod = self._random.choice(self.pods)
+        dice = self._random.random()
         if pod.node is None:
             if calm or dice < 0.5:
                 self._start(pod)
         elif not calm and dice < 0.02:
             await self._crash(pod)
             if self._wiping and self._random.random() < 0.5:
-                pod.disk, pod.outside = Disk(f"{pod.name}-{self._steps}"), ""
+                pod.disk = Disk(f"{pod.name}-{self._steps}")
+                pod.outside = ""
         elif dice < 0.15:
             pod.cached = [one.address for one in self.pods if one.node]
             if not calm and self._random.random() < 0.7:

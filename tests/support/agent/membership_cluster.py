@@ -84,11 +84,9 @@ class MembershipCluster:
         servers.names += (id_,)
         servers.logs[id_] = SlowLog()
         servers.logs[id_].reset(Boundary(), HardState())
-        servers.snapshots[id_], servers.machines[id_], servers.observations[id_] = (
-            MemorySnapshots(),
-            ListMachine(),
-            [],
-        )
+        servers.snapshots[id_] = MemorySnapshots()
+        servers.machines[id_] = ListMachine()
+        servers.observations[id_] = []
         server = await servers.start(id_)
         server.know({other: other for other in servers.names})
         self.introduce(Hello(VERSION, name, id_, [], None), id_)

@@ -24,7 +24,8 @@ class Authority:
     ) -> Contexts:
         """The TLS settings of a node with this name."""
         issued = self._authority.issue_cert(name, not_after=datetime.now(UTC) + lifetime)
-        path, key = self._folder / "node.pem", self._folder / "node.key"
+        path = self._folder / "node.pem"
+        key = self._folder / "node.key"
         issued.cert_chain_pems[0].write_to_path(path)
         issued.private_key_pem.write_to_path(key)
         return load_contexts(path, key, trusted or self.path)

@@ -9,7 +9,9 @@ from raft.core.messages import AppendRequest, InstallSnapshot, Message, Position
 from raft.core.model import NUMBER_MAX, Boundary, Configuration, Entry, EntryKind, Member, Position
 from raft.transport.codec import KINDS
 
-CLUSTER, SENDER, TO = "cluster-1", "n1", "n2"
+CLUSTER = "cluster-1"
+SENDER = "n1"
+TO = "n2"
 counted = st.integers(0, NUMBER_MAX - 1)
 numbers = st.integers(0, 2**63 - 1)
 names = st.text(min_size=1, max_size=12)

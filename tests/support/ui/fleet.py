@@ -21,7 +21,8 @@ class Fleet:
     def __init__(self, api: Api, prefix: str, names: Sequence[str], **fields: Any) -> None:
         self._fields = fields
         self.problem = ""
-        self._api, self._prefix = api, prefix
+        self._api = api
+        self._prefix = prefix
         self._trials = dict.fromkeys(names, "")
 
     def report(self, *, goodbye: bool = False) -> None:

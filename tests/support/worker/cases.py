@@ -150,7 +150,8 @@ def make_request(dice: random.Random) -> bytes:
         headers.append(f"Connection: {dice.choice(CONNECTIONS)}")
     if dice.random() < 0.1:
         headers.append("Expect: 100-continue")
-    body, form = make_body(dice), dice.random()
+    body = make_body(dice)
+    form = dice.random()
     if form < 0.4:
         headers.append(f"Content-Length: {len(body)}")
     elif form < 0.7 and minor:
@@ -175,7 +176,8 @@ def make_body(dice: random.Random) -> bytes:
 
 def in_chunks(dice: random.Random, body: bytes) -> bytes:
     """A body in chunks, with extensions and trailers now and then."""
-    made, position = b"", 0
+    made = b""
+    position = 0
     while position < len(body):
         piece = body[position : position + dice.randint(1, max(1, len(body)))]
         extension = dice.choice([b"", b"", b";a", b" ; a=b", b';a="b;c"'])

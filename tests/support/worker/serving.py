@@ -63,7 +63,9 @@ class Application:
     def __call__(self, environ: dict[str, Any], start_response: Any) -> Iterable[bytes]:
         """WSGI."""
         self.environs.append(environ)
-        path, method, target = environ["PATH_INFO"], environ["REQUEST_METHOD"], environ["RAW_URI"]
+        path = environ["PATH_INFO"]
+        method = environ["REQUEST_METHOD"]
+        target = environ["RAW_URI"]
         self.seen.append(Seen(method, target, None))
         self.connections.append(environ.get("HTTP_CONNECTION", ""))
         body = (

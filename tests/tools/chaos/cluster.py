@@ -100,7 +100,9 @@ class Cluster:
 
     def move(self, node: str) -> None:
         """Give the node's machine another IP address."""
-        network, machine, before = f"{self.project}_default", self._machine(node), self._ip(node)
+        network = f"{self.project}_default"
+        machine = self._machine(node)
+        before = self._ip(node)
         connect = ("network", "connect", "--alias", node, "--alias", DISCOVER, network, machine)
         with ExitStack() as placeholders:
             while self._ip(node) == before:

@@ -101,7 +101,8 @@ class Traffic:
             return [self._second(at) for at in range(int(until))], self._pauses + last
 
     def _second(self, at: int) -> Second:
-        reads, writes = sorted(self._ms[at, False]), sorted(self._ms[at, True])
+        reads = sorted(self._ms[at, False])
+        writes = sorted(self._ms[at, True])
         failed, unknown = (self._failures[at, kind] for kind in (Outcome.REJECTED, Outcome.UNKNOWN))
         latencies = (_percentiles(writes), _percentiles(reads))
         return Second(at, len(reads), len(writes), dict(failed), dict(unknown), *latencies)
@@ -139,8 +140,11 @@ class Connection:
         now: Callable[[], float],
         traffic: Traffic,
     ) -> None:
-        self.client, self.node = client, node
-        self._urls, self._now, self._traffic = urls, now, traffic
+        self.client = client
+        self.node = node
+        self._urls = urls
+        self._now = now
+        self._traffic = traffic
         self._http: http.client.HTTPConnection | None = None
         self._opened = 0.0
 
@@ -205,7 +209,8 @@ class Connection:
 
         The answer counts as called at the first attempt, because that one may have taken effect.
         """
-        called, headers = self._now(), {"Idempotency-Key": str(uuid4())}
+        called = self._now()
+        headers = {"Idempotency-Key": str(uuid4())}
         while True:
             answer = replace(self.send("PUT", path, body, headers), called=called)
             # As in Consul, this result has the status 500.
@@ -217,7 +222,8 @@ class Connection:
     def _exchange(
         self, method: str, path: str, body: bytes | None, headers: Mapping[str, str], limit: float
     ) -> Answer:
-        called, doubt = self._now(), Outcome.REJECTED
+        called = self._now()
+        doubt = Outcome.REJECTED
         try:
             connection = self._http or self._open()
             doubt = Outcome.REJECTED if method == "GET" else Outcome.UNKNOWN
@@ -227,7 +233,8 @@ class Connection:
             content = response.read()
         except (OSError, http.client.HTTPException):
             return Answer(self.client, self.node, called, self._now(), doubt)
-        returned, status = self._now(), response.status
+        returned = self._now()
+        status = response.status
         fields = {name.lower(): value for name, value in response.getheaders()}
         if response.will_close:
             self._close()

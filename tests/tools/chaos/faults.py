@@ -222,7 +222,8 @@ def older_redis(aim: Aim) -> Iterator[str]:
 
 
 def _at_redis(aim: Aim) -> Aim:
-    aim.node, aim.hit[:] = REDIS, [REDIS]
+    aim.node = REDIS
+    aim.hit[:] = [REDIS]
     return aim
 
 

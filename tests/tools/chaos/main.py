@@ -109,7 +109,8 @@ def _describe(record: Record, options: argparse.Namespace) -> None:
         seed = [] if "--seed" in given else ["--seed", str(options.seed)]
         record.command = " ".join([".venv/bin/python -m tests.tools chaos", *given, *seed])
     record.planted = options.plant.sentence if options.plant else ""
-    record.version, record.machine = document.tested_version(), document.machine()
+    record.version = document.tested_version()
+    record.machine = document.machine()
 
 
 def _publish(record: Record, folder: Path) -> None:

@@ -26,7 +26,8 @@ class Nemesis:
     """Causes the faults of one run."""
 
     def __init__(self, run: Run, cluster: Cluster) -> None:
-        self._run, self._cluster = run, cluster
+        self._run = run
+        self._cluster = cluster
 
     def cause(self, episodes: Iterable[list[Planned]], seconds: float) -> None:
         """Begin episodes until the time is over or a check has failed.
@@ -51,12 +52,15 @@ class Nemesis:
         self._await(lambda: observer.complaints(self._run))
 
     def _episode(self, number: int, episode: list[Planned]) -> None:
-        run, cluster = self._run, self._cluster
+        run = self._run
+        cluster = self._cluster
         self._await(lambda: {} if run.record.leaders else {cluster.nodes[0]: "no leader is known"})
         ranks = sorted(cluster.nodes, key=lambda node: node != observer.leader(run))
         active = []
         for planned in episode:
-            kind, node, leader = planned.kind, ranks[planned.victim], observer.leader(run)
+            kind = planned.kind
+            node = ranks[planned.victim]
+            leader = observer.leader(run)
             fault = Fault(kind.name, kind.title, kind.title, [node], number, run.now())
             run.record.faults.append(fault)
             steps = kind.cause(Aim(cluster, node, fault.nodes, Random(planned.seed), self._ready))
@@ -71,7 +75,8 @@ class Nemesis:
         for fault, _ in active:
             fault.recovered = run.now()
         run.checked(Promise.RECOVERY, len(active))
-        seconds, leader = run.now() - (active[-1][0].ended or 0), observer.leader(run)
+        seconds = run.now() - (active[-1][0].ended or 0)
+        leader = observer.leader(run)
         self._say(f"  recovered {seconds:.1f} s after the end of the cause; {leader} leads")
 
     def _ready(self, node: str) -> None:
@@ -85,7 +90,8 @@ class Nemesis:
         self._say(f"  {sentence}")
 
     def _await(self, complaints: Callable[[], dict[str, str]]) -> None:
-        run, since = self._run, self._run.now()
+        run = self._run
+        since = self._run.now()
         checked = since
         while found := complaints():
             if run.now() - since > RECOVERY_SECONDS:

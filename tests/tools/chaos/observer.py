@@ -62,7 +62,8 @@ class Leaders:
         """Do nothing."""
 
     def _observe(self, node: str) -> None:
-        run, present = self._run, None
+        run = self._run
+        present = None
         while not run.ended.wait(1 / LOOKS_PER_SECOND):
             is_answered, text = ask(f"{run.urls[node]}/v1/agent/self", seconds=1)
             raft = json.loads(text)["Stats"]["raft"] if is_answered else {}

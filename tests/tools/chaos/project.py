@@ -33,7 +33,8 @@ def started(nodes: int, bug: Bug | None, logs: Path) -> Iterator[Cluster]:
     :raises ClusterError: Docker has failed.
     """
     ports = dict(zip((f"node{n + 1}" for n in range(nodes)), _free_ports(), strict=False))
-    base, folder = f"BASE_IMAGE={containers.base_image()}", str(Path(__file__).with_name("image"))
+    base = f"BASE_IMAGE={containers.base_image()}"
+    folder = str(Path(__file__).with_name("image"))
     build = ["docker", "build", "--tag", MACHINE_IMAGE, "--build-arg", base, folder]
     containers.run(build, BUILD_SECONDS_MAX)
     with containers.built_image("chaos") as name, tempfile.TemporaryDirectory() as work:

@@ -67,10 +67,12 @@ class Run:
 
     def paced(self, per_second: float) -> Iterator[int]:
         """Count until the run ends, at most at this rate. A delay of up to 5 s is made up for."""
-        due, number = self.now(), 0
+        due = self.now()
+        number = 0
         while not self.ended.wait(due - self.now()):
             yield number
-            due, number = max(due + 1 / per_second, self.now() - 5), number + 1
+            due = max(due + 1 / per_second, self.now() - 5)
+            number = number + 1
 
     def clocks_were_right(self, since: float, until: float) -> bool:
         """Return whether no node had a wrong clock at any moment of this time."""

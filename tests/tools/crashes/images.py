@@ -27,7 +27,9 @@ from tests.tools.crashes.recording import (
 )
 
 SECTOR_BYTES = 512
-KILL, TORN, POWER = "kill", "torn", "power"
+KILL = "kill"
+TORN = "torn"
+POWER = "power"
 CLASSES = (KILL, TORN, POWER)
 
 POWER_VARIANTS = ("nothing", "few", "half", "most", "names only", "data only")
@@ -288,7 +290,8 @@ def images(events: Sequence[Event], wanted: Sequence[Place], seed: int) -> Itera
     """The images of the places, which are in order. Each power loss draws from a source of its own,
     so an image depends on seed and place alone.
     """
-    playback, played = Playback(), 0
+    playback = Playback()
+    played = 0
     for place in wanted:
         for event in events[played : place.event]:
             playback.play(event)

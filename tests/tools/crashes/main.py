@@ -384,7 +384,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     seed = secrets.randbelow(1 << 32) if options.seed is None else options.seed
     only = tuple(options.only or CLASSES)
-    began, summary = time.monotonic(), Summary()
+    began = time.monotonic()
+    summary = Summary()
     with workspace_directory() as workspace:
         try:
             library = build(Path(workspace))

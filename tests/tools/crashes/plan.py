@@ -15,7 +15,9 @@ from raft.core.model import Boundary, Configuration, Entry, EntryKind, HardState
 from raft.ports.storage import WriteBatch
 
 CONFIGURATION = Configuration(tuple(Member(name, name, f"{name}:8300") for name in "abc"))
-LEADER, FOLLOWER, RECEIVER = "leader", "follower", "receiver"
+LEADER = "leader"
+FOLLOWER = "follower"
+RECEIVER = "receiver"
 ROLES = (LEADER, FOLLOWER, RECEIVER)
 OPERATIONS = 200
 
@@ -223,7 +225,8 @@ class _Planner:
     def run(self, count: int) -> Plan:
         operations: list[Operation] = [self._append()]
         self._state = after(self._state, operations[0], 0)
-        kinds, weights = list(self._weights), list(self._weights.values())
+        kinds = list(self._weights)
+        weights = list(self._weights.values())
         while len(operations) < count:
             kind = self._chosen.choices(kinds, weights)[0]
             operation: Operation | None = getattr(self, f"_{kind}")()

@@ -67,7 +67,9 @@ def job(
 
     :returns: what was carried out, the failures, and the last sequence.
     """
-    total, failures, number = Counts(), [], start
+    total = Counts()
+    failures = []
+    number = start
     while total.operations < operations:
         with Pair(consul) as pair:
             session = Session(pair.ports)
@@ -175,7 +177,9 @@ def main(argv: list[str] | None = None) -> int:
         return replay(consul, seed, arguments.sequence)
     began = time.monotonic()
     share = -(-arguments.operations // arguments.jobs)
-    total, failures, last = Counts(), [], 0
+    total = Counts()
+    failures = []
+    last = 0
     with ProcessPoolExecutor(arguments.jobs) as pool:
         running = [
             pool.submit(

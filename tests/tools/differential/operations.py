@@ -85,7 +85,8 @@ class Memory:
         return Request(operation.method, target, body, operation.headers, operation.chunked)
 
     def _resolve(self, match: re.Match[bytes]) -> bytes:
-        kind, number = match[1], int(match[2] or b"0")
+        kind = match[1]
+        number = int(match[2] or b"0")
         if kind == b"P":
             return self.prefix.encode()
         if kind == b"S":

@@ -132,7 +132,8 @@ def shorten(
     operations = sequence.operations[: failure.position + 1]
     size = max(1, len(operations) // 2)
     while time.monotonic() < deadline:
-        position, removed = 0, False
+        position = 0
+        removed = False
         while position < len(operations) - 1 and time.monotonic() < deadline:
             fewer = Sequence(
                 sequence.keys,
@@ -140,7 +141,9 @@ def shorten(
             )
             again = run(fewer)
             if again is not None and again.operation == failure.operation:
-                operations, failure, removed = fewer.operations[: again.position + 1], again, True
+                operations = fewer.operations[: again.position + 1]
+                failure = again
+                removed = True
             else:
                 position += size
         if size == 1 and not removed:

@@ -103,7 +103,8 @@ class Connection:
         return reply
 
     def _read(self, method: str) -> tuple[Reply, bool]:
-        status, headers = 100, {}
+        status = 100
+        headers = {}
         while status == 100:
             head = self._until(b"\r\n\r\n").decode("latin-1").split("\r\n")
             status = int(head[0].split(" ", 2)[1])
@@ -122,7 +123,8 @@ class Connection:
         elif "content-length" in headers:
             body = self._exactly(int(headers["content-length"]))
         else:
-            body, keep = self._rest(), False
+            body = self._rest()
+            keep = False
         return Reply(status, headers, body), keep
 
     def _more(self) -> bool:

@@ -32,7 +32,8 @@ class Report(NamedTuple):
     def text(self) -> str:
         """Format the result as one line."""
         name = f"{self.leg.part} {'walk ' + str(self.leg.seed) if self.leg.seed else 'breadth'}"
-        count, ended = len(self.outcome.seen), ", all there are" if self.outcome.exhausted else ""
+        count = len(self.outcome.seen)
+        ended = ", all there are" if self.outcome.exhausted else ""
         return (
             f"{name:<28} {count:>10,} distinct, depth {self.outcome.depth:>3}, {self.seconds:6.1f}"
             f" s, {count / self.seconds:>8,.0f}/s{ended}"

@@ -42,14 +42,16 @@ def run(leg: Leg) -> Report:
     """Run one leg."""
     began = time.monotonic()
     gc.disable()  # nothing here is cyclic, and there are millions of tuples to look through
-    outcome, tried = Outcome(), Counter[str]()
+    outcome = Outcome()
+    tried: Counter[str] = Counter()
     with planted(leg.mutant):
         try:
             space, starts = enter(leg.part, leg.bounds)
         except Broken as broken:
             outcome.found = Found(broken.violation.rule, broken.violation.detail, "")
         else:
-            outcome, tried = _search(space, starts, leg, began + leg.seconds), space.tried
+            outcome = _search(space, starts, leg, began + leg.seconds)
+            tried = space.tried
     gc.enable()
     return Report(leg, outcome, tried, time.monotonic() - began)
 
@@ -99,7 +101,8 @@ class Total:
 
 def explore(options: argparse.Namespace) -> Total:
     """Run legs until enough states are known, time is up, a rule is broken, or no state is left."""
-    began, seeds = time.monotonic(), itertools.count(1)
+    began = time.monotonic()
+    seeds = itertools.count(1)
     total = Total(Fingerprints(), Counter())
     with ProcessPoolExecutor(max_workers=options.jobs) as pool:
         for round_ in range(ROUNDS_MAX):

@@ -182,10 +182,8 @@ def _durably_committed(facts: Facts) -> Iterable[int]:
     """What is committed and on this disk. What the disk holds may also be older than what is
     committed, as long as a write waits.
     """
-    first, last = (
-        max(facts.boundary.index, facts.disk_boundary.index) + 1,
-        min(facts.commit, facts.disk_last_index),
-    )
+    first = max(facts.boundary.index, facts.disk_boundary.index) + 1
+    last = min(facts.commit, facts.disk_last_index)
     return (
         index
         for index in range(first, last + 1)
@@ -195,7 +193,8 @@ def _durably_committed(facts: Facts) -> Iterable[int]:
 
 def check_promise(facts: Facts, message: Message) -> None:
     """Check, at the moment a message leaves, that what it promises is on disk."""
-    disk, kept = facts.hard_state, True
+    disk = facts.hard_state
+    kept = True
     if isinstance(message, VoteResponse) and message.granted:
         kept = disk.term > message.term or (disk.term == message.term and disk.vote == message.to)
     elif isinstance(message, AppendAccepted) and message.match_index:
@@ -234,18 +233,14 @@ def check_pair(one: Facts, other: Facts) -> None:
     """Check two nodes against each other."""
     if one.leads and other.leads and one.term == other.term:
         _fail("election safety", one, f"leads term {one.term}, and so does {other.node}")
-    first, last = (
-        max(one.boundary.index, other.boundary.index),
-        min(one.last_index, other.last_index),
-    )
+    first = max(one.boundary.index, other.boundary.index)
+    last = min(one.last_index, other.last_index)
     agree = next(
         (index for index in range(last, first, -1) if one.term_at(index) == other.term_at(index)),
         first,
     )
-    mine, theirs = (
-        one.entries[first - one.boundary.index : agree - one.boundary.index],
-        other.entries[first - other.boundary.index :],
-    )
+    mine = one.entries[first - one.boundary.index : agree - one.boundary.index]
+    theirs = other.entries[first - other.boundary.index :]
     if mine != theirs[: len(mine)]:
         _fail(
             "log matching",
@@ -307,7 +302,8 @@ def check_history(facts: Facts, history: History, genesis: Configuration) -> Non
 
     :param genesis: the configuration before the first entry.
     """
-    committed, boundary = history.committed, facts.boundary
+    committed = history.committed
+    boundary = facts.boundary
     if boundary.index > len(committed) or (
         boundary.index and committed[boundary.index - 1].term != boundary.term
     ):

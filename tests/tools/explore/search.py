@@ -48,7 +48,8 @@ class Fingerprints:
     def add(self, value: int) -> bool:
         """Add one; 0 counts as 1. :returns: whether it is new."""
         value = value or 1
-        slots, mask = self._slots, self._mask
+        slots = self._slots
+        mask = self._mask
         at = value & mask
         while found := slots[at]:
             if found == value:
@@ -109,7 +110,8 @@ def breadth_first(
     :param states: stop when so many are known.
     :param deadline_s: stop then, by ``time.monotonic``.
     """
-    outcome, ways = Outcome(), _Ways(list(starts))
+    outcome = Outcome()
+    ways = _Ways(list(starts))
     queue: deque[bytes] = deque()
     for state in starts.values():
         if outcome.seen.add(space.fingerprint(state)):
@@ -123,7 +125,8 @@ def breadth_first(
         ):
             break
         if not level:
-            level, outcome.depth = len(queue), outcome.depth + 1
+            level = len(queue)
+            outcome.depth = outcome.depth + 1
         level -= 1
         state = _unpack(queue.popleft())
         print_ = space.fingerprint(state)
@@ -168,7 +171,8 @@ class _Ways:
             codes.append(self._codes[number])
             number = self._parents[number]
         name = self._starts[number]
-        state, texts = starts[name], list[str]()
+        state = starts[name]
+        texts: list[str] = []
         for each in reversed(codes):
             move = list(space.moves(state))[each]
             texts.append(space.text(move))
@@ -189,7 +193,8 @@ def walk(
 
     :param seed: determines the walks.
     """
-    outcome, names = Outcome(), list(starts)
+    outcome = Outcome()
+    names = list(starts)
     rng = Random(seed)  # a search, not a secret
     in_vain = 0
     while (
@@ -208,7 +213,8 @@ def walk(
 def _walk_once(
     space: Space, state: State, name: str, *, rng: Random, states: int, outcome: Outcome
 ) -> None:
-    start, way = state, list[Move]()
+    start = state
+    way: list[Move] = []
     print_ = space.fingerprint(state)
     outcome.seen.add(print_)
     while (
@@ -256,7 +262,8 @@ def attempt(space: Space, start: State, texts: Iterable[str]) -> Found | None:
     """Make the moves with these texts, and skip impossible ones. Return the violation and its
     moves, if there is one.
     """
-    state, made = start, list[str]()
+    state = start
+    made: list[str] = []
     for text in texts:
         move = next((move for move in space.moves(state) if space.text(move) == text), None)
         if move is None:

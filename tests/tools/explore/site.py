@@ -250,7 +250,9 @@ class Site:
         state.reads.round = state.reads.confirmed = 0
         state.rounds_heard.clear()
         state.stall = Stall()
-        state.positions, state.announced, state.saved_positions = Positions(), (0, 0), (0, 0)
+        state.positions = Positions()
+        state.announced = (0, 0)
+        state.saved_positions = (0, 0)
         for progress in state.progress.values():
             progress.contact_tick = progress.read_round = 0
             progress._round_since = 0  # a clock of the core's own, which no method sets back
@@ -262,7 +264,8 @@ class Site:
         """Number the Ready values anew: the oldest that waits is 1, and 0 stands for all that are
         done.
         """
-        state, log = self.node.state, self.node.state.log
+        state = self.node.state
+        log = self.node.state.log
         numbers = {ready.number: position for position, ready in enumerate(self.unwritten, 1)}
         self.node._number = len(numbers)  # normally only the driver sets it
         log._writes = deque(
@@ -301,7 +304,8 @@ def fresh(node_id: NodeId, boundary: Boundary) -> Site:
 
 def facts(site: Site) -> Facts:
     """What the rules look at."""
-    state, disk = site.node.state, site.log.load()
+    state = site.node.state
+    disk = site.log.load()
     return Facts(
         node=site.node.node_id,
         term=state.term,

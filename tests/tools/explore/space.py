@@ -264,7 +264,8 @@ class Space:
         """Everything that may happen."""
         left, _, sites, net = state
         spent = self._spent[left]
-        dropped, doubled = spent.get("drop"), spent.get("duplicate")
+        dropped = spent.get("drop")
+        doubled = spent.get("duplicate")
         for index, packet in enumerate(net):
             rest = net[:index] + net[index + 1 :]
             target = self._targets[packet]
@@ -298,7 +299,8 @@ class Space:
         if step.violation is not None:
             raise Broken(move, step.violation)
         prints = self._packet_prints
-        after, history_after = step.site, history
+        after = step.site
+        history_after = history
         print_ ^= self._site_prints[before] ^ self._site_prints[after]
         if left_after != left:
             print_ ^= self._left_prints[left] ^ self._left_prints[left_after]
@@ -348,7 +350,8 @@ class Space:
 
     def _carry_out(self, before: int, taken: int) -> Step:
         site: Site = self._freezer.thaw(self._frozen[before])
-        what, known = self.inputs[taken], self._site_facts[before]
+        what = self.inputs[taken]
+        known = self._site_facts[before]
         try:
             sent = site.take(what)
             after = self._site(site)
@@ -372,7 +375,9 @@ class Space:
         """Check what holds between nodes and over all time, as far as the like was not checked
         before.
         """
-        fine, views, history = self._fine, self._site_views, state.history
+        fine = self._fine
+        views = self._site_views
+        history = state.history
         first, second, third = state.sites
         for one, other in ((first, second), (first, third), (second, third)):
             if (pair := (views[one], views[other])) not in fine:
@@ -397,7 +402,8 @@ class Space:
 
 def own_inputs(site: Site, bounds: Bounds) -> Iterator[Input]:
     """What may happen to a node of its own accord, or by its clients and operators."""
-    state, node = site.node.state, site.node.node_id
+    state = site.node.state
+    node = site.node.node_id
     if state.role is not Role.LEADER and state.may_campaign and state.term < bounds.terms:
         yield Input("timeout", node)
     if state.role is not Role.LEADER and state.is_silent:
@@ -421,7 +427,8 @@ def own_inputs(site: Site, bounds: Bounds) -> Iterator[Input]:
 
 def changes(configuration: Configuration) -> Iterator[Change]:
     """Every single step, and the joint changes that replace, swap or remove two members."""
-    voters, learners = configuration.voters, configuration.learners
+    voters = configuration.voters
+    learners = configuration.learners
     for node in NODES:
         if node not in configuration:
             yield AddLearner(member(node))

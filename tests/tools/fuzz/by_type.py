@@ -49,7 +49,8 @@ def maker_of(kind: inspect.Type, name: str = "") -> Maker:
             item = maker_of(item_type, name)
             return lambda dice: some(dice, item)
         case inspect.DictType(key_type, value_type):
-            key, value = maker_of(key_type, name), maker_of(value_type, name)
+            key = maker_of(key_type, name)
+            value = maker_of(value_type, name)
             return lambda dice: {key(dice): value(dice) for _ in range(dice.randrange(3))}
         case inspect.TupleType(item_types):
             items = [maker_of(one, name) for one in item_types]

@@ -64,7 +64,8 @@ def _encoded(dice: Random, tree: Any) -> bytes:
 
 def _restore(dice: Random) -> Iterator[Any]:
     """The commands of a whole restore, in their order."""
-    restore, parts = dice.choice(RESTORES), dice.randrange(4)
+    restore = dice.choice(RESTORES)
+    parts = dice.randrange(4)
     yield [60, restore]
     for part in range(parts):
         yield [61, restore, part, some(dice, _ROW), some(dice, _record)]

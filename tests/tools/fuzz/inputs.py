@@ -10,7 +10,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-HTTP, ARCHIVE, COMMAND, PEER = "http", "archive", "command", "peer"
+HTTP = "http"
+ARCHIVE = "archive"
+COMMAND = "command"
+PEER = "peer"
 KINDS = (HTTP, ARCHIVE, COMMAND, PEER)
 
 NODES = 3
@@ -23,7 +26,8 @@ def _id(name: str) -> str:
     return f"##{name:-<32}##"
 
 
-CLUSTER_ID, LEADER_ID = _id("cluster"), _id("leader")
+CLUSTER_ID = _id("cluster")
+LEADER_ID = _id("leader")
 NODE_IDS = tuple(_id(f"node-{number}") for number in range(NODES))
 TERM, NEXT = (int.from_bytes(name, "big") for name in (b"##term##", b"##next##"))
 """Numbers whose eight bytes in MessagePack are replaced; the last is a little beyond the log."""

@@ -79,7 +79,9 @@ class Judge:
     def _write_and_read(self, node: Node) -> None:
         """A write at the node succeeds, and a read there finds it."""
         self._number += 1
-        key, value, told = f"judge/{node.name}", b"%d" % self._number, ""
+        key = f"judge/{node.name}"
+        value = b"%d" % self._number
+        told = ""
 
         def done() -> bool:
             nonlocal told

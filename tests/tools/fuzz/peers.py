@@ -105,10 +105,14 @@ def _envelope(dice: Random, node: int, sender: str, trees: list[Any]) -> list[An
 
 def _far(dice: Random) -> Input:
     """A well-formed message that speaks of a term or an index that no cluster reaches."""
-    node, number = dice.randrange(NODES), dice.choice(tuple(codec.KINDS))
-    kind, sender, term = codec.KINDS[number], "", dice.choice(FAR)
+    node = dice.randrange(NODES)
+    number = dice.choice(tuple(codec.KINDS))
+    kind = codec.KINDS[number]
+    sender = ""
+    term = dice.choice(FAR)
     if kind in OF_A_LEADER and chance(dice, 0.7):
-        sender, term = LEADER_ID, TERM
+        sender = LEADER_ID
+        term = TERM
     elif kind in OF_ANYBODY and chance(dice, 0.7):
         term = TERM
     envelope = _envelope(dice, node, sender, [_message(dice, number, term, FAR)])
@@ -123,7 +127,8 @@ def _message(dice: Random, number: int, term: int, numbers: tuple[int, ...]) -> 
     made: list[Any] = [number, term]
     kind = codec.KINDS[number]
     if kind is messages.AppendRequest:
-        previous, count = dice.choice(numbers), dice.randrange(3)
+        previous = dice.choice(numbers)
+        count = dice.randrange(3)
         entries = [[previous + at + 1, term, dice.randrange(3), b"x"] for at in range(count)]
         return [*made, previous, 1, entries, dice.choice(numbers)]
     if kind is messages.InstallSnapshot:
@@ -133,7 +138,8 @@ def _message(dice: Random, number: int, term: int, numbers: tuple[int, ...]) -> 
 
 def _malformed(dice: Random) -> Input:
     """Messages that the codec refuses."""
-    node, count = dice.randrange(NODES), dice.choice((0, 1, 1, 1, 2, 5))
+    node = dice.randrange(NODES)
+    count = dice.choice((0, 1, 1, 1, 2, 5))
     trees = [_message(dice, dice.choice(tuple(codec.KINDS)), 1, (1, 2, 3)) for _ in range(count)]
     envelope = _envelope(dice, node, "", trees)
     damage = weighted(dice, _DAMAGES)
@@ -159,7 +165,8 @@ def _malformed(dice: Random) -> Input:
 
 def _piece(dice: Random) -> Input:
     """A piece of a snapshot that holds no state, or is said to be longer than any disk."""
-    node, data = dice.randrange(NODES), dice.choice(_STATES)
+    node = dice.randrange(NODES)
+    data = dice.choice(_STATES)
     size = len(data) + weighted(dice, ((5, 0), (1, 1), (2, 2**40), (1, 2**62)))
     boundary = Boundary(dice.choice((NEXT, 2**50, 2**61)), 1, _CONFIGURATION)
     message = messages.InstallSnapshot(LEADER_ID, NODE_IDS[node], TERM, boundary)
@@ -205,7 +212,8 @@ def _survey(dice: Random) -> dict[str, Any]:
 def _about_clients(dice: Random) -> dict[str, Any]:
     """A request for any page of clients, with a goodbye and a silent process."""
     marks = {one: [["", odd_text(dice), dice.choice(NUMBERS)]] for one in ("goodbyes", "silent")}
-    recipient, start = dice.choice(NODE_IDS), dice.choice(NUMBERS)
+    recipient = dice.choice(NODE_IDS)
+    start = dice.choice(NUMBERS)
     return {"cluster_id": CLUSTER_ID, "recipient": recipient, "start": start, **marks}
 
 

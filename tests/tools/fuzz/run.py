@@ -85,7 +85,7 @@ class Report:
     def __init__(self) -> None:
         self.noted: dict[str, str] = {}
         self._sent = 0
-        self._answers = Counter[tuple[str, int]]()
+        self._answers: Counter[tuple[str, int]] = Counter()
         self._began = monotonic()
 
     def add(self, number: int, came: Sent, taken: Looks) -> None:

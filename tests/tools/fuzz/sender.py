@@ -103,7 +103,8 @@ class Sender:
     async def _work(self, queue: deque[Input], sent: Sent) -> None:
         """Send what is in a queue over one connection; over another when the leader changes."""
         while queue and not self._stopped:
-            first, leader = queue[0], self._facts.leader
+            first = queue[0]
+            leader = self._facts.leader
             ports = self._clients if first.kind in {HTTP, ARCHIVE} else self._peers
             connection = Connection(ports[leader if first.node == LEADER else first.node])
             while queue and not self._stopped:
@@ -116,7 +117,8 @@ class Sender:
         count = min(len(queue), COMMANDS_AT_ONCE if queue[0].kind == COMMAND else 1)
         taken = [queue.popleft() for _ in range(count)]
         self.latest.extend(taken)
-        first, began = taken[0], monotonic()
+        first = taken[0]
+        began = monotonic()
         data = self._proposal(taken) if first.kind == COMMAND else self._facts.fill(first.data)
         seconds = ALONE_SECONDS if first.alone else ANSWER_SECONDS
         status, body = await connection.ask(data, seconds, alone=first.alone)
@@ -129,7 +131,8 @@ class Sender:
         Each has a message of its own: one that is refused takes no other along.
         """
         facts = self._facts
-        leader, follower = facts.node_ids[facts.leader], facts.node_ids[facts.leader - 1]
+        leader = facts.node_ids[facts.leader]
+        follower = facts.node_ids[facts.leader - 1]
         messages = []
         for one in commands:
             context = next(self._contexts)

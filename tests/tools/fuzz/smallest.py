@@ -23,7 +23,8 @@ def smallest(latest: Sequence[Input], inputs: Sequence[Input], trials: "Trials")
         while len(inputs) > 1:
             smaller = next((part for part in _parts(inputs, parts) if trials.breaks(part)), None)
             if smaller is not None:
-                inputs, parts = smaller, 2
+                inputs = smaller
+                parts = 2
                 print(f"{len(inputs)} inputs still do it", flush=True)
             elif parts < min(PARTS_MAX, len(inputs)):
                 parts *= 2

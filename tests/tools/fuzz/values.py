@@ -81,7 +81,8 @@ def damaged_bytes(dice: Random, data: bytes) -> bytes:
     """The bytes with some of them changed, doubled, moved or missing."""
     found = bytearray(data)
     for _ in range(dice.choice((1, 1, 1, 2, 5))):
-        at, length = dice.randrange(len(found) + 1), dice.choice((1, 1, 2, 4, 16, 200))
+        at = dice.randrange(len(found) + 1)
+        length = dice.choice((1, 1, 2, 4, 16, 200))
         match dice.randrange(6):
             case 0:
                 found[at : at + 1] = bytes((dice.randrange(256),))

@@ -152,12 +152,11 @@ class Web:
         if chance(dice, 0.3):
             request = _with_odd_parts(dice, request)
         request = _patient(request)
-        data, alone = (
-            request.encode("x"),
-            request.method == "HEAD" or request.target.startswith(_ENDLESS),
-        )
+        data = request.encode("x")
+        alone = request.method == "HEAD" or request.target.startswith(_ENDLESS)
         if chance(dice, 0.1):
-            data, alone = damaged_bytes(dice, data), True
+            data = damaged_bytes(dice, data)
+            alone = True
         yield Input(HTTP, dice.randrange(NODES), data, alone)
 
     def _about_keys(self, dice: Random) -> Request:
@@ -235,7 +234,8 @@ def _with_odd_parts(dice: Random, request: Request) -> Request:
         case "json" if request.body is not None:
             return replace(request, body=dice.choice((b"[", b'{"a":')) * dice.choice(DEPTHS))
         case _:
-            name, value = dice.choice(_HEADERS)[0], odd_text(dice).encode("utf-8", "surrogatepass")
+            name = dice.choice(_HEADERS)[0]
+            value = odd_text(dice).encode("utf-8", "surrogatepass")
             printable = value.decode("latin-1").translate({0: "?", 10: "?", 13: "?"})
             return replace(request, headers=(*request.headers, (name, printable)))
 

@@ -188,7 +188,8 @@ def install_old_snapshots(state: State, message: InstallSnapshot) -> None:
     """Snapshots that are older than the state are installed."""
     state.log.reset(message.boundary)
     state.trail = type(state.trail)(message.boundary, ())
-    state.installing, state.installing_number = message.boundary, 0
+    state.installing = message.boundary
+    state.installing_number = 0
     state.send_after_persist(
         AppendAccepted(state.node_id, message.sender, state.term, message.boundary.index)
     )
@@ -343,7 +344,8 @@ _on_response = startup.on_response
 def stop_listening_at_a_quorum(state: State, message: PositionResponse) -> None:
     """Take part as soon as a quorum has answered, and ignore all later answers."""
     _on_response(state, message)
-    start, voting = state.startup, state.configuration
+    start = state.startup
+    voting = state.configuration
     present = [] if start is None else [state.node_id, *start.answered]
     if voting.voters and quorum.is_quorum(voting.voter_ids, voting.outgoing_ids, present):
         state.startup = None

@@ -10,7 +10,8 @@ from raft.testing.sim.machine import State
 from raft.testing.sim.node import SimulatedNode
 from raft.testing.sim.world import World
 
-_lose, _crash = Disk.crash, SimulatedNode.crash
+_lose = Disk.crash
+_crash = SimulatedNode.crash
 _end = Disk._end  # a mutant may do what other code may not
 
 FAILS_EVERY = 50
@@ -27,7 +28,8 @@ def install_in_two(disk: Disk, survive: Callable[[int], int]) -> tuple[int, bool
     """The label and the log of a snapshot are one transaction, its state another, which a crash may
     prevent.
     """
-    boundary, state = disk.boundary, disk.state
+    boundary = disk.boundary
+    state = disk.state
     lost = _lose(disk, survive)
     if disk.boundary is not boundary:
         disk.state = state

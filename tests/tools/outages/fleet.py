@@ -38,7 +38,9 @@ class Fleet:
         self.machines: list[Machine] = []
         self.responses: dict[str, list[Response]] = {}
         self.idle: set[str] = set()
-        self._folder, self._setup, self._numbers = folder, setup, itertools.count(1)
+        self._folder = folder
+        self._setup = setup
+        self._numbers = itertools.count(1)
         self._client = Client(address, environ={})
         self._all: set[Machine] = set()
         # The user's own variables may name a real cluster, or a proxy.
@@ -144,7 +146,8 @@ class Fleet:
     async def _visit(self, machine: Machine) -> None:
         while machine in self.machines:
             async with machine.in_rotation:
-                sent_at, is_order = time.monotonic(), machine.name not in self.idle
+                sent_at = time.monotonic()
+                is_order = machine.name not in self.idle
                 status, settings = await machine.get("/order" if is_order else "/health")
             self.responses[machine.name].append(Response(sent_at, status == 200, settings))
             if is_order:

@@ -52,10 +52,16 @@ class Machine:
     """
 
     def __init__(self, folder: Path, prefix: str, setup: Setup, environ: dict[str, str]) -> None:
-        self.name, self.group = folder.name, environ["KVORUM_GROUP"]
-        self.is_dead, self.in_rotation = False, asyncio.Lock()
-        self._folder, self._prefix, self._setup, self._environ = folder, prefix, setup, environ
-        self._port, self._sidecar_port = _take_port(), _take_port()
+        self.name = folder.name
+        self.group = environ["KVORUM_GROUP"]
+        self.is_dead = False
+        self.in_rotation = asyncio.Lock()
+        self._folder = folder
+        self._prefix = prefix
+        self._setup = setup
+        self._environ = environ
+        self._port = _take_port()
+        self._sidecar_port = _take_port()
         self._children: dict[str, Child] = {}
         self._restart_request = folder / "restart"
         self._supervisor: asyncio.Task[None] | None = None
@@ -130,7 +136,8 @@ class Machine:
 
     async def _supervise(self) -> None:
         """Restart the shop at once on request, and with growing pauses after a crash."""
-        backoff, is_requested = FIRST_BACKOFF_SECONDS, self._restart_request.exists
+        backoff = FIRST_BACKOFF_SECONDS
+        is_requested = self._restart_request.exists
         while True:
             shop = self._children["shop"]
             while shop.ended() is None and not is_requested():  # noqa: ASYNC110 - other processes

@@ -36,7 +36,8 @@ QUICK_ROWS = 1, 2, 6
 
 def main() -> int:
     """Run the command line."""
-    options, began = _parse(), time.monotonic()
+    options = _parse()
+    began = time.monotonic()
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -62,7 +63,8 @@ def main() -> int:
 
 def _parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
-    add, numbers = parser.add_argument, [row.number for row in ROWS]
+    add = parser.add_argument
+    numbers = [row.number for row in ROWS]
     add("--rows", type=int, nargs="*", choices=numbers, default=numbers, help="only these rows")
     add("--good", type=int, default=20, help="the number of good changes (default 20)")
     add("--nodes", type=int, choices=(1, 3), default=3, help="the size of the cluster (default 3)")
@@ -104,8 +106,11 @@ class Run:
     """Runs each row in a fleet of its own, and adds the results to ``record``."""
 
     def __init__(self, folder: Path, address: str, record: Record) -> None:
-        self._folder, self._address, self._record = folder, address, record
-        self._places, self._began = asyncio.Semaphore(FLEETS_AT_ONCE), time.monotonic()
+        self._folder = folder
+        self._address = address
+        self._record = record
+        self._places = asyncio.Semaphore(FLEETS_AT_ONCE)
+        self._began = time.monotonic()
 
     async def everything(self, options: argparse.Namespace) -> None:
         """Make all good and bad changes. The longest parts begin first."""
@@ -126,7 +131,8 @@ class Run:
 
     async def _good_changes(self, setup: Setup, numbers: range, seed: int) -> None:
         async with self._turn(name := f"good-{setup.reader.name.lower()}"):
-            fleet, chance = Fleet(self._folder / name, self._address, setup), random.Random(seed)
+            fleet = Fleet(self._folder / name, self._address, setup)
+            chance = random.Random(seed)
             async with fleet.running():
                 await fleet.protect(GOOD_BAKE_SECONDS, GOOD_BAKE_SECONDS)
                 for number in numbers:
@@ -156,7 +162,8 @@ def publish(record: Record, folder: Path) -> None:
     if problems := record.problems():
         verdict = f"The replay has failed, with {count(len(problems), 'problem')}."
     else:
-        bad, good = count(len(record.outages), "bad change"), count(len(record.good), "good one")
+        bad = count(len(record.outages), "bad change")
+        good = count(len(record.good), "good one")
         verdict = f"kvorum stopped or reverted {bad}, and let {good} through."
     (folder / "record.json").write_bytes(msgspec.json.encode(record))
     page = document.render(Path(__file__).parent, record=record, verdict=verdict, rows=rows)

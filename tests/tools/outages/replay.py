@@ -84,7 +84,8 @@ async def _watching(fleet: Fleet, row: Row) -> AsyncIterator[Replay]:
     """Give both runs of a row the same circumstances, and fill in the result after the block."""
     if row.first_is_idle:
         fleet.idle = {one.name for one in fleet.machines}
-    result, began = Replay(0, [], []), time.monotonic()
+    result = Replay(0, [], [])
+    began = time.monotonic()
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(asyncio.sleep(row.watch_seconds))
         if row.first_is_idle:
@@ -137,13 +138,15 @@ async def _deploy(fleet: Fleet) -> None:
 
 async def good_change(fleet: Fleet, setup: Setup, banner: str, chance: random.Random) -> GoodChange:
     """Roll out a harmless change, while random instances leave and new ones come."""
-    began, replaced = time.monotonic(), 0
+    began = time.monotonic()
+    replaced = 0
     async with asyncio.TaskGroup() as tasks:
         rollout = tasks.create_task(fleet.apply("banner", banner))
         pause = chance.uniform(2, CHURN_PAUSE_SECONDS)
         while (await asyncio.wait([rollout], timeout=pause))[1]:
             await asyncio.gather(fleet.retire(chance.choice(fleet.machines)), fleet.add())
-            replaced, pause = replaced + 1, CHURN_PAUSE_SECONDS
+            replaced = replaced + 1
+            pause = CHURN_PAUSE_SECONDS
     ended = time.monotonic()
     await until(lambda: all(one.at > ended for one in fleet.latest()), "all instances are asked")
     has_arrived = all(one.is_ok and one.settings["banner"] == banner for one in fleet.latest())

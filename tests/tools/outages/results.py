@@ -115,7 +115,8 @@ class Outage:
 
     def problems(self) -> Iterator[str]:
         """Yield each way in which the row has not ended as it must."""
-        row, replay = self.row, self.protected
+        row = self.row
+        replay = self.protected
         *_, write, apply = replay.commands
         if (broken := len(self.plain.unrecovered)) != row.broken:
             yield f"The plain write broke {broken} instead of {row.broken}, which proves nothing."
@@ -128,7 +129,8 @@ class Outage:
         if len(replay.hurt) > row.hurt_max:
             yield f"{replay.share} instances were hurt; the limit is {row.hurt_max}."
         groups = Counter(one.group for one in replay.instances if one.changed)
-        most, expected = max(groups.values(), default=0), int(row.end is End.WITHDRAWN)
+        most = max(groups.values(), default=0)
+        expected = int(row.end is End.WITHDRAWN)
         if row.end is not End.REVERTED and most != expected:
             yield f"{most} instances of one group ran the bad change, instead of {expected}."
         yield from self._recovery_problems()

@@ -4,7 +4,9 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 INSTANCES = 6
-STEPS, BAKE_SECONDS, CONFIRM_SECONDS = "1,50%", 10, 60
+STEPS = "1,50%"
+BAKE_SECONDS = 10
+CONFIRM_SECONDS = 60
 GOOD_BAKE_SECONDS = 5
 """The bake time and the confirm time of the good changes."""
 RECOVERY_SECONDS_MAX = 60

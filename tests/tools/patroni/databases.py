@@ -43,7 +43,8 @@ class Database:
         self._home = directory / name
         self._process: subprocess.Popen[bytes] | None = None
         self._port, api_port = free_ports(2)
-        address, api = f"127.0.0.1:{self._port}", f"127.0.0.1:{api_port}"
+        address = f"127.0.0.1:{self._port}"
+        api = f"127.0.0.1:{api_port}"
         guide = printed("guides/patroni.md", "yaml").replace("http://127.0.0.1:8500", url)
         self._settings = yaml.safe_load(guide) | {
             "scope": "main",
@@ -176,7 +177,8 @@ class Databases:
         :param action: what happens to the session after the kill. ``renew`` starts its full TTL, so
             the phase of Patroni's loop does not matter. ``destroy`` skips the wait for the TTL.
         """
-        old, session = self.primary, self._await_lock(other_than=None)["Session"]
+        old = self.primary
+        session = self._await_lock(other_than=None)["Session"]
         old.kill()
         began = time.monotonic()
         url = f"{self._url}/v1/session/{action}/{session}"
@@ -200,7 +202,8 @@ class Databases:
 
         :returns: the key's entry; empty if the key does not exist.
         """
-        index, deadline = "0", time.monotonic() + PATIENCE_SECONDS
+        index = "0"
+        deadline = time.monotonic() + PATIENCE_SECONDS
         while time.monotonic() < deadline:
             url = f"{self._url}/v1/kv/service/main/leader?wait=30s&index={index}"
             with suppress(requests.RequestException):

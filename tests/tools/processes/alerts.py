@@ -38,7 +38,9 @@ class Drill:
     def __init__(
         self, cluster: Cluster, shop: Shop, prometheus: Prometheus, *, strict: bool
     ) -> None:
-        self.cluster, self.shop, self.prometheus = cluster, shop, prometheus
+        self.cluster = cluster
+        self.shop = shop
+        self.prometheus = prometheus
         self._strict = strict
         self._expected: set[str] = set()
 
@@ -120,7 +122,8 @@ class Drill:
 
     def neglect(self) -> None:
         """Install a certificate for a week, lose the place for backups, and mistype a setting."""
-        directory, first = self.cluster.directory, self.cluster.nodes[0]
+        directory = self.cluster.directory
+        first = self.cluster.nodes[0]
         with self.expecting("CertificateExpiring", "BackupOld", "ReloadRefused"):
             place = directory / "tls" / first.name
             forget(place)

@@ -113,11 +113,14 @@ class Watcher(Client):
 
     def run(self) -> None:
         """Work until told to stop. Neither the index nor the value may go back."""
-        key, index, value = f"{self._prefix}latest", 0, 0
+        key = f"{self._prefix}latest"
+        index = 0
+        value = 0
         while not self.stopping.is_set():
             reply = self._ask("GET", f"/v1/kv/{key}?raw&index={index}&wait=5s")
             if reply.status == HTTPStatus.OK:
                 self._expect(reply.index >= index and int(reply.body) >= value, key)
-                index, value = reply.index, int(reply.body)
+                index = reply.index
+                value = int(reply.body)
         for link in self._links:
             link.close()

@@ -108,7 +108,8 @@ def past(api: Api, node: Node) -> None:
 
 def instances(camera: Camera, api: Api) -> None:
     """Forty instances, of which two reject a change."""
-    prefix, key = "checkout/", "checkout/pool_size"
+    prefix = "checkout/"
+    key = "checkout/pool_size"
     api.by("import").put({key: b"20", f"{prefix}currency": b"EUR", f"{prefix}timeout": b"2.5"})
     old = api.revision(prefix)
     api.by("maria@laptop", "The checkout waits for connections at noon").put({key: b"48"})
@@ -140,7 +141,9 @@ def instances(camera: Camera, api: Api) -> None:
 
 def rollouts(camera: Camera, api: Api) -> None:
     """A schema in the editor, then a good and a bad change for forty instances."""
-    tab, prefix, maria = camera.tab, "shop/prod/", "maria@laptop"
+    tab = camera.tab
+    prefix = "shop/prod/"
+    maria = "maria@laptop"
     api.by("import").put({f"{prefix}pool_size": b"16"})
     rule = {"type": "integer", "minimum": 1, "maximum": 32}
     rule["description"] = "The number of connections that each instance opens to the database."
@@ -179,7 +182,8 @@ def rollouts(camera: Camera, api: Api) -> None:
 
 def application(camera: Camera, api: Api) -> None:
     """A draft for healthy instances and for failing ones, a comparison, and an undo."""
-    tab, prefix = camera.tab, "prod/cart/"
+    tab = camera.tab
+    prefix = "prod/cart/"
     values = {"db/pool": b"20", "db/password": b"hush", "level": b"info", "tracing": b"false"}
     rules = {"level": {"enum": ["debug", "info"], "description": "How much the service logs."}}
     for one in (prefix, "prod/auth/", "staging/cart/"):

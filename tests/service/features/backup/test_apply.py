@@ -39,9 +39,11 @@ if TYPE_CHECKING:
     from service.domain.commands import Command
     from tests.support.state_node import Node
 
-OLD, NEW = "11111111-aaaa-4aaa-8aaa-111111111111", "22222222-bbbb-4bbb-8bbb-222222222222"
+OLD = "11111111-aaaa-4aaa-8aaa-111111111111"
+NEW = "22222222-bbbb-4bbb-8bbb-222222222222"
 TTL_NS = 10 * 10**9
-ONE, TWO = "restore-1", "restore-2"
+ONE = "restore-1"
+TWO = "restore-2"
 
 
 def session(id_: str, ttl_ns: int = TTL_NS) -> Session:

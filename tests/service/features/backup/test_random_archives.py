@@ -64,7 +64,8 @@ class Drawn:
     def _row(self) -> Row:
         session = self._id() if self._dice.random() < 0.3 else None
         key = self._dice.choice(KEYS if self._dice.random() < 0.1 else KEYS[:-1])
-        flags, lock_index = self._number(), self._number()
+        flags = self._number()
+        lock_index = self._number()
         return Row(key, b"v", flags, lock_index, session, self._number(), self._number())
 
     def _key(self) -> bytes:
@@ -81,7 +82,8 @@ class Drawn:
         names = self._dice.choice([None, [], [self._text()]])
         index = self._number()
         node = self._text()
-        id_, name = self._id(), self._text()
+        id_ = self._id()
+        name = self._text()
         session = Session(id_, name, node, delay, behavior, ttl, 0, names, checks, index, index)
         return consul_records.pack_session(session)
 
@@ -114,7 +116,8 @@ class Drawn:
 
     def _role(self) -> bytes:
         name = self._dice.choice("abc")
-        services, nodes = [ServiceIdentity("web")], [NodeIdentity("n1", "dc1")]
+        services = [ServiceIdentity("web")]
+        nodes = [NodeIdentity("n1", "dc1")]
         role = Role(self._id(), name, self._text(), [self._id()], services, nodes)
         return consul_acl_records.pack_role(role, {})
 
@@ -128,7 +131,7 @@ def test_random_archive_is_either_restored_or_refused_without_changing_the_state
     failed: list[Any] = []
     worker.agent.tell(level=2)
     worker.agent.machine.on_failed = failed.append
-    statuses = Counter[int]()
+    statuses: Counter[int] = Counter()
     for _ in range(150):
         before = worker.reader.list(b""), worker.reader.sessions()
         reply = worker.call("PUT", SNAPSHOT, drawn.archive())

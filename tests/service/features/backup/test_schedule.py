@@ -36,8 +36,10 @@ from service.settings import load, rules
 from service.settings.backups import Keep
 from tests.support.state_node import Node
 
-CLUSTER_ID, TAG = "01234567-89ab-4def-8123-456789abcdef", "0123456789ab"
-HOUR, DAY = 3_600, 86_400
+CLUSTER_ID = "01234567-89ab-4def-8123-456789abcdef"
+TAG = "0123456789ab"
+HOUR = 3_600
+DAY = 86_400
 MONDAY = 20_003 * DAY
 
 
@@ -45,8 +47,11 @@ class Leader:
     """A schedule over a real state, with clocks that the test moves."""
 
     def __init__(self, node: Node, wall: float = MONDAY) -> None:
-        self.node, self.wall, self.steady = node, wall, 0.0
-        self.outcome, self.attempts = Outcome("a.snap"), 0
+        self.node = node
+        self.wall = wall
+        self.steady = 0.0
+        self.outcome = Outcome("a.snap")
+        self.attempts = 0
         self.settings = load({"KVORUM_BACKUP_TO": "/backups"})
         self.server = SimpleNamespace(barrier=lambda: asyncio.sleep(0))
         self.context: Any = SimpleNamespace(
@@ -62,7 +67,9 @@ class Leader:
 
     def tries_after(self, seconds: float) -> bool:
         """Let time pass, and return whether a step then starts a backup."""
-        self.wall, self.steady, before = self.wall + seconds, self.steady + seconds, self.attempts
+        self.wall = self.wall + seconds
+        self.steady = self.steady + seconds
+        before = self.attempts
         asyncio.run(self.schedule.step())
         return self.attempts > before
 
@@ -157,7 +164,8 @@ def test_retention_keeps_recent_daily_and_weekly_backups() -> None:
 
 def test_retention_removes_only_older_backups_of_this_cluster() -> None:
     """The index says what is earlier, not the clock."""
-    new, future = Backup(TAG, 9, MONDAY, 0), Backup(TAG, 5, MONDAY + 999 * DAY, 7)
+    new = Backup(TAG, 9, MONDAY, 0)
+    future = Backup(TAG, 5, MONDAY + 999 * DAY, 7)
     others = [future._replace(cluster="0" * 12).name, new._replace(index=10).name, "notes.txt"]
     others += [future.name + ".gpg", future.name.replace("-5-", "-05-")]
     assert surplus([future.name, *others], new, Keep()) == [future]
@@ -180,7 +188,8 @@ def names(wanted: Job) -> list[str]:
 
 def test_a_good_backup_replaces_the_old_one(wanted: Job) -> None:
     """It is private, and unfinished files of the same cluster disappear."""
-    place, [old] = Path(wanted.place), names(wanted)
+    place = Path(wanted.place)
+    [old] = names(wanted)
     foreign = old.replace(TAG, "f" * 12) + ".partial"
     for name in (old + ".partial", foreign):
         (place / name).touch()

@@ -33,10 +33,8 @@ from service.store.rows import acl as acl_rows
 from tests.support.acl_keeper import ON, Keeper
 
 REAL = Path(__file__).with_name("consul-1.8.7-acl.tgz")
-REAL_FIRST, REAL_FULL = (
-    "ab39e9cd-5f97-1c27-9ea4-3679a6bae43d",
-    "0d3279a3-563d-3c25-b17a-1503d341e7a5",
-)
+REAL_FIRST = "ab39e9cd-5f97-1c27-9ea4-3679a6bae43d"
+REAL_FULL = "0d3279a3-563d-3c25-b17a-1503d341e7a5"
 SNAPSHOT = "/v1/snapshot"
 KEY_RULES = 'key_prefix "a/" { policy = "write" }'
 
@@ -243,7 +241,8 @@ def test_saving_a_cluster_without_acl_data_sets_no_left_out_header(worker: Any) 
     assert numbers(worker.call("GET", SNAPSHOT).body) >= state_bin.RESTORED_ACL
 
 
-ID, OTHER = "11111111-aaaa-4aaa-8aaa-111111111111", "22222222-bbbb-4bbb-8bbb-222222222222"
+ID = "11111111-aaaa-4aaa-8aaa-111111111111"
+OTHER = "22222222-bbbb-4bbb-8bbb-222222222222"
 
 
 def token(accessor: str = ID, secret: str = OTHER, **fields: Any) -> bytes:
@@ -329,7 +328,8 @@ def test_restore_is_refused_if_the_archive_has_an_invalid_acl_record(
     """The answer names the record and what is wrong with it; nothing was proposed, so nothing was
     changed.
     """
-    before, index = stored(acl.worker), acl.worker.agent.machine.applied_index
+    before = stored(acl.worker)
+    index = acl.worker.agent.machine.applied_index
     good = [
         consul_acl_records.pack_policy(management_policy()),
         consul_acl_records.pack_token(anonymous_token(), {}, {}),

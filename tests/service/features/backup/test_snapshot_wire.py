@@ -186,7 +186,8 @@ SESSION = Session(
 def test_invalid_archive_changes_nothing(worker: Any, body: bytes, text: str) -> None:
     """The answer names what is wrong; nothing was proposed, so nothing was changed."""
     worker.put("mine")
-    before, index = state(worker), worker.agent.machine.applied_index
+    before = state(worker)
+    index = worker.agent.machine.applied_index
     reply = worker.call("PUT", SNAPSHOT, body)
     assert (reply.status, reply.headers["Content-Type"], reply.headers["X-Kvorum-Outcome"]) == (
         500,

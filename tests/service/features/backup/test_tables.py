@@ -26,7 +26,8 @@ from service.features.history import restoring, rows
 from service.features.state import REGISTRY
 from service.store.disk import engine, files
 
-KVORUM, CONSUL = "/v1/snapshot?format=kvorum", "/v1/snapshot"
+KVORUM = "/v1/snapshot?format=kvorum"
+CONSUL = "/v1/snapshot"
 FOREIGN = "11111111-aaaa-4aaa-8aaa-111111111111"
 Tables = dict[str, list[dict[str, Any]]]
 
@@ -35,7 +36,9 @@ class Cluster:
     """A worker at the highest level, and its log."""
 
     def __init__(self, worker: Any) -> None:
-        self.worker, self.call, self.machine = worker, worker.call, worker.agent.machine
+        self.worker = worker
+        self.call = worker.call
+        self.machine = worker.agent.machine
         self.log: list[Any] = []
         self.failed: list[Any] = []
         apply = self.machine.apply
@@ -44,7 +47,8 @@ class Cluster:
             self.log += entries
             return apply(entries)
 
-        self.machine.apply, self.machine.on_failed = logged, self.failed.append
+        self.machine.apply = logged
+        self.machine.on_failed = self.failed.append
         worker.raise_level()
 
     def apply(self, command: Any, stamp_ms: int = 0) -> int:
@@ -139,7 +143,8 @@ def test_backup_covers_every_table_registered_as_archived() -> None:
 @pytest.mark.slow
 def test_backup_with_values_larger_than_a_log_entry_can_be_restored(worker: Any) -> None:
     """Neither the current value nor the old one fits into a log entry."""
-    cluster, limit = Cluster(worker), worker.settings.raft_proposal_bytes_max
+    cluster = Cluster(worker)
+    limit = worker.settings.raft_proposal_bytes_max
     old, new = (bytes(range(256)) * (size // 256) for size in (9 << 20, 2 * limit))
     for key, value in ((b"a", b""), (b"k", old), (b"k", new), (b"z", b"")):
         cluster.apply(commands.KvPut(key, value))
@@ -173,7 +178,8 @@ def test_restore_replaces_the_history(cluster: Cluster) -> None:
     """Purged values, rules and limits return. No index of the replaced history gets an answer."""
     first, second = cluster.put("a", "1"), cluster.put("a", "2")
     saved_at = cluster.apply(SetRetention(days=7, rules={b"secret/": False}))
-    before, archive = cluster.changes(), cluster.save()
+    before = cluster.changes()
+    archive = cluster.save()
     lost = cluster.put("a", "3")
     cluster.apply(Purge(b"a"))
     cluster.apply(SetRetention(days=1, rules={b"secret/": None}))
@@ -268,7 +274,8 @@ def test_restoring_an_archive_without_history_keeps_the_clusters_own_history(
 
 
 def _random_command(dice: Random, index: int) -> Any:
-    key, value = b"k%d" % dice.randrange(8), b"%d" % dice.randrange(3)
+    key = b"k%d" % dice.randrange(8)
+    value = b"%d" % dice.randrange(3)
     operations = [
         commands.TxnOperation(dice.choice(["set", "delete"]), b"k%d" % dice.randrange(3), value)
         for _ in range(3)
@@ -299,7 +306,8 @@ def test_any_random_history_can_be_restored(
     """
     monkeypatch.setattr(table_rows, "PIECE_BYTES", 200)
     monkeypatch.setattr(restoring, "PAGE_ROWS", 2)
-    dice, archives = Random(seed), []
+    dice = Random(seed)
+    archives = []
     past: dict[int, bytes | int] = {}
     answers = []
     for _ in range(12):
@@ -315,7 +323,8 @@ def test_any_random_history_can_be_restored(
             answers.append(cluster.at("k0", index))
             assert answers[-1] in (past[index], 410)
     assert {404, 410} < set(answers)
-    node, start = make_node("follower"), 0
+    node = make_node("follower")
+    start = 0
     node.apply(*[None] * (cluster.log[0][0] - 1))
     while start < len(cluster.log):
         size = dice.randrange(1, 200)

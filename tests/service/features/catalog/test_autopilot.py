@@ -187,7 +187,8 @@ def test_new_leader_keeps_a_failed_member_marked_as_failed(cluster: Cluster) -> 
     """
     cluster.silent_ms["i3"] = FAILED_MS
     cluster.poll()
-    cluster.heard, cluster.silent_ms["i3"] = set(), 0
+    cluster.heard = set()
+    cluster.silent_ms["i3"] = 0
     cluster.poll()
     assert cluster.alive() == {"n1": True, "n2": True, "n3": False}
     cluster.heard = {"i3"}

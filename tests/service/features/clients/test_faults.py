@@ -104,7 +104,8 @@ def test_partitioned_node_lists_its_own_clients_but_refuses_new_reports(agents: 
 
 def test_a_node_visits_its_records_only_when_something_has_changed(agents: Agents) -> None:
     """A repeated report is no change. A write, another state and a silence are."""
-    sequence, index = itertools.count(1), agents.put("app/x")
+    sequence = itertools.count(1)
+    index = agents.put("app/x")
 
     def counted(state: str, index: int) -> float:
         agents.report("a", next(sequence), Index=index)

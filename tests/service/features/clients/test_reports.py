@@ -101,7 +101,8 @@ def test_list_shows_processes_whose_prefixes_overlap(
 
 def test_a_token_learns_nothing_of_hidden_prefixes(guarded: Agents, acl: Keeper) -> None:
     """A change of hidden keys and its rejection don't change the list."""
-    index, reader = guarded.put("app/a"), acl.token(APP)["SecretID"]
+    index = guarded.put("app/a")
+    reader = acl.token(APP)["SecretID"]
     both: dict[str, Any] = {"Prefixes": ["secret/", "app/"], "Unknown": ["password"]}
     guarded.report("a", Index=guarded.put("secret/a"), **both)
     guarded.report("hidden", Prefixes=["secret/"])
@@ -221,7 +222,8 @@ def test_clients_of_blocking_queries_appear_in_the_client_list(
     guarded: Agents, acl: Keeper
 ) -> None:
     """They stay listed between two queries, and only for keys that their tokens may read."""
-    worker, index = guarded.worker, guarded.put("app/a")
+    worker = guarded.worker
+    index = guarded.put("app/a")
     tokens = [acl.token(APP, f"p{number}") for number in range(3)]
     tokens.append(acl.token('key_prefix "other/" { policy = "read" }'))
     secrets = [{"X_Consul_Token": one["SecretID"]} for one in tokens]

@@ -24,11 +24,14 @@ def read(agents: Agents, query: str) -> tuple[int, list[tuple[str, bytes]]]:
 @pytest.mark.parametrize("seed", [27])
 def test_reads_at_every_revision_agree_with_a_model(agents: Agents, seed: int) -> None:
     """Each moment has its keys once and sorted, and the last change of these keys as revision."""
-    dice, query = random.Random(seed), "prefix=b/&prefix=a/&prefix=a/x"
+    dice = random.Random(seed)
+    query = "prefix=b/&prefix=a/&prefix=a/x"
     keys: dict[str, bytes] = {}
-    moments, revision = {}, 0
+    moments = {}
+    revision = 0
     for _ in range(80):
-        key, before = dice.choice(("a/x", "a/y", "b/x", "c/x")), dict(keys)
+        key = dice.choice(("a/x", "a/y", "b/x", "c/x"))
+        before = dict(keys)
         if dice.random() < 0.3:
             agents.call("DELETE", f"/v1/kv/{key}")
             keys.pop(key, None)
@@ -137,7 +140,9 @@ def test_concurrent_reads_with_different_queries_or_tokens_do_not_share_a_result
 def test_settings_are_the_same_with_and_without_flask(agents: Agents, query: str) -> None:
     """This includes the headers, and the errors."""
     agents.put("a/x")
-    worker, uri = agents.worker, f"/v1/settings?{query}"
-    fast, slow = worker.call("GET", uri), worker.call("GET", uri, app=worker.app)
+    worker = agents.worker
+    uri = f"/v1/settings?{query}"
+    fast = worker.call("GET", uri)
+    slow = worker.call("GET", uri, app=worker.app)
     assert (fast.status, fast.body) == (slow.status, slow.body)
     assert dict(fast.headers) == dict(slow.headers)

@@ -92,7 +92,8 @@ def test_node_starts_after_a_crash_at_any_rewrite_step(
     machine: KvMachine, directory: Path, steps: int
 ) -> None:
     """After each step, a node can start with the files, and removes the temporary ones."""
-    digest, crashed = machine.digest(), directory.with_name("crashed")
+    digest = machine.digest()
+    crashed = directory.with_name("crashed")
     with closing(Rewrite(machine, directory)) as rewrite:
         for step in (rewrite.prepare, rewrite.finish, machine.adopt)[:steps]:
             step()

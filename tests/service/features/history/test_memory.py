@@ -30,7 +30,8 @@ def test_a_revert_of_many_large_values_holds_only_few_at_once(tmp_path: Path) ->
 
 def test_a_folder_of_large_values_is_deleted_in_several_statements(tmp_path: Path) -> None:
     """SQLite can keep everything that one statement overwrites in memory."""
-    keys, executed = [b"app/%d" % number for number in range(12)], set[str]()
+    keys = [b"app/%d" % number for number in range(12)]
+    executed: set[str] = set()
     with closing(Node(tmp_path)) as node:
         node.apply(*(KvPut(key, bytes(500_000)) for key in (b"app", *keys, b"app0")))
         connection = node.machine._connection

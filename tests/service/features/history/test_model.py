@@ -36,7 +36,9 @@ class Run:
     """Random steps on three nodes and on the model."""
 
     def __init__(self, nodes: Replicas, random: Random) -> None:
-        self.nodes, self.random, self.model = nodes, random, Model()
+        self.nodes = nodes
+        self.random = random
+        self.model = Model()
         self.sessions: list[str] = []
         self.bytes_max = rows.BYTES_DEFAULT
         self.watched = {"": 0, "a/": 0}
@@ -51,7 +53,8 @@ class Run:
     def write(self, method: str, uri: str, body: Any = b"") -> Any:
         """Send a request to the leader, and record its effect on the keys in the model."""
         data = body if isinstance(body, bytes) else json.dumps(body).encode()
-        reason, headers = f"reason {self.nodes.index}", {}
+        reason = f"reason {self.nodes.index}"
+        headers = {}
         if self.random.random() < 0.3:
             headers["Idempotency_Key"] = reason
         reply = self.nodes.leader.call(method, uri, data, X_Change_Reason=reason, **headers)
@@ -127,7 +130,8 @@ class Run:
         """Undo one of the last changes."""
         if not self.model.revisions:
             return
-        index, force = self.random.choice(self.model.revisions[-12:]).at, self.random.random() < 0.5
+        index = self.random.choice(self.model.revisions[-12:]).at
+        force = self.random.random() < 0.5
         change = [one for one in self.model.revisions if one.at == index]
         now = self.model.at(self.nodes.index)
         wanted = {
@@ -139,7 +143,9 @@ class Run:
 
     def roll_back(self) -> None:
         """Return a prefix to a moment."""
-        prefix, to, last = self.random.choice(PREFIXES[1:]), self.moment(), self.nodes.index
+        prefix = self.random.choice(PREFIXES[1:])
+        to = self.moment()
+        last = self.nodes.index
         seen = last - self.random.choice((0, 0, 3))
         now = self.model.at(last)
         wanted = {key: now[key] for key in now if not key.startswith(prefix)} | self.model.at(
@@ -172,7 +178,8 @@ class Run:
 
     def purge(self) -> None:
         """Purge a revision, a key or a prefix."""
-        key, prefix = self.random.choice(KEYS), self.random.choice(PREFIXES)
+        key = self.random.choice(KEYS)
+        prefix = self.random.choice(PREFIXES)
         found = self.model.of(key)
         uri, purged = self.random.choice(
             [(key, found), (f"{prefix}?recurse", self.model.after(0, prefix))]
@@ -183,7 +190,8 @@ class Run:
 
     def set_rule(self) -> None:
         """Turn the old values of a prefix on or off."""
-        prefix, keep = self.random.choice(PREFIXES), self.random.choice((True, False, None, None))
+        prefix = self.random.choice(PREFIXES)
+        keep = self.random.choice((True, False, None, None))
         self.write("PUT", "/v1/retention", {"Values": [{"Prefix": prefix, "Keep": keep}]})
         self.model.rules.pop(prefix, None)
         if keep is not None:
@@ -200,7 +208,8 @@ class Run:
 
     def trim(self) -> None:
         """Trim the history. It may lose only what the rules of the retention allow."""
-        model, now_ms = self.model, self.nodes.now_ms
+        model = self.model
+        now_ms = self.nodes.now_ms
         was_full = self.read(rows.read_ledger).bytes > self.bytes_max
         for _ in range(100):
             if self.read(lambda connection: retention.is_due(now_ms, connection)):
@@ -262,18 +271,21 @@ class Run:
 
     def pages(self, node: Worker, uri: str, name: str) -> list[Any] | None:
         """All pages of a list; None if it is gone."""
-        found, start = [], ""
+        found = []
+        start = ""
         while start is not None:
             reply = node.call("GET", f"{uri}&limit={self.random.choice((2, 7, 100))}&start={start}")
             if reply.status == 410:
                 return None
             page = json.loads(reply.body)
-            found, start = found + page[name], page["next"]
+            found = found + page[name]
+            start = page["next"]
         return found
 
     def check(self) -> None:
         """Compare the answers of a random node with the model."""
-        node, prefix = self.random.choice(self.nodes.workers), self.random.choice(PREFIXES)
+        node = self.random.choice(self.nodes.workers)
+        prefix = self.random.choice(PREFIXES)
         self.nodes.catch_up(node)
         self.check_past(node, prefix, self.moment())
         self.check_difference(node, prefix, self.moment(), self.moment())
@@ -336,7 +348,8 @@ class Run:
             assert node.call("GET", f"/v1/watch?prefix={prefix}&since={position}").status == 410
             self.watched[prefix] = self.nodes.index
             return
-        expected, found = self.expected_changes(prefix, position), []
+        expected = self.expected_changes(prefix, position)
+        found = []
         wanted = self.random.choice((len(expected), self.random.randint(0, len(expected))))
         uri = f"/v1/watch?prefix={prefix}&since=0"
         with closing(node.open("GET", uri, Last_Event_ID=str(position))) as pieces:

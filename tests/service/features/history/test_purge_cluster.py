@@ -155,7 +155,8 @@ def test_purged_values_vanish_from_the_files_of_all_nodes(
     """One node is down during the first purge, and gets a snapshot with the secrets of the second
     one. The history has never kept those. Another node is killed before it has finished.
     """
-    leader, (late, killed) = cluster.leader(), cluster.followers()
+    leader = cluster.leader()
+    late, killed = cluster.followers()
     rule = {"Values": [{"Prefix": "two/", "Keep": False}]}
     wait_until(lambda: call(leader, "PUT", "retention", json=rule).ok, "the history has begun")
     moments = {prefix: write_and_replace(cluster, prefix) for prefix in ("one", "two")}

@@ -125,7 +125,8 @@ SESSION = Session(
 
 def withdrawn(prefix: bytes, value: bytes, index: int, origin: Origin) -> list[Command]:
     """The commands of a rollout that begins at an index, and is withdrawn."""
-    keys, chosen = [NewValue(b"k", value)], [Instance("web", [])]
+    keys = [NewValue(b"k", value)]
+    chosen = [Instance("web", [])]
     start = StartRollout(prefix, keys, ["1"], chosen=chosen, origin=origin)
     return [start, EndRollout(index, withdraws=True, reason="", origin=origin)]
 

@@ -89,7 +89,8 @@ def test_search_by_author_or_token_finds_each_visible_change_once(
     guarded.call("PUT", "/v1/kv/app/secret", b"1", X_Change_Author="hidden bob")
 
     def search(text: str, *secret: str) -> list[str]:
-        pages, start = [], ""
+        pages = []
+        start = ""
         while start is not None:
             uri = f"/v1/changes?by={text}&limit={limit}&start={start}"
             pages.append(json.loads(guarded.call("GET", uri, b"", *secret).body))
@@ -191,7 +192,8 @@ def test_history_routes_reveal_nothing_about_keys_that_the_token_may_not_read(
     guarded.put("/v1/kv/app/k", b"1")
     since = guarded.worker.agent.machine.applied_index
     guarded.call("PUT", "/v1/kv/app/secret", b"s", X_Change_Reason="classified")
-    hidden, missing = since + 1, since + 2
+    hidden = since + 1
+    missing = since + 2
     guarded.worker.agent.apply(None)
     operations = [
         {"KV": {"Verb": "set", "Key": key, "Value": "Mg=="}} for key in ("app/k", "app/secret")
@@ -286,10 +288,12 @@ def test_change_with_many_keys_is_split_across_pages(
         node.call("PUT", f"/v1/kv/{key}", b"v")
     since = node.agent.machine.applied_index
     node.call("DELETE", "/v1/kv/?recurse")
-    parts, start = [], ""
+    parts = []
+    start = ""
     while start is not None:
         page = get(node, f"/v1/changes?since={since}&start={start}")
-        parts, start = [*parts, *page["changes"]], page["next"]
+        parts = [*parts, *page["changes"]]
+        start = page["next"]
     assert [(one["Index"], len(one["Keys"]), one.get("More")) for one in parts] == [
         (since + 1, 2, True),
         (since + 1, 2, True),
@@ -413,7 +417,8 @@ def test_search_for_the_oldest_readable_index_never_runs_in_the_state_machine(
 
 def test_diff_still_works_after_an_unchanged_key_is_purged(node: Worker) -> None:
     """The purged key was the same at both moments."""
-    before, after = node.put("password", b"1"), node.put("k")
+    before = node.put("password", b"1")
+    after = node.put("k")
     node.put("password", b"2")
     node.call("DELETE", "/v1/history/password")
     assert [one["Key"] for one in get(node, f"/v1/diff?from={before}&to={after}")["Keys"]] == ["k"]

@@ -57,7 +57,8 @@ class Server:
 
     def apply(self, *batch: Any) -> int:
         """Apply commands as one batch, and return the last index."""
-        machine, now = self.worker.agent.machine, time.time_ns() // 1_000_000
+        machine = self.worker.agent.machine
+        now = time.time_ns() // 1_000_000
         entries = [codec.stamp(codec.encode(command), now) for command in batch]
         first = machine.applied_index + 1
         machine.apply([(index, 1, entry) for index, entry in enumerate(entries, first)])
@@ -179,7 +180,8 @@ def test_lagging_node_catches_up_before_it_starts_a_stream(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The client's position is in this node's future until the barrier has passed."""
-    position, barrier = server.put("a") + 1, server.worker.client.barrier
+    position = server.put("a") + 1
+    barrier = server.worker.client.barrier
 
     def catch_up(*arguments: Any, **named: Any) -> Any:
         server.put("b")
@@ -251,7 +253,8 @@ def test_stream_resumed_within_a_multipart_change_resends_all_parts(server: Serv
 def test_slow_clients_delay_nobody_and_miss_nothing(server: Server) -> None:
     """They delay no other client, share one file, and later get every change."""
     slow = [server.watch() for _ in range(20)]
-    fast, indexes = server.watch(), [server.put("small")]
+    fast = server.watch()
+    indexes = [server.put("small")]
     assert fast.next().id == indexes[0]
     server.worker.until(lambda: {one.cursor.after for one in server.feeds.streams()} == {*indexes})
     for number in range(6):
@@ -268,7 +271,9 @@ def test_slow_clients_delay_nobody_and_miss_nothing(server: Server) -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_reconnecting_clients_get_each_change_exactly_once(server: Server, seed: int) -> None:
     """Clients pause and reconnect at random while keys change, and the agent's socket breaks."""
-    rng, written, start = random.Random(seed), list[int](), server.put("start")
+    rng = random.Random(seed)
+    written: list[int] = []
+    start = server.put("start")
 
     def follow(own: random.Random) -> list[int]:
         seen: list[int] = []
@@ -302,7 +307,8 @@ def test_reconnecting_clients_get_each_change_exactly_once(server: Server, seed:
 
 def test_stream_ends_if_retention_deletes_changes_it_has_not_sent(server: Server) -> None:
     """A stream never skips trimmed changes. It ends, and can't be resumed."""
-    slow, start = server.watch("prefix=busy"), server.put("quiet")
+    slow = server.watch("prefix=busy")
+    start = server.put("quiet")
     first = server.put("busy", bytes(100 * KIB))
     server.worker.until(lambda: server.buffers.disk.total)
     for number in range(1, 30):
@@ -351,7 +357,8 @@ def test_changed_permissions_end_the_stream(
     guarded: Server, acl: Keeper, rules: str | None
 ) -> None:
     """The token is deleted, loses keys or gains keys. Streams of the same feed go on."""
-    token, other = acl.token(APP), acl.token(APP, "other")
+    token = acl.token(APP)
+    other = acl.token(APP, "other")
     watcher = guarded.watch("prefix=app/", X_Consul_Token=token["SecretID"])
     staying = guarded.watch("prefix=app/", X_Consul_Token=other["SecretID"])
     assert guarded.put("app/a") == watcher.next().id == staying.next().id
@@ -473,7 +480,8 @@ def test_streams_that_share_their_first_read_each_keep_their_own_token(
 
 def test_indexes_of_another_cluster_are_refused(server: Server) -> None:
     """Each route that takes an index names its cluster, and accepts only this name."""
-    index, call = server.put("a/k"), server.worker.call
+    index = server.put("a/k")
+    call = server.worker.call
     reads = "changes?since=", "diff?from=", "history/a/k?start=", "settings?prefix=a/&at="
     plan = {"Prefix": "a/", "Seen": index}
     writes = {

@@ -59,7 +59,8 @@ def test_dns_error_counts_as_a_redis_failure_only_if_the_host_has_resolved_befor
 
 def test_purge_also_removes_entries_restored_from_a_redis_dump(redis_server: Any) -> None:
     """The entries of other clusters stay."""
-    monitor, client = Monitor(redis_server.url, "c1", 10_000), redis_server.client
+    monitor = Monitor(redis_server.url, "c1", 10_000)
+    client = redis_server.client
     client.mset({"kvorum:c1:kv:a": 1, "kvorum:c1:0:kv:a": 1, "kvorum:c2:kv:a": 1})
     client.save()
     assert (check(monitor), client.dbsize()) == ("working", 3)

@@ -168,8 +168,10 @@ def test_worker_and_agent_recover_from_1000_redis_failures_without_leaks(
 
 def test_slow_redis_call_finishes_in_the_background() -> None:
     """So a slow TLS handshake succeeds, and a paused Redis delays only one request."""
-    limited, done = Calls(0.001), gevent.event.Event()
-    begun, finished = mock.Mock(), gevent.event.Event()
+    limited = Calls(0.001)
+    done = gevent.event.Event()
+    begun = mock.Mock()
+    finished = gevent.event.Event()
     for _ in range(3):
         with pytest.raises(CacheUnavailable):
             limited.run(lambda: (begun(), done.wait(), finished.set()))

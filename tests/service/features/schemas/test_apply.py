@@ -56,7 +56,8 @@ def test_writes_that_skipped_the_schema_check_are_refused_at_any_batch_size(
 ) -> None:
     """Neither the size of the batches nor a restart makes a difference."""
     entries = [(index, 1, entry(command)) for index, (command, _) in enumerate(LOG, 1)]
-    node, results = make_node("node"), []
+    node = make_node("node")
+    results = []
     for start in range(0, len(entries), size):
         results += node.machine.apply(entries[start : start + size], awaited=awaited)
         if size == 5:

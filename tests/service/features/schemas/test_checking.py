@@ -153,7 +153,8 @@ def test_patterns_never_use_pythons_regex_engine(
     draft: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It would never finish with these texts."""
-    evil, text = "^(a+)+$", "a" * 100 + "!"
+    evil = "^(a+)+$"
+    text = "a" * 100 + "!"
     schemas = [
         field({"pattern": evil, **draft}, **draft),
         {"patternProperties": {evil: {}}, "additionalProperties": False, **draft},
@@ -197,7 +198,8 @@ class State:
     """Keys and schemas in a state machine."""
 
     def __init__(self, node: Node, directory: Path) -> None:
-        self.node, self.path = node, files.state_path(directory, node.machine.generation)
+        self.node = node
+        self.path = files.state_path(directory, node.machine.generation)
         self.apply(RaiseLevel(FEATURE_LEVEL))
 
     def apply(self, *commands: Any) -> None:

@@ -67,7 +67,8 @@ def test_all_write_routes_enforce_the_schema_alike(node: Any) -> None:
         bind(node, prefix, schema)
     session = json.loads(node.call("PUT", "/v1/session/create", b'{"LockDelay": "0s"}').body)["ID"]
     for case in CASES:
-        key, before = case.prefix + case.key, node.agent.machine.applied_index
+        key = case.prefix + case.key
+        before = node.agent.machine.applied_index
         queries = ("cas=0", "ttl=1h", f"acquire={session}", f"release={session}", "")
         replies = [node.call("PUT", f"/v1/kv/{key}?{one}", case.value) for one in queries]
         replies += [
@@ -223,7 +224,8 @@ def test_write_is_rechecked_if_the_schema_changes_meanwhile(node: Any) -> None:
     check = writes.check
 
     def overtaken(*arguments: Any) -> Any:
-        passed, writes.check = check(*arguments), check
+        passed = check(*arguments)
+        writes.check = check
         elsewhere(node, b"app/", at_most(9))
         return passed
 
@@ -259,7 +261,8 @@ def test_only_archives_with_tables_replace_the_schemas(node: Any) -> None:
     """An archive with tables replaces the schemas, and one in Consul's format keeps them."""
     node.put("app/a", b"50")
     bind(node, "app/", at_most(9))
-    archive, of_consul = node.call("GET", KVORUM).body, node.call("GET", "/v1/snapshot").body
+    archive = node.call("GET", KVORUM).body
+    of_consul = node.call("GET", "/v1/snapshot").body
     bind(node, "app/", at_most(99))
     bind(node, "new/", at_most(1))
     node.put("app/a", b"60")

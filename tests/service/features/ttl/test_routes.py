@@ -37,7 +37,8 @@ def test_write_and_read_responses_have_the_expiry_time_of_a_key_with_a_ttl(worke
     assert put(worker, "ttl=30s").status == 501
     assert worker.call("GET", "/v1/kv/k?raw").body == b"v"
     raise_level(worker)
-    before, written = time.time(), put(worker, "ttl=30s&flags=7")
+    before = time.time()
+    written = put(worker, "ttl=30s&flags=7")
     deadline = written.headers[EXPIRES]
     assert before - 0.002 <= datetime.fromisoformat(deadline).timestamp() - 30 <= time.time()
     for uri in ("/v1/kv/k", "/v1/kv/%6b", "/v1/kv/k?raw", "/v1/kv/k?stale", "/v1/kv/k?index=1"):

@@ -126,7 +126,8 @@ def test_member_change_preview_shows_the_fault_tolerance(
 
 def test_one_slow_request_changes_no_percentile() -> None:
     """The chart has the median and the 99th percentile, and /metrics has the same requests."""
-    requests, expected = Requests(), Durations()
+    requests = Requests()
+    expected = Durations()
     for seconds in [0.001] * 150 + [0.019] * 48 + [7.0, 500.0]:
         requests.count("PUT", 200, seconds)
         expected.add(seconds)

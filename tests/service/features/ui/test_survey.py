@@ -30,7 +30,8 @@ def test_all_votes_but_only_some_heartbeats_are_recorded(
     server: MagicMock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Every vote is recorded, but only some heartbeats, and never a command."""
-    now, events = [1.0], []
+    now = [1.0]
+    events = []
     monkeypatch.setattr(raft_events, "time", SimpleNamespace(monotonic=lambda: now[0]))
     recorder = Recorder(server, events.append)
     beats = (Heartbeat("A", "B", 1, 1, 1), Heartbeat("A", "C", 1, 1, 1))

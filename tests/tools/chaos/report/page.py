@@ -86,10 +86,12 @@ def _longest_pause(record: Record, fault: Fault) -> float:
 
 
 def _strips(record: Record) -> list[tuple[timeline.Strip, list[story.Minute]]]:
-    minutes, strips = story.minutes(record), []
+    minutes = story.minutes(record)
+    strips = []
     for first in range(0, len(minutes), STRIP_MINUTES):
         own = minutes[first : first + STRIP_MINUTES]
-        began, ended = own[0].began, own[-1].ended
+        began = own[0].began
+        ended = own[-1].ended
         # A short last strip keeps the scale of the others.
         seconds = max(ended - began, STRIP_MINUTES * 60 if first else 0)
         strips.append((timeline.Strip(record, began, ended, seconds), own))

@@ -8,12 +8,17 @@ from typing import NamedTuple
 from tests.tools.chaos.record import Fault, Leadership, Record
 from tests.tools.chaos.report.story import TOLD_PAUSE_SECONDS
 
-LEFT, RIGHT = 84, 1200
-AXIS_HEIGHT, ROW_HEIGHT, LATENCY_HEIGHT, FAILURES_HEIGHT = 24, 20, 112, 36
+LEFT = 84
+RIGHT = 1200
+AXIS_HEIGHT = 24
+ROW_HEIGHT = 20
+LATENCY_HEIGHT = 112
+FAILURES_HEIGHT = 36
 LETTER_WIDTH = 6.8
 """The width of a letter in a label. It is an estimate, because the reader's font is not known."""
 DECADES = {1: "1 ms", 10: "10 ms", 100: "100 ms", 1000: "1 s"}
-LOWEST_MS, HIGHEST_MS = 0.4, 4000
+LOWEST_MS = 0.4
+HIGHEST_MS = 4000
 
 
 class Bar(NamedTuple):
@@ -50,7 +55,9 @@ class Strip:
     """
 
     def __init__(self, record: Record, began: int, ended: float, seconds: float) -> None:
-        self.began, self.ended, self.seconds = began, ended, seconds
+        self.began = began
+        self.ended = ended
+        self.seconds = seconds
         self.ticks = range(began, int(ended) + 1, 15)
         self.traffic = [second for second in record.traffic if began <= second.at < ended]
         long = ((start, end) for start, end in record.pauses if end - start >= TOLD_PAUSE_SECONDS)
@@ -68,7 +75,8 @@ class Strip:
             bars = self._bars(faults, y + 4 + ROW_HEIGHT)
             self.lanes.append(Lane(node, y, leaders, bars))
             y = max((bar.y for bar in bars), default=y + 4 + ROW_HEIGHT) + ROW_HEIGHT + 2
-        self.lanes_bottom, self.latency_top = y, y + 32
+        self.lanes_bottom = y
+        self.latency_top = y + 32
         self.latency_bottom = self.latency_top + LATENCY_HEIGHT
         self.bottom = self.latency_bottom + 32 + FAILURES_HEIGHT
         self.failures_max = max(
@@ -120,9 +128,11 @@ class Strip:
         bars: list[Bar] = []
         taken: dict[int, int] = {}
         for fault in sorted(faults, key=lambda fault: fault.began):
-            ended, recovered = fault.ended or math.inf, fault.recovered or math.inf
+            ended = fault.ended or math.inf
+            recovered = fault.recovered or math.inf
             if self._shows(fault.began, recovered):
-                left, width = self.x(fault.began), round(len(fault.kind) * LETTER_WIDTH)
+                left = self.x(fault.began)
+                width = round(len(fault.kind) * LETTER_WIDTH)
                 label = min(left + 5, RIGHT - width - 6)
                 y = next(y for y in count(top, ROW_HEIGHT) if taken.get(y, 0) <= min(left, label))
                 taken[y] = max(self.x(recovered), label + width) + 2

@@ -11,7 +11,8 @@ from tests.tools.chaos.connection import RETRY_SECONDS, Answer, Outcome
 from tests.tools.chaos.record import Promise
 from tests.tools.chaos.run import Run
 
-CLIENTS, ROUNDS_A_SECOND = 2, 8
+CLIENTS = 2
+ROUNDS_A_SECOND = 8
 
 
 class Cached:
@@ -26,7 +27,8 @@ class Cached:
 
     def check(self) -> None:
         """Check that each node uses Redis again."""
-        run, connection = self._run, self._run.connect("cached")
+        run = self._run
+        connection = self._run.connect("cached")
         for node in run.urls:
             deadline = run.now() + RETRY_SECONDS
             read = partial(connection.insist, "GET", "/v1/kv/cached0?cached", node=node)
@@ -59,9 +61,12 @@ class Cached:
             )
 
     def _work(self, name: str) -> None:
-        run, path = self._run, f"/v1/kv/{name}"
+        run = self._run
+        path = f"/v1/kv/{name}"
         # With two connections, the reads can reach another web worker than the writes.
-        first, second, random = run.connect(name), run.connect(name), run.random(name)
+        first = run.connect(name)
+        second = run.connect(name)
+        random = run.random(name)
         for number in run.paced(ROUNDS_A_SECOND):
             what = random.choices((f"PUT {number}", "DELETE", "GET ?stale"), (4, 1, 4))[0]
             node = random.choice(list(run.urls))

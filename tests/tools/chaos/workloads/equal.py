@@ -12,7 +12,8 @@ from tests.tools.chaos.run import Run
 
 PATH = "/v1/cluster/check"
 POLL_SECONDS = 0.2
-COMPUTE_SECONDS, PAUSE_SECONDS = 3.0, 7.0
+COMPUTE_SECONDS = 3.0
+PAUSE_SECONDS = 7.0
 
 
 class Equal:
@@ -41,7 +42,8 @@ class Equal:
             self._run.violated(Promise.EQUAL, sentence, *steps)
 
     def _compare(self) -> None:
-        connection, ended = self._run.connect("equal"), self._run.ended
+        connection = self._run.connect("equal")
+        ended = self._run.ended
         while not ended.wait(PAUSE_SECONDS):
             begun = connection.send("POST", PATH)
             if begun.outcome is Outcome.ANSWERED and not ended.wait(COMPUTE_SECONDS):
@@ -52,7 +54,8 @@ class Equal:
 
     def _digests(self) -> Answer:
         """Return a response that has a digest of every node."""
-        connection, index = self._run.connect("equal"), 0
+        connection = self._run.connect("equal")
+        index = 0
         deadline = self._run.now() + RETRY_SECONDS
         while True:
             index = index or connection.insist("POST", PATH).json()["index"]

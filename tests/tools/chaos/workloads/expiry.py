@@ -52,7 +52,8 @@ class Expiry:
 
     def check(self) -> None:
         """Check that each key with a right deadline is gone in the end."""
-        run, connection = self._run, self._run.connect("expiry")
+        run = self._run
+        connection = self._run.connect("expiry")
         if not self._must_expire:
             raise NothingChecked("no key with a TTL was written")
         give_up_at = run.now() + RETRY_SECONDS
@@ -69,7 +70,8 @@ class Expiry:
 
     def judge_write(self, lease: Lease, before: Lease | None) -> bool:
         """Check a write, which may renew another one. Return whether its deadline is right."""
-        step, returned = lease.step, lease.step.returned or 0
+        step = lease.step
+        returned = lease.step.returned or 0
         written = lease.deadline - lease.ttl
         if not step.called - TOLERANCE_SECONDS <= written <= returned + TOLERANCE_SECONDS:
             sentence = f"The deadline of {lease.key} is not the time of the write plus the TTL."
@@ -83,7 +85,8 @@ class Expiry:
 
     def judge_read(self, lease: Lease, answer: Answer) -> None:
         """Check a read that followed the latest write of its key."""
-        key, early = lease.key, lease.deadline - answer.returned
+        key = lease.key
+        early = lease.deadline - answer.returned
         if answer.status == 404 and early > TOLERANCE_SECONDS:
             sentence = f"{key} was missing {early:.1f} s before its deadline."
             self._violated_with_right_clocks(sentence, lease.step, answer.step(f"{key} is missing"))
@@ -93,8 +96,10 @@ class Expiry:
         self._run.checked(Promise.EXPIRY)
 
     def _keep(self, name: str) -> None:
-        run, lease = self._run, None
-        connection, dice = run.connect(name), run.random(name)
+        run = self._run
+        lease = None
+        connection = run.connect(name)
+        dice = run.random(name)
         for number in run.paced(REQUESTS_PER_SECOND):
             if lease and dice.random() > RENEWAL_SHARE:
                 answer = connection.send("GET", f"/v1/kv/{lease.key}?consistent")
@@ -112,7 +117,8 @@ class Expiry:
                     self._must_expire[key] = lease.step
 
     def _lease(self, key: str, ttl: int, answer: Answer) -> Lease:
-        expires, etag = answer.headers[EXPIRES], answer.headers["etag"]
+        expires = answer.headers[EXPIRES]
+        etag = answer.headers["etag"]
         deadline = datetime.fromisoformat(expires).timestamp() - self._began_at()
         text = f"PUT {key}?ttl={ttl}s set the deadline {deadline:.2f} s and the ETag {etag}"
         return Lease(key, ttl, deadline, expires, etag, answer.step(text))
@@ -120,7 +126,9 @@ class Expiry:
     def _began_at(self) -> float:
         """Return the time of day at which the run began. This machine's clock may be adjusted."""
         while True:
-            before, time_of_day, after = self._run.now(), time.time(), self._run.now()
+            before = self._run.now()
+            time_of_day = time.time()
+            after = self._run.now()
             if after - before < TOLERANCE_SECONDS / 10:  # else the thread was interrupted
                 return time_of_day - before
 

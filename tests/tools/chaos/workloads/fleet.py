@@ -52,8 +52,11 @@ class Fleet(ExitStack):
         is_healthy: Callable[[Pair], bool] | None = None,
     ) -> None:
         super().__init__()
-        self._run, self._prefix, self._copies = run, prefix, ""
-        self._changed, self._is_healthy = changed, is_healthy
+        self._run = run
+        self._prefix = prefix
+        self._copies = ""
+        self._changed = changed
+        self._is_healthy = is_healthy
         self._clients: dict[str, kvorum.Client] = {}
         self._joined = 0
         self.instances: dict[str, kvorum.Settings[Pair]] = {}

@@ -80,12 +80,14 @@ def check(operations: Sequence[Operation]) -> None:
         if one.answer.outcome is Outcome.ANSWERED
     ]
     places: dict[int, int] = {}
-    reached, witness = 0, None
+    reached = 0
+    witness = None
     for _, is_return, number in sorted(events):
         operation = operations[number]
         if is_return:
             if places.get(number, 0) > reached:
-                reached, witness = places[number], operation
+                reached = places[number]
+                witness = operation
         elif operation.index:
             places[number] = order.place_write(operation, reached, witness)
         elif operation.saw:
@@ -167,7 +169,8 @@ class _Order:
             began = deletion.answer.called <= read.answer.returned
             if began and not self._misread(read, deletion.index):
                 return deletion.index
-        missed, seen = self._last(key, place), self._at.get(read.saw[key][1])
+        missed = self._last(key, place)
+        seen = self._at.get(read.saw[key][1])
         if missed and missed.index <= newest:
             sentence = f"A read saw the write at index {newest}, but an older state of {key}."
             raise NotLinearizable(sentence, seen, missed, self._at[newest], read)

@@ -25,8 +25,10 @@ PREFIX = "chaos/keys/"
 KEYS = ("a", "b", "c", "d")
 DELETED = ("c", "d")
 """Only these keys are deleted, because a deletion of unknown outcome excuses a missing key."""
-WRITERS, WRITES_PER_SECOND = 3, 48
-MOVING_READERS, READS_PER_SECOND = 5, 700
+WRITERS = 3
+WRITES_PER_SECOND = 48
+MOVING_READERS = 5
+READS_PER_SECOND = 700
 ROUND_OPERATIONS = 3000
 """A round ends by count, not by time. So its keys are still read after a pause of the cluster."""
 
@@ -79,7 +81,8 @@ class Keys:
             raise NothingChecked("no operation on keys was answered")
 
     def _work(self, name: str, per_second: float, request: Callable[..., Operation]) -> None:
-        connection, dice = self._run.connect(name), self._run.random(name)
+        connection = self._run.connect(name)
+        dice = self._run.random(name)
         for _ in self._run.paced(per_second):
             with self._round() as round_:
                 operation = request(connection, round_, dice)

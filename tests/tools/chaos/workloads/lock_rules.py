@@ -58,7 +58,8 @@ class Belief(NamedTuple):
 
 def judge_attempt(holder: Attempt, attempt: Attempt) -> Iterator[Finding]:
     """Compare an attempt with the last successful one before it in the log."""
-    session, returned = holder.session, attempt.step.returned or 0
+    session = holder.session
+    returned = attempt.step.returned or 0
     ending = holder.released[1] if holder.released else session.destroyed or session.renewed
     steps = (holder.step, ending, attempt.step)
     if returned < holder.step.called:

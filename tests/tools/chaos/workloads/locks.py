@@ -23,7 +23,8 @@ from tests.tools.chaos.workloads.lock_rules import TTL_SECONDS, Attempt, Belief,
 
 PREFIX = "chaos/locks/"
 KEYS = [f"{PREFIX}{letter}" for letter in "abcd"]
-CONTENDERS, CANDIDATES = 5, 2
+CONTENDERS = 5
+CANDIDATES = 2
 ABANDON_SHARE, DESTROY_SHARE, CUT_SHARE = 0.02, 0.1, 0.1
 """How often a holder ends in each way. An abandoned lock stays held for twice the TTL."""
 INDEX = "x-kvorum-index"
@@ -38,7 +39,8 @@ class Locks:
     """
 
     def __init__(self, run: Run) -> None:
-        self.run, self.doubt = run, math.inf
+        self.run = run
+        self.doubt = math.inf
         self.attempts: dict[str, list[Attempt]] = {key: [] for key in KEYS}
         self.beliefs: list[Belief] = []
 
@@ -88,7 +90,8 @@ class Locks:
 
     def _compete(self, name: str) -> None:
         """Hold ``client.lock`` again and again. Each node is reached through a relay."""
-        run, dice = self.run, self.run.random(name)
+        run = self.run
+        dice = self.run.random(name)
         with ExitStack() as stack:
             relays = [stack.enter_context(Relay(url)) for url in run.urls.values()]
             addresses = [relay.address for relay in dice.sample(relays, len(relays))]
@@ -102,9 +105,11 @@ class Locks:
 
     def _hold(self, client: Client, name: str, cut: list[Relay]) -> None:
         """Hold the lock for two seconds. A holder that is cut off goes on until it notices that."""
-        run, key = self.run, f"{PREFIX}client"
+        run = self.run
+        key = f"{PREFIX}client"
         with client.lock(key, timeout=3, ttl=TTL_SECONDS, lock_delay=1, name=PREFIX) as lock:
-            began, believed = run.now(), None
+            began = run.now()
+            believed = None
             for relay in cut:
                 relay.silent = True
             while (asked := run.now()) < began + (4 * TTL_SECONDS if cut else 2) and not lock.lost:
@@ -121,13 +126,16 @@ class Contender:
     """A client with one session at a time."""
 
     def __init__(self, locks: Locks, name: str) -> None:
-        self._locks, self._run = locks, locks.run
-        self._connection, self._dice = locks.run.connect(name), locks.run.random(name)
+        self._locks = locks
+        self._run = locks.run
+        self._connection = locks.run.connect(name)
+        self._dice = locks.run.random(name)
 
     def work(self) -> None:
         """Use one session after the other."""
         while not self._run.ended.is_set():
-            behavior, delay = self._dice.choice(("release", "delete")), self._dice.choice((0, 1, 3))
+            behavior = self._dice.choice(("release", "delete"))
+            delay = self._dice.choice((0, 1, 3))
             terms = {"TTL": f"{TTL_SECONDS}s", "Behavior": behavior, "LockDelay": f"{delay}s"}
             body = json.dumps({"Name": PREFIX, **terms}).encode()
             if answer := self._write("/v1/session/create", body):
@@ -141,7 +149,8 @@ class Contender:
         while self._pause():
             if self._run.now() > session.renewed.called + renew_after and not self._renew(session):
                 return
-            key, fate = self._dice.choice(KEYS), self._dice.random()
+            key = self._dice.choice(KEYS)
+            fate = self._dice.random()
             if not (attempt := self._acquire(session, key)):
                 return
             if not attempt.won:
@@ -171,7 +180,8 @@ class Contender:
         if answer.status != 200:
             self._ended(session, answer.step(f"the request for {key} found no session"))
             return None
-        index, won = int(answer.headers[INDEX]), answer.json()
+        index = int(answer.headers[INDEX])
+        won = answer.json()
         text = f"the session {session.id[:8]} {'got' if won else 'was refused'} {key}"
         attempt = Attempt(index, answer.step(f"{text} at index {index}"), session, won)
         self._locks.attempts[key].append(attempt)

@@ -19,7 +19,8 @@ class Program(ExitStack):
     def __init__(self, urls: list[str], command: str, *arguments: str) -> None:
         super().__init__()
         self.folder = Path(self.enter_context(TemporaryDirectory(prefix=f"kvorum-{command}-")))
-        self._log, self._position = self.folder / "log", 0
+        self._log = self.folder / "log"
+        self._position = 0
         environ = {name: os.environ[name] for name in ("PATH", "PYTHONPATH") if name in os.environ}
         words = [command, "--http-addr", ",".join(urls), *arguments]
         with self._log.open("ab") as log:

@@ -37,7 +37,8 @@ PLAIN_WRITES: list[tuple[str, str, bytes | None]] = [
 ]
 GATE_COMMAND = "sh", "-c", 'read -r code <verdict; exit "${code:-2}"'
 EXIT_CODES = {Kind.VETOED: 1, Kind.UNDECIDED: 2}
-REFUSED, STOPPED = "plain writes refused", "stopped by the gate"
+REFUSED = "plain writes refused"
+STOPPED = "stopped by the gate"
 
 
 class Protection(RolloutSeries):
@@ -51,7 +52,8 @@ class Protection(RolloutSeries):
     def __init__(self, run: Run) -> None:
         super().__init__(run)
         self._fleet = Fleet(run, PREFIX, self._changed)
-        self._writer, self._writes = run.connect("careless-writer"), itertools.cycle(PLAIN_WRITES)
+        self._writer = run.connect("careless-writer")
+        self._writes = itertools.cycle(PLAIN_WRITES)
         self._exit_codes: dict[str, set[int]] = defaultdict(set)
 
     def _set_up(self) -> None:

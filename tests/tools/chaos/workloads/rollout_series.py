@@ -59,15 +59,18 @@ class RolloutSeries(ABC):
     STEPS = "1", "50%"
 
     def __init__(self, run: Run) -> None:
-        self._run, self._name, self._stack = run, self.PREFIX.split("/")[1], ExitStack()
-        self._connection, self._dice = run.connect(f"{self._name}-operator"), run.random(self._name)
+        self._run = run
+        self._name = self.PREFIX.split("/")[1]
+        self._stack = ExitStack()
+        self._connection = run.connect(f"{self._name}-operator")
+        self._dice = run.random(self._name)
         self._kinds: dict[int, Kind] = {}
         self._starts: dict[int, Answer] = {}
         self._seen_by: dict[int, set[str]] = defaultdict(set)
         self._acknowledged: dict[str, Step] = {}
         self._revisions: dict[int, list[int]] = {}
         self._looked: list[Step] = []
-        self._evidence = Counter[str]()
+        self._evidence: Counter[str] = Counter()
         self._judged = self._stored = self._since = self._turn = 0
 
     def clients(self) -> list[Callable[[], None]]:
@@ -182,7 +185,8 @@ class RolloutSeries(ABC):
     def _judge(self, ended: list[Rollout], history: Answer, keys: Answer) -> None:
         changes = history.json()["changes"][::-1]
         writes = [(one["Index"], _numbers(one["Keys"], "New")) for one in changes if one["Keys"]]
-        values, starts = _numbers(keys.json(), "Value"), []
+        values = _numbers(keys.json(), "Value")
+        starts = []
         self._revisions.update(writes)
         self._looked += [
             history.step(f"the history after index {self._since} has the writes {writes}"),
@@ -190,7 +194,8 @@ class RolloutSeries(ABC):
         ]
         for rollout in ended:
             number = int(rollout["Purpose"])
-            kind, start = self._kinds[number], self._starts[number]
+            kind = self._kinds[number]
+            start = self._starts[number]
             starts.append(start.step(f"asked to roll out number {number}, {kind.value}"))
             if (
                 not self._acknowledged.pop(rollout["ID"], None)
@@ -252,9 +257,11 @@ def wrong_writes(ended: list[Rollout], stored: int, writes: list[Write], values:
     :param stored: the value of the keys before these rollouts.
     :param values: the values of the keys after them.
     """
-    due, shown = [], {*values, *(value for _, new in writes for value in new)}
+    due = []
+    shown = {*values, *(value for _, new in writes for value in new)}
     for rollout in ended:
-        number, index = int(rollout["Purpose"]), rollout["Index"]
+        number = int(rollout["Purpose"])
+        index = rollout["Index"]
         if rollout["State"] in {"done", "unconfirmed"}:
             due.append([stored := number] * 2)
         elif index:

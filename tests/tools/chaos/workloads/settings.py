@@ -21,9 +21,11 @@ class Settings:
     """The writer and the instances."""
 
     def __init__(self, run: Run) -> None:
-        self._run, self._fleet = run, Fleet(run, PREFIX, self.changed)
+        self._run = run
+        self._fleet = Fleet(run, PREFIX, self.changed)
         self._connection = run.connect("settings-writer")
-        self._number, self._request = 0, transaction(PREFIX, 0)
+        self._number = 0
+        self._request = transaction(PREFIX, 0)
         self._writes: dict[int, Step] = {}
         self._shown: dict[str, tuple[Pair, Step]] = {}
 
@@ -52,7 +54,8 @@ class Settings:
         with self._fleet as fleet:
             self._finish_write()
             self._prepare(is_valid=True)
-            number, index = self._number, self._finish_write()
+            number = self._number
+            index = self._finish_write()
             if not eventually(lambda: not fleet.without(number)):
                 self._report_stale(number, "never got the last valid settings")
                 return

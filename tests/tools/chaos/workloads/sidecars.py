@@ -35,8 +35,10 @@ class Sidecar(Program):
     """
 
     def __init__(self, urls: list[str], name: str) -> None:
-        self.name, self._address = name, f"127.0.0.1:{free_ports(1)[0]}"
-        self.loaded, self.revision = [0, 0], 0
+        self.name = name
+        self._address = f"127.0.0.1:{free_ports(1)[0]}"
+        self.loaded = [0, 0]
+        self.revision = 0
         super().__init__(urls, "sidecar", "--name", name, "--listen", self._address, *OPTIONS)
 
     def has_started(self) -> bool:

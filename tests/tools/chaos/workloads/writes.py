@@ -25,7 +25,8 @@ from tests.tools.chaos.workloads.writes_ledger import Change, Ledger, Rows, Writ
 PREFIX = "chaos/writes/"
 KEYS = tuple(f"{PREFIX}{folder}/{number}" for folder in "abcd" for number in range(5))
 CHANGES = f"/v1/changes?prefix={PREFIX}&consistent&limit=500"
-WRITERS, WRITES_PER_SECOND = 4, 30
+WRITERS = 4
+WRITES_PER_SECOND = 30
 REPEAT_AFTER_SECONDS = 1.0
 """The writers measure how long writes pause, so they leave a silent node early."""
 PLAIN_TIMEOUT_SECONDS = 9.0
@@ -43,7 +44,8 @@ class Writes:
     """Checks acknowledged writes, watches and the history."""
 
     def __init__(self, run: Run) -> None:
-        self._run, self._ledger = run, Ledger(run)
+        self._run = run
+        self._ledger = Ledger(run)
         self._audited: dict[str, int] = {}
         self._seen: deque[tuple[int, Callable[[], None]]] = deque()
         """What the watching clients saw: an index, and a check that needs the history up to it."""
@@ -67,7 +69,8 @@ class Writes:
         for node in self._run.urls:
             ask = partial(connection.insist, "GET", node=node)
             answer = ask(f"/v1/kv/{PREFIX}?recurse&consistent")
-            at, step = max(_index(answer), self._ledger.known), answer.step(f"GET {PREFIX}")
+            at = max(_index(answer), self._ledger.known)
+            step = answer.step(f"GET {PREFIX}")
             self._audit(node, ask)
             self._ledger.check_rows(Promise.ONCE, KEYS, at, _rows(answer), step)
             for key in KEYS:
@@ -80,7 +83,8 @@ class Writes:
 
     def _write(self, name: str, *, is_plain: bool) -> None:
         """Write at random. A plain write is sent once, and any other until it is acknowledged."""
-        connection, dice = self._run.connect(name), self._run.random(f"{name} writes")
+        connection = self._run.connect(name)
+        dice = self._run.random(f"{name} writes")
         timeout = PLAIN_TIMEOUT_SECONDS if is_plain else REPEAT_AFTER_SECONDS
         for number in self._run.paced(WRITES_PER_SECOND / WRITERS):
             reason = f"{name}-{number}"
@@ -121,17 +125,21 @@ class Writes:
 
     def _follow(self, name: str, prefix: str, position: int) -> None:
         """Follow a watch. Resume it at another node after a break, a silence or some seconds."""
-        dice, before = self._run.random(name), list[Step]()
+        dice = self._run.random(name)
+        before: list[Step] = []
         while not self._run.ended.wait(BACK_OFF_SECONDS):
-            node, opened = dice.choice(list(self._run.urls)), self._run.now()
+            node = dice.choice(list(self._run.urls))
+            opened = self._run.now()
             leave = opened + dice.uniform(*STREAM_SECONDS)
             text = f"the watch that resumed after {position} got"
             for kind, at, data in self._events(name, node, prefix, position):
-                now, got = self._run.now(), [_change(data)] if kind == "change" else []
+                now = self._run.now()
+                got = [_change(data)] if kind == "change" else []
                 step = Step(name, f"{text} a {kind} with the id {at}", now, now, node)
                 check = partial(self._ledger.check_event, prefix, position, at, got, *before, step)
                 self._seen.append((at, check))
-                position, before = at, [step]
+                position = at
+                before = [step]
                 if now > leave or self._run.ended.is_set():
                     break
 
@@ -139,13 +147,15 @@ class Writes:
         self, name: str, node: str, prefix: str, after: int
     ) -> Iterator[tuple[str, int, Any]]:
         """Yield the kind, the id and the data of each complete event of one stream."""
-        address, called = self._run.urls[node].removeprefix("http://"), self._run.now()
+        address = self._run.urls[node].removeprefix("http://")
+        called = self._run.now()
         with (
             closing(http.client.HTTPConnection(address, timeout=TIMEOUT_SECONDS)) as stream,
             suppress(OSError, http.client.HTTPException),
         ):
             stream.request("GET", f"/v1/watch?prefix={prefix}", None, {"Last-Event-ID": str(after)})
-            response, fields = stream.getresponse(), {}
+            response = stream.getresponse()
+            fields = {}
             if HTTPStatus.OK < response.status < HTTPStatus.TOO_MANY_REQUESTS:
                 text = f"the watch after {after} got {response.status} {response.read().decode()}"
                 step = Step(name, text, called, self._run.now(), node)
@@ -160,14 +170,17 @@ class Writes:
 
     def _poll(self, name: str, target: str) -> None:
         """Follow a key or a folder with blocking queries."""
-        connection, index, before = self._run.connect(name), 0, list[Step]()
+        connection = self._run.connect(name)
+        index = 0
+        before: list[Step] = []
         path = f"/v1/kv/{target}?{'recurse&' if target.endswith('/') else ''}wait=1s"
         for _ in self._run.paced(4):
             known = self._ledger.known
             answer = connection.send("GET", f"{path}&index={index}", waits=1)
             if answer.outcome is not Outcome.ANSWERED:
                 continue
-            rows, at = _rows(answer), _index(answer)
+            rows = _rows(answer)
+            at = _index(answer)
             step = answer.step(f"GET {target}?index={index} returned the index {at}")
             if at < index:
                 sentence = f"The index of a blocking query went back from {index} to {at}."
@@ -175,7 +188,8 @@ class Writes:
             # The answer must also show each change that the auditor saw before the query began.
             check = partial(self._ledger.check_rows, Promise.WATCH, _keys(target))
             self._seen.append((at, partial(check, max(at, known), rows, step)))
-            index, before = at, [step]
+            index = at
+            before = [step]
 
     def _audit_in_turn(self) -> None:
         connection = self._run.connect("auditor")
@@ -186,7 +200,10 @@ class Writes:
 
     def _audit(self, node: str, ask: Callable[[str], Answer]) -> None:
         """Read the new changes at one node, and make the checks that have waited for them."""
-        after, pages, changes, start = self._audited[node], [], list[Change](), ""
+        after = self._audited[node]
+        pages = []
+        changes: list[Change] = []
+        start = ""
         while start is not None:
             page = ask(f"{CHANGES}&since={after}&start={start}")
             if page.outcome is not Outcome.ANSWERED:

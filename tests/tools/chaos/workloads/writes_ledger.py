@@ -135,7 +135,8 @@ class Ledger:
         self._run.checked(Promise.HISTORY)
 
     def _append(self, change: Change, read: Step) -> None:
-        write, violated = self.writes.get(change.reason), self._run.violated
+        write = self.writes.get(change.reason)
+        violated = self._run.violated
         if write is None:
             violated(Promise.HISTORY, f"The history has {change}, which no client sent.", read)
         elif change != (expected := self._effect(write, change.at)):

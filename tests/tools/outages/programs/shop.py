@@ -32,7 +32,8 @@ class Shop:
     def __init__(self) -> None:
         self.settings: dict[str, str] = {}
         self.lock = threading.RLock()
-        self._held, self._orders = ExitStack(), itertools.count()
+        self._held = ExitStack()
+        self._orders = itertools.count()
 
     def load(self, settings: dict[str, str]) -> None:
         """Use other settings, and release what the earlier ones held."""
@@ -102,7 +103,8 @@ def serve(shop: Shop, port: int) -> None:
         def handle(self) -> None:
             head = b"".join(itertools.takewhile(bytes.strip, self.rfile))
             with shop.lock:
-                status, body = "500 Error", json.dumps(shop.settings)
+                status = "500 Error"
+                body = json.dumps(shop.settings)
                 with suppress(Exception):
                     (shop.order if head.startswith(b"GET /order") else shop.check)()
                     status = "200 OK"
