@@ -182,7 +182,7 @@ def imported(name: str, modules: set[str]) -> set[str]:
             found |= {alias.name for alias in node.names}
         elif isinstance(node, ast.ImportFrom) and node.module:
             named = {f"{node.module}.{alias.name}" for alias in node.names}
-            found |= {one if one in modules else node.module for one in named}
+            found |= {candidate if candidate in modules else node.module for candidate in named}
     return found
 
 

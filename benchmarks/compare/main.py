@@ -100,8 +100,8 @@ def compare(options: argparse.Namespace, folder: Path, stack: ExitStack) -> dict
             tell("filling its idempotency table and its history takes some minutes")
             facts.append(limits.fill(system, rows.KEYS))
             tell(facts[-1])
-    facts.append(f"Versions: {', '.join(f'{one.name} {one.release}' for one in running)}.")
-    peers = [one.name for one in running[1:]]
+    facts.append(f"Versions: {', '.join(f'{system.name} {system.release}' for system in running)}.")
+    peers = [system.name for system in running[1:]]
     results: dict[str, Result] = {}
     written = []
     for name in options.only:

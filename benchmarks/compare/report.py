@@ -57,14 +57,17 @@ def _ratio(result: Result, side: str, *, spread: bool = False) -> str:
 
 def summary(results: Sequence[Result], peers: Sequence[str]) -> str:
     """The table for docs/reference/performance.md, with one line for each row."""
-    sides = [*peers, *dict.fromkeys(one.row.baseline for one in results if one.row.baseline)]
+    sides = [
+        *peers,
+        *dict.fromkeys(result.row.baseline for result in results if result.row.baseline),
+    ]
     lines = [
         [
-            *(one.row.title, f"{one.row.connections:,}"),
-            *(_figure(one, "kvorum"), _latency(one, "kvorum")),
-            *(_ratio(one, side) for side in sides),
+            *(result.row.title, f"{result.row.connections:,}"),
+            *(_figure(result, "kvorum"), _latency(result, "kvorum")),
+            *(_ratio(result, side) for side in sides),
         ]
-        for one in results
+        for result in results
     ]
     return table(["request", "connections", "kvorum", "p50 / p99, ms", *sides], lines)
 
@@ -73,12 +76,12 @@ def details(results: Mapping[str, Result]) -> str:
     """A table with one line for each side of each row."""
     lines = [
         [
-            *(f"{name}, {side}", _figure(one, side), _latency(one, side)),
-            _ratio(one, side, spread=True),
-            "" if side in one.void else f"{one.median(side, 'generator'):.2f}",
+            *(f"{name}, {side}", _figure(result, side), _latency(result, side)),
+            _ratio(result, side, spread=True),
+            "" if side in result.void else f"{result.median(side, 'generator'):.2f}",
         ]
-        for name, one in results.items()
-        for side in sorted(one.samples, key=lambda side: side != "kvorum")
+        for name, result in results.items()
+        for side in sorted(result.samples, key=lambda side: side != "kvorum")
     ]
     return table(["row", "median", "p50 / p99, ms", "ratio", "generator, cores"], lines)
 
@@ -100,10 +103,10 @@ def write(
     (folder / PAGE).write_text("\n\n".join(parts) + "\n", encoding="utf-8")
     samples = {
         name: {
-            side: one.void.get(side) or [sample._asdict() for sample in some]
-            for side, some in one.samples.items()
+            side: result.void.get(side) or [sample._asdict() for sample in some]
+            for side, some in result.samples.items()
         }
-        for name, one in results.items()
+        for name, result in results.items()
     }
     raw = json.dumps({"facts": facts, "samples": samples}, indent=1)
     (folder / RAW).write_text(raw + "\n", encoding="utf-8")

@@ -164,17 +164,19 @@ class Result:
     def median(self, side: str, figure: str = "") -> float:
         """The median of a field of :class:`Sample`; by default, of the row's own figure."""
         return float(
-            statistics.median(getattr(one, figure or self.row.figure) for one in self.samples[side])
+            statistics.median(
+                getattr(sample, figure or self.row.figure) for sample in self.samples[side]
+            )
         )
 
     def ratios(self, side: str) -> list[float]:
         """How many times faster kvorum was than another side, in each round."""
         ours, theirs = (
-            [getattr(one, self.row.figure) for one in self.samples[name]]
+            [getattr(sample, self.row.figure) for sample in self.samples[name]]
             for name in ("kvorum", side)
         )
         above, below = (ours, theirs) if self.row.figure == "rate" else (theirs, ours)
-        return [one / other for one, other in zip(above, below, strict=True)]
+        return [figure / other for figure, other in zip(above, below, strict=True)]
 
 
 def measure(row: Row, systems: Sequence[System], rounds: int, seconds: float) -> Result:

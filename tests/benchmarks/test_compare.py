@@ -56,9 +56,9 @@ def test_a_benchmark_write_has_the_same_headers_as_the_python_client() -> None:
         with closing(Client(address, token=acl.TOKEN, environ={})) as client:
             client._node.record_write(1)  # the first write would also ask for the cluster's id
             client.put("a", b"v", author="me", reason="why")
-    writes = [headers_of(one) for one in islice(dialects.Kvorum().real_put(NAMES), 100)]
+    writes = [headers_of(request) for request in islice(dialects.Kvorum().real_put(NAMES), 100)]
     assert list(writes[0]) == list(headers_of(b"".join(stub.requests)))
-    keys = [UUID(one["Idempotency-Key"]) for one in writes]
+    keys = [UUID(headers["Idempotency-Key"]) for headers in writes]
     assert ({key.version for key in keys}, len(set(keys))) == ({7}, 100)
 
 

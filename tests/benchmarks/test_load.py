@@ -83,9 +83,9 @@ def test_the_load_ends_when_all_requests_were_sent() -> None:
 
 def test_connections_go_to_the_addresses_in_turn() -> None:
     """Two servers get half each, although one connection could carry all that arrives."""
-    with Stub() as one, Stub() as other:
-        load.run((one.address, other.address), requests(4), 4, 60, rate=100)
-        assert (len(one.requests), len(other.requests)) == (2, 2)
+    with Stub() as stub, Stub() as other:
+        load.run((stub.address, other.address), requests(4), 4, 60, rate=100)
+        assert (len(stub.requests), len(other.requests)) == (2, 2)
 
 
 def test_a_response_in_several_pieces_counts_once() -> None:

@@ -14,7 +14,9 @@ def test_the_state_comparison_ignores_a_node_that_returns_no_digest(
     digest: str, violations: int
 ) -> None:
     """A node that is cut off neither causes a violation nor hides one."""
-    done = [{"name": "node", "stage": "done", "keys": 1, "sha256": one} for one in ("a", digest)]
+    done = [
+        {"name": "node", "stage": "done", "keys": 1, "sha256": sha256} for sha256 in ("a", digest)
+    ]
     body = json.dumps({"index": 7, "nodes": [*done, {"stage": "unreachable", "sha256": ""}]})
     run = Run({}, 0)
     Equal(run).judge(Answer("equal", "node", 0, 1, Outcome.ANSWERED, 200, {}, body.encode()))

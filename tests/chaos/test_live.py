@@ -40,7 +40,9 @@ def test_a_callback_with_partial_invalid_or_outdated_settings_is_a_violation(
     workload.changed("a", Pair(0, 0), Pair(5, 5))
     workload.changed("b", Pair(0, 0), Pair(9, 9))
     workload.changed("a", Pair(0, 0), new)
-    assert [problem in one.sentence for one in run.record.violations] == [True] * bool(problem)
+    assert [problem in violation.sentence for violation in run.record.violations] == [True] * bool(
+        problem
+    )
 
 
 @pytest.mark.parametrize(

@@ -53,7 +53,7 @@ def test_a_watch_cut_off_in_mid_change_delivers_that_change_once_and_whole(
     node.streams = [(beat(5) + broken, False)]
     other.streams = [(part(6, "a") + part(9, "b", More=True) + beat(8) + part(9, "c"), True)]
     with Client([node.address, other.address]) as client, client.watch(since=5) as changes:
-        seen = [(one.index, [key.key for key in one.keys]) for one in islice(changes, 2)]
+        seen = [(change.index, [key.key for key in change.keys]) for change in islice(changes, 2)]
     assert (seen, changes.position) == ([(6, ["a"]), (9, ["b", "c"])], 9)
     assert other.requests == [("GET", "/v1/watch?prefix=&exact-keys&since=8")]
 

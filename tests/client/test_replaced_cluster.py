@@ -21,9 +21,9 @@ def test_watch_ends_if_the_cluster_was_replaced() -> None:
             next(first)
             live = remote.watch(remote.read(), "process")
             node.cluster = "new"
-            for one in (watch, live, client.watch(since=1, cluster=watch.cluster)):
+            for stream in (watch, live, client.watch(since=1, cluster=watch.cluster)):
                 with pytest.raises(HistoryGone, match="c was replaced by new"):
-                    next(one.events())
+                    next(stream.events())
 
 
 def test_requests_that_refer_to_an_index_send_the_cluster_id(
@@ -49,5 +49,5 @@ def test_requests_that_refer_to_an_index_send_the_cluster_id(
         ):
             with suppress(ClientError):
                 call()
-    named = [one.args[1].headers["X-Kvorum-Cluster"] for one in attempt.call_args_list]
+    named = [call.args[1].headers["X-Kvorum-Cluster"] for call in attempt.call_args_list]
     assert named == ["*", "c", "*", *"c" * 8]

@@ -234,7 +234,9 @@ def test_cluster_grows_to_five_nodes_and_shrinks_back(
 
     def voters() -> list[str]:
         found = requests.get(f"{cluster.leader().url}/v1/cluster/members", timeout=60).json()
-        return sorted(one["name"] for one in found["members"] if one["suffrage"] == "voter")
+        return sorted(
+            member["name"] for member in found["members"] if member["suffrage"] == "voter"
+        )
 
     for number, port in enumerate(free_ports(2), start=4):
         monkeypatch.setenv(f"NODE{number}_PORT", str(port))
@@ -312,7 +314,7 @@ def test_shop_example_starts_with_imported_settings(
 
     def are_current() -> bool:
         found = requests.get(f"{url}/v1/clients?prefix=shop/", timeout=60).json()["Clients"]
-        names = {one["Name"] for one in found if one["State"] == "current"}
+        names = {instance["Name"] for instance in found if instance["State"] == "current"}
         return names == {"shop@web-1", "shop@web-2", "shop@web-3"}
 
     wait_until("all instances use the change", are_current, 120)

@@ -68,7 +68,7 @@ def test_the_django_project_runs_from_a_file_and_then_takes_a_rollout(
         terminal.type(command.replace("--change 66", f"--change {index}"), expected)
         for name, program in FILE.findall(page) if "startproject" in command else ():
             (tmp_path / "django-shop" / name).write_text(program)
-    assert [len(one.instances) for one in client.rollouts("tea/prod/")] == [2]
+    assert [len(rollout.instances) for rollout in client.rollouts("tea/prod/")] == [2]
 
 
 def test_the_tokens_of_a_team_permit_what_the_page_says(terminal: Terminal, tmp_path: Path) -> None:
@@ -91,7 +91,7 @@ def test_both_pipelines_plan_detect_drift_and_deploy(
     github, gitlab = map(yaml.safe_load, re.findall(r"```yaml\n(.*?)```", page, re.DOTALL))
     plan, drift, deploy = (gitlab[job]["script"] for job in ("plan", "drift", "deploy"))
     steps = [step.get("run", "") for job in github["jobs"].values() for step in job["steps"]]
-    assert [one for one in steps if one.startswith("kvorum")] == [plan, drift, deploy]
+    assert [step for step in steps if step.startswith("kvorum")] == [plan, drift, deploy]
     client.put("piped/prod/pool_size", "1")
     terminal.type(f"echo 'pool_size: 2' > prod.yaml; {plan}; ! {drift}")
     timings = replace(QUICK, report_seconds=0.5)

@@ -43,7 +43,7 @@ Page = dict[str, list[Block]]
 def page() -> Page:
     """The blocks of each section, by its title."""
     sections = SECTION.findall(PAGE.read_text(encoding="utf-8"))
-    return {title: [Block(*one) for one in BLOCK.findall(body)] for title, body in sections}
+    return {title: [Block(*block) for block in BLOCK.findall(body)] for title, body in sections}
 
 
 @pytest.fixture(scope="module")

@@ -47,7 +47,7 @@ def machines(release: Release) -> dict[str, str]:
 
 def leader(release: Release) -> str:
     """The name of the leader."""
-    return str(next(one["name"] for one in release.members() if one["leader"]))
+    return str(next(member["name"] for member in release.members() if member["leader"]))
 
 
 def test_the_installed_chart_requires_a_token_and_serves_https(
@@ -170,7 +170,9 @@ def test_writes_continue_if_the_leaders_machine_fails(
     try:
         wait_for(
             "another leader",
-            lambda: any(one["leader"] and one["name"] != victim for one in release.members(other)),
+            lambda: any(
+                member["leader"] and member["name"] != victim for member in release.members(other)
+            ),
         )
         writer.wait_for_writes()
         if IS_FULL:

@@ -30,7 +30,7 @@ def render(*values: str) -> dict[str, Any]:
     options = [f"--set={value}" for value in values]
     text = run(["helm", "template", "kvorum", str(CHART), "--namespace=shop", IMAGE, *options])
     objects = filter(None, yaml.safe_load_all(text))
-    return {f"{one['kind']}/{one['metadata']['name']}": one for one in objects}
+    return {f"{manifest['kind']}/{manifest['metadata']['name']}": manifest for manifest in objects}
 
 
 def pod_of(objects: dict[str, Any], key: str = "StatefulSet/kvorum") -> Any:
@@ -41,7 +41,7 @@ def pod_of(objects: dict[str, Any], key: str = "StatefulSet/kvorum") -> Any:
 @pytest.mark.parametrize("values", [(), EVERYTHING, ("tls.issuerRef.name=internal",)])
 def test_rendering_is_repeatable(values: tuple[str, ...]) -> None:
     """Helm's linter agrees, and no template contains a Secret or asks the cluster."""
-    run(["helm", "lint", "--strict", str(CHART), IMAGE, *(f"--set={one}" for one in values)])
+    run(["helm", "lint", "--strict", str(CHART), IMAGE, *(f"--set={value}" for value in values)])
     objects = render(*values)
     assert objects == render(*values)
     assert [key for key in objects if key.startswith("Secret/")] == []
@@ -80,9 +80,14 @@ def test_invalid_chart_values_are_explained(value: str, message: str) -> None:
 def test_changing_replicas_leaves_the_pod_template_unchanged() -> None:
     """The budget is also the same for each size."""
     sizes = [render(f"replicas={replicas}") for replicas in (1, 3, 5)]
-    assert len({json.dumps(one["StatefulSet/kvorum"]["spec"]["template"]) for one in sizes}) == 1
-    assert {one["PodDisruptionBudget/kvorum"]["spec"]["maxUnavailable"] for one in sizes} == {1}
-    assert [one["ConfigMap/kvorum"]["data"]["expect"] for one in sizes] == ["1", "3", "5"]
+    assert (
+        len({json.dumps(rendered["StatefulSet/kvorum"]["spec"]["template"]) for rendered in sizes})
+        == 1
+    )
+    assert {
+        rendered["PodDisruptionBudget/kvorum"]["spec"]["maxUnavailable"] for rendered in sizes
+    } == {1}
+    assert [rendered["ConfigMap/kvorum"]["data"]["expect"] for rendered in sizes] == ["1", "3", "5"]
 
 
 def test_a_setting_with_a_null_value_is_omitted_from_the_manifests() -> None:
@@ -94,7 +99,7 @@ def test_server_variables_in_the_pod_template_are_documented_settings() -> None:
     """An unknown variable would stop each node."""
     page = (TOP / "docs/reference/settings.md").read_text()
     variables = pod_of(render(*EVERYTHING))["containers"][0]["env"]
-    names = {one["name"] for one in variables} - CLIENT_VARIABLES - {"POD_NAME", "POD_IP"}
+    names = {variable["name"] for variable in variables} - CLIENT_VARIABLES - {"POD_NAME", "POD_IP"}
     settings = {name.removeprefix("KVORUM_").removesuffix("_FILE").lower() for name in names}
     assert {"workers", "backup_to", "expect"} <= settings
     assert [setting for setting in settings if f"| `{setting}` |" not in page] == []
@@ -116,7 +121,11 @@ def test_nodes_and_jobs_get_minimal_permissions() -> None:
 def test_the_chart_grants_no_access_to_secrets_if_the_user_supplies_them() -> None:
     """Nothing may then read or create Secrets."""
     objects = render("token.existingSecret=my-token,tls.existingSecret=my-tls")
-    volumes = [one["secret"]["secretName"] for one in pod_of(objects)["volumes"] if "secret" in one]
+    volumes = [
+        volume["secret"]["secretName"]
+        for volume in pod_of(objects)["volumes"]
+        if "secret" in volume
+    ]
     assert volumes == ["my-tls", "my-token"]
     assert "initContainers" not in pod_of(objects, "Job/kvorum-prepare")
     assert "CronJob/kvorum-renew" not in objects
@@ -130,7 +139,7 @@ def test_the_https_only_option_removes_plain_http_from_all_manifests() -> None:
     assert [word for word in ("8500", '"http"', '"HTTP"', "http:") if word in text] == []
     assert {"name": "KVORUM_API_HTTP", "value": "false"} in pod_of(objects)["containers"][0]["env"]
     for pod in (pod_of(objects, "Job/kvorum-prepare"), objects["Pod/kvorum-test"]["spec"]):
-        assert [one["key"] for one in pod["volumes"][0]["secret"]["items"]] == ["ca.crt"]
+        assert [file["key"] for file in pod["volumes"][0]["secret"]["items"]] == ["ca.crt"]
 
 
 def test_the_network_policy_lets_jobs_reach_the_api_port_but_not_the_peer_port() -> None:
@@ -165,7 +174,9 @@ def test_the_chart_includes_monitoring_files_and_scrapes_each_pod_once() -> None
     assert rules["spec"] == yaml.safe_load((CHART / "files/alerts.yaml").read_text())
     dashboard = objects["ConfigMap/kvorum-dashboard"]["data"]["kvorum.json"]
     assert dashboard == (CHART / "files/dashboard.json").read_text()
-    assert {one["metadata"]["labels"]["release"] for one in (rules, monitor)} == {"prometheus"}
+    assert {manifest["metadata"]["labels"]["release"] for manifest in (rules, monitor)} == {
+        "prometheus"
+    }
     wanted = monitor["spec"]["selector"]["matchLabels"].items()
     selected = [key for key in objects if wanted <= objects[key]["metadata"]["labels"].items()]
     assert selected == ["Service/kvorum-peers"]

@@ -113,7 +113,7 @@ def test_backup_restores_a_cluster_that_lost_all_volumes(release: Release, write
 
     def backups() -> list[str]:
         listed = json.loads(release.kvorum("snapshot list s3://backups/kvorum --output json"))
-        return [one["file"] for one in listed if one["index"] >= index]
+        return [backup["file"] for backup in listed if backup["index"] >= index]
 
     wait_for("a backup of the last write", backups)
     release.lose_volumes(*release.pods())

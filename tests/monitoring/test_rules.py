@@ -223,7 +223,9 @@ def test_each_alert_links_to_an_existing_runbook_section() -> None:
         url = rule["annotations"]["runbook_url"]
         page, _, anchor = url.partition("#")
         titles = re.findall(r"^#+ (.*)", (DOCS.parent / page).read_text(), re.MULTILINE)
-        assert anchor in {re.sub(r"[^\w -]", "", one).lower().replace(" ", "-") for one in titles}
+        assert anchor in {
+            re.sub(r"[^\w -]", "", title).lower().replace(" ", "-") for title in titles
+        }
         assert f"[`{rule['alert']}`]({url.removeprefix('docs/operations/')})" in listed
 
 

@@ -35,7 +35,7 @@ def outage(*instances: Instance, write: Command = REFUSAL, apply: Command = WITH
 def test_failures_in_a_row_become_one_span_until_the_next_success() -> None:
     """Failures that have ended before the change don't count."""
     responses = [Response(at, sign == "+", {}) for at, sign in enumerate("-++--+-")]
-    assert spans(responses, lambda one: not one.is_ok, 2, 9) == [(1, 3), (4, 7)]
+    assert spans(responses, lambda response: not response.is_ok, 2, 9) == [(1, 3), (4, 7)]
 
 
 @pytest.mark.parametrize(

@@ -34,7 +34,7 @@ def shared(cluster_of_the_file: Cluster) -> Cluster:
     first = cluster_of_the_file.nodes[0]
 
     def all_vote() -> bool:
-        voters = {one["id"] for one in first.members() if one["suffrage"] == "voter"}
+        voters = {member["id"] for member in first.members() if member["suffrage"] == "voter"}
         return voters == {node.status()["node"]["id"] for node in made.nodes}
 
     made.start_all()

@@ -71,9 +71,9 @@ class Api:
         found = {}
         for kind, id_ in (("token", "AccessorID"), ("policy", "ID"), ("role", "ID")):
             listed = self.ask("GET", f"acl/{'policies' if kind == 'policy' else kind + 's'}").json()
-            for one in listed:
-                record = self.ask("GET", f"acl/{kind}/{one[id_]}").json()
-                found[f"{kind} {one[id_]}"] = {
+            for summary in listed:
+                record = self.ask("GET", f"acl/{kind}/{summary[id_]}").json()
+                found[f"{kind} {summary[id_]}"] = {
                     name: value
                     for name, value in record.items()
                     if name not in ("CreateIndex", "ModifyIndex")

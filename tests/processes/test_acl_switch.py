@@ -49,35 +49,35 @@ def test_enabling_the_acl_applies_to_every_node(tmp_path: Path) -> None:
     that starts with another setting.
     """
     with running(tmp_path) as cluster:
-        one, two, three = cluster.nodes
-        assert one.put("app/a", b"v").ok
+        first, second, third = cluster.nodes
+        assert first.put("app/a", b"v").ok
         assert [status(node) for node in cluster.nodes] == [200] * 3
 
-        run(two, "enable")
+        run(second, "enable")
         for node in cluster.nodes:
             wait_until(lambda node=node: status(node) == 403, f"{node.name} needs a token")
-        run(three, "bootstrap")
-        secret = replace_lost_token(three)
+        run(third, "bootstrap")
+        secret = replace_lost_token(third)
         rules = 'key_prefix "app/" { policy = "read" }'
-        run(one, "policy", "create", "app", "--rules", rules, token=secret)
-        made = run(two, "token", "create", "--policy", "app", "-o", "json", token=secret)
+        run(first, "policy", "create", "app", "--rules", rules, token=secret)
+        made = run(second, "token", "create", "--policy", "app", "-o", "json", token=secret)
         assert [status(node, made["SecretID"]) for node in cluster.nodes] == [200] * 3
-        assert made["AccessorID"] in run(one, "token", "list", token=secret)
-        run(one, "token", "update", made["AccessorID"], "--description", "new", token=secret)
-        assert "new" in run(two, "token", "read", made["AccessorID"], token=secret)
-        run(one, "role", "create", "readers", "--policy", "app", token=secret)
-        run(one, "role", "delete", "readers", token=secret)
-        url = f"{two.url}/v1/acl/token/{made['AccessorID']}"
+        assert made["AccessorID"] in run(first, "token", "list", token=secret)
+        run(first, "token", "update", made["AccessorID"], "--description", "new", token=secret)
+        assert "new" in run(second, "token", "read", made["AccessorID"], token=secret)
+        run(first, "role", "create", "readers", "--policy", "app", token=secret)
+        run(first, "role", "delete", "readers", token=secret)
+        url = f"{second.url}/v1/acl/token/{made['AccessorID']}"
         assert requests.delete(url, headers={"X-Consul-Token": secret}, timeout=30).ok
         assert [status(node, made["SecretID"]) for node in cluster.nodes] == [403] * 3
 
-        three.terminate()
-        three.start()
-        wait_until(three.ready, "the node is ready again")
-        assert (status(three), status(three, secret)) == (403, 200)
+        third.terminate()
+        third.start()
+        wait_until(third.ready, "the node is ready again")
+        assert (status(third), status(third, secret)) == (403, 200)
         follows = "this node follows the cluster: access control is on"
-        wait_until(lambda: follows in three.log(), "the node says why")
+        wait_until(lambda: follows in third.log(), "the node says why")
 
-        run(one, "disable", token=secret)
+        run(first, "disable", token=secret)
         for node in cluster.nodes:
             wait_until(lambda node=node: status(node) == 200, f"{node.name} needs no token")

@@ -60,7 +60,7 @@ def test_nodes_form_a_cluster_through_dns_discovery(tmp_path: Path) -> None:
         )
         first.start()
         cluster.wait_ready()
-        assert [one["name"] for one in second.members()] == ["n1", "n2"]
+        assert [member["name"] for member in second.members()] == ["n1", "n2"]
     finally:
         cluster.kill_all()
 

@@ -74,7 +74,7 @@ def apply(kvorum: Run) -> Run:
 
 def values(client: Client, prefix: str) -> dict[str, bytes]:
     """The values below a prefix, by their relative keys."""
-    return {one.key.removeprefix(prefix): one.value for one in client.entries(prefix)}
+    return {entry.key.removeprefix(prefix): entry.value for entry in client.entries(prefix)}
 
 
 def test_applying_config_files_makes_one_change_and_reapplying_makes_none(
@@ -95,7 +95,10 @@ def test_applying_config_files_makes_one_change_and_reapplying_makes_none(
             stored = values(client, "real/")
             assert path.is_file() or all((path / key).read_bytes() == stored[key] for key in stored)
         client.put("real/end", "")
-        assert [one.index for one in islice(watch, len(paths) + 1)] == [*indexes, client.index]
+        assert [change.index for change in islice(watch, len(paths) + 1)] == [
+            *indexes,
+            client.index,
+        ]
     assert values(client, "real-dev/") == {"kept": b"1"}
 
 
@@ -109,7 +112,7 @@ def test_apply_above_the_key_or_size_limit_changes_nothing(client: Client, kvoru
     assert applied(10_000, "v").code == 0
     for refused, limit in ((applied(10_001, "w"), "10,000"), (applied(11, "w" * 10**5), "1048576")):
         assert (refused.code, limit in refused.err) == (1, True), refused.err
-    assert [len(one.keys) for one in client.changes("many/")] == [10_000]
+    assert [len(change.keys) for change in client.changes("many/")] == [10_000]
 
 
 def test_apply_removes_stale_items_of_lists_and_maps(client: Client, apply: Run) -> None:
@@ -229,7 +232,7 @@ def test_rollouts_can_be_started_withdrawn_and_promoted_from_the_cli(
         assert kvorum("rollout", "promote", second).out.startswith("done: ")
     assert values(client, "shop/") == {"pool_size": b"8"}
     listed = json.loads(kvorum("rollout", "list", "shop/", "-o", "json").out)
-    assert [one["State"] for one in listed] == ["done", "withdrawn", "withdrawn"]
+    assert [rollout["State"] for rollout in listed] == ["done", "withdrawn", "withdrawn"]
     assert listed[0]["ID"] == second
 
 

@@ -107,7 +107,7 @@ def test_scheduled_backup_restores_into_a_new_cluster(
         kvorum(aws, "snapshot", "inspect", lost["file"])
         kvorum(environ, "snapshot", "restore", lost["file"], "--yes")
         revisions = ask(node, token, "GET", "history/colour")["revisions"]
-        assert [one["Value"] for one in revisions] == ["Ymx1ZQ==", "cmVk"]
+        assert [revision["Value"] for revision in revisions] == ["Ymx1ZQ==", "cmVk"]
         assert "object" in kvorum(environ | {"KVORUM_HTTP_TOKEN": token}, "schema", "get", "shop/")
     if aws:
         wrong = aws | {"AWS_SECRET_ACCESS_KEY": "wrong"}

@@ -83,7 +83,7 @@ def test_check_finds_a_changed_value_on_one_node(shared: Cluster) -> None:
     follower.kill()
     follower.wipe()  # the next test needs equal states
     assert (code, found["verdict"]) == (1, "different"), found
-    digests = [one["sha256"] for one in found["nodes"]]
-    assert [one["name"] for one in found["nodes"] if digests.count(one["sha256"]) == 1] == [
-        follower.name
-    ]
+    digests = [replica["sha256"] for replica in found["nodes"]]
+    assert [
+        replica["name"] for replica in found["nodes"] if digests.count(replica["sha256"]) == 1
+    ] == [follower.name]

@@ -122,7 +122,7 @@ def is_voter_again(cluster: Cluster, node: Node, old: str | None) -> bool:
     """Whether the node votes, as a new incarnation when ``old`` is given, and nobody else of its
     name is left.
     """
-    other = next(one for one in cluster.nodes if one is not node)
+    other = next(peer for peer in cluster.nodes if peer is not node)
     members = other.members()
     mine = [member for member in members if member["name"] == node.name]
     return (
@@ -287,7 +287,7 @@ def test_a_damaged_log_is_repaired_from_the_peers(
     assert "the damaged data were moved to" in node.log()
     assert "Traceback" not in node.log()
     check_everything(cluster)
-    with next(one for one in cluster.followers() if one is not node).paused():
+    with next(other for other in cluster.followers() if other is not node).paused():
         node.store("its vote counts", b"again")
 
 
@@ -311,7 +311,7 @@ def test_a_node_started_from_an_old_data_directory_is_repaired_by_its_peers(
     node.wipe()
     copy.rename(node.data_dir)
     wait_until(
-        lambda: any(one["last_contact_ms"] > 500 for one in cluster.leader().status()["peers"]),
+        lambda: any(peer["last_contact_ms"] > 500 for peer in cluster.leader().status()["peers"]),
         "the leader has sent several heartbeats with the node's last position",
     )
     cluster.leader().store("meanwhile", b"")
@@ -327,8 +327,8 @@ def test_a_node_started_from_an_old_data_directory_is_repaired_by_its_peers(
         time.sleep(1)
         return processor_seconds(pids) - before < 0.1
 
-    for one in cluster.nodes:
-        wait_until(lambda one=one: is_idle(one.pids()), f"{one.name} has no busy loop")
+    for member in cluster.nodes:
+        wait_until(lambda member=member: is_idle(member.pids()), f"{member.name} has no busy loop")
 
 
 def test_two_damaged_nodes_of_three_do_not_repair_themselves(cluster: Cluster) -> None:
@@ -342,7 +342,10 @@ def test_two_damaged_nodes_of_three_do_not_repair_themselves(cluster: Cluster) -
         fold(node.data_dir / "log.db")
         whole[node] = (node.data_dir / "log.db").read_bytes()
         flip_log(node.data_dir)
-    wait_until(lambda: any(not one.ended() and one.unready() for one in cluster.nodes), "no quorum")
+    wait_until(
+        lambda: any(not member.ended() and member.unready() for member in cluster.nodes),
+        "no quorum",
+    )
     for node in nodes:
         node.start()
     for node in nodes:

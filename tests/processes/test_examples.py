@@ -72,7 +72,7 @@ class Shop:
 
     def stop(self) -> None:
         """End all programs as a service manager does. None of them may have failed."""
-        assert [name for name, one in self.programs.items() if one.poll() is not None] == []
+        assert [name for name, program in self.programs.items() if program.poll() is not None] == []
         assert len(self._workers()) == WORKERS, "gunicorn has replaced a worker"
         for program in self.programs.values():
             program.terminate()
@@ -121,7 +121,7 @@ class Shop:
         node = next(node for node in self.cluster.nodes if not node.ended())
         answer = requests.get(f"{node.url}/v1/clients?prefix={PREFIX}", timeout=REQUEST_SECONDS)
         answer.raise_for_status()
-        return {one["Name"]: one for one in answer.json()["Clients"]}
+        return {instance["Name"]: instance for instance in answer.json()["Clients"]}
 
     def await_state(self, state: str) -> None:
         """Wait until all processes are listed, and each instance has this state."""
@@ -190,7 +190,7 @@ def test_examples_apply_valid_and_reject_invalid_changes(shop: Shop) -> None:
     shop.write(banner="After", pool_size=500)
     shop.await_state("rejected")
     wait_until(lambda: shop.log("flask").count("was rejected") > WORKERS, "each worker rejects it")
-    assert {name: one["Reason"] for name, one in shop.listed().items()} == {
+    assert {name: instance["Reason"] for name, instance in shop.listed().items()} == {
         "fastapi": "pool_size must be at most 32",
         "flask": "pool_size must be between 1 and 32",
         "worker": "pool_size must be between 1 and 32",

@@ -76,7 +76,9 @@ class Shop:
         """Wait until an instance has this state and index, and return it."""
         return wait_until(
             lambda: [
-                one for one in self.clients() if (one["State"], one["Index"]) == (state, index)
+                instance
+                for instance in self.clients()
+                if (instance["State"], instance["Index"]) == (state, index)
             ],
             f"an instance is {state} at {index}",
         )[0]

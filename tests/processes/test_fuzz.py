@@ -49,7 +49,7 @@ def test_a_seed_gives_the_same_batch() -> None:
         first = batch(plan(1), number, 500)
         assert first == batch(plan(1), number, 500)
         assert first != batch(plan(2), number, 500)
-        assert len({one.kind for one in first}) == 3
+        assert len({input_.kind for input_ in first}) == 3
 
 
 def test_fuzzer_generates_every_command_class() -> None:
@@ -58,9 +58,9 @@ def test_fuzzer_generates_every_command_class() -> None:
     found = set()
     refused = 0
     for _ in range(10_000):
-        for one in commands.make(dice):
+        for input_ in commands.make(dice):
             try:
-                found.add(type(decode(stamp(one.data, 1))[1]))
+                found.add(type(decode(stamp(input_.data, 1))[1]))
             except (CommandInvalid, CommandUnknown, RecursionError):
                 refused += 1
     assert found | {commands.CheckState} == set(get_args(Command))
@@ -72,12 +72,12 @@ def test_fuzzed_peer_messages_have_impossible_terms_or_indexes() -> None:
     dice = Random(1)
     taken = 0
     for _ in range(2_000):
-        (one,) = peers.make(dice)
-        head, _, body = one.data.partition(b"\r\n\r\n")
+        (input_,) = peers.make(dice)
+        head, _, body = input_.data.partition(b"\r\n\r\n")
         if MESSAGES_PATH.encode() not in head:
             continue
         try:
-            found = decode_messages(body, CLUSTER_ID, NODE_IDS[one.node], peers.BODY_BYTES_MAX)
+            found = decode_messages(body, CLUSTER_ID, NODE_IDS[input_.node], peers.BODY_BYTES_MAX)
         except MessageRefused:
             continue
         taken += 1
@@ -116,7 +116,7 @@ class Planted:
 
     def breaks(self, inputs: Sequence[Input]) -> bool:
         """See :class:`tests.tools.fuzz.smallest.Trials`."""
-        return all(one in inputs for one in self._needed)
+        return all(input_ in inputs for input_ in self._needed)
 
 
 @pytest.mark.parametrize("places", [(700,), (3,), (10, 900)])

@@ -61,7 +61,7 @@ def test_all_nodes_list_the_same_history(tmp_path: Path) -> None:
         for round_ in range(2):
             lost = cluster.leader()
             lost.kill()
-            node = next(one for one in cluster.nodes if one is not lost)
+            node = next(member for member in cluster.nodes if member is not lost)
             for number in range(20):
                 node.store("busy", b"%02d" % number * 2_500)
                 node.store(f"app/{number % 4}", b"%d-%d" % (round_, number))
@@ -70,9 +70,9 @@ def test_all_nodes_list_the_same_history(tmp_path: Path) -> None:
             get(lost, "/v1/retention")
             seen += watch(lost, seen[-1]["Index"], 20)
         written = [b"%d-%d" % (round_, number) for round_ in range(2) for number in range(20)]
-        assert [b64decode(one["Keys"][0]["New"]) for one in seen[1:]] == written
+        assert [b64decode(change["Keys"][0]["New"]) for change in seen[1:]] == written
         wait_until(lambda: get(node, "/v1/retention")["UsedBytes"] <= 65_536, "the leader trims")
-        assert any("installed a snapshot" in one.log() for one in cluster.nodes)
-        for one in cluster.nodes:
-            assert get(one, "/v1/changes?prefix=app/")["changes"] == seen[:0:-1]
-            assert one.get("app/0", f"raw&at={seen[4]['Index']}").content == b"0-0"
+        assert any("installed a snapshot" in member.log() for member in cluster.nodes)
+        for member in cluster.nodes:
+            assert get(member, "/v1/changes?prefix=app/")["changes"] == seen[:0:-1]
+            assert member.get("app/0", f"raw&at={seen[4]['Index']}").content == b"0-0"

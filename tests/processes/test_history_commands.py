@@ -65,7 +65,7 @@ def kvorum(capsys: pytest.CaptureFixture[str], client: Client) -> Iterator[Run]:
 
 def values(client: Client, prefix: str, **at: Any) -> dict[str, bytes]:
     """The values below a prefix, by their relative keys."""
-    return {one.key.removeprefix(prefix): one.value for one in client.entries(prefix, **at)}
+    return {entry.key.removeprefix(prefix): entry.value for entry in client.entries(prefix, **at)}
 
 
 def test_log_finds_a_change_and_revert_undoes_it(client: Client, kvorum: Run) -> None:
@@ -139,7 +139,7 @@ def test_a_change_sent_in_several_parts_appears_as_one_in_history_and_watches(
     with client.watch("big/") as watch:
         client.delete_tree("big/")
         seen = next(iter(watch))
-    assert [one.key for one in seen.keys] == names
+    assert [difference.key for difference in seen.keys] == names
     assert list(client.changes("big/", since=full)) == [seen]
     assert len(list(client.changes("big/"))) == len(names) + 1
     differences = client.diff("big/", since=full)
@@ -158,13 +158,13 @@ def test_a_watch_starts_after_the_given_index_and_ends_when_the_client_is_closed
     client.delete("w/a")
     lines = kvorum("watch", "w/", "--since", start, "-n", 2, "-o", "json").out.splitlines()
     assert [json.loads(line)["Keys"][0]["Key"] for line in lines] == ["w//odd", "w/a"]
-    assert [one.content for one in client.history("w//odd")] == [Content(b"2")]
+    assert [revision.content for revision in client.history("w//odd")] == [Content(b"2")]
     events = client.watch("w/").events()
     assert isinstance(next(events), Heartbeat)
     with ThreadPoolExecutor(1) as pool:
         rest = pool.submit(list, events)
         client.close()
-        assert all(isinstance(one, Heartbeat) for one in rest.result(60))
+        assert all(isinstance(event, Heartbeat) for event in rest.result(60))
 
 
 def test_a_write_retried_after_a_lost_response_is_applied_only_once(
@@ -185,7 +185,7 @@ def test_a_write_retried_after_a_lost_response_is_applied_only_once(
     assert client.put("l/a", "1", cas=0)
     assert client.put("l//b", "1", cas=0)
     assert not client.put("l//b", "1", cas=0)
-    first, second = (one.index for one in client.changes("l/"))
+    first, second = (change.index for change in client.changes("l/"))
     assert client.revert(first).count == 1
     assert client.rollback("l/", second - 1, seen=client.index).count == 1
     assert (len(sent), len(list(client.changes("l/")))) == (5, 4)
@@ -200,7 +200,10 @@ def test_purge_and_retention_commands_remove_old_values(client: Client, kvorum: 
     assert values(client, "p/", at=leaked) == {"key": b"leaked"}
     ran = kvorum("purge", "p/key", "--revision", leaked, "--yes")
     assert (ran.code, "1 old value;" in ran.err, "archives" in ran.err) == (0, True, True)
-    assert [one.content for one in client.history("p/key")] == [Content(b"new"), Content(None)]
+    assert [revision.content for revision in client.history("p/key")] == [
+        Content(b"new"),
+        Content(None),
+    ]
     assert '(value not kept) -> "new"' in kvorum("log", "p/").out
     with pytest.raises(HistoryGone) as caught:
         client.get("p/key", at=leaked)

@@ -64,9 +64,9 @@ def test_retry_at_any_node_applies_once_despite_failover(shared: Cluster) -> Non
         return answer
 
     second = [again(number) for number in range(KEYS)]
-    for one, other in zip(seen, second, strict=True):
-        if one is not None and one.status_code == 200:
-            assert result(other) == result(one)
+    for response, other in zip(seen, second, strict=True):
+        if response is not None and response.status_code == 200:
+            assert result(other) == result(response)
             assert other.headers["Idempotency-Replayed"] == "true"
     for node in others:
         node.terminate()

@@ -54,7 +54,9 @@ def shop(node: Node, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> Iterat
         made = Shop(node, tmp_path, stack)
         made.write(pool_size=1)
         yield made
-    assert not any(SECRET in one.getMessage() or one.exc_info for one in caplog.get_records("call"))
+    assert not any(
+        SECRET in record.getMessage() or record.exc_info for record in caplog.get_records("call")
+    )
 
 
 def test_valid_changes_apply_atomically_and_invalid_ones_are_reported_as_rejected(
@@ -210,7 +212,9 @@ def test_a_client_keeps_its_settings_when_its_token_loses_read_access(
         shop.admin.call("PUT", f"/v1/acl/policy/{policy}", {"Name": name, "Rules": rules})
 
     def refusals() -> int:
-        return sum("stay as they are" in one and "403" in one for one in caplog.messages)
+        return sum(
+            "stay as they are" in message and "403" in message for message in caplog.messages
+        )
 
     settings = shop.start(token["SecretID"], allow_empty=True)
     set_rules(f'key "{shop.prefix}pool_size" {{ policy = "deny" }}')
@@ -328,7 +332,7 @@ def test_pydantic_settings_source_reads_valid_keys(
             shop.write(pool_size=size)
         assert [Config(region="eu").pool_size for _ in range(3)] == [size] * 3
         new = set(threading.enumerate()) - before
-        assert sum(one.name == "kvorum-copy" for one in new) == writes
+        assert sum(thread.name == "kvorum-copy" for thread in new) == writes
     shop.relay.lead_to(NOWHERE)
     assert Config(region="eu").model_dump() == expected
     with kvorum.fixed_settings(pool_size=7):

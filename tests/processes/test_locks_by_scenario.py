@@ -43,16 +43,16 @@ def test_lock_has_one_holder_at_all_nodes(shared: Cluster) -> None:
     lock again.
     """
     first, second, third = shared.nodes
-    one, two = create(first, LockDelay="0s"), create(second, LockDelay="0s")
-    assert acquire(third, "k", one)
-    assert not acquire(second, "k", two)
-    assert acquire(second, "k", one, b"again")
-    assert (row(first, "k")["LockIndex"], row(first, "k")["Session"]) == (1, one)
+    holder, rival = create(first, LockDelay="0s"), create(second, LockDelay="0s")
+    assert acquire(third, "k", holder)
+    assert not acquire(second, "k", rival)
+    assert acquire(second, "k", holder, b"again")
+    assert (row(first, "k")["LockIndex"], row(first, "k")["Session"]) == (1, holder)
     assert base64.b64decode(row(first, "k")["Value"]) == b"again"
-    assert first.put("k", b"not mine", f"release={two}").text == "false"
-    assert first.put("k", b"mine", f"release={one}").text == "true"
-    assert acquire(second, "k", two)
-    assert (row(third, "k")["LockIndex"], row(third, "k")["Session"]) == (2, two)
+    assert first.put("k", b"not mine", f"release={rival}").text == "false"
+    assert first.put("k", b"mine", f"release={holder}").text == "true"
+    assert acquire(second, "k", rival)
+    assert (row(third, "k")["LockIndex"], row(third, "k")["Session"]) == (2, rival)
 
 
 @pytest.mark.slow

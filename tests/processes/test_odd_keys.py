@@ -134,7 +134,7 @@ def test_keys_with_invalid_utf8_stay_distinct(client: Client, form: str, tmp_pat
     client.delete_tree("")
     assert run(["kv", "import", "--format", form, path]) == 0
     assert stored(client) == wanted
-    assert client.keys() == [one.key for one in client.scan()] == sorted(keys, key=os.fsencode)
+    assert client.keys() == [entry.key for entry in client.scan()] == sorted(keys, key=os.fsencode)
     for command in ("list", "scan"):
         assert run(["kv", command]) == run(["kv", command, "-o", "json"]) == 0
 

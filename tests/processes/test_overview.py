@@ -58,7 +58,7 @@ def knows_of_outage(node: Node, witness: Node) -> bool:
         return False
     overview = requests.get(f"{node.url}/v1/cluster/overview", timeout=30).json()
     assert list(mismatches(overview, ref("Overview"))) == []
-    return any(one.get("over") and one["node"] == witness.name for one in overview["events"])
+    return any(event.get("over") and event["node"] == witness.name for event in overview["events"])
 
 
 def test_one_node_shows_state_and_traffic_of_all_nodes(

@@ -37,7 +37,7 @@ class Changing:
 
     def join(self, name: str, **settings: str) -> Node:
         """Start another node."""
-        node = self.cluster.newcomer(name, ",".join(one.url for one in self.in_use), **settings)
+        node = self.cluster.newcomer(name, ",".join(node.url for node in self.in_use), **settings)
         node.start()
         self.urls[name] = node.url
         return node

@@ -45,7 +45,7 @@ def test_cli_commands_accept_valid_values_and_refuse_schema_violations(
     for model, prefix in {case.model.__name__: case.prefix for case in CASES}.items():
         name = f"tests.support.schema_cases:{model}"
         assert kvorum("schema", "from", name, "--prefix", prefix)[0] == 0
-    for number, case in enumerate(one for one in CASES if not one.key.endswith("/")):
+    for number, case in enumerate(case for case in CASES if not case.key.endswith("/")):
         folder = tmp_path / str(number)
         file = folder / case.key
         file.parent.mkdir(parents=True)
@@ -95,9 +95,9 @@ def judged(client: Client, start: int, letters: list[str]) -> Iterator[str]:
     for change in sorted(client.changes("race/"), key=lambda change: change.index):
         if change.kind == "schema" and change.index > start:
             allowed = next(upcoming)
-        for one in change.keys:
-            assert one.new.value.decode().startswith(allowed), change
-            yield one.new.value.decode()
+        for difference in change.keys:
+            assert difference.new.value.decode().startswith(allowed), change
+            yield difference.new.value.decode()
     assert next(upcoming, None) is None
 
 

@@ -108,7 +108,7 @@ def test_logs_and_errors_hold_no_secret(tmp_path: Path) -> None:
                 assert answer.status_code >= 400, refusals[-1]
         requests.get(f"{node.url}/v1/kv/app/a?token={UNKNOWN}", timeout=30)
         wait_until(
-            lambda: any(b"GET /v1/kv/app/a?token=<hidden> from" in one for one in follower.lines),
+            lambda: any(b"GET /v1/kv/app/a?token=<hidden> from" in line for line in follower.lines),
             "the follower has seen the last request",
         )
     finally:

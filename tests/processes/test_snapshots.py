@@ -67,8 +67,8 @@ class Watcher:
         """Stop looking; what failed in it is raised."""
         self._stopping.set()
         self._pool.shutdown()
-        for one in self._running:
-            one.result()
+        for future in self._running:
+            future.result()
 
 
 def send(node: Node, archive: bytes) -> requests.Response | None:

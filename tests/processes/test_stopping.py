@@ -118,8 +118,8 @@ def test_request_on_an_idle_connection_is_answered_at_shutdown(shared: Cluster) 
         closing(connection(node)) as unused,
         ThreadPoolExecutor(1) as pool,
     ):
-        for one in (used, unused):
-            assert exchange(one, "GET", "/livez")[0] == 200
+        for kept in (used, unused):
+            assert exchange(kept, "GET", "/livez")[0] == 200
         late = time.monotonic() + IDLE_SECONDS
         ending = pool.submit(node.terminate)
         try:
@@ -137,11 +137,11 @@ def test_request_on_an_idle_connection_is_answered_at_shutdown(shared: Cluster) 
 
 
 def exchange(
-    one: http.client.HTTPConnection, method: str, path: str
+    connection: http.client.HTTPConnection, method: str, path: str
 ) -> tuple[int, bytes, str | None]:
     """One request: status, body and the Connection header of the answer."""
-    one.request(method, path, body=b"x" if method == "PUT" else None)
-    answer = one.getresponse()
+    connection.request(method, path, body=b"x" if method == "PUT" else None)
+    answer = connection.getresponse()
     return answer.status, answer.read(), answer.getheader("Connection")
 
 

@@ -48,7 +48,7 @@ def roll_out(shop: Shop, pool_size: int, bake: str, instances: int = 1) -> dict[
     states = ("State", "Healthy", "Rollout")
     wait_until(
         lambda: (
-            [[one[name] for name in states] for one in shop.clients()]
+            [[instance[name] for name in states] for instance in shop.clients()]
             == [["current", True, ""]] * instances
         ),
         "all instances are ready for a rollout",

@@ -161,9 +161,9 @@ def test_all_watchers_get_the_latest_value_even_if_some_read_slowly(shared: Clus
         opened.set()
         quick = [Reader(watched, "fast", opened) for _ in range(WATCHERS - SLOW)]
         slow = [Reader(watched, "large", closed) for _ in range(SLOW)]
-        tasks = [asyncio.create_task(one.run()) for one in (*quick, *slow)]
+        tasks = [asyncio.create_task(watcher.run()) for watcher in (*quick, *slow)]
         await asyncio.wait_for(
-            asyncio.gather(*(one.until(small(0)) for one in quick)), SEEN_SECONDS
+            asyncio.gather(*(watcher.until(small(0)) for watcher in quick)), SEEN_SECONDS
         )
         await write_many(writer, "fast", WRITES, small)
         await write_many(writer, "large", 5, large)
@@ -171,10 +171,11 @@ def test_all_watchers_get_the_latest_value_even_if_some_read_slowly(shared: Clus
         closed.set()
         try:
             await asyncio.wait_for(
-                asyncio.gather(*(one.until(small(WRITES - 1)) for one in quick)), SEEN_SECONDS
+                asyncio.gather(*(watcher.until(small(WRITES - 1)) for watcher in quick)),
+                SEEN_SECONDS,
             )
             await asyncio.wait_for(
-                asyncio.gather(*(one.until(large(4)) for one in slow)), SEEN_SECONDS
+                asyncio.gather(*(watcher.until(large(4)) for watcher in slow)), SEEN_SECONDS
             )
         finally:
             for task in tasks:

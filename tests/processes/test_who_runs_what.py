@@ -45,7 +45,7 @@ def test_any_node_lists_the_clients_of_the_whole_cluster(
         shown()
         metrics = requests.get(f"{first.url}/metrics", timeout=REQUEST_SECONDS).text
         counts = ("current 1.0", "behind 0.0", "lost 0.0")
-        return all(f"kvorum_client_processes_{one}" in metrics for one in counts)
+        return all(f"kvorum_client_processes_{count}" in metrics for count in counts)
 
     report(first, "ends", 1)
     report(second, "ends", 2, Goodbye=True)
@@ -62,4 +62,4 @@ def test_any_node_lists_the_clients_of_the_whole_cluster(
     with Client(first.url) as client:
         left = client.clients("app/")
     assert left.unreachable == sorted([second.name, third.name])
-    assert [one.name for one in left.clients] == ["a"]
+    assert [instance.name for instance in left.clients] == ["a"]

@@ -453,8 +453,8 @@ def make_worker(tmp_path: Path) -> Iterator[Callable[..., Worker]]:
         return made[-1]
 
     yield make
-    for one in made:
-        one.close()
+    for worker in made:
+        worker.close()
 
 
 @pytest.fixture

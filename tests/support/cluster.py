@@ -375,9 +375,9 @@ class Cluster:
                     names = [server["Node"] for server in servers if server["Leader"]]
                     if found := next(
                         (
-                            one
-                            for one in self.nodes
-                            if one.name in names and one.process and one.process.poll() is None
+                            node
+                            for node in self.nodes
+                            if node.name in names and node.process and node.process.poll() is None
                         ),
                         None,
                     ):

@@ -27,7 +27,7 @@ class CommandLine:
         worker.raise_level()
 
         def send(adapter: HTTPAdapter, request: Any, **_options: Any) -> Any:
-            headers = {name.replace("-", "_"): one for name, one in request.headers.items()}
+            headers = {name.replace("-", "_"): value for name, value in request.headers.items()}
             reply = worker.call(request.method, request.path_url, request.body, **headers)
             body = io.BytesIO(reply.body)
             raw = HTTPResponse(body, reply.headers, reply.status, preload_content=False)

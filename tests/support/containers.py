@@ -92,7 +92,9 @@ def built_image(purpose: str, source: Path = TOP) -> Iterator[str]:
 def nginx_image() -> Iterator[str]:
     """Make an image with only this machine's nginx and a shell, and yield its name."""
     name = f"{os.environ.get('KUBE_REPOSITORY', 'kvorum-test')}:nginx-{os.getpid()}"
-    programs = [shutil.which(one) or f"/usr/sbin/{one}" for one in ("nginx", "sh", "sleep")]
+    programs = [
+        shutil.which(program) or f"/usr/sbin/{program}" for program in ("nginx", "sh", "sleep")
+    ]
     libraries = re.findall(r"(/\S+) \(0x", run(["ldd", *programs]))
     with NamedTemporaryFile() as file:
         with tarfile.open(file.name, "w", dereference=True) as archive:

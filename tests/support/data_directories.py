@@ -33,7 +33,7 @@ def cluster_of(
     given = [*addresses, *[""] * (len(names) - len(addresses))]
     return Cluster(
         cluster_id,
-        [FormedMember(one.name, one.id, one.address) for one in map(member, names, given)],
+        [FormedMember(voter.name, voter.id, voter.address) for voter in map(member, names, given)],
     )
 
 

@@ -35,7 +35,7 @@ class Model:
 
     def at(self, index: int, prefix: str = "") -> Keys:
         """The keys with a prefix right after an index."""
-        last = {one.key: one.new for one in self.revisions if one.at <= index}
+        last = {revision.key: revision.new for revision in self.revisions if revision.at <= index}
         return {key: new for key, new in sorted(last.items()) if new and key.startswith(prefix)}
 
     def record(self, index: int, stamp_ms: int, reason: str, after: Keys) -> None:
@@ -50,24 +50,28 @@ class Model:
 
     def of(self, key: str) -> list[Revision]:
         """The revisions of a key."""
-        return [one for one in self.revisions if one.key == key]
+        return [revision for revision in self.revisions if revision.key == key]
 
     def after(self, index: int, prefix: str) -> list[Revision]:
         """The revisions of the keys with a prefix after an index."""
-        return [one for one in self.revisions if one.at > index and one.key.startswith(prefix)]
+        return [
+            revision
+            for revision in self.revisions
+            if revision.at > index and revision.key.startswith(prefix)
+        ]
 
     def is_complete(self, index: int, prefix: str) -> bool:
         """Whether all revisions below a prefix after an index are kept."""
-        return self.trimmed.isdisjoint(one[:2] for one in self.after(index, prefix))
+        return self.trimmed.isdisjoint(revision[:2] for revision in self.after(index, prefix))
 
     def has_values(self, index: int, prefix: str) -> bool:
         """Whether the values that the keys below a prefix had at an index are kept."""
-        first = {one.key: one for one in reversed(self.after(index, prefix))}
-        return self.valueless.isdisjoint(one[:2] for one in first.values())
+        first = {revision.key: revision for revision in reversed(self.after(index, prefix))}
+        return self.valueless.isdisjoint(revision[:2] for revision in first.values())
 
     def shown(self, revision: Revision) -> tuple[Any, Any]:
         """The old and the new content of a revision, as :func:`content_of` returns them."""
-        later = [one for one in self.of(revision.key) if one.at > revision.at]
+        later = [other for other in self.of(revision.key) if other.at > revision.at]
         return self._old(revision), self._old(later[0]) if later else revision.new
 
     def _old(self, revision: Revision) -> Any:

@@ -176,7 +176,7 @@ class Release:
             pods = self.pods()
             if list(pods) != names or not all(map(_is_ready, pods.values())):
                 return False
-            members = sorted((one["name"], one["suffrage"]) for one in self.members())
+            members = sorted((member["name"], member["suffrage"]) for member in self.members())
             return members == [(name, "voter") for name in names] and all(
                 self.get(f"{name}:8500", "/readyz") for name in names
             )
@@ -207,7 +207,9 @@ class Release:
 
 
 def _is_ready(pod: dict[str, Any]) -> bool:
-    conditions = {one["type"]: one["status"] for one in pod["status"].get("conditions", [])}
+    conditions = {
+        condition["type"]: condition["status"] for condition in pod["status"].get("conditions", [])
+    }
     return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
 
 

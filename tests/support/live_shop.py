@@ -57,7 +57,7 @@ class Shop:
 
     def write(self, **values: object) -> int:
         """Write keys in one change, and return its index."""
-        self.admin.put_all([(self.prefix + key, str(one), 0) for key, one in values.items()])
+        self.admin.put_all([(self.prefix + key, str(value), 0) for key, value in values.items()])
         return self.admin.index
 
     def start(self, token: str | None = None, address: str = "", **more: Any) -> Settings[App]:
@@ -76,13 +76,15 @@ class Shop:
         """Wait until the only instance has these fields."""
 
         def matches() -> bool:
-            return [{name: one[name] for name in expected} for one in self.clients()] == [expected]
+            return [{name: instance[name] for name in expected} for instance in self.clients()] == [
+                expected
+            ]
 
         wait_until(matches, f"the list shows {expected}")
 
     def count(self, request: str) -> int:
         """How many requests have begun like this."""
-        return sum(one.startswith(request) for one in self.relay.requests)
+        return sum(line.startswith(request) for line in self.relay.requests)
 
     def run(self, program: str) -> subprocess.Popen[str]:
         """Start a program that has ``settings``. It is killed at the end of the test."""

@@ -30,11 +30,13 @@ def rules() -> list[dict[str, Any]]:
 def dashboard_queries(job: str, namespace: str = "") -> list[str]:
     """The queries of all panels and variables, as Grafana would fill them in."""
     dashboard = json.loads((FILES / "dashboard.json").read_text())
-    queries = [one["expr"] for panel in dashboard["panels"] for one in panel.get("targets", ())]
+    queries = [
+        target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", ())
+    ]
     queries += [
-        one["query"].removeprefix("label_values(").rpartition(",")[0]
-        for one in dashboard["templating"]["list"]
-        if one["type"] == "query"
+        variable["query"].removeprefix("label_values(").rpartition(",")[0]
+        for variable in dashboard["templating"]["list"]
+        if variable["type"] == "query"
     ]
     for name, value in {"$job": job, "$namespace": namespace, "$__rate_interval": "1m"}.items():
         queries = [query.replace(name, value) for query in queries]
@@ -50,7 +52,7 @@ class Prometheus:
     def query(self, expression: str) -> list[dict[str, str]]:
         """The labels of each series that has a number at present."""
         found = self._get("query", query=expression)["result"]
-        return [one["metric"] for one in found if not math.isnan(float(one["value"][1]))]
+        return [series["metric"] for series in found if not math.isnan(float(series["value"][1]))]
 
     def firing(self, name: str) -> list[dict[str, Any]]:
         """The alerts of a rule that fire at present, with their labels and annotations."""

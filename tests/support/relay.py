@@ -33,9 +33,9 @@ class Relay(ThreadingTCPServer):
         """Break all connections, and pass new ones on to a URL."""
         self.target = ("127.0.0.1", int(url.rpartition(":")[2]))
         self.silent = False
-        for one in list(self.clients):
+        for client in list(self.clients):
             with suppress(OSError):
-                one.shutdown(socket.SHUT_RDWR)
+                client.shutdown(socket.SHUT_RDWR)
 
     def __exit__(self, *_exception: object) -> None:
         self.shutdown()
@@ -50,8 +50,8 @@ class _Handler(BaseRequestHandler):
         request = b""
         self.server.clients.add(client)
         with suppress(OSError), socket.create_connection(self.server.target) as node:
-            for one in (client, node):
-                one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            for connection in (client, node):
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while True:
                 source = select.select([client, node], [], [])[0][0]
                 data = source.recv(65536)

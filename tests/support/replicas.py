@@ -37,7 +37,7 @@ class Replicas:
         for worker in self.workers:
             self.catch_up(worker)
             worker.agent.tell(level=worker.agent.machine.level)
-            worker.until(lambda one=worker: one.client.node_state.level > 1)  # type: ignore[misc]  # binds
+            worker.until(lambda worker=worker: worker.client.node_state.level > 1)  # type: ignore[misc]  # binds
 
     @property
     def index(self) -> int:

@@ -52,13 +52,13 @@ class Agent:
 
     def others(self) -> list[Member]:
         """The other members."""
-        names = (one.identity.name for one in self._agents.nodes if one is not self)
+        names = (node.identity.name for node in self._agents.nodes if node is not self)
         return [Member(id=name, name=name, address=name) for name in names]
 
     @asynccontextmanager
     async def calling(self, member: Member, _seconds: float) -> AsyncIterator["Agent"]:
         """Connect to a member."""
-        (other,) = (one for one in self._agents.nodes if one.identity.name == member.name)
+        (other,) = (node for node in self._agents.nodes if node.identity.name == member.name)
         if {self.condition, other.condition} != {"up"}:
             raise TimeoutError
         yield other
@@ -101,7 +101,7 @@ class Agents:
         async def passing() -> None:
             for second in range(1, seconds + 1):
                 self.now += 1
-                for node in (one for one in self.nodes if one.condition != "paused"):
+                for node in (node for node in self.nodes if node.condition != "paused"):
                     node.clients.tick()
                     if seconds - second < 60 and self.now % SWEEP_SECONDS == 0:
                         await node.clients.sweep()
@@ -138,4 +138,4 @@ class Agents:
 
     def states(self, query: str = "prefix=app/") -> dict[str, str]:
         """The state of each instance."""
-        return {one["Name"]: one["State"] for one in self.listed(query)["Clients"]}
+        return {instance["Name"]: instance["State"] for instance in self.listed(query)["Clients"]}

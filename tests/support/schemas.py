@@ -38,7 +38,7 @@ def mismatches(value: Any, schema: Schema, place: str = "") -> Iterator[str]:
         schemas = described()["components"]["schemas"]
         yield from mismatches(value, schemas[schema["$ref"].rpartition("/")[2]], place)
     elif "anyOf" in schema:
-        options = [list(mismatches(value, one, place)) for one in schema["anyOf"]]
+        options = [list(mismatches(value, option, place)) for option in schema["anyOf"]]
         yield from min(options, key=len)
     elif value not in schema.get("enum", [value]) or (
         "type" in schema and type(value) not in _TYPES[schema["type"]]

@@ -116,7 +116,10 @@ class Fleet(Agents):
         trial = receipt.get("Trial", {}) if process.takes_candidates else {}
         process.trial = trial.get("Rollout", "")
         if "Keys" in trial:
-            keys = {one["Key"]: one["New"] and b64decode(one["New"]) for one in trial["Keys"]}
+            keys = {
+                difference["Key"]: difference["New"] and b64decode(difference["New"])
+                for difference in trial["Keys"]
+            }
             process.tried.append(keys)
         return receipt
 
@@ -181,4 +184,4 @@ class Fleet(Agents):
 
     def testers(self) -> set[str]:
         """The names of the instances that have ever got a candidate."""
-        return {one.name for one in self.processes if one.tried}
+        return {process.name for process in self.processes if process.tried}

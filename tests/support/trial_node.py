@@ -58,7 +58,7 @@ class TrialNode(ThreadingHTTPServer):
         """
         with self.changed:
             self.revision = self.index = self.index + 1
-            self.keys |= {one["Key"]: one["New"] for one in _rows(values)}
+            self.keys |= {row["Key"]: row["New"] for row in _rows(values)}
             if not silently:
                 self._publish("keys", _rows(values))
             return self.index
@@ -113,7 +113,11 @@ class _Handler(BaseHTTPRequestHandler):
             return
         with node.changed:
             node.reads += 1
-            keys = [{"Key": key, "Value": one} for key, one in node.keys.items() if one is not None]
+            keys = [
+                {"Key": key, "Value": value}
+                for key, value in node.keys.items()
+                if value is not None
+            ]
             found = {"Index": node.index, "Revision": node.revision, "Keys": keys}
         self._respond(json.dumps(found | {"Cluster": node.cluster}))
 
@@ -152,10 +156,10 @@ class _Handler(BaseHTTPRequestHandler):
 
 def _rows(values: dict[str, object]) -> list[dict[str, Any]]:
     encoded = {
-        key: None if one is None else b64encode(str(one).encode()).decode()
-        for key, one in values.items()
+        key: None if value is None else b64encode(str(value).encode()).decode()
+        for key, value in values.items()
     }
     return [
-        {"Key": PREFIX + key, "Old": None, "New": one, "OldFlags": 0, "NewFlags": 0}
-        for key, one in encoded.items()
+        {"Key": PREFIX + key, "Old": None, "New": value, "OldFlags": 0, "NewFlags": 0}
+        for key, value in encoded.items()
     ]

@@ -18,7 +18,7 @@ class Event(NamedTuple):
     @property
     def keys(self) -> list[str]:
         """The keys of a change."""
-        return [one["Key"] for one in self.data["Keys"]]
+        return [difference["Key"] for difference in self.data["Keys"]]
 
 
 class Watcher:

@@ -30,7 +30,7 @@ REPORT_SECONDS = 10.0
 STARTED_AT_ONCE = 50
 POLL_SECONDS = 0.1
 BAKE_SECONDS = 10
-GOOD, BAD = (b64encode(one).decode() for one in (b"good", b"bad"))
+GOOD, BAD = (b64encode(value).decode() for value in (b"good", b"bad"))
 ACL = {"KVORUM_ACL_ENABLED": "true", "KVORUM_ACL_DEFAULT_POLICY": "deny"}
 _CHANGE = re.compile(rb"event: change\nid: (\d+)\n")
 
@@ -114,13 +114,13 @@ def simulate(port: int, token: str, count: int, pipe: Connection) -> None:
         async with asyncio.TaskGroup() as tasks:
             for at in range(0, count, STARTED_AT_ONCE):
                 some = instances[at : at + STARTED_AT_ONCE]
-                await asyncio.gather(*(one.start() for one in some))
-                for one in some:
-                    tasks.create_task(one.keep_reporting())
+                await asyncio.gather(*(instance.start() for instance in some))
+                for instance in some:
+                    tasks.create_task(instance.keep_reporting())
             collect_less_often()
             while True:
                 name = await asyncio.to_thread(pipe.recv)
-                pipe.send(max(getattr(one, name) for one in instances))
+                pipe.send(max(getattr(instance, name) for instance in instances))
 
     raise_limit()
     asyncio.run(run())
@@ -209,7 +209,7 @@ class Measurement:
 
     def _current(self) -> int:
         found = self._call("GET", f"clients?prefix={PREFIX}")["Clients"]
-        return sum(one["State"] == "current" for one in found)
+        return sum(instance["State"] == "current" for instance in found)
 
     def _latest(self, name: str) -> float:
         for pipe in self._pipes:
@@ -218,7 +218,10 @@ class Measurement:
 
     def _cores(self, seconds: float) -> str:
         nodes = self._cluster.nodes
-        groups = [pid for one in nodes for pid in one.pids()], [one.agent_pid() for one in nodes]
+        groups = (
+            [pid for node in nodes for pid in node.pids()],
+            [node.agent_pid() for node in nodes],
+        )
         before = [processor_seconds(pids) for pids in groups]
         time.sleep(seconds)
         whole, agents = ((processor_seconds(groups[at]) - before[at]) / seconds for at in (0, 1))

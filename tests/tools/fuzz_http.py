@@ -213,8 +213,10 @@ def told(own: Served, other: Served) -> str:
     at = next(
         (
             place
-            for place, (one, two) in enumerate(zip(own.answered, other.answered, strict=False))
-            if one != two
+            for place, (own_answer, other_answer) in enumerate(
+                zip(own.answered, other.answered, strict=False)
+            )
+            if own_answer != other_answer
         ),
         0,
     )

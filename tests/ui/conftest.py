@@ -48,9 +48,9 @@ def new_tab(browser: Browser) -> Iterator[Callable[..., Tab]]:
         return tabs[-1]
 
     yield make
-    faults = [fault for one in tabs for fault in one.faults]
-    for one in tabs:
-        one.page.context.close()
+    faults = [fault for tab in tabs for fault in tab.faults]
+    for tab in tabs:
+        tab.page.context.close()
     assert not faults, "\n".join(faults)
 
 

@@ -94,7 +94,9 @@ def test_election_replay_escapes_html_in_node_names(tab: Tab, api: Api) -> None:
         {"kind": "vote", "node": "n1", "to": SCRIPT, "granted": True},
         {"kind": "role", "node": SCRIPT, "role": "leader", "reason": SCRIPT},
     ]
-    fix_stream(tab, overview, [one | {"at_ms": overview["at_ms"], "term": 90} for one in events])
+    fix_stream(
+        tab, overview, [event | {"at_ms": overview["at_ms"], "term": 90} for event in events]
+    )
     tab.page.emulate_media(reduced_motion="reduce")
 
     tab.open("")

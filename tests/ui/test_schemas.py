@@ -15,7 +15,7 @@ def test_editor_accepts_the_same_values_as_the_api(tab: Tab, api: Api) -> None:
     for prefix, schema in SCHEMAS.items():
         api.call("PUT", f"schema/{prefix}", schema)
     tab.open("keys/?do=new")
-    for case in (one for one in CASES if one.value.isascii()):
+    for case in (case for case in CASES if case.value.isascii()):
         tab.type("Name of the new key", case.prefix + case.key)
         tab.type("Value", case.value.decode())
         tab.press("Review the change")

@@ -103,7 +103,7 @@ def test_waiting_for_a_rollout_limits_how_often_progress_is_printed(
     monkeypatch.setattr(following, "QUIET_SECONDS", quiet_seconds)
     found = node.documents["/v1/rollouts/812"] = rollout("trying", Waiting="a")
     news: Any = {"Waiting": "b"}, {}, {"Waiting": "c", "Step": 2}, {"State": "done"}
-    in_each_pause(monkeypatch, *(partial(found.update, one) for one in news))
+    in_each_pause(monkeypatch, *(partial(found.update, update) for update in news))
     printed = kvorum("rollout", "show", "812", "--wait").err
     assert re.findall("waiting for (.*)", printed) == list(shown)
 

@@ -244,23 +244,28 @@ def test_clients_command_explains_an_instance_whose_processes_differ_in_revision
     node: Any, kvorum: Run
 ) -> None:
     """The note replaces the reason, and the hint begins at the revision in use."""
-    one = {"Name": "a", "State": "lost", "Index": 9, "Reason": "x is missing", "Processes": 2}
-    one |= {"Source": "cluster", "Unknown": [], "Note": "1 of 2 processes lost", "Healthy": False}
-    one["Rollout"] = ""
+    instance = {"Name": "a", "State": "lost", "Index": 9, "Reason": "x is missing", "Processes": 2}
+    instance |= {
+        "Source": "cluster",
+        "Unknown": [],
+        "Note": "1 of 2 processes lost",
+        "Healthy": False,
+    }
+    instance["Rollout"] = ""
     node.documents["/v1/clients"] = {
         "Index": 12,
         "Summary": "",
         "Unreachable": [],
-        "Clients": [one],
+        "Clients": [instance],
     }
     ran = kvorum("clients", "app/")
     assert ran.out.endswith(b"2  1 of 2 processes lost\n")
     assert ran.err.endswith(": kvorum log app/ --since 9\n")
-    one |= {"Reason": "", "Note": ""}
+    instance |= {"Reason": "", "Note": ""}
     ran = kvorum("clients", "app/")
     assert (ran.out.endswith(b"2  -\n"), ran.err) == (True, "")
-    one |= {"State": "current", "Reason": "no pool", "Group": "web", "OptedOut": True}
-    one["Rollout"] = "7"
+    instance |= {"State": "current", "Reason": "no pool", "Group": "web", "OptedOut": True}
+    instance["Rollout"] = "7"
     ran = kvorum("clients", "app/")
     expected = b"a web unhealthy 9 2 no pool; runs the candidate of rollout 7; takes no part"
     assert expected in b" ".join(ran.out.split())

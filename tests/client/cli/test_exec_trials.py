@@ -53,7 +53,7 @@ def test_exec_restarts_the_program_with_the_new_values_when_a_rollout_begins(
         assert run.line() == "size 3"
         index = node.write(size=3)
         node.end()
-        node.reported(lambda one: one["Index"] == index and "Trial" not in one)
+        node.reported(lambda report: report["Index"] == index and "Trial" not in report)
         run.process.terminate()
         assert run.end() == (128 + signal.SIGTERM, "")
     assert "restarting the program with rollout 8" in run.errors
@@ -80,21 +80,25 @@ def test_exec_exits_if_the_program_crashes_in_a_rollout_that_changes_no_value(
     with running(node) as run:
         assert run.line() == "size 1"
         node.begin(size=1)
-        node.reported(lambda one: "Trial" in one)
+        node.reported(lambda report: "Trial" in report)
         run.process.send_signal(signal.SIGUSR1)
         assert run.end() == (128 + signal.SIGUSR1, "")
-    assert any(one.get("Crash") == f"exit code {128 + signal.SIGUSR1}" for one in node.reports)
+    assert any(
+        report.get("Crash") == f"exit code {128 + signal.SIGUSR1}" for report in node.reports
+    )
 
 
 def test_the_health_check_command_gets_the_current_environment_variables(node: TrialNode) -> None:
     """Its output goes nowhere, because it may show a value."""
     check = "--check=echo hunter2; echo hunter2 >&2; exit $((SIZE - 1))"
     with running(node, check, "--start-period=0") as run:
-        node.reported(lambda one: one["Check"]["Passed"] is not None)
+        node.reported(lambda report: report["Check"]["Passed"] is not None)
         node.begin(size=4)
-        node.reported(lambda one: one["Check"]["Problem"] == "the health check exited with code 3")
+        node.reported(
+            lambda report: report["Check"]["Problem"] == "the health check exited with code 3"
+        )
         node.end()
-        node.reported(lambda one: not one["Check"]["Failing"])
+        node.reported(lambda report: not report["Check"]["Failing"])
         run.process.terminate()
         assert "hunter2" not in run.end()[1] + run.errors
 
@@ -109,7 +113,7 @@ def test_a_check_that_hangs_is_killed(node: TrialNode, tmp_path: Path) -> None:
         wait_until(lambda: not alive(int(pids.read_text().split()[0])), "the first check is gone")
         run.process.terminate()
         run.end()
-    wait_until(lambda: not any(alive(int(one)) for one in pids.read_text().split()), "all are gone")
+    wait_until(lambda: not any(alive(int(pid)) for pid in pids.read_text().split()), "all are gone")
 
 
 def test_exec_does_not_rerun_a_program_that_exits_with_0_during_a_rollout(node: TrialNode) -> None:
@@ -118,7 +122,7 @@ def test_exec_does_not_rerun_a_program_that_exits_with_0_during_a_rollout(node: 
         assert run.line() == "size 1"
         node.begin(size=9)
         assert run.end() == (0, "size 9\n")
-    assert any(one.get("Goodbye") for one in node.reports)
+    assert any(report.get("Goodbye") for report in node.reports)
 
 
 def test_once_option_never_restarts_the_program(node: TrialNode) -> None:
@@ -137,7 +141,7 @@ def test_program_without_a_check_is_not_healthy_while_starting(node: TrialNode) 
     """Otherwise the next batch would restart while this program is still starting."""
     with running(node, "--start-period=600"):
         node.begin(size=2)
-        report = node.reported(lambda one: "Trial" in one)
+        report = node.reported(lambda report: "Trial" in report)
     assert report["Check"] == {"Failing": False, "Passed": None, "Problem": ""}
     assert (report["Restarts"], report["StartPeriod"]) == (True, 600)
 
@@ -148,15 +152,21 @@ def test_any_health_check_status_except_503_ends_the_startup_grace_period(node: 
     with running(node, f"--check={node.url}/status/$SIZE", "--start-period=600"):
         assert not any(node.pass_reports()["Check"]["Failing"] for _ in range(3))
         node.begin("7", size=500)
-        node.reported(lambda one: one["Check"]["Problem"] == "the health check got the status 500")
+        node.reported(
+            lambda report: report["Check"]["Problem"] == "the health check got the status 500"
+        )
         node.begin("8", size=200)
-        node.reported(lambda one: one["Check"]["Passed"] is not None)
+        node.reported(lambda report: report["Check"]["Passed"] is not None)
 
 
 def test_a_program_is_named_after_its_script_and_not_its_interpreter() -> None:
     """Two programs with one interpreter are two groups, and a port makes no difference."""
     commands = ["/bin/web -m 64 -p 81", "java -Da=b.jar -jar /a/shop.jar 81", "python3 -m shop 81"]
-    assert [program_name(tuple(one.split())) for one in commands] == ["web", "shop.jar", "shop"]
+    assert [program_name(tuple(command.split())) for command in commands] == [
+        "web",
+        "shop.jar",
+        "shop",
+    ]
 
 
 @pytest.mark.parametrize("options", [[], ["--pass-token"]])

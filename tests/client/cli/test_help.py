@@ -88,8 +88,8 @@ def test_json_output_is_a_single_document(
     assert result("data set-aside .") == {"moved_to": None}
     for line in ("version", "reload", "tls init", "tls client c", "member invite n4 --join h:1"):
         assert result(line)
-    assert [one["name"] for one in result("tls node n1 n2")] == ["n1", "n2"]
-    assert "node n1" in [one["name"] for one in result("tls show")]
+    assert [certificate["name"] for certificate in result("tls node n1 n2")] == ["n1", "n2"]
+    assert "node n1" in [certificate["name"] for certificate in result("tls show")]
     assert result("tls replace")["finished"] is False
     monkeypatch.setenv("KVORUM_REDIS_URL", "redis://:hidden@h")
     settings = result("server --name n1 --print-config")

@@ -240,7 +240,7 @@ def test_put_accepts_a_value_that_looks_like_an_option(node: Any, kvorum: Run, v
     assert kvorum("kv", "put", "a", value).code == 0
     assert kvorum("kv", "put", "--flags", "1", "b", value, "--cas=0").code == 0
     assert kvorum("kv", "put", "--", "-c", value, "--flags", "2").code == 0
-    assert {key: one[:2] for key, one in node.data.items()} == {
+    assert {key: entry[:2] for key, entry in node.data.items()} == {
         key: (value.encode(), flags) for flags, key in enumerate([b"a", b"b", b"-c"])
     }
 
@@ -252,7 +252,7 @@ def test_put_with_the_literal_option_stores_a_dash_or_a_leading_at_sign_as_text(
     kvorum("kv", "put", "a", "@daily", "--literal")
     kvorum("kv", "put", "b", "-", "--literal")
     kvorum("kv", "put", "c", "--", "-h")
-    assert [one.value for one in node.data.values()] == [b"@daily", b"-", b"-h"]
+    assert [entry.value for entry in node.data.values()] == [b"@daily", b"-", b"-h"]
 
 
 def test_delete_reports_a_missing_key(node: Any, kvorum: Run) -> None:

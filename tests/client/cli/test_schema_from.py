@@ -56,7 +56,7 @@ def test_deriving_a_schema_gives_a_clear_error_if_the_model_is_not_yet_defined(k
 def test_strict_schema_forbids_unknown_keys(kvorum: Run) -> None:
     """--strict closes each model, but no dict."""
     models = json.loads(kvorum("schema", "from", "relay:App", "--print", "--strict").out)["$defs"]
-    assert [one["additionalProperties"] for one in models.values()] == [False, False]
+    assert [schema["additionalProperties"] for schema in models.values()] == [False, False]
     assert models["App0"]["properties"]["quotas"]["additionalProperties"] == {"type": "integer"}
     closed = json.loads(kvorum("schema", "from", "relay:Closed", "--print").out)
     assert closed["additionalProperties"] is False

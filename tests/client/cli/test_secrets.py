@@ -49,8 +49,8 @@ def test_commands_show_a_secret_only_on_request(
 @pytest.mark.parametrize("old", [b'{\n"apiToken": "hunter2"\n}', b"postgres://a:hunter2@db"])
 def test_diff_hides_both_values_if_one_is_secret(old: bytes) -> None:
     """The lines of a long value are hidden, too."""
-    one = Difference("db", Content(old), Content(b"hunter3"))
-    assert "hunter" not in "".join(display.difference(one, display.FULL))
+    difference = Difference("db", Content(old), Content(b"hunter3"))
+    assert "hunter" not in "".join(display.difference(difference, display.FULL))
 
 
 def test_web_ui_and_cli_detect_secrets_with_the_same_patterns() -> None:

@@ -50,7 +50,9 @@ def ask(address: str, path: str, method: str = "GET", **more: Any) -> requests.R
 
 def rejection(node: TrialNode, index: int) -> str:
     """Wait for the rejection of a revision, and return its rule."""
-    report = node.reported(lambda one: one["Rejected"] and one["Rejected"]["Index"] == index)
+    report = node.reported(
+        lambda report: report["Rejected"] and report["Rejected"]["Index"] == index
+    )
     return str(report["Rejected"]["Rule"])
 
 
@@ -80,7 +82,7 @@ def test_only_first_and_unhealthy_instances_are_restarted(node: TrialNode) -> No
         assert [run.line(), run.line()] == ["reload 3", "restart 3"]
         index = node.write(size=3)
         node.end()
-        node.reported(lambda one: one["Index"] == index and "Trial" not in one)
+        node.reported(lambda report: report["Index"] == index and "Trial" not in report)
         node.write(size=1)
         assert run.line() == "restart 1"
 
@@ -122,13 +124,13 @@ def test_trial_counts_only_after_the_program_has_fetched_it(node: TrialNode, add
         assert node.reported()["Asked"] == []
         assert wait("size") == "1"
         waiting = pool.submit(wait, "other")
-        node.reported(lambda one: one["Asked"] == ["shop/other", "shop/size"])
+        node.reported(lambda report: report["Asked"] == ["shop/other", "shop/size"])
         node.begin(size=2)
         assert waiting.result() == ""
         assert ask(address, "kv/shop?keys&separator=/").json() == ["shop/"]
         assert "Trial" not in node.pass_reports()
         assert ask(address, "kv/shop?recurse").json()[0]["Value"] == "Mg=="
-        node.reported(lambda one: "Trial" in one)
+        node.reported(lambda report: "Trial" in report)
         node.end()
         assert wait("size") == "1"
     with running(node, "--listen", address):
@@ -145,20 +147,23 @@ def test_api_refuses_writes_and_browsers_and_lends_no_token(node: TrialNode, add
             ask(address, "txn", "PUT", json=[{"kv": {"verb": "cas", "KEY": "shop/size"}}]),
             ask(address, "kv/shop/size", headers={"Origin": "http://example.com"}),
         ]
-        assert {one.status_code for one in refused} == {403}
+        assert {response.status_code for response in refused} == {403}
         assert ask(address, "kv/shop/size?wait=soon").status_code == 400
         for token in None, "callers":
             assert ask(
                 address, "kv/other", "PUT", json={}, headers={"X-Consul-Token": token}
             ).json()
-        assert [one["Token"] for one in node.reports if one["ID"] == "other"] == [None, "callers"]
+        assert [report["Token"] for report in node.reports if report["ID"] == "other"] == [
+            None,
+            "callers",
+        ]
 
 
 def test_new_token_in_the_file_replaces_the_old_one(node: TrialNode) -> None:
     """The old token's process says goodbye. So does the new one after SIGUSR1, but it serves on."""
 
     def goodbyes() -> list[str]:
-        return [one["Token"] for one in node.reports if one.get("Goodbye")]
+        return [report["Token"] for report in node.reports if report.get("Goodbye")]
 
     Path("token").write_text("old")
     with running(node, *FILES, RELOAD, "--token-file=token") as run:

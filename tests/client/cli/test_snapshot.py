@@ -118,7 +118,9 @@ def test_interrupted_save_keeps_the_old_file(
     path.write_bytes(b"older")
     assert run(["snapshot", "save", str(path)]) == 1
     assert "kvorum: error: failed to" in capsys.readouterr().err
-    assert [(one.name, one.read_bytes()) for one in tmp_path.iterdir()] == [("state.tgz", b"older")]
+    assert [(file.name, file.read_bytes()) for file in tmp_path.iterdir()] == [
+        ("state.tgz", b"older")
+    ]
 
 
 def test_inspect_shows_contents_and_skipped_records(capsys: pytest.CaptureFixture[str]) -> None:

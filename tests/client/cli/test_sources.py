@@ -276,14 +276,16 @@ def test_directory_import_follows_internal_symlinks_and_lists_skipped_files(tmp_
     for name, target in (links | bad).items():
         (root / name).symlink_to(target)
     source = open_source(root, "auto", lambda: b"")
-    assert {one.key: one.read() for one in source.records} == {
+    assert {record.key: record.read() for record in source.records} == {
         ".hidden": b".hidden",
         "level": b"..d/level",
         "sub/deep": b"..d/sub/deep",
     }
     named = {note.split(": ")[1] for note in source.notes}
     assert named == {"..d", "..data", ".git", "sub/back", *bad}
-    keys = {one.key for one in open_source(root, "auto", lambda: b"", everything=True).records}
+    keys = {
+        record.key for record in open_source(root, "auto", lambda: b"", everything=True).records
+    }
     assert keys & {".git/config", "..d/level", "out"} == {".git/config", "..d/level"}
 
 
@@ -316,7 +318,7 @@ def test_reading_an_import_source_reports_every_dropped_or_emptied_value(
 ) -> None:
     """An export is read as Consul reads it, and everything that is lost gets a note."""
     source = open_source(Path("-"), form, lambda: content.encode("latin-1"))
-    assert {one.key: one.read() for one in source.records} == keys
+    assert {record.key: record.read() for record in source.records} == keys
     assert note in source.notes[-1] if note else not source.notes
 
 

@@ -33,7 +33,7 @@ def test_an_older_revision_never_overwrites_a_newer_cached_one(tmp_path: Path) -
     assert copy.load() == [rewritten]
     copy.store(snapshot(1, "other"))
     assert copy.load() == [snapshot(1, "other")]
-    assert [one.stat().st_mode & 0o777 for one in (copy.path, copy.path.parent)] == [0o600, 0o700]
+    assert [path.stat().st_mode & 0o777 for path in (copy.path, copy.path.parent)] == [0o600, 0o700]
 
 
 def test_different_configurations_use_separate_files(tmp_path: Path) -> None:
@@ -51,9 +51,9 @@ def test_loading_prefers_the_newest_revision_of_the_most_recently_cached_cluster
     tmp_path: Path,
 ) -> None:
     """An old version that has started from the history writes an old revision late."""
-    for second, one in enumerate([snapshot(99, "replaced"), snapshot(14), snapshot(10)]):
+    for second, stored in enumerate([snapshot(99, "replaced"), snapshot(14), snapshot(10)]):
         copy = copy_in(tmp_path, str(second))
-        copy.store(one)
+        copy.store(stored)
         os.utime(copy.path, (second, second))
     assert copy_in(tmp_path).load() == [snapshot(14), snapshot(10), snapshot(99, "replaced")]
 
@@ -95,7 +95,7 @@ def test_unwritable_directory_warns_once(tmp_path: Path, caplog: pytest.LogCaptu
     copy.store(snapshot(1))
     copy.store(snapshot(2))
     assert copy.load() == []
-    assert ["KVORUM_COPY_DIR" in one for one in caplog.messages] == [True]
+    assert ["KVORUM_COPY_DIR" in message for message in caplog.messages] == [True]
 
 
 WRITERS = """
@@ -157,4 +157,4 @@ def test_outdated_cache_files_of_stopped_application_versions_are_removed(
     for kept in ([9, 5, 2], [9, 5]):
         copy.store_after(0, snapshot(5), "value")
         running.close()
-        assert [one.index for one in copy.load()] == kept
+        assert [stored.index for stored in copy.load()] == kept

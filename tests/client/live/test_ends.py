@@ -51,8 +51,10 @@ def start(node: TrialNode, tmp_path: Path) -> Iterator[Start]:
 
 def ends(node: TrialNode, *, worker: bool = False) -> set[str]:
     """What the last reports say."""
-    reports = [one for one in node.reports if one["Worker"] == worker]
-    return {"goodbye" if one.get("Goodbye") else one.get("Crash", "") for one in reports} - {""}
+    reports = [report for report in node.reports if report["Worker"] == worker]
+    return {
+        "goodbye" if report.get("Goodbye") else report.get("Crash", "") for report in reports
+    } - {""}
 
 
 @pytest.mark.parametrize(

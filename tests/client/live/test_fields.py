@@ -69,7 +69,9 @@ def models(hint: Any) -> list[Model[Any]]:
 def as_keys(given: str | bytes | dict[str, str]) -> dict[str, bytes]:
     """The keys of a row, in which a single value stands for the key ``x``."""
     found = given if isinstance(given, dict) else {"x": given}
-    return {key: one if isinstance(one, bytes) else one.encode() for key, one in found.items()}
+    return {
+        key: value if isinstance(value, bytes) else value.encode() for key, value in found.items()
+    }
 
 
 def refusal(model: Model[Any], keys: dict[str, bytes]) -> str:
@@ -173,7 +175,9 @@ INVALID = [
 ]
 
 
-@pytest.mark.parametrize(("hint", "given", "expected"), VALID, ids=lambda one: repr(one)[:30])
+@pytest.mark.parametrize(
+    ("hint", "given", "expected"), VALID, ids=lambda parameter: repr(parameter)[:30]
+)
 def test_dataclass_and_pydantic_parse_values_alike(hint: Any, given: Any, expected: Any) -> None:
     """Both kinds of models read the same value, of the same type."""
     for model in models(hint):
@@ -181,7 +185,9 @@ def test_dataclass_and_pydantic_parse_values_alike(hint: Any, given: Any, expect
         assert (found, type(found)) == (expected, type(expected))
 
 
-@pytest.mark.parametrize(("hint", "given", "reason"), INVALID, ids=lambda one: repr(one)[:30])
+@pytest.mark.parametrize(
+    ("hint", "given", "reason"), INVALID, ids=lambda parameter: repr(parameter)[:30]
+)
 def test_error_for_an_invalid_value_shows_the_key_and_rule_but_not_the_value(
     hint: Any, given: Any, reason: str
 ) -> None:
@@ -227,7 +233,9 @@ def test_keys_imported_from_a_file_parse_to_the_values_in_that_file(
 ) -> None:
     """The keys of ``kvorum kv import`` give the values of the file."""
     (tmp_path / name).write_text(FILES[name])
-    keys = {one.key: one.read() for one in open_source(tmp_path / name, "auto", bytes).records}
+    keys = {
+        record.key: record.read() for record in open_source(tmp_path / name, "auto", bytes).records
+    }
     expected = Imported("1.10", True, date(2026, 1, 31), Db("a"), [Db("b", 1)], 0.5)
     assert asdict(Model(Imported).parse(keys)) == asdict(expected)
 

@@ -51,20 +51,22 @@ class Shop:
     def try_out(self, rollout: str = "7", **values: object) -> Report:
         """Begin a trial, and return the first report that names it."""
         self.node.begin(rollout, **values)
-        return self.node.reported(lambda one: one.get("Trial", {}).get("Rollout") == rollout)
+        return self.node.reported(lambda report: report.get("Trial", {}).get("Rollout") == rollout)
 
     def end(self) -> Report:
         """End the trial, and return the first report without it."""
         self.node.end()
-        return self.node.reported(lambda one: "Trial" not in one)
+        return self.node.reported(lambda report: "Trial" not in report)
 
     def check(self, **expected: object) -> dict[str, Any]:
         """Wait for a report whose health check has these fields."""
-        return self.node.reported(lambda one: expected.items() <= one["Check"].items())["Check"]
+        return self.node.reported(lambda report: expected.items() <= report["Check"].items())[
+            "Check"
+        ]
 
     def passed(self) -> dict[str, Any]:
         """Wait for a report of a successful check."""
-        return self.node.reported(lambda one: one["Check"]["Passed"] is not None)["Check"]
+        return self.node.reported(lambda report: report["Check"]["Passed"] is not None)["Check"]
 
 
 @pytest.fixture
@@ -74,7 +76,7 @@ def shop(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> Iterator[Shop]:
     with ExitStack() as stack:
         made = Shop(tmp_path, stack)
         yield made
-    assert not any(SECRET in one.getMessage() for one in caplog.get_records("call"))
+    assert not any(SECRET in record.getMessage() for record in caplog.get_records("call"))
     assert SECRET not in json.dumps(made.node.reports)
 
 
@@ -103,7 +105,7 @@ def test_the_stored_settings_return_when_a_rollout_is_withdrawn(shop: Shop) -> N
     shop.end()
     assert (settings.current, settings.source) == (App(pool_size=1, label=SECRET), "cluster")
     index = shop.node.write(pool_size=3)
-    shop.node.reported(lambda one: one["Index"] == index)
+    shop.node.reported(lambda report: report["Index"] == index)
     assert (shop.calls, len(threads)) == ([(1, 2), (2, 1), (1, 3)], 1)
 
 
@@ -124,7 +126,7 @@ def test_an_idle_process_joins_a_rollout_before_its_next_periodic_report(shop: S
     shop.node.receipt = {"Next": None}
     settings = shop.start(report_seconds=3600)
     index = shop.node.write(pool_size=2)
-    wait_until(lambda: any(one["Index"] == index for one in shop.node.reports), "it follows")
+    wait_until(lambda: any(report["Index"] == index for report in shop.node.reports), "it follows")
     shop.node.begin(pool_size=3)
     wait_until(lambda: settings.current.pool_size == 3, "the candidate is in force")
 
@@ -137,7 +139,7 @@ def test_a_process_does_not_retry_rollout_values_that_it_has_rejected(shop: Shop
     assert rejected == {"Key": "pool_size", "Rule": "must be at most 32"}
     assert "ValueError in <lambda>" in shop.try_out("8", pool_size=2)["Trial"]["Rejected"]["Rule"]
     index = shop.node.write(pool_size=3)
-    report = shop.node.reported(lambda one: one["Index"] == index)
+    report = shop.node.reported(lambda report: report["Index"] == index)
     assert (report["Trial"]["Rollout"], report["Rejected"]) == ("8", None)
     assert (shop.calls, settings.source) == ([(1, 2), (2, 1), (1, 3)], "cluster")
 
@@ -147,10 +149,10 @@ def test_rollout_values_override_keys_written_during_the_rollout(shop: Shop) -> 
     settings = shop.start()
     shop.try_out(pool_size=2)
     good = shop.node.write(pool_size=3, label="new")
-    shop.node.reported(lambda one: one["Index"] == good)
+    shop.node.reported(lambda report: report["Index"] == good)
     assert settings.current == App(pool_size=2, label="new")
     shop.node.write(pool_size=33)
-    report = shop.node.reported(lambda one: one["Rejected"])
+    report = shop.node.reported(lambda report: report["Rejected"])
     assert (report["Index"], report["Trial"]["Rejected"], settings.source) == (good, None, "trial")
     assert shop.end()["Rejected"]["Key"] == "pool_size"
     assert settings.current == App(pool_size=3, label="new")
@@ -173,7 +175,7 @@ def test_a_bad_value_stored_during_a_rollout_is_rejected_when_the_rollout_ends(s
     settings.on_change(lambda _old, new: new.pool_size == 3 and int(new.label))
     shop.try_out(pool_size=2)
     index = shop.node.write(pool_size=3)
-    shop.node.reported(lambda one: one["Index"] == index)
+    shop.node.reported(lambda report: report["Index"] == index)
     report = shop.end()
     assert (report["Index"], report["Rejected"]["Index"]) == (1, index)
     assert (settings.current.pool_size, shop.calls[-1]) == (1, (2, 1))
@@ -214,7 +216,7 @@ def test_values_on_trial_in_a_rollout_are_never_cached_on_disk(shop: Shop) -> No
     shop.start(copy_seconds=0)
     shop.try_out(pool_size=2)
     index = shop.node.write(pool_size=3)
-    shop.node.reported(lambda one: one["Index"] == index)
+    shop.node.reported(lambda report: report["Index"] == index)
     shop.node.pass_reports()
     assert copied() == "MQ=="
     shop.end()
@@ -247,7 +249,9 @@ def test_failed_health_check_is_reported_without_values(
 ) -> None:
     """The report says why, without a value."""
     shop.start(check)
-    found = shop.node.reported(lambda one: one["Check"]["Problem"].startswith(problem))["Check"]
+    found = shop.node.reported(lambda report: report["Check"]["Problem"].startswith(problem))[
+        "Check"
+    ]
     assert (found["Failing"], found["Passed"]) == (True, None)
 
 
@@ -266,7 +270,9 @@ def test_an_async_check_runs_on_a_loop_that_starts_after_the_settings(shop: Shop
         refuse()
 
     async def main() -> None:
-        await asyncio.to_thread(shop.node.reported, lambda one: "pool" in one["Check"]["Problem"])
+        await asyncio.to_thread(
+            shop.node.reported, lambda report: "pool" in report["Check"]["Problem"]
+        )
         assert loops == {asyncio.get_running_loop()}
         await asyncio.to_thread(settings.close)
 
@@ -309,8 +315,10 @@ def test_a_watch_tries_only_one_node_during_a_trial(shop: Shop) -> None:
     shop.node.refused = ("/v1/watch",)
     shop.try_out(pool_size=2)
     relay.requests.clear()
-    wait_until(lambda: sum("/watch" in one for one in relay.requests) >= 3, "three watches fail")
-    are_watches = ["/watch" in one for one in relay.requests if one.startswith("GET")]
+    wait_until(
+        lambda: sum("/watch" in request for request in relay.requests) >= 3, "three watches fail"
+    )
+    are_watches = ["/watch" in request for request in relay.requests if request.startswith("GET")]
     assert (True, True) not in pairwise(are_watches)
 
 
@@ -348,7 +356,7 @@ def test_rollout_triggers_an_early_health_check(shop: Shop) -> None:
     shop.start(lambda: not results or results.pop(), check_seconds=3600)
     shop.try_out(pool_size=2)
     shop.passed()
-    assert not any(one["Check"]["Failing"] for one in shop.node.reports)
+    assert not any(report["Check"]["Failing"] for report in shop.node.reports)
 
 
 @pytest.mark.parametrize("healthy", [None, lambda: True])
@@ -361,7 +369,9 @@ def test_a_callback_that_hangs_makes_the_process_unhealthy(shop: Shop, healthy: 
     assert "Trial" in shop.node.pass_reports()
     shop.check(Failing=True, Passed=None, Problem="a callback has run for more than 0.1 s")
     release.set()
-    shop.node.reported(lambda one: not ("Trial" in one or one.get("Check", {}).get("Failing")))
+    shop.node.reported(
+        lambda report: not ("Trial" in report or report.get("Check", {}).get("Failing"))
+    )
 
 
 def test_callback_registered_late_gets_missed_changes(shop: Shop) -> None:
@@ -370,7 +380,7 @@ def test_callback_registered_late_gets_missed_changes(shop: Shop) -> None:
     seen = []
     shop.try_out(pool_size=2)
     settings.on_change(lambda old, new: (old.pool_size, new.pool_size) == (1, 2) and refuse())
-    shop.node.reported(lambda one: one["Trial"]["Rejected"] and settings.source == "cluster")
+    shop.node.reported(lambda report: report["Trial"]["Rejected"] and settings.source == "cluster")
     shop.end()
     settings.on_change(lambda old, new: seen.append((old.pool_size, new.pool_size)))
     wait_until(lambda: seen == [(2, 1)], "the callback has caught up")
@@ -382,7 +392,7 @@ def test_a_process_with_rollouts_disabled_uses_only_the_stored_settings(shop: Sh
     shop.start(report_seconds=0.05)
     shop.node.begin(pool_size=2)
     index = shop.node.write(pool_size=3)
-    shop.node.reported(lambda one: one["Index"] == index)
+    shop.node.reported(lambda report: report["Index"] == index)
     report = shop.node.pass_reports()
     assert (shop.calls, report["Rollouts"], "Trial" in report) == ([(1, 3)], False, False)
     assert re.fullmatch(r".+@.+:shop App-\w{6}/eu", f"{report['Name']} {report['Group']}")
@@ -397,7 +407,9 @@ def test_a_health_check_begun_before_a_rollout_does_not_count_for_it(shop: Shop)
     shop.try_out(pool_size=2)
     results.put(True)
     wait_until(lambda: len(begun) == 2, "the next check has begun")
-    assert not any(one["Check"]["Passed"] for one in [shop.node.reported(), *shop.node.reports])
+    assert not any(
+        report["Check"]["Passed"] for report in [shop.node.reported(), *shop.node.reports]
+    )
     for _ in range(10_000):
         results.put(True)
     shop.passed()
@@ -439,7 +451,7 @@ def test_a_forked_child_inherits_rollout_values_and_runs_its_own_health_check(
 
     def both(matches: Callable[[Report], object]) -> None:
         first = shop.node.reported(matches)["ID"]
-        shop.node.reported(lambda one: one["ID"] != first and matches(one))
+        shop.node.reported(lambda report: report["ID"] != first and matches(report))
 
     shop.node.begin(pool_size=2)
     environ = {"KVORUM_HTTP_ADDR": shop.node.url, "KVORUM_COPY_DIR": str(shop.directory)}
@@ -447,9 +459,9 @@ def test_a_forked_child_inherits_rollout_values_and_runs_its_own_health_check(
     program = subprocess.Popen(command, env=environ, stderr=subprocess.PIPE, process_group=0)
     shop.stack.enter_context(program)
     shop.stack.callback(kill_group, program.pid)
-    both(lambda one: "Trial" in one and one["Check"]["Failing"])
+    both(lambda report: "Trial" in report and report["Check"]["Failing"])
     shop.node.end()
-    both(lambda one: "Trial" not in one and one["Check"]["Passed"] is not None)
+    both(lambda report: "Trial" not in report and report["Check"]["Passed"] is not None)
     shop.node.write(pool_size=3)
     errors = program.communicate(timeout=PATIENCE_SECONDS)[1]
     assert (program.returncode, b"Traceback" in errors) == (0, False), errors

@@ -408,7 +408,7 @@ def test_a_member_moves_to_another_address() -> None:
         cluster.change("a", Relocate(node, f"{node}:2"))
     cluster.run(H)
     found = cluster["c"].status().configuration
-    assert [(one.id, one.name, one.address) for one in found.members] == [
+    assert [(member.id, member.name, member.address) for member in found.members] == [
         ("a", "name-a", "a:2"),
         ("b", "name-b", "b:2"),
         ("c", "name-c", "c:1"),

@@ -163,7 +163,9 @@ def test_majorities_overlap_if_configurations_differ_by_one_voter() -> None:
     for count in range(1, 7):
         before, after = IDS[:count], IDS[: count + 1]
         assert all(
-            one & other for one in naive_majorities(before) for other in naive_majorities(after)
+            majority & other
+            for majority in naive_majorities(before)
+            for other in naive_majorities(after)
         )
         assert majority(count) == min(map(len, naive_majorities(before)))
 

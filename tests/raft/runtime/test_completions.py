@@ -78,7 +78,8 @@ class Wire:
 def commands(term: int, first: int, *data: bytes) -> tuple[Entry, ...]:
     """Entries of one term."""
     return tuple(
-        Entry(first + offset, term, EntryKind.COMMAND, one) for offset, one in enumerate(data)
+        Entry(first + offset, term, EntryKind.COMMAND, command)
+        for offset, command in enumerate(data)
     )
 
 

@@ -277,10 +277,10 @@ def test_result_prediction_pauses_while_the_state_machine_is_far_behind(
     told = [in_log(proposals, index) for index in range(1, 8)]
     for index in range(1, 6):
         tell(proposals, [Entry(index, 1, EntryKind.COMMAND, b"?")], [b"x"])
-    assert [len(one) for one in told] == [1, 1, 1, 0, 0, 0, 0]
+    assert [len(batch) for batch in told] == [1, 1, 1, 0, 0, 0, 0]
     applied(proposals, 1, 1, 1, 1, 1, first=1)
     foreseen(proposals, 6, "y")
-    assert [one[0] for one in told[3:6]] == [(b"4",), (b"5",), (b"y",)]
+    assert [batch[0] for batch in told[3:6]] == [(b"4",), (b"5",), (b"y",)]
 
 
 def in_log(proposals: Proposals, first: int, count: int = 1, term: int = 1) -> list[Outcome]:
@@ -386,12 +386,12 @@ def test_predicted_and_applied_results_each_reach_the_right_caller(known: tuple[
         proposals,
         2,
         "".join(
-            "x" * count if one else "." + "x" * (count - 1)
-            for one, count in zip(known, counts, strict=True)
+            "x" * count if is_known else "." + "x" * (count - 1)
+            for is_known, count in zip(known, counts, strict=True)
         ),
     )
     assert told == [
-        [(b"x",) * count] if one else [] for one, count in zip(known, counts, strict=True)
+        [(b"x",) * count] if is_known else [] for is_known, count in zip(known, counts, strict=True)
     ]
     assert proposals.awaits(9)
     applied(proposals, *[1] * 8, first=2)
@@ -400,8 +400,8 @@ def test_predicted_and_applied_results_each_reach_the_right_caller(known: tuple[
         for first, count in zip(firsts, counts, strict=True)
     ]
     assert told == [
-        [(b"x",) * count] if one else [results]
-        for one, count, results in zip(known, counts, own, strict=True)
+        [(b"x",) * count] if is_known else [results]
+        for is_known, count, results in zip(known, counts, own, strict=True)
     ]
     assert later == [(b"9",)]
     assert not proposals.awaits(9)

@@ -59,12 +59,12 @@ def test_an_up_to_date_and_recently_restarted_voter_is_the_preferred_successor(r
                 match = {first: 1, second: 2, third: 3}
                 peers = tuple(
                     replace(
-                        one,
-                        match_index=match[one.peer],
-                        caught_up=one.peer not in behind,
+                        status_of_peer,
+                        match_index=match[status_of_peer.peer],
+                        caught_up=status_of_peer.peer not in behind,
                         contact_ticks=0,
                     )
-                    for one in status.peers
+                    for status_of_peer in status.peers
                 )
                 frozen = replace(status, peers=peers)
                 with pytest.MonkeyPatch.context() as patch:
@@ -74,10 +74,13 @@ def test_an_up_to_date_and_recently_restarted_voter_is_the_preferred_successor(r
                         "returned_at",
                         lambda peer, returned=returned: returned.get(peer, 0.0),
                     )
-                    assert tuple(one.peer for one in servers[leader].successors()) == expected
+                    assert (
+                        tuple(successor.peer for successor in servers[leader].successors())
+                        == expected
+                    )
             await servers[leader].propose([b"x"])
             await servers[leader].change(Demote(third))
-            assert {one.peer for one in servers[leader].successors()} == {first, second}
+            assert {successor.peer for successor in servers[leader].successors()} == {first, second}
             assert servers[first].successors() == ()
 
     run(scenario())

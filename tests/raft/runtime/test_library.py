@@ -85,9 +85,9 @@ def test_a_change_based_on_an_outdated_configuration_is_refused(run: Run) -> Non
         async with Servers("abc") as servers:
             leader = await servers.led()
             await servers[leader].barrier()
-            one, other = (name for name in "abc" if name != leader)
+            demoted, other = (name for name in "abc" if name != leader)
             seen = servers[leader].status().configuration_index
-            await servers[leader].change(Demote(one), seen=seen)
+            await servers[leader].change(Demote(demoted), seen=seen)
             with pytest.raises(ChangeOutdated):
                 await servers[leader].change(Demote(other), seen=seen)
 

@@ -89,7 +89,11 @@ def test_a_proposal_keeps_its_deadline_if_its_leader_is_reported_later(run: Run)
         async with Servers("a") as servers:
             driver = servers[await servers.led()].driver
             batch = driver.requests.propose([b"x"], lambda _: None)
-            changes = [one for one in servers.observations["a"] if isinstance(one, LeaderChanged)]
+            changes = [
+                observation
+                for observation in servers.observations["a"]
+                if isinstance(observation, LeaderChanged)
+            ]
             driver._on_observation(changes[-1])
             assert batch is not None
             assert batch.attempt_deadline == math.inf

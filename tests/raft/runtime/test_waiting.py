@@ -127,8 +127,8 @@ def test_the_response_to_a_forwarded_batch_reaches_its_caller() -> None:
     """
     proposals = Proposals(1.0)
     told = {context: Told() for context in range(1, 5)}
-    for context, one in told.items():
-        proposals.forwarded(batch(context, one), "b")
+    for context, outcome in told.items():
+        proposals.forwarded(batch(context, outcome), "b")
     assert proposals.answered(ProposeResponse("b", "a", 1, 1, (b"r",))) is None
     assert proposals.answered(ProposeResponse("b", "a", 1, 2, (), "no room")) is None
     assert proposals.answered(ProposeResponse("b", "a", 1, 3, (), "gone", unknown=True)) is None
@@ -236,7 +236,7 @@ def test_on_shutdown_unsent_proposals_fail_and_sent_ones_have_an_unknown_outcome
     proposals.submitted(batch(3, handed))
     in_log(proposals, 4, 2, told=logged)
     proposals.stop()
-    assert [one.error for one in (held, sent, handed, logged)] == [
+    assert [outcome.error for outcome in (held, sent, handed, logged)] == [
         NodeStopped,
         LeadershipLost,
         LeadershipLost,

@@ -155,11 +155,14 @@ def judged_by_trying_everything(operations: list[Operation]) -> bool:
     """The definition, word for word: some order of the answered operations and some of the others
     respects time and values.
     """
-    unknown = [one for one in operations if one.returned == inf]
-    answered = [one for one in operations if one.returned != inf]
+    unknown = [operation for operation in operations if operation.returned == inf]
+    answered = [operation for operation in operations if operation.returned != inf]
     for chosen in range(1 << len(unknown)):
         for order in permutations(
-            [*answered, *(one for number, one in enumerate(unknown) if chosen >> number & 1)]
+            [
+                *answered,
+                *(operation for number, operation in enumerate(unknown) if chosen >> number & 1),
+            ]
         ):
             if all(
                 later.returned >= earlier.called
@@ -172,10 +175,10 @@ def judged_by_trying_everything(operations: list[Operation]) -> bool:
 
 def _values_fit(order: tuple[Operation, ...]) -> bool:
     held = None
-    for one in order:
-        if one.kind is Kind.WRITE:
-            held = one.value
-        elif one.value != held:
+    for operation in order:
+        if operation.kind is Kind.WRITE:
+            held = operation.value
+        elif operation.value != held:
             return False
     return True
 
@@ -228,9 +231,9 @@ def long_history(seed: int, count: int) -> list[Operation]:
                 )
     held = None
     made = []
-    for _happened, _client, one in sorted(moments, key=lambda moment: moment[:2]):
-        held = one.value if one.kind is Kind.WRITE else held
-        made.append(one._replace(value=held))
+    for _happened, _client, operation in sorted(moments, key=lambda moment: moment[:2]):
+        held = operation.value if operation.kind is Kind.WRITE else held
+        made.append(operation._replace(value=held))
     return made
 
 
@@ -242,11 +245,13 @@ def test_one_stale_read_is_found_among_thousands_of_operations(seed: int) -> Non
     made = long_history(seed, 4_000)
     assert anomalies(made) == []
     late = next(
-        place for place, one in enumerate(made) if one.kind is Kind.READ and place > len(made) // 2
+        place
+        for place, operation in enumerate(made)
+        if operation.kind is Kind.READ and place > len(made) // 2
     )
     broken = [
-        one if place != late else one._replace(value=made[len(made) // 4].value)
-        for place, one in enumerate(made)
+        operation if place != late else operation._replace(value=made[len(made) // 4].value)
+        for place, operation in enumerate(made)
     ]
     assert len(anomalies(broken)) == 1
 

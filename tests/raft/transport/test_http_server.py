@@ -253,7 +253,7 @@ async def _next_instant() -> None:
 
 def _begun(server: HttpServer) -> int:
     """The number of connections with an incomplete request."""
-    return sum(one.waits[0] for one in server.connections if one.waits)
+    return sum(connection.waits[0] for connection in server.connections if connection.waits)
 
 
 def test_a_new_connection_takes_the_place_of_the_longest_idle_one(run: Run) -> None:

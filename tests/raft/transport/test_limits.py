@@ -49,10 +49,10 @@ def test_the_largest_allowed_messages_fit_into_a_body() -> None:
         Entry(INDEX + number, INDEX, EntryKind.COMMAND, bytes(size))
         for number in range(config.snapshot_threshold_entries)
     )
-    one = (Entry(INDEX, INDEX, EntryKind.COMMAND, bytes(config.proposal_bytes_max)),)
+    largest = (Entry(INDEX, INDEX, EntryKind.COMMAND, bytes(config.proposal_bytes_max)),)
     for message in (
         AppendRequest("a", "b", INDEX, INDEX - 1, INDEX, entries, INDEX),
-        AppendRequest("a", "b", INDEX, INDEX - 1, INDEX, one, INDEX),
+        AppendRequest("a", "b", INDEX, INDEX - 1, INDEX, largest, INDEX),
         ProposeRequest("a", "b", INDEX, INDEX, tuple(bytes(3) for _ in range(MIB))),
     ):
         assert decode(encode("c" * 36, [message]), "c" * 36, "b", limit) == (message,)

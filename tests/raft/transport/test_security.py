@@ -134,9 +134,9 @@ class Pair:
         self.recorders = {name: Recorder() for name in security}
         self.transports = {
             name: HttpTransport(
-                HttpServer("127.0.0.1:0", limits=LIMITS, security=one), name, CLUSTER
+                HttpServer("127.0.0.1:0", limits=LIMITS, security=own_security), name, CLUSTER
             )
-            for name, one in security.items()
+            for name, own_security in security.items()
         }
 
     async def __aenter__(self) -> Self:
@@ -208,7 +208,9 @@ def test_certificates_are_replaced_while_nodes_run(
                 for connection in tuple(transport._server.connections):
                     connection.abort()
             # A message is lost if its sender has not noticed yet that the connection has ended.
-            peers = [peer for one in pair.transports.values() for peer in one._peers.values()]
+            peers = [
+                peer for transport in pair.transports.values() for peer in transport._peers.values()
+            ]
             await until(
                 lambda: not any(peer.control._connection for peer in peers),
                 "the old connections have ended",
@@ -263,15 +265,15 @@ def test_tls_sessions_are_never_resumed(authority: Authority) -> None:
     for _ in range(2):
         to_server = ssl.MemoryBIO()
         to_client = ssl.MemoryBIO()
-        one = server.wrap_bio(to_server, to_client, server_side=True)
-        other = client.wrap_bio(to_client, to_server, session=session)
-        for side in (other, one, other, one):
+        server_side = server.wrap_bio(to_server, to_client, server_side=True)
+        client_side = client.wrap_bio(to_client, to_server, session=session)
+        for side in (client_side, server_side, client_side, server_side):
             with suppress(ssl.SSLWantReadError):
                 side.do_handshake()
-        one.write(b"x")
-        assert other.read(1) == b"x"
-        assert not other.session_reused
-        session = other.session
+        server_side.write(b"x")
+        assert client_side.read(1) == b"x"
+        assert not client_side.session_reused
+        session = client_side.session
 
 
 def test_a_snapshot_goes_only_to_its_recipient(run: Run, authority: Authority) -> None:

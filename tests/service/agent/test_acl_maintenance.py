@@ -83,7 +83,7 @@ class Node:
         if self.failing:
             self.failing -= 1
             raise NotLeader
-        return [self.apply(decode(stamp(one, 0))[1]) for one in data]
+        return [self.apply(decode(stamp(command, 0))[1]) for command in data]
 
     def apply(self, command: Command) -> bytes:
         """One command as an entry of its own, stamped by the clock."""
@@ -121,8 +121,8 @@ def make_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Calla
     monkeypatch.setattr(acl_maintenance, "PASS_SECONDS", 0)
     monkeypatch.setattr(acl_maintenance, "FIRST_PASS_SECONDS", 0)
     yield make
-    for one in made_:
-        one.close()
+    for node in made_:
+        node.close()
 
 
 def run(node: Node, until: Callable[[], bool]) -> None:
@@ -187,7 +187,7 @@ def test_token_from_the_settings_is_created_as_a_management_token(
     for _ in range(2):
         settle(node)
         found = node.acl()
-        (initial,) = (one for one in found.tokens.values() if one.accessor != ANONYMOUS_ID)
+        (initial,) = (token for token in found.tokens.values() if token.accessor != ANONYMOUS_ID)
         assert (initial.policies, initial.secret_hash, initial.secret) == (
             [MANAGEMENT_ID],
             secret_hash(INITIAL),
@@ -225,7 +225,9 @@ def test_tokens_are_not_read_while_the_acl_is_unchanged(make_node: Callable[...,
     node = make_node(enabled="true")
     settle(node)
     statements: list[str] = []
-    node.maintenance._state.tables(lambda one: one.set_trace_callback(statements.append))
+    node.maintenance._state.tables(
+        lambda connection: connection.set_trace_callback(statements.append)
+    )
     assert node.maintenance.due() is None
     assert "table_indexes" in str(statements)
     assert "acl_records" not in str(statements)

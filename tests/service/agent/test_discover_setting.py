@@ -43,7 +43,7 @@ class Pods:
         hosts = self.hosts() if self.cached is None else self.cached
         if not hosts:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (one, port)) for one in hosts]
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (ip, port)) for ip in hosts]
 
     def start(self, name: str, **more: str) -> Node:
         """Start a node, by default with an empty disk."""
@@ -59,7 +59,7 @@ class Pods:
         wanted = {node.address for node in nodes}
         await until(
             lambda: all(
-                {one.address for one in node.server.status().configuration.members} == wanted
+                {member.address for member in node.server.status().configuration.members} == wanted
                 for node in nodes
             ),
             "all nodes know the present addresses",

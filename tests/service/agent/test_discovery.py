@@ -28,7 +28,7 @@ class World:
     """The members a, b and c, which are configured at ``a:1``, ``b:1`` and ``c:1``. a leads."""
 
     def __init__(self) -> None:
-        self.configuration = Configuration(tuple(Member(one, one, f"{one}:1") for one in "abc"))
+        self.configuration = Configuration(tuple(Member(name, name, f"{name}:1") for name in "abc"))
         self.at: dict[str, Discovery] = {}
         self.old_versions: set[str] = set()
         self.hanging: set[str] = set()
@@ -76,7 +76,7 @@ class World:
     async def resolve(self, host: str, port: int) -> list[tuple[str, int]]:
         """The name server."""
         hosts = [address.partition(":")[0] for address in self.at] if host == ALIAS else [host]
-        return [(one, port) for one in hosts]
+        return [(ip, port) for ip in hosts]
 
     async def _call(self, address: str, _path: str, body: bytes, _: float) -> tuple[int, bytes]:
         self.called.put_nowait(address)
@@ -93,8 +93,8 @@ class World:
 
     async def _change(self, change: Relocate) -> None:
         voters = tuple(
-            one._replace(address=change.address) if one.id == change.node else one
-            for one in self.configuration.voters
+            voter._replace(address=change.address) if voter.id == change.node else voter
+            for voter in self.configuration.voters
         )
         self.configuration = replace(self.configuration, voters=voters)
 
@@ -232,7 +232,7 @@ def test_clock_difference_is_reported_on_both_sides(world: World) -> None:
     world.ahead_seconds["b"] = 0
     world.delay_seconds = 60
     world.settle()
-    assert [one.warnings for one in world.at.values()] == [[], [], []]
+    assert [discovery.warnings for discovery in world.at.values()] == [[], [], []]
 
 
 @pytest.mark.parametrize(

@@ -48,8 +48,8 @@ class Leader:
 
     async def propose(self, commands: list[bytes]) -> None:
         """See :class:`raft.runtime.server.RaftServer`."""
-        for one in commands:
-            self.context.node.machine.apply([(self.state.applied_index + 1, 1, stamp(one, 1))])
+        for command in commands:
+            self.context.node.machine.apply([(self.state.applied_index + 1, 1, stamp(command, 1))])
 
     async def step(self) -> float | None:
         """The step of the task."""

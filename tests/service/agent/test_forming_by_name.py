@@ -59,8 +59,8 @@ def test_no_two_clusters_share_a_founding_member_despite_disk_loss(size: int, ex
             pod.disk.record.cluster_id: pod.disk.record for pod in world.pods if pod.disk.record
         }
         vanished += any(record.cluster_id not in living for _, record in world.stored)
-        for one, other in combinations(living.values(), 2):
-            assert not any(other.member(m.incarnation) for m in one.members), f"seed {seed}"
+        for cluster, other in combinations(living.values(), 2):
+            assert not any(other.member(m.incarnation) for m in cluster.members), f"seed {seed}"
         assert all(pod.disk.record or pod.outside for pod in world.pods), f"seed {seed}"
     assert vanished, "no seed has destroyed a young cluster, so the test proves too little"
 

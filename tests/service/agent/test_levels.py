@@ -190,8 +190,8 @@ def test_command_above_the_clusters_feature_level_never_enters_the_log(tmp_path:
                         await servers[name].propose([encode(KvPut(b"k", b"v")), command])
             [result] = await servers[follower].propose([encode(KvPut(b"k", b"v"))])
             assert result
-            for one in servers.machines.values():
-                assert all(FUTURE not in command for command in one.commands)
+            for machine in servers.machines.values():
+                assert all(FUTURE not in command for command in machine.commands)
 
     asyncio.run(asyncio.wait_for(scenario(), 60))
     with pytest.raises(

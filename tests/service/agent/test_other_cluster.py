@@ -38,8 +38,8 @@ def test_node_claimed_by_another_cluster_stops_serving_if_alone_and_warns_otherw
     member = OtherCluster("a", "ours", lambda: False, lambda: now[0])
     alone.hear("theirs", "x:1", ["x", "y"])
     assert not alone.waits_for
-    for one in (alone, member):
-        one.hear("the\nirs", "x:1", ["x", "a"])
+    for node in (alone, member):
+        node.hear("the\nirs", "x:1", ["x", "a"])
     assert "cluster the?irs" in alone.waits_for
     assert (member.waits_for, member.warnings) == ("", [alone.waits_for])
     now[0] += REMEMBER_SECONDS

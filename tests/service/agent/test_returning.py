@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 
 def names(node: Node) -> list[str]:
     """The members that a node knows."""
-    return sorted(one.name for one in node.server.status().configuration.members)
+    return sorted(member.name for member in node.server.status().configuration.members)
 
 
 def set_aside(node: Node) -> list[Path]:
@@ -161,7 +161,7 @@ def test_prepared_cluster_resize_can_be_cancelled_and_never_undoes_an_explicit_r
         ticks = node.server.driver.node.config.election_ticks
         peers = node.server.status().peers
         return node.server.leads and any(
-            one.peer == gone and one.contact_ticks >= ticks for one in peers
+            peer.peer == gone and peer.contact_ticks >= ticks for peer in peers
         )
 
     run(scenario)

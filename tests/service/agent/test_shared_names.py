@@ -12,7 +12,7 @@ STATUSES = {"joining:1": 404, "repairing:1": 503, "member:1": 200, "refusing:1":
 
 async def resolve(_: Resolver, host: str, port: int) -> list[tuple[str, int]]:
     """A name server for which ``a.b`` is the shared name of the hosts ``a`` and ``b``."""
-    return [(one, port) for one in host.split(".")]
+    return [(label, port) for label in host.split(".")]
 
 
 async def call(address: str, _path: str, _body: bytes, _seconds: float) -> tuple[int, bytes]:

@@ -189,7 +189,10 @@ def test_states_are_equal_only_if_all_digests_match(answers: tuple[str, ...], du
     """
     assert (
         verdict(
-            [StateDigest(Stage(one.split()[0]), sha256=one.partition(" ")[2]) for one in answers]
+            [
+                StateDigest(Stage(answer.split()[0]), sha256=answer.partition(" ")[2])
+                for answer in answers
+            ]
         )
         == due
     )
@@ -228,9 +231,9 @@ def test_voters_and_learners_are_asked_for_their_digests(make_node: Callable[[st
     is unreachable, and the reason is told.
     """
     nodes = {name: make_node(name) for name in ("n1", "n2", "n3", "n4", "n5")}
-    for one in nodes.values():
-        one.apply(KvPut(b"a", b"1"), CheckState())
-        one.digest(2)
+    for node in nodes.values():
+        node.apply(KvPut(b"a", b"1"), CheckState())
+        node.digest(2)
     members = [Member(name, name, f"{name}:1") for name in nodes]
     server = FakeServer(Configuration(voters=tuple(members[:4]), learners=tuple(members[4:])))
 

@@ -71,7 +71,7 @@ def all_requests(app: Any) -> Iterator[tuple[str, str, bytes]]:
         if set(requirements_of(app.view_functions[rule.endpoint])) <= {OPEN}:
             continue
         path = re.sub(r"<(?:\w+:)?(\w+)>", lambda name: NAMES.get(name[1], SOME_ID), rule.rule)
-        for method in sorted(one for one in rule.methods if f"{one} {path}" not in EXEMPT):
+        for method in sorted(method for method in rule.methods if f"{method} {path}" not in EXEMPT):
             for query in QUERIES.get(f"{method} {path}", [""]):
                 for body in BODIES.get(f"{method} {path}", [{}]):
                     yield method, f"{path}?{query}".rstrip("?"), json.dumps(body).encode()

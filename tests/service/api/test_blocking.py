@@ -265,7 +265,7 @@ class Landing:
     def draw(self) -> str:
         """Draw the next moment. A worker that watches already does not begin to."""
         begun = {"watching", "watched"} if self._worker.blocking._subscribed else set()
-        self.moment = self._dice.choice([one for one in MOMENTS if one not in begun])
+        self.moment = self._dice.choice([moment for moment in MOMENTS if moment not in begun])
         return self.moment
 
     def reach(self, here: str) -> None:

@@ -11,7 +11,9 @@ STATUS = {"absent": 404, "refused": 501}
 NOT_HERE = {404, 405, 501}
 
 
-@pytest.mark.parametrize("endpoint", endpoints(), ids=lambda one: f"{one.methods} {one.path}")
+@pytest.mark.parametrize(
+    "endpoint", endpoints(), ids=lambda endpoint: f"{endpoint.methods} {endpoint.path}"
+)
 def test_each_endpoint_is_supported_or_refused_as_the_compatibility_table_says(
     worker: Any, endpoint: Endpoint
 ) -> None:

@@ -59,10 +59,10 @@ def test_compression_skips_short_bodies_random_bytes_and_acl_responses() -> None
 
 def test_compressed_bytes_per_second_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """In each second, a worker compresses a limited number of bytes. Idle time is not saved up."""
-    one = compression.Compression()
+    compressor = compression.Compression()
     clock = SimpleNamespace()
     monkeypatch.setattr(compression, "time", clock)
     for now in (100.0, 101.0, 900.0):
         clock.monotonic = now.__float__
-        count = sum(one.apply(GZIP, (TEXT, 200, []))[0] != TEXT for _ in range(300))
+        count = sum(compressor.apply(GZIP, (TEXT, 200, []))[0] != TEXT for _ in range(300))
         assert abs(count - compression.BYTES_A_SECOND / len(TEXT)) <= 1

@@ -37,8 +37,10 @@ def test_listing_is_marked_as_filtered_unless_the_token_may_read_the_whole_prefi
 
     def marked(token: str) -> list[str]:
         prefixes = ["", "app/", "app/open/", "other/"]
-        replies = {one: acl.call("GET", uri.format(one), token=token) for one in prefixes}
-        return [one for one, reply in replies.items() if reply.headers.get(FILTERED) == "true"]
+        replies = {prefix: acl.call("GET", uri.format(prefix), token=token) for prefix in prefixes}
+        return [
+            prefix for prefix, reply in replies.items() if reply.headers.get(FILTERED) == "true"
+        ]
 
     for keys in (["app/open/a"], ["app/hidden/a", "other/a"]):
         store(acl, *keys)
@@ -166,7 +168,7 @@ def proposed(acl: Any) -> list[Any]:
 
 def keys_of(reply: Any) -> list[str]:
     """The keys in the results of a transaction."""
-    return [one["KV"]["Key"] for one in json.loads(reply.body)["Results"]]
+    return [result["KV"]["Key"] for result in json.loads(reply.body)["Results"]]
 
 
 @pytest.mark.parametrize("upgraded", [False, True])
@@ -184,12 +186,12 @@ def test_forbidden_reads_are_removed_from_a_transaction_before_it_is_replicated(
     forbidden = [kv("get-tree", "s"), kv("get", "secret/a"), kv("get", "secret/missing")]
     reply = acl.call("PUT", "/v1/txn", [*forbidden, kv("set", "app/x")], secret)
     assert (keys_of(reply), reply.headers[FILTERED]) == (["app/x"], "true")
-    assert [[one.key for one in command.operations] for command in sent] == [[b"app/x"]]
+    assert [[operation.key for operation in command.operations] for command in sent] == [[b"app/x"]]
     assert keys_of(acl.call("PUT", "/v1/txn", forbidden[:2], secret)) == []
     assert FILTERED not in acl.call("PUT", "/v1/txn", [kv("get", "app/x")], secret).headers
     for more, failed in (([], [2, 3]), ([kv("set", "app/x")], [3])):
         reply = acl.call("PUT", "/v1/txn", [*forbidden, kv("get", "app/none"), *more], secret)
-        assert [one["OpIndex"] for one in json.loads(reply.body)["Errors"]] == failed
+        assert [error["OpIndex"] for error in json.loads(reply.body)["Errors"]] == failed
 
 
 @pytest.mark.parametrize("more", [[], [kv("delete", "app/none")]], ids=["reads", "writes"])
@@ -237,7 +239,7 @@ def test_get_or_empty_returns_an_empty_entry_for_a_missing_key(acl: Any) -> None
 
     def entries(operations: list[Any]) -> list[Any]:
         results = json.loads(acl.put("/v1/txn", operations)[1])["Results"]
-        return [(one["KV"]["Value"], one["KV"]["ModifyIndex"] > 0) for one in results]
+        return [(result["KV"]["Value"], result["KV"]["ModifyIndex"] > 0) for result in results]
 
     assert entries(reads) == [("dg==", True), (None, False)]
     assert acl.put("/v1/txn", [*reads, kv("delete", "c")])[0] == 501
@@ -359,7 +361,7 @@ def test_newer_consul_resources_default_to_the_operator_rule(acl: Any, resource:
     ):
         secret = acl.token(text, name)["SecretID"]
         reply = acl.call("POST", "/v1/internal/acl/authorize", questions, secret)
-        assert [one["Allow"] for one in json.loads(reply.body)] == allowed
+        assert [verdict["Allow"] for verdict in json.loads(reply.body)] == allowed
     invalid = f'{resource} = "x" {APP}'
     refusal = acl.put("/v1/acl/policy", {"Name": "d", "Rules": invalid})
     assert refusal == (500, f'Invalid {resource} policy: "x"')

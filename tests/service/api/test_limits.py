@@ -191,7 +191,9 @@ def test_a_malformed_body_is_refused(head: dict[str, str]) -> None:
 
 
 def _txn(worker: Any, *operations: dict[str, Any]) -> Any:
-    return worker.call("PUT", "/v1/txn", json.dumps([{"KV": one} for one in operations]).encode())
+    return worker.call(
+        "PUT", "/v1/txn", json.dumps([{"KV": operation} for operation in operations]).encode()
+    )
 
 
 def test_parsing_the_longest_allowed_query_needs_little_memory() -> None:

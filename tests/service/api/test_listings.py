@@ -92,12 +92,12 @@ def test_stuck_reads_of_one_client_do_not_block_the_reads_of_another() -> None:
     threads = listings.Threads()
     gate = get_original("threading", "Event")()
     stuck = [gevent.Greenlet(threads.apply, gate.wait, (60,)) for _ in range(10)]
-    for one in stuck:
-        one.client = "a"
-        one.start()
+    for greenlet in stuck:
+        greenlet.client = "a"
+        greenlet.start()
     gevent.idle()
     assert threads.apply(gate.is_set, ()) is False
-    assert not any(one.dead for one in stuck)
+    assert not any(greenlet.dead for greenlet in stuck)
     gate.set()
     gevent.joinall(stuck, raise_error=True)
 
@@ -114,13 +114,15 @@ def test_blocking_queries_hold_no_large_results_in_memory_while_waiting(
         uri = f"/v1/kv/k?{query}index={index}"
         waiting = [gevent.spawn(worker.call, "GET", uri) for _ in range(30)]
         waiters = worker.blocking._waiters
-        worker.until(lambda: sum(bool(one.response._greenlet) for one in waiters.values()) == 30)
+        worker.until(
+            lambda: sum(bool(waiter.response._greenlet) for waiter in waiters.values()) == 30
+        )
         used = tracemalloc.get_traced_memory()[0]
     finally:
         tracemalloc.stop()
-    for one in waiting:
-        worker.blocking.gone(one)
-    assert all(one.get() == expected for one in waiting)
+    for waiter in waiting:
+        worker.blocking.gone(waiter)
+    assert all(waiter.get() == expected for waiter in waiting)
     assert used < 10 * VALUE_BYTES
 
 
@@ -154,12 +156,12 @@ def test_second_concurrent_read_write_transaction_of_a_client_gets_429(
     worker.agent.mute = True
     body = transaction("set", "get-tree")
     calls = [gevent.Greenlet(worker.call, "PUT", "/v1/txn", body) for _ in range(3)]
-    for one, client in zip(calls, "aab", strict=True):
-        one.client = client
-        one.start()
+    for greenlet, client in zip(calls, "aab", strict=True):
+        greenlet.client = client
+        greenlet.start()
     refused = calls[1].get()
     assert (refused.status, refused.headers["X-Kvorum-Outcome"]) == (429, "rejected")
-    worker.until(lambda: sum(len(one.ids) for one in worker.agent.received(Propose)) == 2)
+    worker.until(lambda: sum(len(proposal.ids) for proposal in worker.agent.received(Propose)) == 2)
     gevent.killall(calls)
 
 
@@ -169,21 +171,21 @@ def test_client_is_throttled_after_long_reads(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(listings, "PAUSE_SECONDS", 600.0)
     threads = listings.Threads()
     reads = [gevent.Greenlet(threads.apply, int, ()) for _ in range(4)]
-    for one, client in zip(reads, "aaab", strict=True):
-        one.client = client
-        one.start()
-        one.join(0.01 if one is reads[2] else None)
-    assert [one.dead for one in reads] == [True, True, False, True]
+    for greenlet, client in zip(reads, "aaab", strict=True):
+        greenlet.client = client
+        greenlet.start()
+        greenlet.join(0.01 if greenlet is reads[2] else None)
+    assert [greenlet.dead for greenlet in reads] == [True, True, False, True]
     reads[2].kill()
 
 
 def started(threads: listings.Threads, client: str, read: Any, name: str | None = None) -> Any:
     """A client's call that has begun, or that waits."""
-    one = gevent.Greenlet(threads.apply, read, (), name)
-    one.client = client
-    one.start()
+    greenlet = gevent.Greenlet(threads.apply, read, (), name)
+    greenlet.client = client
+    greenlet.start()
     gevent.idle()
-    return one
+    return greenlet
 
 
 @pytest.mark.parametrize(("busy", "asking"), [("aa", "aaa"), ("abc", "def")])
@@ -195,8 +197,8 @@ def test_identical_reads_share_a_result_only_if_neither_has_started(busy: str, a
     equal = [started(threads, client, object, "x") for client in asking]
     other = started(threads, asking[0], object, "y")
     gate.set()
-    assert len({one.get() for one in equal}) == 1
-    assert len({one.get() for one in (running[0], equal[0], other)}) == 3
+    assert len({greenlet.get() for greenlet in equal}) == 1
+    assert len({greenlet.get() for greenlet in (running[0], equal[0], other)}) == 3
 
 
 def test_a_shared_read_does_not_wait_in_the_queue_of_another_client() -> None:

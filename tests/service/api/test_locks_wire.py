@@ -23,8 +23,8 @@ def test_acquire_and_release_answer_as_in_consul(worker: Any) -> None:
     """Acquire, contend, release: true and false as Consul says them, and the entry with its
     session.
     """
-    one, two = create(worker, LockDelay="0s"), create(worker, LockDelay="0s")
-    assert worker.call("PUT", f"/v1/kv/a?acquire={one}&flags=3", b"1").body == b"true"
+    first, second = create(worker, LockDelay="0s"), create(worker, LockDelay="0s")
+    assert worker.call("PUT", f"/v1/kv/a?acquire={first}&flags=3", b"1").body == b"true"
     entry = json.loads(worker.call("GET", "/v1/kv/a").body)[0]
     assert list(entry) == [
         "LockIndex",
@@ -35,22 +35,25 @@ def test_acquire_and_release_answer_as_in_consul(worker: Any) -> None:
         "CreateIndex",
         "ModifyIndex",
     ]
-    assert (entry["LockIndex"], entry["Flags"], entry["Session"]) == (1, 3, one)
-    assert worker.call("PUT", f"/v1/kv/a?acquire={two}", b"2").body == b"false"
-    assert worker.call("PUT", f"/v1/kv/a?release={two}", b"2").body == b"false"
+    assert (entry["LockIndex"], entry["Flags"], entry["Session"]) == (1, 3, first)
+    assert worker.call("PUT", f"/v1/kv/a?acquire={second}", b"2").body == b"false"
+    assert worker.call("PUT", f"/v1/kv/a?release={second}", b"2").body == b"false"
     assert worker.call("PUT", "/v1/kv/a?release=x", b"2").body == b"false"
-    assert worker.call("PUT", f"/v1/kv/a?release={one}&pretty", b"3").body == b"true\n"
-    assert worker.call("PUT", f"/v1/kv/a?acquire={two}").body == b"true"
+    assert worker.call("PUT", f"/v1/kv/a?release={first}&pretty", b"3").body == b"true\n"
+    assert worker.call("PUT", f"/v1/kv/a?acquire={second}").body == b"true"
     entry = json.loads(worker.call("GET", "/v1/kv/a").body)[0]
     assert (entry["LockIndex"], entry["Flags"], entry["Value"], entry["Session"]) == (
         2,
         0,
         None,
-        two,
+        second,
     )
-    put(worker, f"destroy/{two}")
+    put(worker, f"destroy/{second}")
     assert "Session" not in json.loads(worker.call("GET", "/v1/kv/a").body)[0]
-    assert worker.call("PUT", f"/v1/kv/a?acquire={two}").body.decode() == f'invalid session "{two}"'
+    assert (
+        worker.call("PUT", f"/v1/kv/a?acquire={second}").body.decode()
+        == f'invalid session "{second}"'
+    )
 
 
 def waiting(worker: Any, uri: str) -> Any:
@@ -66,16 +69,16 @@ def test_session_queries_wake_when_sessions_change(worker: Any) -> None:
     """Lists wake when any session begins or ends, info when its own does; renewals and keys wake
     nobody.
     """
-    one, two = create(worker), create(worker)
+    first, second = create(worker), create(worker)
     queries = [
         waiting(worker, f"/v1/session/{uri}")
-        for uri in ("list", "node/n1", f"info/{one}", f"info/{two}")
+        for uri in ("list", "node/n1", f"info/{first}", f"info/{second}")
     ]
-    put(worker, f"renew/{one}")
+    put(worker, f"renew/{first}")
     worker.put("key")
     gevent.sleep(0)
     assert worker.blocking.waiting == 4
-    put(worker, f"destroy/{two}")
+    put(worker, f"destroy/{second}")
     for query in (queries[0], queries[1], queries[3]):
         reply = query.get(timeout=60)
         assert (reply.status, int(reply.headers["X-Consul-Index"])) == (
@@ -83,7 +86,7 @@ def test_session_queries_wake_when_sessions_change(worker: Any) -> None:
             worker.index("/v1/session/list"),
         )
     assert worker.blocking.waiting == 1
-    put(worker, f"destroy/{one}")
+    put(worker, f"destroy/{first}")
     assert queries[2].get(timeout=60).body == b"[]"
 
 
@@ -91,14 +94,14 @@ def test_key_query_wakes_when_its_lock_changes(worker: Any) -> None:
     """A key wakes its watchers when it is locked, and when it is lost with its session; a refused
     attempt wakes nobody.
     """
-    one, two = create(worker, Behavior="delete"), create(worker)
+    first, second = create(worker, Behavior="delete"), create(worker)
     worker.put("k")
     query = waiting(worker, "/v1/kv/k")
-    worker.call("PUT", f"/v1/kv/k?acquire={one}", b"v")
-    assert json.loads(query.get(timeout=60).body)[0]["Session"] == one
+    worker.call("PUT", f"/v1/kv/k?acquire={first}", b"v")
+    assert json.loads(query.get(timeout=60).body)[0]["Session"] == first
     query = waiting(worker, "/v1/kv/k")
-    assert worker.call("PUT", f"/v1/kv/k?acquire={two}", b"v").body == b"false"
-    put(worker, f"destroy/{one}")
+    assert worker.call("PUT", f"/v1/kv/k?acquire={second}", b"v").body == b"false"
+    put(worker, f"destroy/{first}")
     reply = query.get(timeout=60)
     assert (reply.status, int(reply.headers["X-Consul-Index"])) == (
         404,

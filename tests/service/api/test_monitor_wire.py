@@ -101,7 +101,7 @@ def test_number_of_monitors_is_limited(worker: Any) -> None:
     kept = [follow(worker)]
     monitoring = worker.app.extensions["kvorum"].monitoring
     kept += [iter(worker.open("GET", MONITOR)) for _ in range(FOLLOWERS_MAX - 1)]
-    assert [next(one) for one in kept[1:]] == [b""] * (FOLLOWERS_MAX - 1)
+    assert [next(stream) for stream in kept[1:]] == [b""] * (FOLLOWERS_MAX - 1)
     reply = worker.call("GET", MONITOR)
     assert (reply.status, reply.body) == (
         429,
@@ -110,8 +110,8 @@ def test_number_of_monitors_is_limited(worker: Any) -> None:
     assert reply.headers["Retry-After"] == "1"
     kept.pop().close()
     assert len(monitoring._followers) == FOLLOWERS_MAX - 1
-    for one in kept:
-        one.close()
+    for stream in kept:
+        stream.close()
 
 
 def test_monitor_stream_ends_when_the_node_stops(worker: Any) -> None:
@@ -143,7 +143,7 @@ def test_json_metrics_have_consuls_shape(worker: Any, query: str) -> None:
     told = json.loads(reply.body)
     assert list(told) == ["Timestamp", "Gauges", "Points", "Counters", "Samples"]
     assert re.fullmatch(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d \+0000 UTC", told["Timestamp"])
-    gauges = {one["Name"]: one["Value"] for one in told["Gauges"]}
+    gauges = {gauge["Name"]: gauge["Value"] for gauge in told["Gauges"]}
     assert (
         gauges["consul.raft.state.leader"],
         gauges["consul.raft.applied_index"],

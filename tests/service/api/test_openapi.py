@@ -10,7 +10,9 @@ from tests.tools.pages.compatibility import endpoints
 
 def test_every_native_route_is_described(acl: Any) -> None:
     """A route is native if Consul has nothing in its section, such as ``/v1/cluster``."""
-    consul = tuple({"/".join(one.path.split("/")[:3]) for one in endpoints()} | {"/v1/internal"})
+    consul = tuple(
+        {"/".join(endpoint.path.split("/")[:3]) for endpoint in endpoints()} | {"/v1/internal"}
+    )
     routes = {}
     for rule in acl.worker.app.url_map.iter_rules():
         if not rule.rule.startswith(consul):

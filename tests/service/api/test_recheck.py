@@ -104,8 +104,10 @@ def test_token_deleted_during_an_upload_stops_the_request(
     reply = worker.call(method, uri, body, app=slowly(worker, delete), **doomed.header)
     assert (reply.status, reply.headers["X-Kvorum-Outcome"]) == (403, "rejected")
     assert not worker.agent.received(protocol.AskMembers)
-    proposed = [one for frame in worker.agent.received(protocol.Propose) for one in frame.commands]
-    kinds = {type(codec.decode(codec.stamp(one, 1))[1]) for one in proposed}
+    proposed = [
+        command for frame in worker.agent.received(protocol.Propose) for command in frame.commands
+    ]
+    kinds = {type(codec.decode(codec.stamp(command, 1))[1]) for command in proposed}
     assert kinds <= {commands.RestoreAbandon}
 
 

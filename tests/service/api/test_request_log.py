@@ -19,7 +19,9 @@ def lines(worker: Any) -> list[str]:
     """All lines that the worker has sent, without the client and the duration."""
     worker.client.status(60)  # the response comes after the agent has read all earlier frames
     found = worker.agent.received(protocol.Logged)
-    return [re.sub(r" from .*: status (\d+) in [\d.]+ ms", r" \1", one.message) for one in found]
+    return [
+        re.sub(r" from .*: status (\d+) in [\d.]+ ms", r" \1", record.message) for record in found
+    ]
 
 
 def test_requests_are_reported_only_while_a_monitor_listens(worker: Any) -> None:

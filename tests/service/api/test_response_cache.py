@@ -334,7 +334,9 @@ def test_response_cache_stays_within_its_memory_limits(monkeypatch: pytest.Monke
     assert [store(b"/same", 1_000) for _ in range(100)] == [True] * 100
     assert isinstance(cache.find(b"/same", 1), EncodedResponse)
     assert all(store(b"/%d" % number, 1_000) for number in range(100))
-    taken = sum(response_cache._size(asked, one.response) for asked, one in cache._by_head.items())
+    taken = sum(
+        response_cache._size(asked, entry.response) for asked, entry in cache._by_head.items()
+    )
     assert cache._bytes == taken <= 10_000
 
 

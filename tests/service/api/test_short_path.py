@@ -378,7 +378,7 @@ def test_only_default_reads_use_the_lease(worker: Any, page: LeasePage, client: 
     page.publish(FAR, worker.put("a", b"w"))
     assert client.ask(get()).endswith(b"w")
     client.warm(get("a?consistent"))
-    assert [one.lease for one in worker.agent.received(protocol.Barrier)] == [False] * 3
+    assert [barrier.lease for barrier in worker.agent.received(protocol.Barrier)] == [False] * 3
 
 
 @pytest.mark.usefixtures("page")

@@ -23,11 +23,11 @@ def test_worker_tells_the_agent_which_keys_its_blocking_queries_watch(
         worker.client.barrier()  # after this response, the worker has handled the agent's greeting
         worker.client.barrier()
         found = worker.agent.received(Interest)
-        assert {(one.first, one.end) for one in found} == {(b"a", end)}
-        return [one.on for one in found]
+        assert {(key_range.first, key_range.end) for key_range in found} == {(b"a", end)}
+        return [key_range.on for key_range in found]
 
     worker.put("a")
-    jobs = [gevent.spawn(worker.call, "GET", f"/v1/kv/a?index=99&{one}") for one in options]
+    jobs = [gevent.spawn(worker.call, "GET", f"/v1/kv/a?index=99&{option}") for option in options]
     worker.until(lambda: worker.blocking.waiting == 2)
     assert announced() == [True]
     connection = worker.client.connection
@@ -61,7 +61,7 @@ def test_the_agent_watches_no_hidden_key(acl: Any) -> None:
         for token in (secret, "", "unknown")
     ]
     acl.worker.client.barrier()
-    assert sorted(acl.worker.agent.received(Interest), key=lambda one: one.first) == [
+    assert sorted(acl.worker.agent.received(Interest), key=lambda interest: interest.first) == [
         Interest(b"app/", b"app/hidden/", on=True),
         Interest(b"app/hidden0", b"app0", on=True),
     ]

@@ -39,15 +39,15 @@ def shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[str, ..
     """
     to_server = ssl.MemoryBIO()
     to_client = ssl.MemoryBIO()
-    one = server.wrap_bio(to_server, to_client, server_side=True)
-    other = client.wrap_bio(to_client, to_server)
+    server_side = server.wrap_bio(to_server, to_client, server_side=True)
+    client_side = client.wrap_bio(to_client, to_server)
     for _ in range(4):
-        for side in (other, one):
+        for side in (client_side, server_side):
             try:
                 side.do_handshake()
             except ssl.SSLWantReadError:
                 continue
-    return names_of(one.getpeercert())
+    return names_of(server_side.getpeercert())
 
 
 def test_a_client_can_not_use_its_certificate_as_a_node(

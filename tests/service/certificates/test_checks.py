@@ -63,7 +63,7 @@ def of_other_authority(place: Path, trusted: str = "", name: str = "n1") -> None
     root = trustme.CA()
     middle = root.create_child_ca()
     issued = middle.issue_cert(name)
-    chain = b"".join(one.bytes() for one in issued.cert_chain_pems)
+    chain = b"".join(pem.bytes() for pem in issued.cert_chain_pems)
     install(place, chain, issued.private_key_pem.bytes())
     if trusted:
         {"root": root, "middle": middle}[trusted].cert_pem.write_to_path(place / folder.AUTHORITY)

@@ -20,7 +20,7 @@ def mount(secret: Path, *names: str, key_type: trustme.KeyType = trustme.KeyType
     version = secret / f"..{len(list(secret.iterdir()))}"
     version.mkdir()
     files = {
-        "tls.crt": b"".join(one.bytes() for one in issued.cert_chain_pems),
+        "tls.crt": b"".join(pem.bytes() for pem in issued.cert_chain_pems),
         "tls.key": issued.private_key_pem.bytes(),
         "ca.crt": root.cert_pem.bytes(),
     }

@@ -29,10 +29,14 @@ def test_key_is_in_a_computed_range_exactly_if_the_rules_allow_reading_it(
     who = Authorizer(rules, default_allows=default)
     found = who.ranges(prefix.encode())
     assert all(
-        one.end is not None and one.end < following.first for one, following in pairwise(found)
+        key_range.end is not None and key_range.end < following.first
+        for key_range, following in pairwise(found)
     )
     for key in KEYS:
-        inside = any(one.first <= key and (one.end is None or key < one.end) for one in found)
+        inside = any(
+            key_range.first <= key and (key_range.end is None or key < key_range.end)
+            for key_range in found
+        )
         assert inside == (key.startswith(prefix.encode()) and who.may(READ, "key", key)), key
 
 

@@ -53,7 +53,7 @@ def test_command_needs_the_highest_feature_level_of_its_fields_and_nested_comman
 
 def test_wrapping_a_command_does_not_change_its_feature_level() -> None:
     """The encoder looks only at the innermost command, so a wrapper must not get a later field."""
-    assert not [one for one in levels.FIELDS if one.startswith(("Permitted.", "Once."))]
+    assert not [field for field in levels.FIELDS if field.startswith(("Permitted.", "Once."))]
     for command, level in ((KvPut(b"k", b"v"), 1), (commands.BoundedTxn([]), 3)):
         wrapped = Permitted(1, commands.Once("k", b"", command, b"", None, 1, 1))
         assert encode(wrapped)[0] == levels.needed(wrapped) == level

@@ -90,7 +90,7 @@ def test_recovery_keeps_all_entries_and_leaves_one_voter(directory: Path) -> Non
     )
     assert cluster is not None
     assert cluster.cluster_id != "c1"
-    assert [one.incarnation for one in cluster.members] == ["id-of-n1"]
+    assert [member.incarnation for member in cluster.members] == ["id-of-n1"]
     found = inspect(directory)
     assert found.damages == []
     assert found.mark is not None

@@ -35,7 +35,8 @@ def append(directory: Path, *data: bytes, state: HardState | None = None, term: 
     log = SqliteLog(directory)
     last = log.load().entries[-1].index
     entries = (
-        Entry(last + number, term, EntryKind.COMMAND, one) for number, one in enumerate(data, 1)
+        Entry(last + number, term, EntryKind.COMMAND, command)
+        for number, command in enumerate(data, 1)
     )
     log.write(WriteBatch(state, tuple(entries)))
     log.close()
@@ -60,7 +61,10 @@ def keys_after_start(directory: Path) -> dict[str, int]:
     )
     rest = [entry for entry in found.log.entries if entry.index > found.applied]
     machine.apply(
-        [(one.index, one.term, one.data if one.kind is EntryKind.COMMAND else None) for one in rest]
+        [
+            (entry.index, entry.term, entry.data if entry.kind is EntryKind.COMMAND else None)
+            for entry in rest
+        ]
     )
     log.close()
     machine.close()

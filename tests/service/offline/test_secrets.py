@@ -53,8 +53,8 @@ def marked(*kinds: type) -> list[Any]:
 def _samples(node: inspect.Type, name: str) -> Iterator[Any]:
     match node:
         case inspect.UnionType(types):
-            for one in types:
-                yield from () if isinstance(one, inspect.NoneType) else _samples(one, name)
+            for option in types:
+                yield from () if isinstance(option, inspect.NoneType) else _samples(option, name)
         case inspect.StructType(cls, fields=fields) | inspect.NamedTupleType(cls, fields=fields):
             given = [list(_samples(field.type, field.name)) for field in fields]
             for number in range(max(map(len, given), default=1)):
@@ -151,7 +151,7 @@ def test_inspect_shows_values_only_on_request_and_no_secrets(
         asked = ["data", "inspect", str(tmp_path), "--entries", "1:", "--output", form]
         assert run(asked) == 0
         told = capsys.readouterr().out
-        assert [name for one in commands if (name := type(one).__name__) not in told] == []
+        assert [name for command in commands if (name := type(command).__name__) not in told] == []
         assert not gives_away(told)
         assert run([*asked, "--values"]) == 0
         told = capsys.readouterr().out

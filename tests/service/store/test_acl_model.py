@@ -105,8 +105,8 @@ class Model:
         if isinstance(command, ReapTokens):
             ended = [
                 id_
-                for id_, one in self.records.items()
-                if isinstance(one, Token) and 0 < one.expires_ns <= stamp_ms * MILLISECOND_NS
+                for id_, record in self.records.items()
+                if isinstance(record, Token) and 0 < record.expires_ns <= stamp_ms * MILLISECOND_NS
             ]
             self._note(index, {self._delete(id_) for id_ in ended})
             return True
@@ -148,8 +148,8 @@ class Model:
         id_ = row_id(kind, record.accessor if isinstance(record, Token) else record.id)
         namesakes = [
             other
-            for other, one in self.records.items()
-            if kind_of(one) == kind and name_of(one) == name_of(record)
+            for other, stored in self.records.items()
+            if kind_of(stored) == kind and name_of(stored) == name_of(record)
         ]
         for other in namesakes:
             del self.records[other]
@@ -287,9 +287,9 @@ def check(directory: Path, model: Model) -> None:
     reader = Reader(directory)
     found = reader.tables(acl_rows.everything)[0]
     by_id: dict[str, Record] = {
-        row_id(kind, id_): one
+        row_id(kind, id_): record
         for kind, some in zip((TOKENS, POLICIES, ROLES), found, strict=False)
-        for id_, one in some.items()
+        for id_, record in some.items()
     }
     assert by_id == model.records
     assert found.indexes == model.indexes

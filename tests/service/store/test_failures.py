@@ -111,16 +111,16 @@ def test_failed_command_does_not_affect_the_rest_of_its_batch(
         KvPut(b"c", b"1"),
     ]
     txn = Txn([TxnOperation("set", b"d", b"1"), TxnOperation("get", b"a")])
-    one, other = make_node("one").machine, make_node("other").machine
+    machine, other = make_node("one").machine, make_node("other").machine
     told: list[results.CommandFailed] = []
-    one.on_failed = told.append
-    answers = apply(one, [*others[:2], poison, *others[2:], txn, None])
+    machine.on_failed = told.append
+    answers = apply(machine, [*others[:2], poison, *others[2:], txn, None])
     expected = apply(other, [*others[:2], None, *others[2:], txn, None])
     assert failed(answers) == [told[0].index] == [3]
     assert [*answers[:2], *answers[3:]] == [*expected[:2], *expected[3:]]
-    assert one.digest() == other.digest()
-    assert one.take_changes() == other.take_changes()
-    assert one.timers() == []
+    assert machine.digest() == other.digest()
+    assert machine.take_changes() == other.take_changes()
+    assert machine.timers() == []
 
 
 def test_rolled_back_command_reports_no_changes(node: Node) -> None:
@@ -311,16 +311,18 @@ PART = inspect.type_info(RestorePart)
 def test_arbitrary_entries_give_the_same_state_on_all_nodes(make_node: MakeNode, seed: int) -> None:
     """Nothing raises. Neither the cuts of the log nor who waits for results change the state."""
     dice = Random(seed)
-    one, other = make_node("one").machine, make_node("other").machine
+    machine, other = make_node("one").machine, make_node("other").machine
     told: dict[str, list[int]] = {"one": [], "other": []}
-    one.on_failed = lambda failure: told["one"].append(failure.index)
+    machine.on_failed = lambda failure: told["one"].append(failure.index)
     other.on_failed = lambda failure: told["other"].append(failure.index)
     for _ in range(40):
         log = [data for _ in range(20) for data in drawn_entries(dice)][: dice.randrange(1, 20)]
         before = len(told["one"])
-        assert failed(apply(one, log)) == told["one"][before:]
+        assert failed(apply(machine, log)) == told["one"][before:]
         for data in log:
             apply(other, [data], awaited=False)
-        assert one.digest() == other.digest(), f"the nodes differ behind index {one.applied_index}"
+        assert machine.digest() == other.digest(), (
+            f"the nodes differ behind index {machine.applied_index}"
+        )
     assert told["one"] == told["other"]
-    assert 0 < len(told["one"]) < one.applied_index // 2
+    assert 0 < len(told["one"]) < machine.applied_index // 2

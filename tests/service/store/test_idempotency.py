@@ -91,16 +91,16 @@ def test_one_token_cannot_evict_the_idempotency_keys_of_another(
 ) -> None:
     """Only its own keys and expired keys are forgotten, however a node divides the log."""
     monkeypatch.setattr(evicted_requests, "KEYS_MAX", 3)
-    shop, blog = (KvPut(b"k", b"v", origin=Origin(actor=one)) for one in ("shop", "blog"))
+    shop, blog = (KvPut(b"k", b"v", origin=Origin(actor=actor)) for actor in ("shop", "blog"))
     flood = [once(str(number), blog, size=500) for number in range(10)]
     log = [once("a", shop), RaiseLevel(5), once("b", shop), *flood]
     log += [once("b", shop), flood[0], once("b", shop, entries=5)]
     together = make_node("together").machine
     singly = make_node("singly").machine
     answers = apply(together, *log)
-    assert answers == [apply(singly, one)[0] for one in log]
+    assert answers == [apply(singly, command)[0] for command in log]
     assert together.digest() == singly.digest()
-    verdicts = [results.decode_once(one).verdict for one in answers[-3:]]
+    verdicts = [results.decode_once(answer).verdict for answer in answers[-3:]]
     assert verdicts == [Verdict.FORGOTTEN, Verdict.FIRST, Verdict.FIRST]
 
 

@@ -57,7 +57,7 @@ def test_index_offset_is_the_same_regardless_of_batch_size(
 
 def _apply(node: Any, batch: list[Any]) -> None:
     numbered = enumerate(batch, node.machine.applied_index + 1)
-    node.machine.apply([(index, 1, stamp(encode(one), 1)) for index, one in numbered])
+    node.machine.apply([(index, 1, stamp(encode(command), 1)) for index, command in numbered])
 
 
 def test_installing_a_snapshot_adopts_the_index_offset_of_its_source(
@@ -73,9 +73,9 @@ def test_installing_a_snapshot_adopts_the_index_offset_of_its_source(
     captured.close()
     file.seek(0)
     target.machine.restore(3, 1, file.read)
-    for one in (source, target):
-        one.apply(KvPut(b"a", b"1"))
-        assert one.reader.get(b"a")[1:3] == (902, 4)
+    for node in (source, target):
+        node.apply(KvPut(b"a", b"1"))
+        assert node.reader.get(b"a")[1:3] == (902, 4)
     assert target.machine.digest() == source.machine.digest()
 
 

@@ -69,7 +69,10 @@ def test_table_exists_only_from_its_feature_level_on(
     with and without it hold the same. Raising the level makes it, beside readers that go on.
     """
     with monkeypatch.context() as later:
-        moved = [replace(one, level=2) if one.name == "events" else one for one in REGISTRY.tables]
+        moved = [
+            replace(definition, level=2) if definition.name == "events" else definition
+            for definition in REGISTRY.tables
+        ]
         later.setattr(REGISTRY, "tables", moved)
         node = make_node("node")
         behind = make_node("behind")

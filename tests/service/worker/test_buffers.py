@@ -144,8 +144,10 @@ def test_long_bodies_wait_for_buffer_space(server: Server) -> None:
         client.sendall(b"x")
         return receive_all(client)
 
-    finishing = [gevent.spawn(finish, *one) for one in zip(hoarders, server._senders, strict=False)]
-    assert all(one.get().endswith(b"\r\n204800") for one in finishing)
+    finishing = [
+        gevent.spawn(finish, *pair) for pair in zip(hoarders, server._senders, strict=False)
+    ]
+    assert all(greenlet.get().endswith(b"\r\n204800") for greenlet in finishing)
 
 
 def test_stalled_body_does_not_block_other_requests(
@@ -213,7 +215,7 @@ def test_client_loses_connections_if_its_unread_responses_exceed_the_buffer_limi
         server.send("a", GET % b"/long")
         assert server.buffers.memory.total <= LIMIT
         assert server.buffers.disk.total <= 2 * LIMIT * (not disk_is_full)
-    until(lambda: sum(one.dead for one in server.served) >= 15)
+    until(lambda: sum(greenlet.dead for greenlet in server.served) >= 15)
     assert server.ask("c", GET % b"/long") == LONG
     assert receive_all(modest).endswith(LONG)
 

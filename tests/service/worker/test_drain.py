@@ -90,7 +90,9 @@ def test_shared_listener_accepts_again_after_one_worker_stops(listener: Any) -> 
 def test_two_workers_can_close_a_shared_listener_at_once(listener: Any) -> None:
     """Both set the filter of their common socket, and the second one finds it already removed."""
     sockets = [listener, gevent.socket.socket(fileno=listener.dup().detach())]
-    servers = [Listener(one, handle=print, spawn=gevent.pool.Pool(1)) for one in sockets]
+    servers = [
+        Listener(listening, handle=print, spawn=gevent.pool.Pool(1)) for listening in sockets
+    ]
     for server in servers:
         server.start()
         server.shared = True

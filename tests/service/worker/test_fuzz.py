@@ -118,11 +118,11 @@ def test_fuzzer_detects_memory_and_file_leaks(monkeypatch: pytest.MonkeyPatch) -
         Look(number * 100_000, 50_000 + number % 2 * 2_000, 40 << 20, 8) for number in range(10)
     ]
     assert grown(steady) == ""
-    assert grown([one._replace(size=one.size + one.requests * 30) for one in steady]).startswith(
-        "size from "
-    )
     assert grown(
-        [one._replace(files=one.files + one.requests // 100_000) for one in steady]
+        [sample._replace(size=sample.size + sample.requests * 30) for sample in steady]
+    ).startswith("size from ")
+    assert grown(
+        [sample._replace(files=sample.files + sample.requests // 100_000) for sample in steady]
     ).startswith("files from ")
 
 

@@ -74,7 +74,8 @@ class Serving:
         self.clients[-1].sendall(sent)
         until(
             lambda: any(
-                not sent or one.state is not State.IDLE for one in self.connections - before
+                not sent or connection.state is not State.IDLE
+                for connection in self.connections - before
             )
         )
         return self.clients[-1]

@@ -146,8 +146,10 @@ class AgentCluster:
         addresses = {name: free_address() for name in names}
         initial = ",".join(f"{name}=https://{address}" for name, address in addresses.items())
         nodes = [
-            self.start(self.certificate(name), name=name, peer_bind=one, initial_cluster=initial)
-            for name, one in addresses.items()
+            self.start(
+                self.certificate(name), name=name, peer_bind=address, initial_cluster=initial
+            )
+            for name, address in addresses.items()
         ]
         return [await settled(node) for node in nodes]
 

@@ -80,7 +80,7 @@ class World:
                 pod.disk = Disk(f"{pod.name}-{self._steps}")
                 pod.outside = ""
         elif dice < 0.15:
-            pod.cached = [one.address for one in self.pods if one.node]
+            pod.cached = [pod.address for pod in self.pods if pod.node]
             if not calm and self._random.random() < 0.7:
                 size = self._random.choice((0, self._expect, self._expect, len(pod.cached) - 1))
                 pod.cached = self._random.sample(pod.cached, min(size, len(pod.cached)))
@@ -93,9 +93,9 @@ class World:
             await self._crash(pod)
 
     def _start(self, pod: Pod) -> None:
-        used = {one.address for one in self.pods if one.node}
+        used = {other.address for other in self.pods if other.node}
         addresses = [f"10.0.0.{number}:8300" for number in range(len(self.pods) + 2)]
-        pod.address = self._random.choice([one for one in addresses if one not in used])
+        pod.address = self._random.choice([address for address in addresses if address not in used])
         disk = pod.disk
 
         async def resolve() -> list[str]:

@@ -98,7 +98,7 @@ class Api:
     def entry(self, key: str) -> dict[str, Any] | None:
         """The key with its decoded value; None if it does not exist."""
         results = self.call("PUT", "txn", [{"KV": {"Verb": "get-tree", "Key": key}}])["Results"]
-        found = next((one["KV"] for one in results or [] if one["KV"]["Key"] == key), None)
+        found = next((result["KV"] for result in results or [] if result["KV"]["Key"] == key), None)
         return found and found | {"Value": base64.b64decode(found["Value"] or "")}
 
     def lock(self, key: str, name: str, value: bytes = b"", flags: int = 0) -> str:

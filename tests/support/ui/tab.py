@@ -72,7 +72,9 @@ class Tab:
         self.page.on("pageerror", lambda error: self.faults.append(error.stack or error.message))
         self.page.on("console", self._note_message)
         self.page.on("request", self._note_request)
-        self.page.on("requestfailed", lambda one: LOG.info("%s: %s", one.url, one.failure))
+        self.page.on(
+            "requestfailed", lambda request: LOG.info("%s: %s", request.url, request.failure)
+        )
         self.page.on("dialog", lambda dialog: dialog.accept())
 
     def _note_message(self, message: ConsoleMessage) -> None:

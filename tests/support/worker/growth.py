@@ -62,7 +62,9 @@ def grown(looks: Sequence[Look]) -> str:
         ("size", BYTES_MIN, BYTES_PER_REQUEST_MAX),
         ("files", FILES_MIN, 0.0),
     ):
-        before, after = (min(getattr(one, name) for one in part) for part in (warm[:2], warm[-2:]))
+        before, after = (
+            min(getattr(sample, name) for sample in part) for part in (warm[:2], warm[-2:])
+        )
         if after - before > max(least, requests * share):
             found.append(f"{name} from {before} to {after} within {requests} requests")
     return ", ".join(found)

@@ -92,9 +92,13 @@ class Site:
     def expect_voters(self, *machines: str) -> None:
         """Check that the members are the voters n1, n2 and n3, on these machines."""
         listed = requests.get(f"{self.url(machines[0])}/cluster/members", timeout=30).json()
-        found = sorted((one["name"], one["address"], one["suffrage"]) for one in listed["members"])
+        found = sorted(
+            (member["name"], member["address"], member["suffrage"]) for member in listed["members"]
+        )
         numbered = enumerate(machines, start=1)
-        assert found == [(f"n{n}", f"{one}.internal:8300", "voter") for n, one in numbered], found
+        assert found == [
+            (f"n{n}", f"{address}.internal:8300", "voter") for n, address in numbered
+        ], found
 
     def destroy(self, machine: str) -> None:
         """Kill the node of a machine, and delete its volume and its files."""

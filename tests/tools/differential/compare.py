@@ -88,7 +88,11 @@ def compare(
     if len(left_indexes) != len(right_indexes):
         return [*found, f"{len(left_indexes)} indexes, but {len(right_indexes)}"]
     pairs = list(zip(left_indexes, right_indexes, strict=True))
-    found += [message for one, other in pairs if (message := order.add(one, other))]
+    found += [
+        message
+        for left_index, right_index in pairs
+        if (message := order.add(left_index, right_index))
+    ]
     if "x-consul-index" in left.headers and "x-consul-index" in right.headers:
         whole = not memories[0].is_inside_deleted(operation)
         message = order.add(
@@ -103,9 +107,11 @@ def compare(
 def _headers(left: Reply, right: Reply) -> list[str]:
     found = []
     for name in sorted((left.headers.keys() | right.headers.keys()) - IGNORED_HEADERS):
-        one, other = left.headers.get(name), right.headers.get(name)
-        if one != other and (name != "x-consul-index" or one is None or other is None):
-            found.append(f"header {name}: {one!r}, but {other!r}")
+        left_value, right_value = left.headers.get(name), right.headers.get(name)
+        if left_value != right_value and (
+            name != "x-consul-index" or left_value is None or right_value is None
+        ):
+            found.append(f"header {name}: {left_value!r}, but {right_value!r}")
     return found
 
 
@@ -149,8 +155,8 @@ def _cut(left: bytes, right: bytes) -> str:
     at = next(
         (
             number
-            for number, (one, other) in enumerate(zip(left, right, strict=False))
-            if one != other
+            for number, (left_byte, right_byte) in enumerate(zip(left, right, strict=False))
+            if left_byte != right_byte
         ),
         min(len(left), len(right)),
     )

@@ -40,7 +40,7 @@ def describe(seed: int, number: int, failure: Failure, operations: list[str]) ->
             f"  again: python -m tests.tools differential --seed {seed} --sequence {number};"
             " what is left when it is made short:"
         ),
-        *(f"    {one}" for one in operations),
+        *(f"    {operation}" for operation in operations),
     ]
     return "\n".join(lines)
 
@@ -57,7 +57,7 @@ def one_sequence(session: Session, seed: int, number: int) -> str | None:
     counted, session.counts = session.counts, Counts()
     short, last = shorten(made, failure, session.run)
     session.counts = counted
-    return describe(seed, number, last, [str(one) for one in short.operations])
+    return describe(seed, number, last, [str(operation) for operation in short.operations])
 
 
 def job(
@@ -111,7 +111,7 @@ def replay(consul: str, seed: int, number: int) -> int:
             )
             return 0
         short, last = shorten(made, failure, session.run)
-        print(describe(seed, number, last, [str(one) for one in short.operations]))
+        print(describe(seed, number, last, [str(operation) for operation in short.operations]))
         return 1
 
 
@@ -187,8 +187,8 @@ def main(argv: list[str] | None = None) -> int:
             )
             for start in range(arguments.jobs)
         ]
-        for one in running:
-            counts, found, reached = one.result()
+        for future in running:
+            counts, found, reached = future.result()
             total.add(counts)
             failures += found
             last = max(last, reached)

@@ -229,26 +229,26 @@ def check_applied(facts: Facts, entry: Entry) -> None:
 # -- two nodes --
 
 
-def check_pair(one: Facts, other: Facts) -> None:
+def check_pair(facts: Facts, other: Facts) -> None:
     """Check two nodes against each other."""
-    if one.leads and other.leads and one.term == other.term:
-        _fail("election safety", one, f"leads term {one.term}, and so does {other.node}")
-    first = max(one.boundary.index, other.boundary.index)
-    last = min(one.last_index, other.last_index)
+    if facts.leads and other.leads and facts.term == other.term:
+        _fail("election safety", facts, f"leads term {facts.term}, and so does {other.node}")
+    first = max(facts.boundary.index, other.boundary.index)
+    last = min(facts.last_index, other.last_index)
     agree = next(
-        (index for index in range(last, first, -1) if one.term_at(index) == other.term_at(index)),
+        (index for index in range(last, first, -1) if facts.term_at(index) == other.term_at(index)),
         first,
     )
-    mine = one.entries[first - one.boundary.index : agree - one.boundary.index]
+    mine = facts.entries[first - facts.boundary.index : agree - facts.boundary.index]
     theirs = other.entries[first - other.boundary.index :]
     if mine != theirs[: len(mine)]:
         _fail(
             "log matching",
-            one,
-            f"holds {_text(one.entries)}, {other.node} holds {_text(other.entries)}",
+            facts,
+            f"holds {_text(facts.entries)}, {other.node} holds {_text(other.entries)}",
         )
-    _check_match(one, other)
-    _check_match(other, one)
+    _check_match(facts, other)
+    _check_match(other, facts)
 
 
 def _check_match(leader: Facts, follower: Facts) -> None:

@@ -379,9 +379,9 @@ class Space:
         views = self._site_views
         history = state.history
         first, second, third = state.sites
-        for one, other in ((first, second), (first, third), (second, third)):
-            if (pair := (views[one], views[other])) not in fine:
-                check_pair(self._site_facts[one], self._site_facts[other])
+        for own, other in ((first, second), (first, third), (second, third)):
+            if (pair := (views[own], views[other])) not in fine:
+                check_pair(self._site_facts[own], self._site_facts[other])
                 fine.add(pair)
         for site in state.sites:
             if (past := (views[site], history, -1)) not in fine:
@@ -435,11 +435,11 @@ def changes(configuration: Configuration) -> Iterator[Change]:
             yield AddLearner(member(node), promote=True)
         else:
             yield Remove(node)
-    for one in learners:
-        yield AddVoter(one)
+    for learner in learners:
+        yield AddVoter(learner)
         for voter in voters:
-            yield JointChange((AddVoter(one), Remove(voter.id)))
-            yield JointChange((AddVoter(one), Demote(voter.id)))
+            yield JointChange((AddVoter(learner), Remove(voter.id)))
+            yield JointChange((AddVoter(learner), Demote(voter.id)))
     for voter in voters:
         yield Demote(voter.id)
     if len(voters) == len(NODES):

@@ -42,7 +42,7 @@ def maker_of(kind: inspect.Type, name: str = "") -> Maker:
     """
     match kind:
         case inspect.UnionType(types):
-            return _any_of([maker_of(one, name) for one in types])
+            return _any_of([maker_of(option, name) for option in types])
         case inspect.StructType() | inspect.NamedTupleType():
             return _record_of(kind)
         case inspect.ListType(item_type) | inspect.VarTupleType(item_type):
@@ -53,7 +53,7 @@ def maker_of(kind: inspect.Type, name: str = "") -> Maker:
             value = maker_of(value_type, name)
             return lambda dice: {key(dice): value(dice) for _ in range(dice.randrange(3))}
         case inspect.TupleType(item_types):
-            items = [maker_of(one, name) for one in item_types]
+            items = [maker_of(item_type, name) for item_type in item_types]
             return lambda dice: [item(dice) for item in items]
         case _:
             return _plain(kind, name)

@@ -60,4 +60,4 @@ def grown(looks: Sequence[Looks]) -> str:
 
 def _least(looks: Sequence[Looks], name: str) -> Look:
     """The least that a process had of each."""
-    return Look(min(one[name].bytes for one in looks), min(one[name].files for one in looks))
+    return Look(min(look[name].bytes for look in looks), min(look[name].files for look in looks))

@@ -87,7 +87,9 @@ class Kept(NamedTuple):
     def write(self, path: Path) -> None:
         """Write the file: one line for each input, after one for the rest."""
         lines: list[object] = [[self.told, self.acl]]
-        lines += [[*one[:2], one.data.decode("latin-1"), one.alone] for one in self.inputs]
+        lines += [
+            [*input_[:2], input_.data.decode("latin-1"), input_.alone] for input_ in self.inputs
+        ]
         path.write_text("".join(json.dumps(line) + "\n" for line in lines))
 
 

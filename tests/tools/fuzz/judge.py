@@ -47,7 +47,7 @@ class Judge:
         for node in self._cluster.nodes:
             listed = requests.get(f"{node.url}/v1/cluster/members?stale", timeout=5).json()
             ids = {member["name"]: member["id"] for member in listed["members"]}
-            found = tuple(ids[one.name] for one in self._cluster.nodes)
+            found = tuple(ids[node.name] for node in self._cluster.nodes)
             told = node.status()["node"]
             if told["leader"] in found:
                 leader = found.index(told["leader"])

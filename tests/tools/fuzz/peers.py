@@ -71,7 +71,9 @@ OF_ANYBODY = (
 """Messages that are sent in the present term, too. An index that no cluster reaches makes them
 untrue, whatever a log holds."""
 
-_CONFIGURATION = Configuration(tuple(Member(one, one, "127.0.0.1:1") for one in NODE_IDS))
+_CONFIGURATION = Configuration(
+    tuple(Member(node_id, node_id, "127.0.0.1:1") for node_id in NODE_IDS)
+)
 _DAMAGES = ((6, "value"), (4, "bytes"), (2, "party"), (0.1, "count"), (1, "depth"))
 _LENGTHS = (b"99999999999", b"-1", b"%d" % 2**64, b"1x", b"0x10", b"+5", b"5, 5", b"9" * 400)
 _STATES = (b"", b"no state", b"SQLite format 3\0" + bytes(5_000))
@@ -93,7 +95,7 @@ def _envelope(dice: Random, node: int, sender: str, trees: list[Any]) -> list[An
 
     :param sender: its id; empty for any other member.
     """
-    others = [one for one in NODE_IDS if one != NODE_IDS[node]]
+    others = [node_id for node_id in NODE_IDS if node_id != NODE_IDS[node]]
     return [
         codec.PROTOCOL_VERSION,
         CLUSTER_ID,
@@ -211,7 +213,9 @@ def _survey(dice: Random) -> dict[str, Any]:
 
 def _about_clients(dice: Random) -> dict[str, Any]:
     """A request for any page of clients, with a goodbye and a silent process."""
-    marks = {one: [["", odd_text(dice), dice.choice(NUMBERS)]] for one in ("goodbyes", "silent")}
+    marks = {
+        field: [["", odd_text(dice), dice.choice(NUMBERS)]] for field in ("goodbyes", "silent")
+    }
     recipient = dice.choice(NODE_IDS)
     start = dice.choice(NUMBERS)
     return {"cluster_id": CLUSTER_ID, "recipient": recipient, "start": start, **marks}

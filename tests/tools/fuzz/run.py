@@ -95,10 +95,10 @@ class Report:
         """
         self._sent += BATCH
         self._answers += came.answers
-        for told, one in came.noted.items():
-            self.noted.setdefault(told, f"{one}"[:1_000])
+        for told, input_ in came.noted.items():
+            self.noted.setdefault(told, f"{input_}"[:1_000])
         rate = self._sent / (monotonic() - self._began)
-        most = max((one.bytes >> 20, name) for name, one in taken.items()) if taken else "?"
+        most = max((usage.bytes >> 20, name) for name, usage in taken.items()) if taken else "?"
         print(
             f"{self._sent} inputs, {rate:.0f} a second; batch {number} is done; MiB: {most}",
             flush=True,

@@ -42,13 +42,13 @@ class Sent:
     answers: Counter[tuple[str, int]] = field(default_factory=Counter)
     noted: dict[str, Input] = field(default_factory=dict)
 
-    def add(self, one: Input, status: int, body: bytes, seconds: float) -> None:
+    def add(self, input_: Input, status: int, body: bytes, seconds: float) -> None:
         """Take an answer."""
-        self.answers[one.kind, status] += 1
+        self.answers[input_.kind, status] += 1
         if _INTERNAL in body:
-            self.noted.setdefault(f"a {one.kind} input was answered {status} {body!r}", one)
+            self.noted.setdefault(f"a {input_.kind} input was answered {status} {body!r}", input_)
         elif seconds > SLOW_SECONDS:
-            self.noted.setdefault(f"a {one.kind} input was answered {status}, but late", one)
+            self.noted.setdefault(f"a {input_.kind} input was answered {status}, but late", input_)
 
 
 class Sender:
@@ -79,8 +79,8 @@ class Sender:
         self._stopped = False
         sent = Sent()
         queues: dict[tuple[str, int], deque[Input]] = {}
-        for one in inputs:
-            queues.setdefault((one.kind, one.node), deque()).append(one)
+        for input_ in inputs:
+            queues.setdefault((input_.kind, input_.node), deque()).append(input_)
         work = []
         for (kind, _), queue in queues.items():
             work += [self._work(queue, sent) for _ in range(CONNECTIONS[kind])]
@@ -122,8 +122,8 @@ class Sender:
         data = self._proposal(taken) if first.kind == COMMAND else self._facts.fill(first.data)
         seconds = ALONE_SECONDS if first.alone else ANSWER_SECONDS
         status, body = await connection.ask(data, seconds, alone=first.alone)
-        for one in taken:
-            sent.add(one, status, body, monotonic() - began)
+        for input_ in taken:
+            sent.add(input_, status, body, monotonic() - began)
 
     def _proposal(self, commands: Sequence[Input]) -> bytes:
         """Commands as a follower passes them on.
@@ -134,9 +134,9 @@ class Sender:
         leader = facts.node_ids[facts.leader]
         follower = facts.node_ids[facts.leader - 1]
         messages = []
-        for one in commands:
+        for command in commands:
             context = next(self._contexts)
-            messages.append(ProposeRequest(follower, leader, facts.term, context, (one.data,)))
+            messages.append(ProposeRequest(follower, leader, facts.term, context, (command.data,)))
         body = encode(facts.cluster_id, messages)
         head = f"POST {MESSAGES_PATH} HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n\r\n"
         return head.encode() + body

@@ -82,7 +82,7 @@ class Fleet:
 
     def latest(self) -> list[Response]:
         """Return the last response of each living instance."""
-        living = (self.responses[one.name] for one in self.machines if not one.is_dead)
+        living = (self.responses[machine.name] for machine in self.machines if not machine.is_dead)
         return [responses[-1] for responses in living if responses]
 
     def stored(self) -> tuple[dict[str, str], int]:
@@ -90,7 +90,9 @@ class Fleet:
         if not self._client.keys(self.prefix):
             return {}, 0
         found = self._client.call("GET", f"/v1/kv/{self.prefix}?recurse")
-        return {one["Key"]: one["Value"] for one in found}, max(one["ModifyIndex"] for one in found)
+        return {entry["Key"]: entry["Value"] for entry in found}, max(
+            entry["ModifyIndex"] for entry in found
+        )
 
     async def protect(self, bake_seconds: int, confirm_seconds: int) -> Command:
         """Protect the prefix."""
@@ -140,7 +142,7 @@ class Fleet:
 
     def _is_listed(self) -> bool:
         listed = self._client.clients(self.prefix)
-        ready = sum(one.state == "current" and one.healthy for one in listed.clients)
+        ready = sum(instance.state == "current" and instance.healthy for instance in listed.clients)
         return (ready, bool(listed.gates)) == (len(self.machines), self._setup.has_gate)
 
     async def _visit(self, machine: Machine) -> None:

@@ -118,9 +118,9 @@ class Run:
             for first, setup in enumerate(GOOD_SETUPS):
                 if numbers := range(first, options.good, len(GOOD_SETUPS)):
                     tasks.create_task(self._good_changes(setup, numbers, options.seed + first))
-            for row in sorted(options.rows, key=lambda one: (-one.watch_seconds, one.hurt_max)):
+            for row in sorted(options.rows, key=lambda row: (-row.watch_seconds, row.hurt_max)):
                 tasks.create_task(self._outage(row))
-        self._record.outages.sort(key=lambda one: one.row.number)
+        self._record.outages.sort(key=lambda outage: outage.row.number)
 
     async def _outage(self, row: Row) -> None:
         async with self._turn(name := f"row-{row.number}"):

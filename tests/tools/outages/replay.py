@@ -40,7 +40,7 @@ async def replay(fleet: Fleet, row: Row) -> Outage:
         with suppress(NotInTime):  # the checks of the result name the instance
             await until(lambda: _is_calm(fleet, row), "the fleet recovers")
 
-    for machine in [one for one in fleet.machines if one.is_dead]:
+    for machine in [machine for machine in fleet.machines if machine.is_dead]:
         await fleet.retire(machine)
         await fleet.add()
     removal = await fleet.kvorum("protect", fleet.prefix, "--remove")
@@ -83,7 +83,7 @@ async def _change_with_protection(fleet: Fleet, row: Row, commands: list[Command
 async def _watching(fleet: Fleet, row: Row) -> AsyncIterator[Replay]:
     """Give both runs of a row the same circumstances, and fill in the result after the block."""
     if row.first_is_idle:
-        fleet.idle = {one.name for one in fleet.machines}
+        fleet.idle = {machine.name for machine in fleet.machines}
     result = Replay(0, [], [])
     began = time.monotonic()
     async with asyncio.TaskGroup() as tasks:
@@ -95,10 +95,10 @@ async def _watching(fleet: Fleet, row: Row) -> AsyncIterator[Replay]:
         yield result
     ended = time.monotonic()
     result.seconds = ended - began
-    for machine in sorted(fleet.machines, key=lambda one: one.name):
+    for machine in sorted(fleet.machines, key=lambda machine: machine.name):
         responses = fleet.responses[machine.name]
-        changed = spans(responses, lambda one: _may_run(one, row), began, ended)
-        failing = spans(responses, lambda one: not one.is_ok, began, ended)
+        changed = spans(responses, lambda response: _may_run(response, row), began, ended)
+        failing = spans(responses, lambda response: not response.is_ok, began, ended)
         instance = Instance(machine.name, machine.group, machine.is_dead, changed, failing)
         result.instances.append(instance)
 
@@ -110,9 +110,14 @@ def _may_run(response: Response, row: Row) -> bool:
 def _is_calm(fleet: Fleet, row: Row) -> bool:
     """Whether all living instances have lately served every request, with the old settings."""
     since = time.monotonic() - CALM_SECONDS
-    living = (fleet.responses[one.name] for one in fleet.machines if not one.is_dead)
+    living = (fleet.responses[machine.name] for machine in fleet.machines if not machine.is_dead)
     return not any(
-        spans(responses, lambda one: not one.is_ok or _may_run(one, row), since, math.inf)
+        spans(
+            responses,
+            lambda response: not response.is_ok or _may_run(response, row),
+            since,
+            math.inf,
+        )
         for responses in living
     )
 
@@ -148,9 +153,18 @@ async def good_change(fleet: Fleet, setup: Setup, banner: str, chance: random.Ra
             replaced = replaced + 1
             pause = CHURN_PAUSE_SECONDS
     ended = time.monotonic()
-    await until(lambda: all(one.at > ended for one in fleet.latest()), "all instances are asked")
-    has_arrived = all(one.is_ok and one.settings["banner"] == banner for one in fleet.latest())
-    oks = [one.is_ok for seen in fleet.responses.values() for one in seen if one.at > began]
+    await until(
+        lambda: all(response.at > ended for response in fleet.latest()), "all instances are asked"
+    )
+    has_arrived = all(
+        response.is_ok and response.settings["banner"] == banner for response in fleet.latest()
+    )
+    oks = [
+        response.is_ok
+        for seen in fleet.responses.values()
+        for response in seen
+        if response.at > began
+    ]
     return GoodChange(
         setup, rollout.result(), ended - began, replaced, has_arrived, len(oks), oks.count(False)
     )

@@ -36,7 +36,9 @@ def spans(
 ) -> Spans:
     """Return the periods in which a condition held. Each response counts until the next one."""
     found: Spans = []
-    for response, until in zip(responses, [*(one.at for one in responses[1:]), ended], strict=True):
+    for response, until in zip(
+        responses, [*(response.at for response in responses[1:]), ended], strict=True
+    ):
         if until > began and holds(response):
             start = max(0, response.at - began)
             if found and found[-1][1] == start:
@@ -75,12 +77,16 @@ class Replay:
     @property
     def hurt(self) -> list[Instance]:
         """The instances that have failed a request."""
-        return [one for one in self.instances if one.failing]
+        return [instance for instance in self.instances if instance.failing]
 
     @property
     def unrecovered(self) -> list[Instance]:
         """The instances that still failed at the end."""
-        return [one for one in self.hurt if one.failing[-1][1] > self.seconds - CALM_SECONDS]
+        return [
+            instance
+            for instance in self.hurt
+            if instance.failing[-1][1] > self.seconds - CALM_SECONDS
+        ]
 
     @property
     def share(self) -> str:
@@ -94,7 +100,7 @@ class Replay:
             return ""
         if self.unrecovered:
             return "without recovery"
-        return f"for {max(one.harm_seconds for one in self.hurt):.0f} s"
+        return f"for {max(instance.harm_seconds for instance in self.hurt):.0f} s"
 
     def __str__(self) -> str:
         return f"{self.share} hurt {self.length}".rstrip()
@@ -128,7 +134,7 @@ class Outage:
             yield f"kvorum apply ended for another reason, with code {apply.code}: {apply.output}"
         if len(replay.hurt) > row.hurt_max:
             yield f"{replay.share} instances were hurt; the limit is {row.hurt_max}."
-        groups = Counter(one.group for one in replay.instances if one.changed)
+        groups = Counter(instance.group for instance in replay.instances if instance.changed)
         most = max(groups.values(), default=0)
         expected = int(row.end is End.WITHDRAWN)
         if row.end is not End.REVERTED and most != expected:
@@ -137,14 +143,14 @@ class Outage:
 
     def _recovery_problems(self) -> Iterator[str]:
         replay = self.protected
-        living = [one for one in replay.instances if not one.is_dead]
+        living = [instance for instance in replay.instances if not instance.is_dead]
         if (dead := len(replay.instances) - len(living)) > self.row.dead_max:
             yield f"{dead} of the machines died; the limit is {self.row.dead_max}."
-        for one in living:
-            if one in replay.unrecovered or one.harm_seconds > RECOVERY_SECONDS_MAX:
-                yield f"{one.name} did not recover within {RECOVERY_SECONDS_MAX} s."
-            elif one.changed and one.changed[-1][1] >= replay.seconds:
-                yield f"{one.name} still runs the bad change."
+        for instance in living:
+            if instance in replay.unrecovered or instance.harm_seconds > RECOVERY_SECONDS_MAX:
+                yield f"{instance.name} did not recover within {RECOVERY_SECONDS_MAX} s."
+            elif instance.changed and instance.changed[-1][1] >= replay.seconds:
+                yield f"{instance.name} still runs the bad change."
 
     def __str__(self) -> str:
         return (
@@ -203,5 +209,9 @@ class Record:
 
     def problems(self) -> list[str]:
         """Return all that went wrong. The run has passed if the list is empty."""
-        rows = (f"Row {one.row.number}: {text}" for one in self.outages for text in one.problems())
-        return [*self.errors, *rows, *(text for one in self.good for text in one.problems())]
+        rows = (
+            f"Row {outage.row.number}: {text}"
+            for outage in self.outages
+            for text in outage.problems()
+        )
+        return [*self.errors, *rows, *(text for change in self.good for text in change.problems())]

@@ -97,11 +97,11 @@ def endpoints() -> list[Endpoint]:
     found = [
         Endpoint(**entry) for entry in tomllib.loads(TABLE.read_text(encoding="utf-8"))["endpoint"]
     ]
-    for one in found:
-        if one.verdict not in VERDICTS or (not one.note and one.verdict != "same"):
+    for endpoint in found:
+        if endpoint.verdict not in VERDICTS or (not endpoint.note and endpoint.verdict != "same"):
             raise ValueError(
-                f"{TABLE.name}: {one.path} needs a verdict ({', '.join(VERDICTS)}) and, unless that"
-                f" is same, a note; it has {one}"
+                f"{TABLE.name}: {endpoint.path} needs a verdict ({', '.join(VERDICTS)}) and, unless"
+                f" that is same, a note; it has {endpoint}"
             )
     return found
 
@@ -126,7 +126,8 @@ def replayed(text: str) -> dict[str, Any]:
 def render() -> str:
     """The page."""
     rows = "".join(
-        f"| `{one.path}` | {one.methods} | {one.verdict} | {one.note} |\n" for one in endpoints()
+        f"| `{endpoint.path}` | {endpoint.methods} | {endpoint.verdict} | {endpoint.note} |\n"
+        for endpoint in endpoints()
     )
     return (
         HEAD
@@ -157,8 +158,9 @@ def _differential(record: dict[str, Any]) -> str:
     names |= {"method": "other methods", "path": "unusual paths"}
     shown = ", ".join(f"{names[name]} {count:,}" for name, count in groups.most_common())
     rows = "".join(
-        f"| {one.name} | {one.consul} | {one.kvorum} | {one.reason} | {meant[one.name]:,} |\n"
-        for one in DIFFERENCES
+        f"| {difference.name} | {difference.consul} | {difference.kvorum} | {difference.reason} |"
+        f" {meant[difference.name]:,} |\n"
+        for difference in DIFFERENCES
     )
     seeds = ", ".join(str(run["seed"]) for run in runs)
     return f"""

@@ -110,7 +110,7 @@ class Database:
     def sql(self, *statements: str) -> str:
         """Run each statement in its own transaction. Return the output, or the error."""
         url = f"postgresql://postgres@127.0.0.1:{self._port}"
-        command = ["psql", "-XAt", *(f"--command={one}" for one in statements), url]
+        command = ["psql", "-XAt", *(f"--command={statement}" for statement in statements), url]
         done = subprocess.run(
             command, env=ENVIRON, capture_output=True, timeout=PATIENCE_SECONDS, check=False
         )
@@ -162,14 +162,14 @@ class Databases:
 
     def stop(self) -> None:
         """End all servers."""
-        for one in self._all:
-            one.kill()
+        for database in self._all:
+            database.kill()
 
     def check_replication(self) -> None:
         """Write a row, and wait until all servers have all rows."""
         self._write()
-        for one in self._all:
-            one.wait_for("SELECT count(*) FROM writes", str(self._rows))
+        for database in self._all:
+            database.wait_for("SELECT count(*) FROM writes", str(self._rows))
 
     def fail_over(self, action: str) -> Failover:
         """Kill the primary, wait for a new primary, and start the killed server as a replica.
@@ -186,7 +186,7 @@ class Databases:
         self._await_lock(other_than=session)
         free_seconds = time.monotonic() - began
         name = b64decode(self._await_lock(other_than=None)["Value"]).decode()
-        self.primary = next(one for one in self._all if one.name == name)
+        self.primary = next(database for database in self._all if database.name == name)
         self._write()
         result = Failover(free_seconds, time.monotonic() - began)
         old.start()

@@ -186,9 +186,9 @@ def application(camera: Camera, api: Api) -> None:
     prefix = "prod/cart/"
     values = {"db/pool": b"20", "db/password": b"hush", "level": b"info", "tracing": b"false"}
     rules = {"level": {"enum": ["debug", "info"], "description": "How much the service logs."}}
-    for one in (prefix, "prod/auth/", "staging/cart/"):
-        api.by("import").put({one + name: value for name, value in values.items()})
-        api.call("PUT", f"schema/{one}", {"properties": rules})
+    for folder in (prefix, "prod/auth/", "staging/cart/"):
+        api.by("import").put({folder + name: value for name, value in values.items()})
+        api.call("PUT", f"schema/{folder}", {"properties": rules})
     api.by("jonas@laptop", "Save connections").put({f"{prefix}db/pool": b"2"})
     api.call("PUT", f"kv/{prefix}discount?ttl=1h", 10)
     camera.take("compare", f"applications/{prefix}?do=compare&with=staging/cart/")

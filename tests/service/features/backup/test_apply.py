@@ -119,7 +119,7 @@ def test_restore_replaces_the_state_atomically(node: Node) -> None:
     assert node.reader.list(b"late").index == index
     assert node.reader.list(b"dead").index == 5
     sessions = node.reader.sessions()
-    assert ([one.id for one in sessions.sessions], sessions.index) == ([NEW], 3)
+    assert ([session.id for session in sessions.sessions], sessions.index) == ([NEW], 3)
     stored, applied = node.reader.tables(catalog_rows.read_autopilot)
     assert stored is not None
     assert (
@@ -259,18 +259,18 @@ def test_abandoned_restore_is_dropped_after_an_hour(node: Node) -> None:
 
 def test_snapshot_includes_an_unfinished_restore(make_node: Callable[[str], Node]) -> None:
     """A node that was brought up to date between the parts goes on with the next one."""
-    one, two = make_node("one"), make_node("two")
-    one.apply(RestoreBegin(ONE), PARTS[0])
-    capture = one.machine.capture()
+    first, second = make_node("one"), make_node("two")
+    first.apply(RestoreBegin(ONE), PARTS[0])
+    capture = first.machine.capture()
     pieces: list[bytes] = []
     capture.write(pieces.append)
     capture.close()
     stream = iter(pieces)
-    two.machine.restore(2, 1, lambda _: next(stream, b""))
-    for node in (one, two):
+    second.machine.restore(2, 1, lambda _: next(stream, b""))
+    for node in (first, second):
         assert node.apply(PARTS[1], COMMIT) == [True, True]
-    assert one.machine.digest() == two.machine.digest()
-    assert len(two.reader.list(b"").rows) == 4
+    assert first.machine.digest() == second.machine.digest()
+    assert len(second.reader.list(b"").rows) == 4
 
 
 @pytest.mark.slow

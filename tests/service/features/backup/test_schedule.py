@@ -157,8 +157,8 @@ def test_backup_destination_can_change_at_runtime(leader: Leader) -> None:
 def test_retention_keeps_recent_daily_and_weekly_backups() -> None:
     """The hours count from a Monday; the new backup is on the Tuesday three weeks later."""
     made = [Backup(TAG, hour, MONDAY + hour * HOUR, 1) for hour in range(22 * 24 + 6)]
-    removed = surplus([one.name for one in made], made[-1], Keep(last=2, daily=3, weekly=3))
-    kept = [divmod(one.index, 24) for one in made if one not in removed]
+    removed = surplus([backup.name for backup in made], made[-1], Keep(last=2, daily=3, weekly=3))
+    kept = [divmod(backup.index, 24) for backup in made if backup not in removed]
     assert kept == [(13, 23), (20, 23), (21, 23), (22, 4), (22, 5)]
 
 
@@ -195,7 +195,7 @@ def test_a_good_backup_replaces_the_old_one(wanted: Job) -> None:
         (place / name).touch()
     outcome = backup_worker.back_up(wanted)
     assert names(wanted) == [outcome.name, foreign]
-    assert [one.keys for one in backups_among(names(wanted))] == [2]
+    assert [backup.keys for backup in backups_among(names(wanted))] == [2]
     modes = [stat.S_IMODE(path.stat().st_mode) for path in (place, place / outcome.name)]
     assert modes == [0o700, 0o600]
     with (place / outcome.name).open("rb") as file:
@@ -285,9 +285,12 @@ def test_malformed_aws_environment_variable_is_named_in_the_error(
 @pytest.mark.parametrize(
     ("name", "value"),
     [
-        *(("to", one) for one in ("backups", "s3://", "s3://id:secret@bucket", "s3://bucket/../a")),
-        *(("every", one) for one in ("0s", "60", "1w")),
-        *(("keep", one) for one in ("24", "last=0", "last=1,last=2", "yearly=1")),
+        *(
+            ("to", value)
+            for value in ("backups", "s3://", "s3://id:secret@bucket", "s3://bucket/../a")
+        ),
+        *(("every", value) for value in ("0s", "60", "1w")),
+        *(("keep", value) for value in ("24", "last=0", "last=1,last=2", "yearly=1")),
     ],
 )
 def test_invalid_settings_are_refused(name: str, value: str) -> None:

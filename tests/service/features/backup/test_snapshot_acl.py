@@ -58,8 +58,8 @@ def numbers(data: bytes) -> set[int]:
 
 def everything(acl: Keeper) -> tuple[Any, Any, Any]:
     """All tokens, policies and roles, as the API shows them."""
-    accessors = [one["AccessorID"] for one in json.loads(acl.get("/v1/acl/tokens")[1])]
-    tokens = [acl.get(f"/v1/acl/token/{one}") for one in sorted(accessors)]
+    accessors = [token["AccessorID"] for token in json.loads(acl.get("/v1/acl/tokens")[1])]
+    tokens = [acl.get(f"/v1/acl/token/{accessor}") for accessor in sorted(accessors)]
     return tokens, acl.get("/v1/acl/policies"), acl.get("/v1/acl/roles")
 
 
@@ -117,8 +117,8 @@ def test_tokens_from_a_consul_archive_work(acl: Keeper) -> None:
     assert acl.put("/v1/kv/other", b"v") == (200, "true")
     assert acl.get("/v1/kv/other?raw", REAL_FULL) == (200, "v")
     own = json.loads(acl.get("/v1/acl/token/self", REAL_FULL)[1])
-    assert [one["Name"] for one in own["Policies"]] == ["app", "ro"]
-    assert [one["Name"] for one in own["Roles"]] == ["r"]
+    assert [policy["Name"] for policy in own["Policies"]] == ["app", "ro"]
+    assert [role["Name"] for role in own["Roles"]] == ["r"]
     assert (
         json.loads(acl.get("/v1/acl/token/self", REAL_FIRST)[1])["Hash"]
         == "oyrov6+GFLjo/KZAfqgxF/X4J/3LX0435DOBy9V22I0="
@@ -260,7 +260,7 @@ def policy(id_: str = ID, name: str = "p", rules: str = "") -> bytes:
 def role(id_: str = ID, name: str = "r", nodes: tuple[str, ...] = ()) -> bytes:
     """The record of a role."""
     return consul_acl_records.pack_role(
-        Role(id_, name, "", [], [], [NodeIdentity(one, "dc1") for one in nodes]), {}
+        Role(id_, name, "", [], [], [NodeIdentity(node_name, "dc1") for node_name in nodes]), {}
     )
 
 

@@ -87,7 +87,7 @@ def test_archive_of_a_real_consul_is_restored(worker: Any) -> None:
         ("app/lock", 0, 15, 15),
         ("app/ü", 0, 13, 13),
     ]
-    assert [(one.ttl, one.ttl_ns, one.behavior) for one in sessions] == [
+    assert [(session.ttl, session.ttl_ns, session.behavior) for session in sessions] == [
         ("60s", 60 * 10**9, "delete"),
         ("", 0, "release"),
     ]
@@ -220,7 +220,7 @@ def test_restore_resends_a_command_whose_response_was_lost(
     def watch(command: Command) -> None:
         seen.append(command)
         worker.agent.drop_on_propose = isinstance(command, kind) and not any(
-            isinstance(one, kind) for one in seen[:-1]
+            isinstance(earlier, kind) for earlier in seen[:-1]
         )
 
     worker.agent.on_command = watch
@@ -362,7 +362,7 @@ def test_archive_with_a_duplicate_session_is_restored(worker: Any) -> None:
         Session(id_, "a", "n1", 0, "release", "", 0, None, None, 1, 1)
     )
     assert worker.call("PUT", SNAPSHOT, archive(packed, packed)).status == 200
-    assert [one.id for one in worker.reader.sessions().sessions] == [id_]
+    assert [session.id for session in worker.reader.sessions().sessions] == [id_]
 
 
 def test_restore_ends_the_sessions_of_nodes_that_are_not_members(worker: Any) -> None:
@@ -377,7 +377,7 @@ def test_restore_ends_the_sessions_of_nodes_that_are_not_members(worker: Any) ->
     worker.agent.tell(level=2)
     assert worker.call("PUT", SNAPSHOT, archive(*packed, index=280)).status == 200
     rows, sessions = state(worker)
-    assert [one.id for one in sessions] == ids[:1]
+    assert [session.id for session in sessions] == ids[:1]
     assert [(row.session, row.modify_index) for row in rows] == [(ids[0], 3), (None, 281)]
     assert worker.index("/v1/kv/2?recurse") == worker.index("/v1/session/list") == 281
     assert {timer.name for timer in worker.agent.machine.timers()} == {b"1", b"2"}

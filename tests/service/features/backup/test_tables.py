@@ -104,10 +104,10 @@ class Cluster:
         """The old and the new value of each key of each change."""
         found = json.loads(self.call("GET", "/v1/changes?limit=1000").body)["changes"]
         return {
-            one["Index"]: {
-                key["Key"]: (_text(key, "Old"), _text(key, "New")) for key in one["Keys"]
+            change["Index"]: {
+                key["Key"]: (_text(key, "Old"), _text(key, "New")) for key in change["Keys"]
             }
-            for one in found
+            for change in found
         }
 
     def post(self, uri: str, **body: object) -> int:
@@ -187,19 +187,27 @@ def test_restore_replaces_the_history(cluster: Cluster) -> None:
     assert cluster.changes() == before | {restored: {}}
     assert cluster.sql("SELECT days, prefix FROM history, value_rules") == [(7, b"secret/")]
     moments = (first - 1, first, second, saved_at, lost, restored - 1, restored)
-    assert [cluster.at("a", one) for one in moments] == [404, b"1", b"2", b"2", 410, 410, b"2"]
-    since = [cluster.call("GET", f"/v1/changes?since={one}").status for one in moments]
+    assert [cluster.at("a", moment) for moment in moments] == [
+        404,
+        b"1",
+        b"2",
+        b"2",
+        410,
+        410,
+        b"2",
+    ]
+    since = [cluster.call("GET", f"/v1/changes?since={moment}").status for moment in moments]
     assert since == [410] * 6 + [200]
     assert cluster.call("GET", f"/v1/watch?since={saved_at}").status == 410
-    diffs = (cluster.call("GET", f"/v1/diff?from={first}&to={one}") for one in (lost, restored))
-    assert [one.status for one in diffs] == [410, 200]
+    diffs = (cluster.call("GET", f"/v1/diff?from={first}&to={index}") for index in (lost, restored))
+    assert [reply.status for reply in diffs] == [410, 200]
     assert cluster.post("/v1/revert", Index=lost) == 410
     assert cluster.post("/v1/rollback", Key="a", To=lost, Force=True) == 410
     assert cluster.post("/v1/rollback", Key="a", To=first, Seen=lost) == 409
     assert cluster.post("/v1/rollback", Key="a", To=first, Seen=restored) == 200
     assert cluster.post("/v1/revert", Index=first, Force=True) == 200
     cluster.restore(cluster.save())
-    assert [cluster.at("a", one) for one in (first, lost, restored)] == [b"1", 410, b"2"]
+    assert [cluster.at("a", index) for index in (first, lost, restored)] == [b"1", 410, b"2"]
 
 
 def test_restore_sends_each_large_value_in_a_separate_log_entry(cluster: Cluster) -> None:
@@ -214,8 +222,8 @@ def test_history_read_for_a_time_between_backup_and_restore_gets_410(cluster: Cl
     """The keys at such a time were not those of the archive."""
     cluster.apply(commands.KvPut(b"a", b"1"), 1_000)
     cluster.restore(repacked(cluster.save(), lambda _: None, saved_ms=5_000))
-    times = (datetime.fromtimestamp(one, UTC) for one in (1, 5, 6, time.time() + 60))
-    assert [cluster.at("a", f"{one:%FT%TZ}") for one in times] == [b"1", b"1", 410, b"1"]
+    times = (datetime.fromtimestamp(seconds, UTC) for seconds in (1, 5, 6, time.time() + 60))
+    assert [cluster.at("a", f"{moment:%FT%TZ}") for moment in times] == [b"1", b"1", 410, b"1"]
 
 
 def test_tables_are_restored_into_a_fresh_cluster(cluster: Cluster, other: Cluster) -> None:
@@ -229,7 +237,7 @@ def test_tables_are_restored_into_a_fresh_cluster(cluster: Cluster, other: Clust
     restored = other.restore(cluster.save())
     assert restored == last + 1
     assert other.changes() == cluster.changes() | {restored: {"lock": ("held", None)}}
-    assert [other.at("a", one) for one in indexes] == [b"%d" % number for number in range(20)]
+    assert [other.at("a", index) for index in indexes] == [b"%d" % number for number in range(20)]
     assert (other.at("lock", last), other.at("lock", restored)) == (b"held", 404)
     assert other.call("GET", f"/v1/changes?since={own}").status == 410
     assert other.sql("SELECT * FROM deadlines") == cluster.sql("SELECT * FROM deadlines")
@@ -267,9 +275,9 @@ def test_restoring_an_archive_without_history_keeps_the_clusters_own_history(
             "secret/changed": ("purged", "archived"),
         },
     }
-    assert [cluster.at("same", one) for one in (restored - 1, restored)] == [410, b"archived"]
+    assert [cluster.at("same", index) for index in (restored - 1, restored)] == [410, b"archived"]
     revisions = json.loads(cluster.call("GET", "/v1/history/changed").body)["revisions"]
-    assert [_text(one, "Value") for one in revisions] == ["archived", "own"]
+    assert [_text(revision, "Value") for revision in revisions] == ["archived", "own"]
     assert revisions[0]["Index"] == restored
 
 

@@ -67,10 +67,10 @@ class Cluster:
         known = {member.id for member in self.members}
         peers = tuple(
             PeerStatus(
-                one, 90 if one in self.heard else 0, 91, "replicate", 0, 0, silent // TICK_MS
+                peer, 90 if peer in self.heard else 0, 91, "replicate", 0, 0, silent // TICK_MS
             )
-            for one, silent in self.silent_ms.items()
-            if one in known
+            for peer, silent in self.silent_ms.items()
+            if peer in known
         )
         configuration = Configuration(voters=self.members)
         return Status(
@@ -113,7 +113,8 @@ class Cluster:
     def alive(self) -> dict[str, bool]:
         """What is recorded."""
         return {
-            one.name: one.alive for one in self.reader.tables(catalog_rows.read_servers)[0].servers
+            server.name: server.alive
+            for server in self.reader.tables(catalog_rows.read_servers)[0].servers
         }
 
     def configure(self, **fields: Any) -> None:
@@ -257,7 +258,7 @@ def test_slow_or_lagging_server_is_unhealthy(cluster: Cluster) -> None:
     assert (
         told["healthy"],
         told["failure_tolerance"],
-        [one["leader"] for one in told["servers"]],
+        [server["leader"] for server in told["servers"]],
     ) == (True, 1, [True, False, False])
     since = told["servers"][2]["stable_since_ms"]
     assert cluster.autopilot.health()["servers"][2]["stable_since_ms"] == since > 0
@@ -273,4 +274,8 @@ def test_slow_or_lagging_server_is_unhealthy(cluster: Cluster) -> None:
     cluster.silent_ms["i3"] = 0
     cluster.configure(last_contact_threshold_ns=10**9, max_trailing_logs=0)
     cluster.heard = {"i3"}
-    assert [one["healthy"] for one in cluster.autopilot.health()["servers"]] == [True, False, True]
+    assert [server["healthy"] for server in cluster.autopilot.health()["servers"]] == [
+        True,
+        False,
+        True,
+    ]

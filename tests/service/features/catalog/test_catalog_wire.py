@@ -189,12 +189,18 @@ def test_failed_server_stays_listed_as_critical(worker: Any) -> None:
     record(worker, ONE, TWO.__class__(TWO.id, TWO.name, TWO.address, TWO.voter, alive=False))
     checks = json.loads(worker.call("GET", "/v1/health/state/critical").body)
     assert [
-        (one["Node"], one["Status"], one["Output"], one["CreateIndex"], one["ModifyIndex"])
-        for one in checks
+        (
+            check["Node"],
+            check["Status"],
+            check["Output"],
+            check["CreateIndex"],
+            check["ModifyIndex"],
+        )
+        for check in checks
     ] == [("n2", "critical", "Agent not live or unreachable", 4, 5)]
     assert [
-        one["Node"]["Node"]
-        for one in json.loads(worker.call("GET", "/v1/health/service/consul?passing").body)
+        entry["Node"]["Node"]
+        for entry in json.loads(worker.call("GET", "/v1/health/service/consul?passing").body)
     ] == ["n1"]
     assert len(json.loads(worker.call("GET", "/v1/catalog/nodes").body)) == 2
     assert (
@@ -202,7 +208,10 @@ def test_failed_server_stays_listed_as_critical(worker: Any) -> None:
         worker.index("/v1/health/state/any"),
         worker.index("/v1/health/service/consul"),
     ) == (4, 5, 5)
-    told = {one["Name"]: one for one in json.loads(worker.call("GET", "/v1/agent/members").body)}
+    told = {
+        member["Name"]: member
+        for member in json.loads(worker.call("GET", "/v1/agent/members").body)
+    }
     assert (told["n1"]["Status"], told["n2"]["Status"]) == (1, 4)
     assert (
         told["n2"]["Addr"],
@@ -224,7 +233,7 @@ def test_catalog_query_wakes_only_for_its_own_changes(worker: Any) -> None:
     gevent.sleep(0.05)
     assert not nodes.ready()
     record(worker, TWO)
-    assert [one["Node"] for one in json.loads(nodes.get(timeout=60).body)] == ["n2"]
+    assert [entry["Node"] for entry in json.loads(nodes.get(timeout=60).body)] == ["n2"]
 
 
 def test_members_are_listed_even_before_they_are_recorded(worker: Any) -> None:
@@ -233,9 +242,9 @@ def test_members_are_listed_even_before_they_are_recorded(worker: Any) -> None:
     """
     reply = worker.call("GET", "/v1/agent/members?segment=_all")
     told = json.loads(reply.body)
-    assert [(one["Name"], one["Addr"], one["Port"], one["Status"]) for one in told] == [
-        ("n1", "127.0.0.1", 8300, 1)
-    ]
+    assert [
+        (member["Name"], member["Addr"], member["Port"], member["Status"]) for member in told
+    ] == [("n1", "127.0.0.1", 8300, 1)]
     assert (
         told[0]["Tags"]
         | {"role": "consul", "dc": "dc1", "build": "1.8.7:", "segment": "", "vsn": "2"}
@@ -244,12 +253,14 @@ def test_members_are_listed_even_before_they_are_recorded(worker: Any) -> None:
     assert {name for name in reply.headers if name != "Content-Length"} == {"Content-Type"}
     record(worker, ONE, TWO)
     worker.agent.failing = "no-leader"
-    assert [one["Name"] for one in json.loads(worker.call("GET", "/v1/agent/members").body)] == [
+    assert [
+        member["Name"] for member in json.loads(worker.call("GET", "/v1/agent/members").body)
+    ] == [
         "n1",
         "n2",
     ]
     assert [
-        one["Name"] for one in json.loads(worker.call("GET", "/v1/agent/members?wan=1").body)
+        member["Name"] for member in json.loads(worker.call("GET", "/v1/agent/members?wan=1").body)
     ] == ["n1.dc1", "n2.dc1"]
     text = b"Network segments are not supported in this version of Consul"
     assert worker.call("GET", "/v1/agent/members?segment=x")[::2] == (500, text)

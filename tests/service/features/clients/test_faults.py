@@ -20,8 +20,8 @@ def test_silent_process_is_listed_as_lost_for_an_hour(agents: Agents) -> None:
     assert agents.states() == {"crashed": "current"}
     agents.wait(1)
     agents.put("app/a", b"2")
-    (one,) = agents.listed()["Clients"]
-    assert (one["State"], one["Index"]) == ("lost", index)
+    (instance,) = agents.listed()["Clients"]
+    assert (instance["State"], instance["Index"]) == ("lost", index)
     agents.wait(3595)
     assert agents.states() == {"crashed": "lost"}
     assert agents.nodes[1].clients.numbers()["client_processes_lost"] == 1
@@ -35,8 +35,8 @@ def test_late_older_report_does_not_replace_a_newer_one(agents: Agents) -> None:
     agents.report("a", 3, node=1, Index=index)
     agents.report("a", 2, node=1)
     agents.report("a", 1, node=2)
-    (one,) = agents.listed()["Clients"]
-    assert (one["State"], one["Processes"]) == ("current", 1)
+    (instance,) = agents.listed()["Clients"]
+    assert (instance["State"], instance["Processes"]) == ("current", 1)
 
 
 def test_process_that_changes_nodes_leaves_no_old_report(agents: Agents) -> None:

@@ -27,12 +27,12 @@ def test_an_instance_has_the_worst_state_of_its_processes(agents: Agents) -> Non
     agents.report("b2", node=1, Name="b", Index=old, Rejected={"Index": new, **RULE}, Source="copy")
     agents.report("c", node=2, Index=0, Rejected={"Index": old, **RULE}, Later="is ignored")
     found = agents.listed()
-    assert [one.pop("Note") for one in found["Clients"]] == [
+    assert [instance.pop("Note") for instance in found["Clients"]] == [
         "1 of 2 processes rejected it: pool_size must be at most 32; the other is current",
         "",
         "",
     ]
-    assert [tuple(one.values())[:7] for one in found["Clients"]] == [
+    assert [tuple(instance.values())[:7] for instance in found["Clients"]] == [
         ("b", "rejected", old, "pool_size must be at most 32", 2, "copy", ["pool_szie"]),
         ("c", "behind", 0, "", 1, "", []),
         ("a", "current", new, "", 1, "cluster", []),
@@ -56,7 +56,7 @@ def test_same_instance_name_in_different_groups_is_listed_separately(agents: Age
     agents.report("3", **same, Group="web", Check=failing)
     agents.report("4", **same, Group="job", Check=failing, Crash="exit code 3")
     names = "Group", "State", "Crash", "OptedOut", "Note"
-    assert [tuple(map(one.get, names)) for one in agents.listed()["Clients"]] == [
+    assert [tuple(map(instance.get, names)) for instance in agents.listed()["Clients"]] == [
         ("job", "lost", "exit code 3", False, ""),
         ("web", "current", "", False, "1 of 2 processes unhealthy: no pool; the other is current"),
         ("app/", "current", "", True, ""),
@@ -113,8 +113,8 @@ def test_a_token_learns_nothing_of_hidden_prefixes(guarded: Agents, acl: Keeper)
     assert acl.call("GET", "/v1/clients?prefix=app/", token=reader).body == before.body
     assert before.headers["X-Consul-Results-Filtered-By-ACLs"] == "true"
     guarded.token = reader
-    (one,) = guarded.listed()["Clients"]
-    assert list(filter(None, one.values())) == ["a", "current", index, 1, True]
+    (instance,) = guarded.listed()["Clients"]
+    assert list(filter(None, instance.values())) == ["a", "current", index, 1, True]
     for query in ("prefix=", "prefix=secret/", "key=secret/a"):
         assert guarded.call("GET", f"/v1/clients?{query}")[0] == 403
     status, problem = guarded.send("b", **both)
@@ -163,9 +163,9 @@ def test_texts_are_cut_and_cannot_control_a_terminal(agents: Agents) -> None:
     """A process with long explanations is still listed."""
     rejected = {"Key": "k\n", "Rule": "x" * 999}
     agents.report("a", Name="\x1b[2J\u202e", Rejected=rejected, Unknown=["u"] * 99)
-    (one,) = agents.listed()["Clients"]
-    assert (one["Name"], len(one["Unknown"])) == ("\ufffd[2J\ufffd", 20)
-    assert one["Reason"] == "k  " + "x" * 253 + "..."
+    (instance,) = agents.listed()["Clients"]
+    assert (instance["Name"], len(instance["Unknown"])) == ("\ufffd[2J\ufffd", 20)
+    assert instance["Reason"] == "k  " + "x" * 253 + "..."
 
 
 def flood(agents: Agents, accessor: str, address: str, count: int) -> int:
@@ -226,7 +226,7 @@ def test_clients_of_blocking_queries_appear_in_the_client_list(
     index = guarded.put("app/a")
     tokens = [acl.token(APP, f"p{number}") for number in range(3)]
     tokens.append(acl.token('key_prefix "other/" { policy = "read" }'))
-    secrets = [{"X_Consul_Token": one["SecretID"]} for one in tokens]
+    secrets = [{"X_Consul_Token": token["SecretID"]} for token in tokens]
 
     def watch(**headers: str) -> None:
         with closing(worker.open("GET", "/v1/watch?prefix=app/", **headers)) as pieces:  # type: ignore[type-var]  # it is a generator
@@ -238,16 +238,19 @@ def test_clients_of_blocking_queries_appear_in_the_client_list(
         gevent.spawn(watch, X_Kvorum_Process="abcdefgh", **secrets[2]),
         gevent.spawn(worker.call, "GET", "/v1/kv/?recurse&index=999", **secrets[3]),
     ]
-    for one in waiting:
-        one.client = "10.0.0.7"
+    for greenlet in waiting:
+        greenlet.client = "10.0.0.7"
     streams = services(worker.app).instance(Feeds).streams
     worker.until(lambda: len(streams()) == len(worker.blocking.queries()) == 2)
     Fetchers(services(worker.app)).look()
     gevent.killall(waiting)
     guarded.wait(29)
     guarded.at = guarded.nodes[1]
-    found = {(one["Name"], one["State"], one["Index"]) for one in guarded.listed()["Clients"]}
-    assert found == {(f"10.0.0.7 {one['AccessorID']}", "fetched", index) for one in tokens[:2]}
+    found = {
+        (instance["Name"], instance["State"], instance["Index"])
+        for instance in guarded.listed()["Clients"]
+    }
+    assert found == {(f"10.0.0.7 {token['AccessorID']}", "fetched", index) for token in tokens[:2]}
     assert len(guarded.states("key=app/b")) == 1
     guarded.wait(1)
     assert guarded.states() == {}
@@ -260,8 +263,8 @@ def test_instance_restarted_after_a_kill_is_listed_as_lost_with_a_note(agents: A
     agents.wait(35)
     new = agents.put("app/a", b"2")
     agents.report("second", Name="a", Index=old, Rejected={"Index": new, **RULE})
-    (one,) = agents.listed()["Clients"]
-    assert (one["State"], one["Note"]) == (
+    (instance,) = agents.listed()["Clients"]
+    assert (instance["State"], instance["Note"]) == (
         "lost",
         "1 of 2 processes lost; the other rejected it: pool_size must be at most 32",
     )

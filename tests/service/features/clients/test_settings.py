@@ -18,7 +18,7 @@ def read(agents: Agents, query: str) -> tuple[int, list[tuple[str, bytes]]]:
     """The revision and the keys."""
     status, found = agents.call("GET", f"/v1/settings?{query}")
     assert status == 200, found
-    return found["Revision"], [(one["Key"], b64decode(one["Value"])) for one in found["Keys"]]
+    return found["Revision"], [(entry["Key"], b64decode(entry["Value"])) for entry in found["Keys"]]
 
 
 @pytest.mark.parametrize("seed", [27])
@@ -40,7 +40,7 @@ def test_reads_at_every_revision_agree_with_a_model(agents: Agents, seed: int) -
             agents.put(key, keys[key])
         index = agents.worker.agent.machine.data_index
         revision = index if keys != before and key != "c/x" else revision
-        moments[index] = revision, sorted(one for one in keys.items() if one[0] != "c/x")
+        moments[index] = revision, sorted(entry for entry in keys.items() if entry[0] != "c/x")
         assert read(agents, query) == moments[index]
     for index, expected in moments.items():
         assert read(agents, f"{query}&at={index}") == expected
@@ -108,7 +108,7 @@ def test_transaction_across_watched_prefixes_produces_one_event(agents: Agents) 
     started: list[Any] = []
     uri = f"/v1/watch?prefix=c/&prefix=a/&prefix=a/x&since={since}"
     with closing(agents.worker._start(started, "GET", uri, None)) as pieces:
-        event = next(one for one in pieces if b"event: change" in one)
+        event = next(piece for piece in pieces if b"event: change" in piece)
     assert [event.count(key) for key in (b'"a/x"', b'"b/x"', b'"c/x"')] == [1, 0, 1]
     assert dict(started[1])["X-Kvorum-Cluster"] == "c1"
 
@@ -128,10 +128,10 @@ def test_concurrent_reads_with_different_queries_or_tokens_do_not_share_a_result
         for query in ("a/", "b/", f"a/&at={before}")
         for token in (allowed, refused)
     ]
-    expected = [guarded.call(*one) for one in asked]
-    calls = [gevent.spawn(guarded.call, *one) for one in asked * 3]
+    expected = [guarded.call(*request) for request in asked]
+    calls = [gevent.spawn(guarded.call, *request) for request in asked * 3]
     assert [status for status, _ in expected] == [200, 403] * 3
-    assert [one.get() for one in calls] == expected * 3
+    assert [greenlet.get() for greenlet in calls] == expected * 3
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,11 @@ from tests.service.features.ui.test_keys import KEYS, READABLE, RULES, pages, st
 def listed(acl: Any, query: str, token: str | None) -> list[bytes]:
     """The names on all pages."""
     found = pages(acl, f"/v1/heads?exact-keys&limit=7&{query}", token)
-    return [one["Key"].encode(errors="surrogateescape") for page in found for one in page["Keys"]]
+    return [
+        difference["Key"].encode(errors="surrogateescape")
+        for page in found
+        for difference in page["Keys"]
+    ]
 
 
 def test_paged_history_listing_shows_each_readable_key_once(

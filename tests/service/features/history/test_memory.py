@@ -38,7 +38,7 @@ def test_a_folder_of_large_values_is_deleted_in_several_statements(tmp_path: Pat
         connection.set_trace_callback(executed.add)
         node.apply(KvDeleteTree(b"app/"))
         assert set(connection.execute("SELECT key FROM kv")) == {(b"app",), (b"app0",)}
-    assert sum(one.startswith("DELETE FROM kv") for one in executed) == 3
+    assert sum(statement.startswith("DELETE FROM kv") for statement in executed) == 3
 
 
 def peak_kib() -> int:

@@ -99,7 +99,7 @@ class Run:
             }
             for verb in verbs[: self.random.randint(1, 4)]
         ]
-        self.write("PUT", "/v1/txn", [{"KV": one} for one in operations])
+        self.write("PUT", "/v1/txn", [{"KV": operation} for operation in operations])
 
     def lock(self) -> None:
         """Create or end a session, or lock or unlock a key."""
@@ -124,7 +124,7 @@ class Run:
     def locked(self) -> set[str]:
         """The keys that a session holds."""
         reply = self.nodes.leader.call("GET", "/v1/kv/?recurse")
-        return {one["Key"] for one in json.loads(reply.body or b"[]") if "Session" in one}
+        return {entry["Key"] for entry in json.loads(reply.body or b"[]") if "Session" in entry}
 
     def revert(self) -> None:
         """Undo one of the last changes."""
@@ -132,13 +132,19 @@ class Run:
             return
         index = self.random.choice(self.model.revisions[-12:]).at
         force = self.random.random() < 0.5
-        change = [one for one in self.model.revisions if one.at == index]
+        change = [revision for revision in self.model.revisions if revision.at == index]
         now = self.model.at(self.nodes.index)
         wanted = {
-            key: old for key, old in (now | {one.key: one.old for one in change}).items() if old
+            key: old
+            for key, old in (now | {revision.key: revision.old for revision in change}).items()
+            if old
         }
-        is_gone = any(one[:2] in self.model.trimmed | self.model.valueless for one in change)
-        is_stale = not force and any(self.model.of(one.key)[-1] != one for one in change)
+        is_gone = any(
+            revision[:2] in self.model.trimmed | self.model.valueless for revision in change
+        )
+        is_stale = not force and any(
+            self.model.of(revision.key)[-1] != revision for revision in change
+        )
         self.undo("/v1/revert", {"Index": index, "Force": force}, wanted, is_gone, is_stale)
 
     def roll_back(self) -> None:
@@ -170,8 +176,8 @@ class Run:
             if reply.status == 200:
                 found = json.loads(reply.body)
                 assert (found["Index"], found["Count"]) == (self.nodes.index, len(expected))
-                assert [difference_of(one)[::2] for one in found["Keys"]] == [
-                    one[::2] for one in expected
+                assert [difference_of(row)[::2] for row in found["Keys"]] == [
+                    difference[::2] for difference in expected
                 ]
 
     # -- retention --
@@ -183,10 +189,10 @@ class Run:
         found = self.model.of(key)
         uri, purged = self.random.choice(
             [(key, found), (f"{prefix}?recurse", self.model.after(0, prefix))]
-            + [(f"{key}?revision={one.at}", found[-1:]) for one in found[-2:-1]] * 3
+            + [(f"{key}?revision={revision.at}", found[-1:]) for revision in found[-2:-1]] * 3
         )
         self.write("DELETE", f"/v1/history/{uri}")
-        self.model.valueless |= {one[:2] for one in purged if one.old}
+        self.model.valueless |= {revision[:2] for revision in purged if revision.old}
 
     def set_rule(self) -> None:
         """Turn the old values of a prefix on or off."""
@@ -219,20 +225,32 @@ class Run:
             (at, key.decode()): value
             for at, key, value in self.query("SELECT at, key, old FROM revisions")
         }
-        old = {one[:2] for one in model.revisions if one.stamp_ms < now_ms - DAYS * DAY_MS}
-        surplus = {one[:2] for key in KEYS for one in model.of(key)[:-SPARED]}
+        old = {
+            revision[:2]
+            for revision in model.revisions
+            if revision.stamp_ms < now_ms - DAYS * DAY_MS
+        }
+        surplus = {revision[:2] for key in KEYS for revision in model.of(key)[:-SPARED]}
         for key in KEYS:
             found = model.of(key)
-            for one, later in zip(found, [*found[1:], None], strict=False):
-                if one[:2] in kept:
+            for revision, later in zip(found, [*found[1:], None], strict=False):
+                if revision[:2] in kept:
                     assert later is None or later[:2] in kept, "a key's revisions have a gap"
-                    if one.old and kept[one[:2]] is None and one[:2] not in model.valueless:
-                        assert one[:2] in old or was_full
-                        model.valueless.add(one[:2])
-                elif one[:2] not in model.trimmed:
-                    model.trimmed.add(one[:2])
-                    aged = (later and later[:2] in old) or (not one.new and one[:2] in old)
-                    assert aged or (was_full and (one[:2] in surplus or surplus.isdisjoint(kept)))
+                    if (
+                        revision.old
+                        and kept[revision[:2]] is None
+                        and revision[:2] not in model.valueless
+                    ):
+                        assert revision[:2] in old or was_full
+                        model.valueless.add(revision[:2])
+                elif revision[:2] not in model.trimmed:
+                    model.trimmed.add(revision[:2])
+                    aged = (later and later[:2] in old) or (
+                        not revision.new and revision[:2] in old
+                    )
+                    assert aged or (
+                        was_full and (revision[:2] in surplus or surplus.isdisjoint(kept))
+                    )
 
     def disturb(self) -> None:
         """Change the leader, restart a node, or send it a snapshot."""
@@ -307,7 +325,7 @@ class Run:
     def check_difference(self, node: Worker, prefix: str, old: int, new: int) -> None:
         """A difference is exact, if it is given."""
         found = self.pages(node, f"/v1/diff?prefix={prefix}&from={old}&to={new}", "Keys")
-        assert found is not None or not all(self.is_readable(one, prefix) for one in (old, new))
+        assert found is not None or not all(self.is_readable(index, prefix) for index in (old, new))
         if found is not None:
             expected = differences(self.model.at(old, prefix), self.model.at(new, prefix))
             assert list(map(difference_of, found)) == expected
@@ -315,9 +333,9 @@ class Run:
     def expected_changes(self, prefix: str, since: int) -> list[Any]:
         """The revisions that are kept, as :func:`revisions_of` returns them."""
         return [
-            (one.at, one.reason, one.key, *self.model.shown(one))
-            for one in self.model.after(since, prefix)
-            if one[:2] not in self.model.trimmed
+            (revision.at, revision.reason, revision.key, *self.model.shown(revision))
+            for revision in self.model.after(since, prefix)
+            if revision[:2] not in self.model.trimmed
         ]
 
     def check_changes(self, node: Worker, prefix: str, since: int) -> None:
@@ -335,11 +353,12 @@ class Run:
         """A key's history has all revisions that are kept, and always the current value."""
         found = self.pages(node, f"/v1/history/{key}?", "revisions") or []
         revisions = self.model.of(key)
-        kept = [one for one in revisions if one[:2] not in self.model.trimmed]
-        current = [one for one in revisions[-1:] if one.new]
-        assert [(one["Index"], content_of(one, "Value", "Flags")) for one in reversed(found)] == [
-            (one.at, self.model.shown(one)[1]) for one in kept or current
-        ]
+        kept = [revision for revision in revisions if revision[:2] not in self.model.trimmed]
+        current = [revision for revision in revisions[-1:] if revision.new]
+        assert [
+            (revision["Index"], content_of(revision, "Value", "Flags"))
+            for revision in reversed(found)
+        ] == [(revision.at, self.model.shown(revision)[1]) for revision in kept or current]
 
     def check_watch(self, node: Worker, prefix: str) -> None:
         """A watcher that resumes at this node gets what it has missed, and nothing twice."""
@@ -358,7 +377,7 @@ class Run:
                 event = next(events)
                 found += revisions_of([json.loads(event["data"])] * (event["event"] == "change"))
                 self.watched[prefix] = int(event["id"])
-        assert found == [one for one in expected if one[0] <= self.watched[prefix]]
+        assert found == [row for row in expected if row[0] <= self.watched[prefix]]
 
     def check_tables(self) -> None:
         """All nodes have the same state, and the size is counted correctly."""
@@ -379,8 +398,8 @@ def keys_of(reply: Any) -> Keys:
     """Read a listing in Consul's format."""
     assert reply.status in (200, 404), reply
     return {
-        one["Key"]: (b64decode(one["Value"] or ""), one["Flags"])
-        for one in json.loads(reply.body or b"[]")
+        entry["Key"]: (b64decode(entry["Value"] or ""), entry["Flags"])
+        for entry in json.loads(reply.body or b"[]")
     }
 
 
@@ -396,7 +415,9 @@ def events_of(pieces: Iterator[bytes]) -> Iterator[dict[str, str]]:
 def revisions_of(changes: Any) -> list[Any]:
     """List the keys of some changes."""
     return [
-        (one["Index"], one["Reason"], *difference_of(key)) for one in changes for key in one["Keys"]
+        (change["Index"], change["Reason"], *difference_of(key))
+        for change in changes
+        for key in change["Keys"]
     ]
 
 

@@ -80,8 +80,8 @@ def write_and_replace(cluster: Cluster, prefix: str) -> int:
             assert call(node, "PUT", f"kv/stays/{key}", data=key.encode() * 20).ok
     done = transact(node, prefix)
     assert has_secret(prefix, done.content)
-    for one in cluster.nodes:
-        assert has_secret(prefix, call(one, "GET", f"kv/{prefix}/?recurse").content)
+    for member in cluster.nodes:
+        assert has_secret(prefix, call(member, "GET", f"kv/{prefix}/?recurse").content)
     for key in (f"{prefix}/small", f"{prefix}/tree/small0", f"{prefix}/tree/large0"):
         wait_until(
             lambda key=key: call(node, "GET", f"kv/{key}?cached").headers["X-Cache"] == "HIT",  # type: ignore[misc]  # a default

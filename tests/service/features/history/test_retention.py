@@ -34,8 +34,8 @@ NOW_MS = time.time_ns() // 1_000_000
 def apply(node: Node, *commands: Command, days_ago: int = 0) -> tuple[bytes, ...]:
     """Apply commands with a time stamp."""
     entries = [
-        (index, 1, codec.stamp(codec.encode(one), NOW_MS - days_ago * DAY_MS))
-        for index, one in enumerate(commands, node.machine.applied_index + 1)
+        (index, 1, codec.stamp(codec.encode(command), NOW_MS - days_ago * DAY_MS))
+        for index, command in enumerate(commands, node.machine.applied_index + 1)
     ]
     return tuple(node.machine.apply(entries))
 
@@ -142,9 +142,9 @@ FLOODS: dict[str, Callable[[bytes, int], list[Command]]] = {
     "one key": lambda _, __: [put(b"teams/a/k", b"%d" % n) for n in range(80)],
     "reasons": lambda key, _: [KvPut(key, b"", origin=Origin("greedy", reason="x" * 9_000))],
     "deletions": lambda key, _: [
-        one
+        command
         for n in range(40)
-        for one in (put(key + bytes([n])), KvDelete(key + bytes([n]), origin=GREEDY))
+        for command in (put(key + bytes([n])), KvDelete(key + bytes([n]), origin=GREEDY))
     ],
     "ended sessions": lambda key, _: [
         SessionCreate(SESSION),

@@ -96,7 +96,7 @@ def test_search_by_author_or_token_finds_each_visible_change_once(
             pages.append(json.loads(guarded.call("GET", uri, b"", *secret).body))
             start = pages[-1]["next"]
         assert len(pages) > 2
-        return [one["Author"] for page in pages for one in page["changes"]]
+        return [change["Author"] for page in pages for change in page["changes"]]
 
     assert search("bOb") == ["hidden bob", "BOB", "bobby", "Bob"]
     assert search("bOb", token["SecretID"]) == ["BOB", "bobby", "Bob"]
@@ -294,7 +294,7 @@ def test_change_with_many_keys_is_split_across_pages(
         page = get(node, f"/v1/changes?since={since}&start={start}")
         parts = [*parts, *page["changes"]]
         start = page["next"]
-    assert [(one["Index"], len(one["Keys"]), one.get("More")) for one in parts] == [
+    assert [(part["Index"], len(part["Keys"]), part.get("More")) for part in parts] == [
         (since + 1, 2, True),
         (since + 1, 2, True),
         (since + 1, 1, None),
@@ -312,7 +312,7 @@ def test_two_prefixes_are_compared_by_relative_keys(node: Worker) -> None:
     }.items():
         node.put(key, value)
     found = get(node, "/v1/diff?prefix=dev/&other=prod/")["Keys"]
-    assert [(one["Key"], one["Old"], one["New"]) for one in found] == [
+    assert [(difference["Key"], difference["Old"], difference["New"]) for difference in found] == [
         ("b", "MQ==", ""),
         ("c", None, "Mg=="),
     ]
@@ -335,7 +335,11 @@ def test_upgraded_cluster_keeps_old_values_only_after_a_retention_rule_enables_i
     worker.call("PUT", "/v1/retention", b'{"Values": [{"Prefix": "", "Keep": true}]}')
     worker.put("k", b"2")
     found = get(worker, "/v1/history/k")["revisions"]
-    assert [one.get("Value") for one in found] == [b64encode(b"2").decode(), "MQ==", None]
+    assert [difference.get("Value") for difference in found] == [
+        b64encode(b"2").decode(),
+        "MQ==",
+        None,
+    ]
     assert (found[-1]["Index"], found[-1]["Time"], found[-1]["Purged"]) == (before, None, True)
 
 
@@ -421,7 +425,9 @@ def test_diff_still_works_after_an_unchanged_key_is_purged(node: Worker) -> None
     after = node.put("k")
     node.put("password", b"2")
     node.call("DELETE", "/v1/history/password")
-    assert [one["Key"] for one in get(node, f"/v1/diff?from={before}&to={after}")["Keys"]] == ["k"]
+    assert [
+        difference["Key"] for difference in get(node, f"/v1/diff?from={before}&to={after}")["Keys"]
+    ] == ["k"]
     assert node.call("GET", f"/v1/diff?from={before}").status == 410
 
 

@@ -75,7 +75,7 @@ class Server:
         """
         self.worker.app.extensions["kvorum"].access.reads.barrier()  # it follows that message
         found = self.feeds._feeds.values()
-        self.worker.until(lambda: all(one._resting and not one._dirty for one in found))
+        self.worker.until(lambda: all(feed._resting and not feed._dirty for feed in found))
 
     def trim(self) -> None:
         """Keep only 1 KiB of history, so that not only values go."""
@@ -100,13 +100,13 @@ def serve(
     monkeypatch.setattr(feeds, "HEARTBEAT_SECONDS", 10 * PATIENCE_SECONDS)
     made: list[Server] = []
 
-    def make(one: Worker) -> Server:
-        made.append(Server(one))
+    def make(served: Worker) -> Server:
+        made.append(Server(served))
         return made[-1]
 
     yield make
-    for one in made:
-        one.close()
+    for server in made:
+        server.close()
 
 
 @pytest.fixture
@@ -209,7 +209,7 @@ def test_change_is_read_once_for_all_streams_that_watch_the_same_keys(
 ) -> None:
     """This includes streams with other tokens that may read the same keys."""
     secrets = [acl.token(APP, f"p{number}")["SecretID"] for number in range(3)]
-    watchers = [guarded.watch("prefix=app/", X_Consul_Token=one) for one in secrets * 100]
+    watchers = [guarded.watch("prefix=app/", X_Consul_Token=secret) for secret in secrets * 100]
     for value in (b"joins them", b"counts"):
         guarded.settle()
         reads.clear()
@@ -217,10 +217,11 @@ def test_change_is_read_once_for_all_streams_that_watch_the_same_keys(
         assert {watcher.next().id for watcher in watchers} == {index}
     assert len(reads) == 1
     facts = {
-        (*one.topic.prefixes, one.address, one.cursor.after) for one in guarded.feeds.streams()
+        (*stream.topic.prefixes, stream.address, stream.cursor.after)
+        for stream in guarded.feeds.streams()
     }
     assert facts == {(b"app/", "a", index)}
-    assert len({one.may.accessor for one in guarded.feeds.streams()}) == 3
+    assert len({stream.may.accessor for stream in guarded.feeds.streams()}) == 3
 
 
 @pytest.mark.slow
@@ -256,7 +257,9 @@ def test_slow_clients_delay_nobody_and_miss_nothing(server: Server) -> None:
     fast = server.watch()
     indexes = [server.put("small")]
     assert fast.next().id == indexes[0]
-    server.worker.until(lambda: {one.cursor.after for one in server.feeds.streams()} == {*indexes})
+    server.worker.until(
+        lambda: {stream.cursor.after for stream in server.feeds.streams()} == {*indexes}
+    )
     for number in range(6):
         indexes.append(server.put("large", bytes([number]) * 100 * KIB))
         assert fast.next().id == indexes[-1]
@@ -474,8 +477,8 @@ def test_streams_that_share_their_first_read_each_keep_their_own_token(
         raise_error=True,
     )
     guarded.worker.until(lambda: len(guarded.feeds.streams()) == len(tokens))
-    found = {(one.token, one.may.accessor) for one in guarded.feeds.streams()}
-    assert found == {(one["SecretID"], one["AccessorID"]) for one in tokens}
+    found = {(stream.token, stream.may.accessor) for stream in guarded.feeds.streams()}
+    assert found == {(token["SecretID"], token["AccessorID"]) for token in tokens}
 
 
 def test_indexes_of_another_cluster_are_refused(server: Server) -> None:
@@ -496,9 +499,11 @@ def test_indexes_of_another_cluster_are_refused(server: Server) -> None:
             ("POST", f"/v1/{path}", json.dumps(body | {"DryRun": dry}).encode())
             for path, body in writes.items()
         ]
-    for one in requests:
-        assert call(*one, X_Kvorum_Cluster="old").status == 410, one
-        assert call(*one, X_Kvorum_Cluster="c1").headers.get("X-Kvorum-Cluster") == "c1", one
+    for request in requests:
+        assert call(*request, X_Kvorum_Cluster="old").status == 410, request
+        assert call(*request, X_Kvorum_Cluster="c1").headers.get("X-Kvorum-Cluster") == "c1", (
+            request
+        )
     assert call("PUT", "/v1/kv/b", X_Kvorum_Cluster="*").headers["X-Kvorum-Cluster"] == "c1"
     assert server.watch("cluster=old", Last_Event_ID=index).problem()[0] == 410
     assert server.watch("since=999", X_Kvorum_Cluster="old").problem()[0] == 410

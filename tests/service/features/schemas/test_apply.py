@@ -66,4 +66,4 @@ def test_writes_that_skipped_the_schema_check_are_refused_at_any_batch_size(
     keys = [row.key for row in node.reader.list(b"").rows]
     assert keys == [b"app-dev/a", b"app/after", b"app/before", b"app/checked"]
     if awaited:
-        assert [one == UNCHECKED for one in results] == [is_stopped for _, is_stopped in LOG]
+        assert [result == UNCHECKED for result in results] == [is_stopped for _, is_stopped in LOG]

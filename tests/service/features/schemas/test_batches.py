@@ -20,14 +20,14 @@ def prepare(worker: Any, mode: str = "enforce") -> None:
 def put_together(worker: Any, values: list[int]) -> list[Any]:
     """Write each value to a key of its own, and return the replies."""
     puts = [gevent.spawn(worker.call, "PUT", f"/v1/kv/app/k{x}", b"%d" % x) for x in values]
-    return [one.get() for one in puts]
+    return [greenlet.get() for greenlet in puts]
 
 
 def test_valid_writes_that_wait_together_share_a_check(worker: Any) -> None:
     """The first one does not wait for others."""
     prepare(worker)
     with mock.patch.object(Rules, "check_each", autospec=True, side_effect=Rules.check_each) as spy:
-        assert {one.status for one in put_together(worker, list(range(30)))} == {200}
+        assert {reply.status for reply in put_together(worker, list(range(30)))} == {200}
     assert spy.call_count < 30
 
 
@@ -37,7 +37,7 @@ def test_a_violation_in_a_batch_concerns_only_its_own_write(worker: Any, mode: s
     prepare(worker, mode)
     replies = put_together(worker, [1, 2, 99, 3])
     assert ["k99" in f"{x.body} {x.headers}" for x in replies] == [False, False, True, False]
-    assert [one.status == 200 for one in replies] == [True, True, mode == "warn", True]
+    assert [reply.status == 200 for reply in replies] == [True, True, mode == "warn", True]
 
 
 def test_a_batch_is_checked_again_if_its_schema_has_changed(worker: Any) -> None:
@@ -48,4 +48,4 @@ def test_a_batch_is_checked_again_if_its_schema_has_changed(worker: Any) -> None
     read = Rules.read
     with mock.patch.object(Rules, "read", lambda at, keys: old if keys[1:] else read(at, keys)):
         replies = put_together(worker, [1, 2, 3, 4])
-    assert [one.status == 200 for one in replies] == [True, True, False, False]
+    assert [reply.status == 200 for reply in replies] == [True, True, False, False]

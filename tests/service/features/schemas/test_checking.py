@@ -36,7 +36,7 @@ def judged(schema: object, key: str, value: bytes, seconds: float = 60) -> str:
     rules = checking.Rules(Checks(1, (b"/",)), {b"/": Binding(b"/", True, 1, text)})
     with patch.object(checking, "WRITE_SECONDS", seconds):
         found = rules.check_each([(f"/{key}".encode(), value)]).refusals
-    return "; ".join(str(one)[1:] for one in found)
+    return "; ".join(str(violation)[1:] for violation in found)
 
 
 CONDITIONAL = {
@@ -105,7 +105,9 @@ def test_draft_7_schema_with_tuples_ids_and_nested_definitions_is_enforced() -> 
 
 def doubling(keyword: str, levels: int = 14) -> dict[str, Any]:
     """A small schema that stands for an enormous one."""
-    parts = {f"d{one}": {keyword: [{"$ref": f"#/$defs/d{one + 1}"}] * 9} for one in range(levels)}
+    parts = {
+        f"d{level}": {keyword: [{"$ref": f"#/$defs/d{level + 1}"}] * 9} for level in range(levels)
+    }
     return field({"$ref": "#/$defs/d0"}, **{"$defs": parts | {f"d{levels}": NUMBER}})
 
 
@@ -205,7 +207,9 @@ class State:
     def apply(self, *commands: Any) -> None:
         """Apply commands."""
         first = self.node.machine.applied_index + 1
-        self.node.machine.apply([(at, 1, entry(one)) for at, one in enumerate(commands, first)])
+        self.node.machine.apply(
+            [(at, 1, entry(command)) for at, command in enumerate(commands, first)]
+        )
 
     def bind(self, prefix: bytes, schema: object, enforce: bool = True) -> None:
         """Bind a schema."""

@@ -39,7 +39,7 @@ def elsewhere(worker: Any, prefix: bytes, schema: object) -> None:
 def transaction(*pairs: tuple[str, bytes], verb: str = "set") -> bytes:
     """The body of a transaction."""
     operations = [{"Verb": verb, "Key": k, "Value": b64encode(v).decode()} for k, v in pairs]
-    return json.dumps([{"KV": one} for one in operations]).encode()
+    return json.dumps([{"KV": operation} for operation in operations]).encode()
 
 
 @pytest.fixture
@@ -70,21 +70,23 @@ def test_all_write_routes_enforce_the_schema_alike(node: Any) -> None:
         key = case.prefix + case.key
         before = node.agent.machine.applied_index
         queries = ("cas=0", "ttl=1h", f"acquire={session}", f"release={session}", "")
-        replies = [node.call("PUT", f"/v1/kv/{key}?{one}", case.value) for one in queries]
+        replies = [node.call("PUT", f"/v1/kv/{key}?{query}", case.value) for query in queries]
         replies += [
             node.call("PUT", f"/v1/kv/{key}", case.value, app=node.app),
             node.call("PUT", f"/v1/kv/{key}", case.value, If_Match="*"),
             node.call("PUT", f"/v1/kv/{key}", case.value, Idempotency_Key=str(before)),
             node.call("PUT", "/v1/txn", transaction(("other", b""), (key, case.value))),
         ]
-        found = {(one.status, one.body.decode() * (one.status != 200)) for one in replies}
+        found = {(reply.status, reply.body.decode() * (reply.status != 200)) for reply in replies}
         assert found == {(422, case.refusal) if case.reason else (200, "")}, case
         assert (node.reader.get(key.encode()).row is None) is bool(case.reason), case
         for response, _commands in both_paths(node, put(key, case.value)):
             assert response.endswith((case.refusal or "true").encode()), case
         asked = json.dumps({"Key": key, "Value": b64encode(case.value).decode()}).encode()
         told = json.loads(node.call("POST", "/v1/schemas/check", asked).body)["Violations"]
-        assert "".join(f"{one['Key']} {one['Rule']}" for one in told) == case.refusal
+        assert (
+            "".join(f"{violation['Key']} {violation['Rule']}" for violation in told) == case.refusal
+        )
         assert node.call("DELETE", f"/v1/kv/{key}").status == 200
 
 
@@ -117,7 +119,7 @@ def test_schema_can_be_bound_shown_and_removed(node: Any) -> None:
     assert not [*mismatches(first, ref("NewSchema")), *mismatches(shown, ref("BoundSchema"))]
     assert "/v1/schemas/check" in described()["paths"]
     listed = json.loads(node.call("GET", "/v1/schemas?prefix=app/i").body)["Schemas"]
-    assert [(one["Prefix"], one["Mode"]) for one in listed] == [("app/inner/", "warn")]
+    assert [(binding["Prefix"], binding["Mode"]) for binding in listed] == [("app/inner/", "warn")]
     assert node.call("PUT", "/v1/kv/app-dev/a", b"x").status == 200
     warned = node.call("PUT", "/v1/kv/app/inner/a", b"100")
     assert warned.body == b"true"
@@ -126,7 +128,7 @@ def test_schema_can_be_bound_shown_and_removed(node: Any) -> None:
     assert node.call("GET", "/v1/schema/app").status == 404
     assert node.call("PUT", "/v1/kv/app/a", b"x").status == 200
     changes = json.loads(node.call("GET", "/v1/changes?prefix=app/").body)["changes"]
-    assert {one["Summary"] for one in changes if one["Kind"] == "schema"} == {
+    assert {change["Summary"] for change in changes if change["Kind"] == "schema"} == {
         "bound a schema in the mode warn",
         "bound a schema in the mode enforce",
         "removed the schema",
@@ -193,7 +195,7 @@ def test_schema_of_unreadable_keys_is_hidden(acl: Keeper) -> None:
             ("DELETE", "/v1/schema/app/", b""),
         )
         is_listed = "app/" in acl.get("/v1/schemas", token)[1]
-        found[name] = [is_listed, *(acl.call(*one, token).status for one in requests)]
+        found[name] = [is_listed, *(acl.call(*request, token).status for request in requests)]
     assert found == {
         "none": [False, 403, 409, 403, 403, 403, 403],
         "reader": [True, 403, 409, 200, 200, 403, 403],
@@ -266,9 +268,9 @@ def test_only_archives_with_tables_replace_the_schemas(node: Any) -> None:
     bind(node, "app/", at_most(99))
     bind(node, "new/", at_most(1))
     node.put("app/a", b"60")
-    for one in (archive, of_consul):
+    for body in (archive, of_consul):
         version = node.agent.machine.checks.version
-        assert node.call("PUT", "/v1/snapshot", one).status == 200
+        assert node.call("PUT", "/v1/snapshot", body).status == 200
         assert node.agent.machine.checks.version > version
         assert node.reader.get(b"app/a").row.value == b"50"
         assert node.call("PUT", "/v1/kv/app/a", b"10").status == 422

@@ -30,8 +30,8 @@ def seen_by_b(silent: str = "", **changes: dict[str, Any]) -> Overview:
         for name in "cba"
     }
     members = [
-        Surveyed(name, name, "x:1", True, name not in silent, 1, one)
-        for name, one in vitals.items()
+        Surveyed(name, name, "x:1", True, name not in silent, 1, own_vitals)
+        for name, own_vitals in vitals.items()
     ]
     return Overview(Survey(vitals["b"], members), load({}))
 

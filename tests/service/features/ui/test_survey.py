@@ -102,10 +102,10 @@ def test_outage_seen_by_two_nodes_is_listed_once() -> None:
         (65, ClusterView("a", 3, well.members), (a, b)),
         (99, ClusterView("a", 3, frozenset("ab")), (a, b)),
     ]:
-        for one in observers:
-            one.record(view, second * 1000)
+        for observer in observers:
+            observer.record(view, second * 1000)
     merged = journal.merge(a.events(99_000) + b.events(99_000))
-    assert [(one.at_ms // 1000, one.kind, one.node, one.details) for one in merged] == [
+    assert [(event.at_ms // 1000, event.kind, event.node, event.details) for event in merged] == [
         (0, "started", "a", {}),
         (0, "started", "b", {}),
         (1, "elected", "b", {}),

@@ -65,11 +65,13 @@ class Strip:
         self.lanes: list[Lane] = []
         y = AXIS_HEIGHT
         named = [node for fault in record.faults for node in fault.nodes]
-        for node in dict.fromkeys(record.nodes + named + [one.node for one in record.leaders]):
+        for node in dict.fromkeys(
+            record.nodes + named + [leader.node for leader in record.leaders]
+        ):
             leaders = [
-                one
-                for one in record.leaders
-                if one.node == node and self._shows(one.began, one.ended)
+                leader
+                for leader in record.leaders
+                if leader.node == node and self._shows(leader.began, leader.ended)
             ]
             faults = [fault for fault in record.faults if node in (fault.nodes or record.nodes)]
             bars = self._bars(faults, y + 4 + ROW_HEIGHT)
@@ -80,7 +82,8 @@ class Strip:
         self.latency_bottom = self.latency_top + LATENCY_HEIGHT
         self.bottom = self.latency_bottom + 32 + FAILURES_HEIGHT
         self.failures_max = max(
-            (sum([*one.failed.values(), *one.unknown.values()]) for one in self.traffic), default=0
+            (sum([*second.failed.values(), *second.unknown.values()]) for second in self.traffic),
+            default=0,
         )
 
     def x(self, at: float) -> int:
@@ -100,7 +103,7 @@ class Strip:
         :param band: returns the area between the median and the 99th percentile instead.
         """
         path = ""
-        points = [(self.x(one.at + 0.5), getattr(one, field)) for one in self.traffic]
+        points = [(self.x(second.at + 0.5), getattr(second, field)) for second in self.traffic]
         for is_measured, group in groupby(points, lambda point: point[1] is not None):
             if is_measured:
                 stretch = list(group)

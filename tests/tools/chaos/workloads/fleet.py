@@ -102,7 +102,11 @@ class Fleet(ExitStack):
 
     def without(self, number: int) -> list[str]:
         """Return the instances whose settings are not this number."""
-        return [name for name, one in self.instances.items() if one.current != Pair(number, number)]
+        return [
+            name
+            for name, instance in self.instances.items()
+            if instance.current != Pair(number, number)
+        ]
 
 
 def addresses(run: Run, first: int) -> list[str]:

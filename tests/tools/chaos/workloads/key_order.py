@@ -73,11 +73,13 @@ def check(operations: Sequence[Operation]) -> None:
     """
     _match_values(operations)
     order = _Order(operations)
-    events = [(one.answer.called, False, number) for number, one in enumerate(operations)]
+    events = [
+        (operation.answer.called, False, number) for number, operation in enumerate(operations)
+    ]
     events += [
-        (one.answer.returned, True, number)
-        for number, one in enumerate(operations)
-        if one.answer.outcome is Outcome.ANSWERED
+        (operation.answer.returned, True, number)
+        for number, operation in enumerate(operations)
+        if operation.answer.outcome is Outcome.ANSWERED
     ]
     places: dict[int, int] = {}
     reached = 0
@@ -96,7 +98,7 @@ def check(operations: Sequence[Operation]) -> None:
 
 def _match_values(operations: Sequence[Operation]) -> None:
     """Find the write of each value that was read. A write of unknown outcome gets its index."""
-    writers = {item: one for one in operations for item in one.writes.items()}
+    writers = {item: operation for operation in operations for item in operation.writes.items()}
     readers: dict[Version, Operation] = {}
     for read in operations:
         for key, (value, index) in read.saw.items():
@@ -129,7 +131,9 @@ class _Order:
         self._deletions: list[Operation] = []
         self._maybe_changed: dict[str, float] = defaultdict(lambda: inf)
         self._maybe_deleted: dict[str, float] = defaultdict(lambda: inf)
-        for write in sorted((one for one in operations if one.writes), key=_INDEX):
+        for write in sorted(
+            (operation for operation in operations if operation.writes), key=_INDEX
+        ):
             if write.index and (other := self._at.setdefault(write.index, write)) is not write:
                 raise NotLinearizable("Two writes have the same index.", other, write)
             if not write.refused:

@@ -120,7 +120,9 @@ class Keys:
             key_order.check(round_.operations)
         except key_order.NotLinearizable as proof:
             self._run.violated(Promise.LINEARIZABLE, str(proof), *proof.steps)
-        answered = sum(one.answer.outcome is Outcome.ANSWERED for one in round_.operations)
+        answered = sum(
+            operation.answer.outcome is Outcome.ANSWERED for operation in round_.operations
+        )
         self._run.checked(Promise.LINEARIZABLE, answered)
 
 
@@ -223,7 +225,7 @@ def _transaction(round_: Round, steps: list[tuple[str, str, str, int]]) -> bytes
         {"Verb": verb, "Key": round_.prefix + key, "Value": b64encode(new.encode()), "Index": index}
         for verb, key, new, index in steps
     ]
-    return json.dumps([{"KV": one} for one in encoded], default=bytes.decode).encode()
+    return json.dumps([{"KV": operation} for operation in encoded], default=bytes.decode).encode()
 
 
 def _found(answer: Answer, keys: Iterable[str]) -> dict[str, Version]:
@@ -235,14 +237,17 @@ def _found(answer: Answer, keys: Iterable[str]) -> dict[str, Version]:
 
 def _results(answer: Answer, keys: Iterable[str]) -> dict[str, Version]:
     """Return what a transaction has read of these keys. ``get-tree`` omits a missing key."""
-    found = _versions(one["KV"] for one in answer.json()["Results"] or ())
+    found = _versions(result["KV"] for result in answer.json()["Results"] or ())
     return {key: found.get(key, MISSING) for key in keys}
 
 
 def _versions(entries: Iterable[dict[str, Any]]) -> dict[str, Version]:
     return {
-        one["Key"].rpartition("/")[2]: (b64decode(one["Value"] or "").decode(), one["ModifyIndex"])
-        for one in entries
+        entry["Key"].rpartition("/")[2]: (
+            b64decode(entry["Value"] or "").decode(),
+            entry["ModifyIndex"],
+        )
+        for entry in entries
     }
 
 

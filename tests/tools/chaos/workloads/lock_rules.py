@@ -79,9 +79,12 @@ def judge_attempt(holder: Attempt, attempt: Attempt) -> Iterator[Finding]:
 
 def judge_beliefs(beliefs: list[Belief]) -> Iterator[Finding]:
     """Check that each holder has stopped before the one with the next token started."""
-    for one, following in pairwise(sorted(beliefs, key=lambda belief: belief.token)):
-        if one.token == following.token:
-            yield f"Two holders of a lock got the token {one.token}.", (one.step, following.step)
-        elif (one.step.returned or 0) > following.step.called:
+    for belief, following in pairwise(sorted(beliefs, key=lambda belief: belief.token)):
+        if belief.token == following.token:
+            yield (
+                f"Two holders of a lock got the token {belief.token}.",
+                (belief.step, following.step),
+            )
+        elif (belief.step.returned or 0) > following.step.called:
             sentence = "A holder believed in its lock after a holder with a larger token started."
-            yield sentence, (one.step, following.step)
+            yield sentence, (belief.step, following.step)

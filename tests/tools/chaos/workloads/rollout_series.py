@@ -157,8 +157,12 @@ class RolloutSeries(ABC):
         newest = f"/v1/rollouts?prefix={self.PREFIX}&limit=10"
         if (listed := self._get(newest)) is None:
             return False
-        new = [one for one in listed.json()["Rollouts"][::-1] if int(one["ID"]) > self._judged]
-        self._looked = [listed.step(_described(one)) for one in new[-2:]]
+        new = [
+            rollout
+            for rollout in listed.json()["Rollouts"][::-1]
+            if int(rollout["ID"]) > self._judged
+        ]
+        self._looked = [listed.step(_described(rollout)) for rollout in new[-2:]]
         if new and new[-1]["State"] in {"trying", "confirming"}:
             self._steer(new[-1])
             return False
@@ -184,7 +188,11 @@ class RolloutSeries(ABC):
 
     def _judge(self, ended: list[Rollout], history: Answer, keys: Answer) -> None:
         changes = history.json()["changes"][::-1]
-        writes = [(one["Index"], _numbers(one["Keys"], "New")) for one in changes if one["Keys"]]
+        writes = [
+            (change["Index"], _numbers(change["Keys"], "New"))
+            for change in changes
+            if change["Keys"]
+        ]
         values = _numbers(keys.json(), "Value")
         starts = []
         self._revisions.update(writes)

@@ -103,8 +103,12 @@ class Settings:
         def is_right(node: str) -> bool:
             answer = self._connection.insist("GET", f"/v1/clients?prefix={PREFIX}", node=node)
             found = answer.expect(200).json()
-            reporting = (one for one in found["Clients"] if one["State"] != "fetched")
-            listed = {one["Name"]: (one["State"], one["Index"]) for one in reporting}
+            reporting = (
+                instance for instance in found["Clients"] if instance["State"] != "fetched"
+            )
+            listed = {
+                instance["Name"]: (instance["State"], instance["Index"]) for instance in reporting
+            }
             steps[node] = answer.step(f"listed {listed}; unreachable: {found['Unreachable']}")
             return listed == states and not found["Unreachable"]
 

@@ -70,7 +70,7 @@ class Sidecars(RolloutSeries):
             self._stack.enter_context(Sidecar(addresses(self._run, number), f"sidecar{number}"))
             for number in range(1, SIDECARS + 1)
         ]
-        if not all(eventually(one.has_started) for one in self._sidecars):
+        if not all(eventually(sidecar.has_started) for sidecar in self._sidecars):
             raise TimeoutError("a sidecar has not started")
 
     def _tick(self) -> None:
@@ -81,9 +81,9 @@ class Sidecars(RolloutSeries):
     def _without(self, number: int) -> list[str]:
         self._read_logs()
         return [
-            one.name
-            for one in self._sidecars
-            if [one.loaded, *one.read().values()] != [[number, number]] * 3
+            sidecar.name
+            for sidecar in self._sidecars
+            if [sidecar.loaded, *sidecar.read().values()] != [[number, number]] * 3
         ]
 
     def _start(self, kind: Kind) -> None:

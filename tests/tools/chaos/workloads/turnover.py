@@ -42,7 +42,9 @@ class Turnover(RolloutSeries):
                 name = self._fleet.join()
                 self._seen_by[instances[name].current.number].add(name)
         elif self._run.now() >= self._leave_at:
-            baking = [name for name, one in instances.items() if self._is_unbaked(one.current)]
+            baking = [
+                name for name, instance in instances.items() if self._is_unbaked(instance.current)
+            ]
             name = self._dice.choice(baking or list(instances))
             self._left.add(name)  # before the cluster can know it
             self._fleet.leave(name)
@@ -61,7 +63,7 @@ class Turnover(RolloutSeries):
         self._run.checked(self.PROMISE)
         if len(running := sorted(self._seen_by[new.number] - self._left)) > 1:
             now = self._run.now()
-            steps = (Step(one, f"runs, and has got {new}", now, now) for one in running)
+            steps = (Step(instance, f"runs, and has got {new}", now, now) for instance in running)
             self._violated("A change reached a second instance before any had baked it.", *steps)
 
     def _should_withdraw(self, rollout: Rollout, kind: Kind) -> bool:

@@ -243,8 +243,13 @@ class Writes:
         query = f"consistent&limit={REVISIONS_KEPT}&start={self._ledger.known}"
         answer = ask(f"/v1/history/{key}?{query}").expect(200)
         got = [
-            Change(one["Index"], one["Author"], one["Reason"], ((key, None, _value(one["Value"])),))
-            for one in reversed(answer.json()["revisions"])
+            Change(
+                revision["Index"],
+                revision["Author"],
+                revision["Reason"],
+                ((key, None, _value(revision["Value"])),),
+            )
+            for revision in reversed(answer.json()["revisions"])
         ]
         self._ledger.check_revisions(
             key, REVISIONS_KEPT, got, answer.step(f"GET /v1/history/{key}")
@@ -278,13 +283,16 @@ def _value(encoded: str | None) -> str | None:
 
 
 def _change(data: Any) -> Change:
-    keys = tuple((one["Key"], _value(one["Old"]), _value(one["New"])) for one in data["Keys"])
+    keys = tuple(
+        (difference["Key"], _value(difference["Old"]), _value(difference["New"]))
+        for difference in data["Keys"]
+    )
     return Change(data["Index"], data["Author"], data["Reason"], keys)
 
 
 def _rows(answer: Answer) -> Rows:
     found = [] if answer.status == HTTPStatus.NOT_FOUND else answer.expect(200).json()
-    return {one["Key"]: (_value(one["Value"]) or "", one["ModifyIndex"]) for one in found}
+    return {entry["Key"]: (_value(entry["Value"]) or "", entry["ModifyIndex"]) for entry in found}
 
 
 def _index(answer: Answer) -> int:

@@ -87,7 +87,7 @@ class Ledger:
         if difference := _first_difference(expected, repeated):
             sentence = f"Two nodes have different histories: {read.node} {difference}."
             self._run.violated(Promise.HISTORY, sentence, *self._proof(expected, repeated), read)
-            absent = {one.reason for one in expected} - {one.reason for one in repeated}
+            absent = {change.reason for change in expected} - {change.reason for change in repeated}
             missing = [self.writes[reason] for reason in sorted(absent & self.writes.keys())]
         for change in changes[len(repeated) :]:
             self._append(change, read)
@@ -100,7 +100,9 @@ class Ledger:
         self, prefix: str, after: int, at: int, got: list[Change], *steps: Step
     ) -> None:
         """Check that a watch has moved from one id to the next with exactly the right changes."""
-        expected = [one for one in self._between(after, at) if one.keys[0][0].startswith(prefix)]
+        expected = [
+            change for change in self._between(after, at) if change.keys[0][0].startswith(prefix)
+        ]
         difference = "goes back" if at < after else _first_difference(expected, got)
         if difference:
             sentence = f"Between the ids {after} and {at}, the watch of {prefix} {difference}."
@@ -178,7 +180,7 @@ class Ledger:
     def _rows(self, keys: Sequence[str], at: int) -> Rows:
         rows = {}
         for key in keys:
-            if count := bisect_right(self._revisions[key], at, key=lambda one: one[0]):
+            if count := bisect_right(self._revisions[key], at, key=lambda revision: revision[0]):
                 index, value = self._revisions[key][count - 1]
                 if value is not None:
                     rows[key] = (value, index)
@@ -191,7 +193,7 @@ class Ledger:
     def _proof(self, expected: Sequence[Change], got: Sequence[Change]) -> tuple[Step, ...]:
         """Return the attempts of the first write in which two lists differ."""
         pairs = zip_longest(expected, got)
-        change = next((one or other for one, other in pairs if one != other), None)
+        change = next((wanted or other for wanted, other in pairs if wanted != other), None)
         return self.writes[change.reason].steps if change and change.reason in self.writes else ()
 
 
@@ -200,9 +202,9 @@ def _ended(write: Write) -> float:
 
 
 def _first_difference(expected: Sequence[Change], got: Sequence[Change]) -> str:
-    for one, other in zip_longest(expected, got):
-        if one and (not other or one.at < other.at):
-            return f"lacks {one}"
-        if one != other:
-            return f"has {other} instead of {one or 'nothing'}"
+    for wanted, other in zip_longest(expected, got):
+        if wanted and (not other or wanted.at < other.at):
+            return f"lacks {wanted}"
+        if wanted != other:
+            return f"has {other} instead of {wanted or 'nothing'}"
     return ""

@@ -62,7 +62,7 @@ def read_consul(shop: Shop, prefix: str) -> None:
 
     def load(index: str | None) -> str:
         index, found = client.kv.get(prefix, index=index, recurse=True)
-        values = {one["Key"]: one["Value"] or b"" for one in found or ()}
+        values = {entry["Key"]: entry["Value"] or b"" for entry in found or ()}
         shop.load({key.removeprefix(prefix): value.decode() for key, value in values.items()})
         return index
 
