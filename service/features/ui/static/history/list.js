@@ -130,7 +130,7 @@ export function effect({ Keys, More }) {
   const phrase = ([verb, keys]) => [
     `${verb} `,
     separated(keys.slice(0, namedMax).map(differenceOf)
-      .map((one) => [keyLink(one.path), shortDifference(one)])),
+      .map((difference) => [keyLink(difference.path), shortDifference(difference)])),
     keys.length > namedMax && ` and ${counted(keys.length - namedMax, "more key")}`,
   ];
   return [separated(groups.map(phrase), "; "), More && "; further keys are not counted here"];
@@ -145,7 +145,7 @@ function shortDifference(difference) {
   const [found, other] = changedLines(before, after);
   if (!found || other) return null;
   const texts =
-    [before.slice(found.start, found.end), found.added].map((one) => one.join("").trim());
+    [before.slice(found.start, found.end), found.added].map((lines) => lines.join("").trim());
   if (!texts.every((text) => SHORT_LINE.test(text))) return null;
   return [" ", h("span.brief", separated(texts.map((text) => h("code", untrusted(text))), " → "))];
 }

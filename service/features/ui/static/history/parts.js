@@ -118,7 +118,8 @@ export function differenceList(differences, titles, count = differences.length, 
   const shown = differences.slice(0, DIFFERENCES_MAX);
   const rest = counted(count - shown.length, "more key");
   return h("div.differences",
-    shown.map((one) => [h("p.differing", keyLink(one.path)), differenceView(one, ...titles)]),
+    shown.map((difference) =>
+      [h("p.differing", keyLink(difference.path)), differenceView(difference, ...titles)]),
     (count > shown.length || isCut) && h("p.hint", `And ${isCut ? "over " : ""}${rest}.`));
 }
 

@@ -42,10 +42,10 @@ export const differenceOf = ({ Key, Old, OldFlags, New, NewFlags }) =>
   ({ path: pathOfExact(Key), before: contentOf(Old, OldFlags), after: contentOf(New, NewFlags) });
 
 /** Whether two contents are equal. */
-export const isSame = (one, other) =>
-  (one?.value && other?.value
-    ? one.flags === other.flags && toLatin1(one.value) === toLatin1(other.value)
-    : one === other);
+export const isSame = (content, other) =>
+  (content?.value && other?.value
+    ? content.flags === other.flags && toLatin1(content.value) === toLatin1(other.value)
+    : content === other);
 
 export const contentOfRevision = ({ Value, Flags }) => contentOf(Value, Flags);
 

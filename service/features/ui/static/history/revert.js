@@ -86,7 +86,8 @@ function confirmation(change, view, options, submit) {
 function wayBack({ Keys }) {
   const element = h("div.actions");
   applicationPaths().then((paths) => {
-    const path = paths.findLast((one) => Keys.some(({ Key }) => pathOfExact(Key).startsWith(one)));
+    const path = paths.findLast((folder) =>
+      Keys.some(({ Key }) => pathOfExact(Key).startsWith(folder)));
     if (path) element.append(linkButton(`Back to ${nameOf(path)}`, applicationHref(path), "primary"));
   });
   return element;

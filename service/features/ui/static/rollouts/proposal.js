@@ -12,7 +12,7 @@ const LASTING = [400, 403, 404, 413, 422, 501];
 /** The rules that protect keys below a path, the longest prefix first. */
 export const readProtections = async (path) =>
   (await get(`protections?prefix=${path}&consistency=available`)).Protections
-    .sort((one, other) => other.Prefix.length - one.Prefix.length);
+    .sort((rule, other) => other.Prefix.length - rule.Prefix.length);
 
 /** The innermost folder around all keys; empty if there is none. */
 export const folderOf = (differences) =>
@@ -87,7 +87,8 @@ export async function findWays(differences) {
 export async function submitChange(differences, fields, reason) {
   const plan = await propose(differences, { ...fields, DryRun: true }, reason);
   const stored = new Map(plan.Keys.map(differenceOf).map(({ path, before }) => [path, before]));
-  for (const { path, before } of differences.filter((one) => one.before !== undefined)) {
+  for (const { path, before } of differences.filter((difference) =>
+    difference.before !== undefined)) {
     // A plan leaves out large values.
     if (!stored.has(path) && plan.Keys.length < plan.Count) {
       const entry = await readKey(path);
