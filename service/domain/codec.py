@@ -6,6 +6,8 @@ at which the leader appends the entry, in milliseconds since 1970, big-endian. W
 the entry, they use this time instead of their own clocks.
 """
 
+from contextlib import suppress
+
 import msgspec
 
 from service.domain.commands import CheckState, Command
@@ -13,6 +15,7 @@ from service.domain.levels import FEATURE_LEVEL, FIRST, needed
 from service.errors import CommandInvalid, CommandUnknown
 
 STAMP_BYTES = 8
+NESTING_MAX = 32
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Command)
@@ -62,6 +65,24 @@ def decode(data: bytes) -> tuple[int, Command]:
     :raises CommandInvalid: when the entry does not contain a valid command of its feature level.
     """
     return int.from_bytes(data[:STAMP_BYTES], "big"), _read(data, STAMP_BYTES)
+
+
+def check_nesting(record: bytes) -> bytes:
+    """Return a record in MessagePack from an archive, if every node can decode it.
+
+    A decoder skips unknown fields, but only down to a depth that depends on the version of Python.
+
+    :raises ValueError: when the record is invalid, or has more than :data:`NESTING_MAX` levels.
+    """
+    with suppress(RecursionError, TypeError):
+        values = [msgspec.msgpack.decode(record)]
+        for _ in range(NESTING_MAX):
+            if any(isinstance(value, dict) for value in values):
+                break  # records consist of arrays
+            values = [inner for value in values if isinstance(value, list) for inner in value]
+        if not values:
+            return record
+    raise ValueError(f"a record must consist of at most {NESTING_MAX} levels of arrays")
 
 
 def _read(data: bytes, start: int) -> Command:

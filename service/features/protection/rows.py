@@ -5,6 +5,7 @@ from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
+from service.domain.codec import check_nesting
 from service.domain.effects import Checks
 from service.domain.keys import Prefixes
 from service.domain.origin import Origin
@@ -65,6 +66,8 @@ def checks(connection: Connection) -> Checks:
 def is_rule(row: Any) -> bool:
     """Whether an archive's row of the table of rules is valid."""
     try:
+        for record in row[2:]:
+            check_nesting(record)
         _TRIAL.decode(row[2])
         _EMERGENCIES.decode(row[3])
     except ValueError:

@@ -11,6 +11,7 @@ from typing import Any, AnyStr
 import msgspec
 from msgspec.structs import replace
 
+from service.domain.codec import check_nesting
 from service.domain.levels import FACTS_LEVEL
 from service.domain.origin import Origin
 from service.domain.redaction import Redacted
@@ -164,7 +165,7 @@ _KEYS = msgspec.msgpack.Decoder(list[NewValue])
 def is_rollout(row: Any) -> bool:
     """Whether an archive's row of the table of rollouts is valid."""
     try:
-        rollout = _RECORD.decode(row[-1])
+        rollout = _RECORD.decode(check_nesting(row[-1]))
     except ValueError:
         return False
     return (
@@ -181,7 +182,7 @@ def is_rollout(row: Any) -> bool:
 def is_candidate(row: Any) -> bool:
     """Whether an archived row of the table ``candidates`` holds a valid list of new values."""
     try:
-        return bool(_KEYS.decode(row[-1]))
+        return bool(_KEYS.decode(check_nesting(row[-1])))
     except ValueError:
         return False
 

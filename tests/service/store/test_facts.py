@@ -11,6 +11,7 @@ from service.domain import quoting
 from service.domain.commands import Command, KvLock, Once, RaiseLevel, Txn, TxnOperation
 from service.domain.results import FailureCode, OperationFailure
 from service.domain.stored_texts.failures import text_of
+from service.features.rollouts.rows import is_candidate
 from service.features.state import REGISTRY
 from service.store.disk import schema, snapshots
 from service.store.tables import creation
@@ -121,3 +122,10 @@ def test_a_snapshot_may_have_another_layout_of_its_sql(
     """Another version of SQLAlchemy may indent the same table differently."""
     monkeypatch.setattr(schema, "creation", lambda item: creation(item).replace("\n\t", "\n  "))
     assert snapshots._has_schema_of(node.machine._connection, REGISTRY.tables, 1)
+
+
+@pytest.mark.parametrize(("depth", "is_valid"), [(1, True), (100, False), (100_000, False)])
+def test_an_archive_may_not_hide_deep_nesting_in_a_record(depth: int, is_valid: bool) -> None:
+    """A worker on a newer Python could accept a record that stops a node on an older one."""
+    with_unknown_field = b"\x91\x94\xc4\x01k\xc0\xc0" + b"\x91" * depth + b"\xc0"
+    assert is_candidate((1, with_unknown_field)) == is_valid
