@@ -42,8 +42,13 @@ class Plan(NamedTuple):
     kinds: tuple[str, ...]
     out: Path
 
+    @property
+    def batch_size(self) -> int:
+        """The number of inputs in a batch. Even a short run has one batch for each cluster."""
+        return max(1, min(BATCH, self.inputs // 2))
 
-def batch(plan: Plan, number: int, size: int = BATCH) -> list[Input]:
+
+def batch(plan: Plan, number: int, size: int) -> list[Input]:
     """The inputs of a batch: always the same ones."""
     dice = Random(f"{plan.seed}:{number}")
     makers = {
@@ -67,8 +72,8 @@ def run(plan: Plan) -> str:
     :returns: what went wrong; empty when nothing did.
     """
     print(f"seed {plan.seed}", flush=True)
-    report = Report()
-    half = -(-plan.inputs // (2 * BATCH))
+    report = Report(plan.batch_size)
+    half = -(-plan.inputs // (2 * plan.batch_size))
     middle = plan.first + half
     wrong = _live(plan, range(plan.first, middle), report, acl=False)
     wrong = wrong or _live(plan, range(middle, middle + half), report, acl=True)
@@ -82,7 +87,8 @@ class Report:
     :ivar noted: what no input may cause, though it stops no node, with an example.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, batch_size: int) -> None:
+        self._batch_size = batch_size
         self.noted: dict[str, str] = {}
         self._sent = 0
         self._answers: Counter[tuple[str, int]] = Counter()
@@ -93,7 +99,7 @@ class Report:
 
         :param taken: what each process has now.
         """
-        self._sent += BATCH
+        self._sent += self._batch_size
         self._answers += came.answers
         for told, input_ in came.noted.items():
             self.noted.setdefault(told, f"{input_}"[:1_000])
@@ -120,7 +126,7 @@ def _live(plan: Plan, numbers: range, report: Report, *, acl: bool) -> str:
     looks: list[Looks] = []
     with Field(acl=acl) as field:
         for number in numbers:
-            inputs = batch(plan, number)
+            inputs = batch(plan, number, plan.batch_size)
             restarts = number == numbers[-1] or number % RESTART_EVERY == RESTART_EVERY - 1
             try:
                 came = field.take(inputs)
