@@ -50,7 +50,7 @@ run: $(RUN_STAMP) ## a three-node cluster of real processes on 127.0.0.1:8501-85
 test: $(STAMP) ## the unit tests and a few real clusters, in a few minutes
 	@$(TOOLS) test
 
-test-all: $(STAMP) ## `make test`, and then all other tests; about half an hour
+test-all: $(STAMP) ## `make test`, and then all other tests in their full form; about half an hour
 	@$(TOOLS) test --all
 
 verify: $(STAMP) ## linters, types, import direction, shell scripts

@@ -1,12 +1,14 @@
 """The command line of the test programs, and the stages of `make test-all`."""
 
 import itertools
+import runpy
 import shlex
 import sys
 from pathlib import Path
 
 import pytest
 
+from tests.support import form
 from tests.tools import suite
 from tests.tools.__main__ import PROGRAMS, main
 from tests.tools.processes.upgrade import previous_release
@@ -33,7 +35,7 @@ def selects(stage: Stage, folder: str, markers: set[str]) -> bool:
     if program != "pytest" or f"--ignore={folder}" in words or (paths and folder not in paths):
         return False
     values = {name: name in markers for name in ("slow", "processes", "docker", "smoke")}
-    values["kubernetes"] = "kubernetes" in markers
+    values |= {name: name in markers for name in ("kubernetes", "full_form")}
     return "-m" not in words or eval(words[words.index("-m") + 1], values)
 
 
@@ -42,6 +44,7 @@ def test_each_test_belongs_to_one_stage() -> None:
     stages = [*suite.basic_stages(coverage=True), *suite.WITH_NODES, *suite.OTHERS]
     kinds = [
         ("tests/raft/core", set()),
+        ("tests/raft/sim", set()),
         ("tests/service", set()),
         ("tests/service", {"processes"}),
         ("tests/processes", {"processes"}),
@@ -53,6 +56,25 @@ def test_each_test_belongs_to_one_stage() -> None:
         names = [stage.name for stage in stages if selects(stage, folder, markers | slow)]
         assert len(names) == 1, (folder, markers | slow, names)
     assert not any(selects(stage, "tests/kubernetes", {"kubernetes"}) for stage in stages)
+
+
+@pytest.mark.parametrize("is_full", [True, False])
+def test_only_the_short_form_leaves_tests_out(
+    is_full: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The marker `full_form` takes a long test out of CI, but never a test of `make test`."""
+    monkeypatch.setattr(form, "IS_FULL", is_full)
+    loaded = runpy.run_path(suite.__file__)
+    stages = [*loaded["basic_stages"](coverage=True), *loaded["WITH_NODES"], *loaded["OTHERS"]]
+
+    def runs(folder: str, *markers: str) -> bool:
+        return any(selects(stage, folder, {*markers, "full_form"}) for stage in stages)
+
+    assert runs("tests/service")
+    assert runs("tests/processes", "processes", "smoke")
+    assert runs("tests/service", "slow") == is_full
+    assert runs("tests/processes", "processes") == is_full
+    assert runs("tests/docker", "docker") == is_full
 
 
 @pytest.mark.parametrize(

@@ -118,6 +118,7 @@ def test_container_is_healthy_if_livez_answers(cluster: Cluster) -> None:
 
 @pytest.mark.usefixtures("cluster")
 @with_one_compose
+@pytest.mark.full_form
 def test_a_node_that_has_never_joined_is_unhealthy() -> None:
     """So `docker compose up --wait` fails if no cluster forms."""
     lost = ["-e", "KVORUM_DISCOVER=nowhere.invalid"]
@@ -131,6 +132,7 @@ def test_a_node_that_has_never_joined_is_unhealthy() -> None:
 
 
 @with_one_compose
+@pytest.mark.full_form
 def test_the_peer_port_refuses_clients_that_are_not_cluster_members(cluster: Cluster) -> None:
     """Each route of each node refuses six kinds of strangers before it reads a body.
 
@@ -186,6 +188,7 @@ def test_settings_reach_the_nodes(cluster: Cluster, monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.skipif(not CHROMIUM, reason="chromium is not installed")
 @with_one_compose
+@pytest.mark.full_form
 def test_web_ui_of_a_killed_node_links_to_the_others(cluster: Cluster) -> None:
     """The page links to the published ports of the other nodes, and reconnects by itself."""
     own = cluster.leader()
@@ -225,6 +228,7 @@ def test_data_survive_losing_all_containers_and_one_volume(cluster: Cluster) -> 
 
 
 @with_one_compose
+@pytest.mark.full_form
 def test_cluster_grows_to_five_nodes_and_shrinks_back(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -195,6 +195,7 @@ def check(cluster: Cluster, *more: str) -> None:
 
 @pytest.mark.processes
 @pytest.mark.slow
+@pytest.mark.full_form
 def test_the_guide_recovers_from_an_entry_that_no_node_can_apply(
     cluster: Cluster, page: Page
 ) -> None:
@@ -223,6 +224,7 @@ def test_the_guide_recovers_from_an_entry_that_no_node_can_apply(
 
 @pytest.mark.processes
 @pytest.mark.slow
+@pytest.mark.full_form
 def test_the_guide_recovers_from_a_term_out_of_range(cluster: Cluster, page: Page) -> None:
     """In the highest term no leader can be elected. The page brings the cluster back with all its
     data, although the first node has only heard of the term, and lacks its entry.

@@ -7,16 +7,8 @@ from contextlib import contextmanager
 import pytest
 
 from tests.support.containers import ClusterError, run
-from tests.support.kubernetes import (
-    IS_FULL,
-    NODES,
-    TOOL,
-    Release,
-    Writer,
-    full_form,
-    needs_tool,
-    wait_for,
-)
+from tests.support.form import IS_FULL
+from tests.support.kubernetes import NODES, TOOL, Release, Writer, needs_tool, wait_for
 
 pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900)]
 
@@ -103,7 +95,7 @@ def test_no_write_fails_while_machines_are_drained(release: Release, writer: Wri
         assert release.containers()[pod] != before
 
 
-@full_form
+@pytest.mark.full_form
 @needs_tool
 def test_evictions_and_upgrades_are_refused_while_a_pod_is_down(
     release: Release, writer: Writer
@@ -123,7 +115,7 @@ def test_evictions_and_upgrades_are_refused_while_a_pod_is_down(
         release.wait_until_whole()
 
 
-@full_form
+@pytest.mark.full_form
 def test_a_bad_upgrade_is_rolled_back(release: Release, writer: Writer) -> None:
     """A wrong name is refused. A wrong value stops only the last pod, and can be rolled back."""
     upgrade = ("helm", "upgrade", "kvorum", release.chart, "--reset-then-reuse-values")
@@ -142,6 +134,7 @@ def test_a_bad_upgrade_is_rolled_back(release: Release, writer: Writer) -> None:
         release.wait_until_whole()
 
 
+@pytest.mark.full_form
 def test_cluster_returns_after_all_pods_are_deleted(release: Release, writer: Writer) -> None:
     """All nodes return with new addresses."""
     release.kubectl(f"delete pods --selector {NODES}")
@@ -150,14 +143,13 @@ def test_cluster_returns_after_all_pods_are_deleted(release: Release, writer: Wr
 
 
 @needs_tool
-@pytest.mark.parametrize(
-    ("fault", "repair"), [("stop", "start"), pytest.param("cut", "heal", marks=full_form)]
-)
+@pytest.mark.parametrize(("fault", "repair"), [("stop", "start"), ("cut", "heal")])
+@pytest.mark.full_form
 def test_writes_continue_if_the_leaders_machine_fails(
     release: Release, writer: Writer, fault: str, repair: str
 ) -> None:
-    """The machine loses its power or its network. Writes continue without it. In the full form, the
-    failure lasts until Kubernetes notices it.
+    """The machine loses its power or its network. Writes continue without it. The failure lasts
+    until Kubernetes notices it.
     """
     places = machines(release)
     victim = next(pod for pod in places if places[pod] != writer.machine)
@@ -175,9 +167,8 @@ def test_writes_continue_if_the_leaders_machine_fails(
             ),
         )
         writer.wait_for_writes()
-        if IS_FULL:
-            release.kubectl(f"wait pod/{victim} --for condition=Ready=false --timeout 300s")
-            writer.wait_for_writes()
+        release.kubectl(f"wait pod/{victim} --for condition=Ready=false --timeout 300s")
+        writer.wait_for_writes()
     finally:
         run([TOOL, repair, places[victim]], 300)
     release.wait_until_whole()

@@ -5,7 +5,8 @@ import uuid
 import pytest
 
 from tests.support.containers import ClusterError
-from tests.support.kubernetes import IS_FULL, Release, Writer, full_form
+from tests.support.form import by_form
+from tests.support.kubernetes import Release, Writer
 
 pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900)]
 
@@ -18,8 +19,8 @@ def writer(release: Release) -> Writer:
 
 
 def test_resizing_restarts_no_pod_and_fails_no_write(release: Release, writer: Writer) -> None:
-    """No other pod restarts, and no write fails. The last step uses old volumes."""
-    for replicas in (3, 5, 3, 5) if IS_FULL else (5, 3, 5):
+    """No other pod restarts, and no write fails. The full form also reuses old volumes."""
+    for replicas in by_form(full=(3, 5, 3, 5), short=(5, 3)):
         before = release.containers()
         with writer.without_failures():
             release.helm("upgrade", {"replicas": replicas})
@@ -27,13 +28,14 @@ def test_resizing_restarts_no_pod_and_fails_no_write(release: Release, writer: W
         assert {name for name in before.keys() & after if before[name] != after[name]} == set()
 
 
+@pytest.mark.full_form
 def test_wiped_first_pod_forms_no_second_cluster(release: Release, writer: Writer) -> None:
     """The pod that has formed the cluster alone does not form a second one."""
     release.lose_volumes("kvorum-0")
     writer.check()
 
 
-@full_form
+@pytest.mark.full_form
 @pytest.mark.usefixtures("writer")
 def test_scaling_down_removes_no_pod_if_the_prepare_job_fails(release: Release) -> None:
     """The Job has a token that the cluster does not know."""
@@ -46,7 +48,7 @@ def test_scaling_down_removes_no_pod_if_the_prepare_job_fails(release: Release) 
     assert release.containers() == before
 
 
-@full_form
+@pytest.mark.full_form
 def test_helm_rollback_to_a_single_replica_fails_no_write(release: Release, writer: Writer) -> None:
     """The first revision had a single node."""
     with writer.without_failures():

@@ -7,9 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.support.containers import TOP, ClusterError, nginx_image, run
-from tests.support.kubernetes import LOAD, Release, full_form, wait_for
+from tests.support.kubernetes import LOAD, Release, wait_for
 
-pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900), full_form]
+pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900), pytest.mark.full_form]
 EXAMPLE = TOP / "examples" / "sidecar"
 
 

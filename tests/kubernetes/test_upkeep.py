@@ -13,10 +13,10 @@ import pytest
 
 from service.certificates import authority
 from tests.support.containers import TOP
-from tests.support.kubernetes import NODES, TOOL, Release, Writer, full_form, needs_tool, wait_for
+from tests.support.kubernetes import NODES, TOOL, Release, Writer, needs_tool, wait_for
 from tests.support.s3_server import needs_s3_server
 
-pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900), full_form]
+pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900), pytest.mark.full_form]
 
 _SERVE_S3 = """
 import pathlib, sys

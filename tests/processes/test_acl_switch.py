@@ -44,6 +44,7 @@ def replace_lost_token(node: Node) -> str:
     return run(node, "bootstrap", "-o", "json")["SecretID"]
 
 
+@pytest.mark.full_form
 def test_enabling_the_acl_applies_to_every_node(tmp_path: Path) -> None:
     """An operator turns access control on with one command. A node follows the cluster, also one
     that starts with another setting.

@@ -41,6 +41,7 @@ def test_a_node_keeps_its_name_on_a_new_host(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full_form
 def test_nodes_form_a_cluster_through_dns_discovery(tmp_path: Path) -> None:
     """With the system's resolver, the node behind the name forms a cluster, and the other joins."""
     cluster = Cluster(tmp_path, 2)
@@ -66,6 +67,7 @@ def test_nodes_form_a_cluster_through_dns_discovery(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full_form
 def test_log_readyz_metrics_and_cli_name_the_missing_nodes(shared: Cluster) -> None:
     """The log, ``/readyz``, the metrics and the command line say which nodes are missing."""
     leader = shared.leader()

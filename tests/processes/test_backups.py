@@ -51,7 +51,12 @@ def ask(node: Node, token: str, method: str, path: str, **options: Any) -> Any:
     return answer.json()
 
 
-@pytest.fixture(params=["directory", pytest.param("s3", marks=needs_s3_server)])
+@pytest.fixture(
+    params=[
+        pytest.param("directory", marks=pytest.mark.full_form),
+        pytest.param("s3", marks=needs_s3_server),
+    ]
+)
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str, dict[str, str]]]:
     """A place for backups, and the variables that give access to it."""
     if request.param == "directory":

@@ -236,6 +236,7 @@ def test_damaged_state_with_a_compacted_log_is_fetched_from_peers(short: Cluster
     check_everything(short)
 
 
+@pytest.mark.full_form
 def test_running_leader_repairs_its_damaged_state(short: Cluster) -> None:
     """A leader that finds its state damaged when a follower needs it heals in its process; its
     readers do not keep the damaged file.

@@ -43,6 +43,7 @@ def filled(directory: Path) -> Node:
     return node
 
 
+@pytest.mark.full_form
 def test_a_node_exits_with_code_3_if_its_state_is_damaged(tmp_path: Path) -> None:
     """The node finds it by itself and ends with exit code 3, naming the page. The next start ends
     the same way, and names the way out.

@@ -38,6 +38,7 @@ OK: dict[str, str] = {"content-type": "application/json"}
 @with_consul
 @pytest.mark.processes
 @pytest.mark.timeout(200)
+@pytest.mark.full_form
 def test_sessions_expire_as_in_consul() -> None:
     """A session whose time is up lets go of its keys or takes them along, and its keys can't be
     locked for the lock-delay, on both alike.

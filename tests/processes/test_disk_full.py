@@ -11,6 +11,7 @@ import pytest
 import requests
 
 from tests.support.cluster import STEADY, Cluster, Node, wait_until
+from tests.support.form import by_form
 from tests.support.small_disk import fill, leave, small_disk
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(240)]
@@ -122,7 +123,7 @@ def check_everything(cluster: Cluster, writers: Writers) -> None:
     assert verdict == "equal"
 
 
-@pytest.mark.parametrize("full", ["leader", "all"])
+@pytest.mark.parametrize("full", by_form(full=["leader", "all"], short=["all"]))
 def test_nodes_recover_when_disk_space_returns(
     cluster: Cluster, disks: list[Path], full: str
 ) -> None:
@@ -177,6 +178,7 @@ SHORT_LOG = {"KVORUM_RAFT_SNAPSHOT_THRESHOLD_ENTRIES": "40", "KVORUM_RAFT_TRAILI
 
 @pytest.mark.parametrize("cluster", [SHORT_LOG], indirect=True)
 @pytest.mark.parametrize("full", ["sender", "receiver"])
+@pytest.mark.full_form
 def test_a_lagging_follower_receives_a_snapshot_once_disk_space_is_freed(
     cluster: Cluster, disks: list[Path], full: str
 ) -> None:

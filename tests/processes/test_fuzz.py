@@ -138,6 +138,7 @@ def test_memory_and_file_growth_is_reported() -> None:
 
 @pytest.mark.processes
 @pytest.mark.timeout(180)
+@pytest.mark.full_form
 def test_the_fuzzer_reports_a_node_whose_agent_process_has_died() -> None:
     """Inputs that nodes survive pass; a node whose agent has ended does not, and is named."""
     with Field(acl=False) as field:

@@ -70,6 +70,7 @@ def joins_empty(newcomer: Node, survivor: Node, expected: dict[str, str]) -> Non
     assert newcomer.get("k0").content == b"v0"
 
 
+@pytest.mark.full_form
 def test_recovered_survivor_keeps_all_acknowledged_writes(cluster: Cluster) -> None:
     """Every acknowledged write is there after the recovery, new ones succeed, and the old majority,
     started again, changes nothing about it.

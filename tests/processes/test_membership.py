@@ -48,6 +48,7 @@ def kvorum(node: Node, *arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.full_form
 def test_cluster_grows_and_shrinks_by_two_nodes(tmp_path: Path) -> None:
     """Two nodes join, one by a URL and one by a peer address; they become voters by themselves and
     hold what was written. A follower and the leader are removed.
@@ -96,6 +97,7 @@ def leader_removes_itself(leader: Node, other: Node) -> None:
     wait_until(lambda: "removed" in leader.unready(), "the old leader says that it was removed")
 
 
+@pytest.mark.full_form
 def test_a_wiped_node_rejoins_as_a_voter_under_a_new_id(cluster: Cluster) -> None:
     """A node whose directory is lost comes back as a voter without anybody's help; its old id is
     gone, and it counts again.

@@ -20,6 +20,7 @@ from kvorum.archive.container import Writer
 from kvorum.cli.keys import import_command
 from service.features.backup import consul_records
 from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.form import by_form
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -79,7 +80,7 @@ def send(node: Node, archive: bytes) -> requests.Response | None:
         return None
 
 
-@pytest.mark.parametrize("whom", ["leader", "follower", "worker"])
+@pytest.mark.parametrize("whom", by_form(full=["leader", "follower", "worker"], short=["leader"]))
 def test_restore_is_atomic_if_a_node_is_killed(
     shared: Cluster, whom: str, request: pytest.FixtureRequest
 ) -> None:

@@ -15,6 +15,7 @@ import pytest
 
 from service.worker.drain import IDLE_SECONDS
 from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.form import by_form
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 
@@ -83,7 +84,7 @@ class Client(threading.Thread):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("stopped", ["leader", "follower"])
+@pytest.mark.parametrize("stopped", by_form(full=["leader", "follower"], short=["leader"]))
 def test_no_request_goes_unanswered_when_a_node_stops(shared: Cluster, stopped: str) -> None:
     """SIGTERM under clients that keep their connections, and others that open one for each request:
     each request is answered, or nobody let in.

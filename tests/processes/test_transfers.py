@@ -42,6 +42,7 @@ def transfer(cluster: Cluster, number: int) -> bool:
     return bool(told["Success"])
 
 
+@pytest.mark.full_form
 def test_repeated_leadership_transfers_lose_no_write(cluster: Cluster) -> None:
     """Many transfers that succeed, under writers and readers: no acknowledged write is lost, and
     every answer fits one copy of the data.

@@ -18,6 +18,7 @@ import pytest
 import requests
 
 from tests.support.cluster import Node, running, wait_until
+from tests.support.form import by_form
 from tests.support.live_shop import ACL, MANAGEMENT, Shop, kill_group
 from tests.support.programs import started
 
@@ -117,6 +118,7 @@ SERVERS = {
     "celery": (f"{CELERY} -c1 --max-tasks-per-child 2", UNHEALTHY),
     "pool": (f"{sys.executable} -m served_shop", CRASH),
 }
+ONE_OF_EACH_KIND = ["gunicorn-gevent", "uwsgi-lazy", "uvicorn", "celery"]
 
 
 def serve(shop: Shop, command: str) -> subprocess.Popen[bytes]:
@@ -146,7 +148,7 @@ def serve(shop: Shop, command: str) -> subprocess.Popen[bytes]:
     return server
 
 
-@pytest.mark.parametrize("name", SERVERS)
+@pytest.mark.parametrize("name", by_form(full=list(SERVERS), short=ONE_OF_EACH_KIND))
 def test_real_app_servers_accept_a_good_rollout_and_fail_a_bad_one(shop: Shop, name: str) -> None:
     """Its workers follow the keys, and only their crash counts as one. SIGTERM leaves no trace."""
     command, (bad, reason) = SERVERS[name]

@@ -18,6 +18,7 @@ from tests.tools.chaos.workloads import Equal, Expiry, Keys, Locks, Writes
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(400)]
 
 
+@pytest.mark.full_form
 def test_no_session_expires_early_while_leaders_are_killed(shared: Cluster) -> None:
     """While leaders are killed, no session or key ends early, and no lock has two holders."""
     with working(shared, Locks, Expiry, Equal) as run:
@@ -28,6 +29,7 @@ def test_no_session_expires_early_while_leaders_are_killed(shared: Cluster) -> N
         await_checks(run, Promise.LOCKS, 40)
 
 
+@pytest.mark.full_form
 def test_rejected_write_is_never_applied(shared: Cluster) -> None:
     """Through a lost quorum and a killed worker, no rejected write appears and no other is lost.
 

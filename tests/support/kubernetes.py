@@ -17,16 +17,15 @@ from typing import Any
 import pytest
 
 from tests.support.containers import TOP, ClusterError
+from tests.support.form import IS_FULL
 
 CHART = TOP / "docker" / "helm" / "kvorum"
 TOOL = os.environ.get("KUBE_TOOL", "")
 LOAD = shlex.split(os.environ.get("KUBE_LOAD", "")) or ([TOOL, "load"] if TOOL else [])
-IS_FULL = os.environ.get("KUBE_FORM") == "full"
 NODES = "app.kubernetes.io/component=node"
 PATIENCE_SECONDS = 300
 
 needs_tool = pytest.mark.skipif(not TOOL, reason="needs KUBE_TOOL, which controls the machines")
-full_form = pytest.mark.skipif(not IS_FULL, reason="runs only with KUBE_FORM=full")
 
 
 def is_chosen() -> bool:

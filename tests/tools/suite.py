@@ -3,6 +3,7 @@
 Without arguments, this is `make test`; with --all, it is `make test-all`. A failed stage does not
 stop the others. The folder build/test-results gets the output of each stage, and the time of each
 test (durations.txt). If the variable CI is set, a stage that can't run counts as failed.
+With TEST_FORM=short, the stages after those of `make test` run in the short form of CI.
 """
 
 import argparse
@@ -21,6 +22,7 @@ from xml.etree import ElementTree as ET
 
 from tests.support.balancer import HAPROXY
 from tests.support.consul_server import find_consul
+from tests.support.form import FORM, IS_FULL, by_form
 from tests.support.kubernetes import is_chosen
 from tests.tools.patroni.databases import PATRONI, POSTGRES
 
@@ -56,6 +58,7 @@ class Stage:
     :ivar needs: a key of :data:`NEEDS`, or empty.
     :ivar background: whether the stage only gets processor time that other stages leave unused.
     :ivar waits: whether the stage mostly waits, so that it runs beside the others.
+    :ivar full_form: whether the short form leaves the stage out, unless it is named.
     """
 
     name: str
@@ -64,6 +67,7 @@ class Stage:
     needs: str = ""
     background: bool = False
     waits: bool = False
+    full_form: bool = False
 
     @property
     def log(self) -> Path:
@@ -92,6 +96,8 @@ class Outcome:
 _CORE = "tests/raft/core tests/raft/scripts"
 _NOT_CORE = " ".join(f"--ignore={path}" for path in _CORE.split())
 _IN_PROCESS = "not processes and not docker and not kubernetes"
+_SIM = "tests/raft/sim"
+_IN_FORM = by_form(full="", short=" and not full_form")
 _SHARED = "--dist=worksteal --numprocesses"
 _COVERAGE = "--cov=raft.core --cov-branch --cov-fail-under=100 --cov-report=term-missing"
 
@@ -119,12 +125,19 @@ WITH_NODES = [
     Stage(
         "processes",
         "real clusters under faults, the web UI and the guides",
-        "pytest --dist=loadfile --numprocesses=3 -m 'processes and not smoke and not docker'",
+        "pytest --dist=loadfile --numprocesses=3"
+        f" -m 'processes and not smoke and not docker{_IN_FORM}'",
+    ),
+    Stage(
+        "sim",
+        "the simulator of Raft, which must find each planted bug",
+        f"pytest {_SIM} --timeout=1200 -m 'slow and {_IN_PROCESS}{_IN_FORM}'",
+        background=True,
     ),
     Stage(
         "explore",
         "every order of events in a small cluster",
-        "tests.tools explore --states 200000",
+        f"tests.tools explore --states {by_form(full=200_000, short=40_000)}",
         background=True,
     ),
 ]
@@ -134,36 +147,64 @@ WITH_NODES = [
 OTHERS = [
     Stage(
         "slow",
-        "unit tests with many random cases or much data, and the simulator",
-        f"pytest {_NOT_CORE} -m 'slow and {_IN_PROCESS}'",
+        "unit tests with many random cases or much data",
+        f"pytest {_NOT_CORE} --ignore={_SIM} -m 'slow and {_IN_PROCESS}{_IN_FORM}'",
     ),
-    Stage("docker", "the image and the Compose file", "pytest tests/docker -m docker", DOCKER),
-    Stage("chaos", "containers under random faults", "tests.tools chaos --minutes 2", DOCKER),
-    Stage("image", "unit tests on the Python of the image", "tests.tools test-image", DOCKER),
+    Stage(
+        "docker",
+        "the image and the Compose file",
+        f"pytest tests/docker -m 'docker{_IN_FORM}'",
+        DOCKER,
+    ),
+    Stage(
+        "chaos",
+        "containers under random faults",
+        f"tests.tools chaos --minutes {by_form(full=2, short=0.75)}",
+        DOCKER,
+    ),
+    Stage(
+        "image",
+        "unit tests on the Python of the image",
+        "tests.tools test-image",
+        DOCKER,
+        full_form=True,
+    ),
     Stage("upgrade", "an upgrade from the last release", "tests.tools upgrade"),
     Stage("patroni", "Patroni while nodes fail", "tests.tools patroni --quick", DATABASES),
     Stage("outages", "three outages and a good change", "tests.tools outages --quick"),
     Stage("wheel", "the library with only its wheel", "tests.tools raft-wheel"),
-    Stage("fuzz-cluster", "damaged input", "tests.tools fuzz-cluster --inputs 5000 --seed 1"),
+    Stage(
+        "fuzz-cluster",
+        "damaged input",
+        f"tests.tools fuzz-cluster --inputs {by_form(full=10_000, short=3000)} --seed 1",
+    ),
     Stage(
         "differential",
         "the same random requests to Consul and to kvorum",
-        "tests.tools differential --operations 4000 --jobs 1 --seed 1",
+        f"tests.tools differential --operations {by_form(full=4000, short=1500)} --jobs 1 --seed 1",
         CONSUL,
     ),
     Stage(
-        "fuzz-http", "malformed HTTP requests", "tests.tools fuzz-http --requests 15000 --seed 1"
+        "fuzz-http",
+        "malformed HTTP requests",
+        f"tests.tools fuzz-http --requests {by_form(full=15_000, short=5000)} --seed 1",
     ),
     Stage(
         "crashes",
         "restarts after torn writes",
         "tests.tools crashes --images 500 --seed 1",
         COMPILER,
+        full_form=True,
     ),
 ]
 
 # This stage runs only if it is named, because it changes a cluster that the tests have not started.
-KUBERNETES = Stage("kubernetes", "the Helm chart", "pytest tests/kubernetes --exitfirst", CLUSTER)
+KUBERNETES = Stage(
+    "kubernetes",
+    "the Helm chart",
+    "pytest tests/kubernetes --exitfirst" + by_form(full="", short=" -m 'not full_form'"),
+    CLUSTER,
+)
 
 
 def run(stage: Stage, *, echo: bool) -> Outcome:
@@ -247,7 +288,9 @@ def report(outcomes: Sequence[Outcome], seconds: float) -> None:
         if outcome.verdict == "FAILED" and outcome.stage.log.exists():
             print(f"\n=== {outcome.stage.name} failed; the end of {outcome.stage.log}")
             print(*_last_lines(outcome.stage, FAILURE_LINES), sep="\n")
-    print(f"\n=== {seconds:.0f} s in all, on Python {platform.python_version()}")
+    print(
+        f"\n=== {seconds:.0f} s in all, in the {FORM} form, on Python {platform.python_version()}"
+    )
     print(*outcomes, sep="\n")
 
 
@@ -262,8 +305,9 @@ def main(arguments: list[str] | None = None) -> int:
     if unknown := sorted(set(options.stages) - set(known)):
         parser.error(f"{unknown[0]!r} is not a stage; the stages are {', '.join(known)}")
     basic = basic_stages(coverage=options.all)
-    wanted = options.stages or (names if options.all else names[: len(basic)])
     stages = [*basic, *WITH_NODES, *OTHERS]
+    in_form = [stage.name for stage in stages if IS_FULL or not stage.full_form]
+    wanted = options.stages or (in_form if options.all else names[: len(basic)])
     chosen = [stage for stage in (*stages, KUBERNETES) if stage.name in wanted]
     for title, listed in (
         ("These stages run:", chosen),
@@ -282,6 +326,7 @@ def main(arguments: list[str] | None = None) -> int:
         outcomes = [run(stage, echo=True) for stage in alone if not stage.waits]
     outcomes += [future.result() for future in beside]
     if options.all and not options.stages:
-        outcomes += run_in_pairs(WITH_NODES) + run_in_pairs(OTHERS)
+        for group in (WITH_NODES, OTHERS):
+            outcomes += run_in_pairs([stage for stage in group if stage in chosen])
     report(outcomes, time.monotonic() - started)
     return int(any(outcome.verdict == "FAILED" for outcome in outcomes))

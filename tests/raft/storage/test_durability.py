@@ -20,6 +20,7 @@ KILLS = 8
 
 
 @pytest.mark.processes
+@pytest.mark.full_form
 def test_acknowledged_batches_survive_kill_nine(tmp_path: Path) -> None:
     """A writer is killed at random moments, again and again over one file; nothing that it had
     acknowledged is ever missing or different.

@@ -13,6 +13,7 @@ from service.agent.membership import bootstrap
 from service.agent.membership.bootstrap import VERSION, Bootstrap, Hello, NotAMember, Search
 from service.agent.membership.identity import FORMAT, Cluster, Identity
 from tests.support.agent.forming_world import NAME, World
+from tests.support.form import by_form
 
 SEEDS = 100
 STEPS = 600
@@ -40,7 +41,7 @@ async def simulate(seed: int, size: int, expect: int, *, wiping: bool) -> World:
 @pytest.mark.parametrize(("size", "expect"), [(3, 2), (3, 3), (5, 3)])
 def test_exactly_one_cluster_forms(size: int, expect: int) -> None:
     """With fewer than twice the expected nodes, no name server and no crash can cause a second."""
-    for seed in range(SEEDS):
+    for seed in range(by_form(full=SEEDS, short=25)):
         world = asyncio.run(simulate(seed, size, expect, wiping=False))
         assert len({record.cluster_id for _, record in world.stored}) == 1, f"seed {seed}"
         assert all(pod.disk.record or pod.outside for pod in world.pods), f"seed {seed}"

@@ -13,9 +13,10 @@ from service.api.reads.consistency import Freshness
 from service.api.reads.queries import KEY, NAMES, Query
 from service.domain import codec, commands
 from service.ipc import protocol
+from tests.support.form import by_form
 
 LONG = "wait=60s"
-INTERLEAVINGS = 4_000
+INTERLEAVINGS = by_form(full=4_000, short=1_000)
 
 
 def wait(worker: Any, uri: str) -> Any:

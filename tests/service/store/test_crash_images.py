@@ -77,6 +77,7 @@ def test_crash_during_snapshot_install_leaves_a_whole_state(library: Path) -> No
     ("mutant", "role", "kind"),
     [("M25", FOLLOWER, Apply), ("unsynced", RECEIVER, Arrive), ("believes", LEADER, Compact)],
 )
+@pytest.mark.full_form
 def test_crash_tests_detect_deliberately_injected_bugs(
     library: Path, mutant: str, role: str, kind: type[Operation]
 ) -> None:

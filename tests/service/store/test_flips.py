@@ -18,12 +18,13 @@ from service.features.state import REGISTRY
 from service.store.disk.digest import Digest
 from service.store.machine import KvMachine
 from service.store.reader import Reader
+from tests.support.form import by_form
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 SEED = 20_261_121
-FLIPS = 120
+FLIPS = by_form(full=120, short=48)
 ENTRIES = 600
 KEYS = 160
 PREFIXES = (b"", b"key/", b"key/1", b"none/")

@@ -25,6 +25,7 @@ from service.features.backup import archived_tables, consul_records, restore, ta
 from service.features.history import restoring, rows
 from service.features.state import REGISTRY
 from service.store.disk import engine, files
+from tests.support.form import by_form
 
 KVORUM = "/v1/snapshot?format=kvorum"
 CONSUL = "/v1/snapshot"
@@ -305,7 +306,7 @@ def _random_command(dice: Random, index: int) -> Any:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(by_form(full=3, short=1)))
 def test_any_random_history_can_be_restored(
     cluster: Cluster, make_node: Callable[[str], Any], monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:

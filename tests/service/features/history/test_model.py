@@ -23,11 +23,13 @@ from service.features.history import retention, rows
 from service.features.history.removal import SPARED
 from service.features.history.retention import DAY_MS
 from tests.support.api_worker import Worker
+from tests.support.form import by_form
 from tests.support.history_model import Keys, Model, content_of, difference_of, differences
 from tests.support.replicas import Replicas
 
 KEYS = ["a/1", "a/2", "a/b/1", "b/1", "b/busy"]
 PREFIXES = ["", "a/", "a/b/", "b/"]
+SEEDS = int(os.environ.get("KVORUM_TEST_SEEDS", by_form(full=6, short=2)))
 STEPS = 250
 DAYS = 90
 
@@ -422,7 +424,7 @@ def revisions_of(changes: Any) -> list[Any]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(int(os.environ.get("KVORUM_TEST_SEEDS", "6"))))
+@pytest.mark.parametrize("seed", range(SEEDS))
 def test_history_on_all_nodes_matches_a_reference_model_after_random_operations(
     tmp_path: Path, seed: int
 ) -> None:
