@@ -38,7 +38,7 @@ _NO_TARGET = re.compile(r"[\x00-\x20\x7f]")
 _NO_VALUE = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _BARE_LF = re.compile(rb"(?<!\r)\n")
 _VERSION = re.compile(r"HTTP/1\.([0-9])")
-_ONCE = frozenset(("HOST", "CONTENT-TYPE", "CONTENT-LENGTH"))
+_ONCE = frozenset(("HOST", "CONTENT-LENGTH"))
 _IN_NO_TRAILER = frozenset(
     ("HOST", "CONTENT-LENGTH", "TRANSFER-ENCODING", "TRAILER", "AUTHORIZATION", "TE")
 )
@@ -249,7 +249,7 @@ def _values(block: bytes) -> dict[str, str]:
             values[name] = value
         elif name in _ONCE:
             raise Refused(HTTPStatus.BAD_REQUEST, f"the header {name} appears twice")
-        else:
+        elif name != "CONTENT-TYPE":  # the first one counts, as in Go
             values[name] += "," + value
     return values
 

@@ -475,6 +475,12 @@ def test_wsgi_environ_has_the_target_and_headers() -> None:
     assert "HTTP_SCRIPT_NAME" not in environ
 
 
+def test_the_first_content_type_counts() -> None:
+    """Terraform's Consul provider sends two with every key that it writes."""
+    head = parse(HEAD + b"Content-Type: application/octet-stream\r\nContent-Type: application/json")
+    assert head.fields.variables["CONTENT_TYPE"] == "application/octet-stream"
+
+
 def test_request_cannot_modify_cached_headers() -> None:
     """Nobody can change what the headers of a later request say."""
     head = parse(HEAD[:-2])
