@@ -1,11 +1,13 @@
 """The base classes of all commands. They add ``--version``, examples in the help, and suggestions
-for unknown commands.
+for unknown commands and options.
 """
 
 from collections.abc import Iterator, Sequence
 from typing import Any
 
 import click
+
+from kvorum.cli.consul_options import refuse_consul_options
 
 _OTHER_WORDS = {
     "ls": ("list",),
@@ -48,6 +50,11 @@ class Command(click.Command):
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
         """All arguments and options, including ``--help`` and ``--version``."""
         return [*super().get_params(ctx), self._version]
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the arguments. An option in Consul's style gets an error with a suggestion."""
+        refuse_consul_options(ctx, args)
+        return super().parse_args(ctx, args)
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the end of the help. Examples are never wrapped, so that users can copy them."""

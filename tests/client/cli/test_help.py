@@ -69,6 +69,52 @@ def test_a_wrong_command_gets_a_suggestion(kvorum: Run, typed: str, meant: str) 
     assert f"Did you mean 'kvorum {meant}'" in ran.err
 
 
+@pytest.mark.parametrize("path", COMMANDS)
+def test_each_long_option_with_one_dash_gets_a_suggestion(kvorum: Run, path: str) -> None:
+    """The error names the option with two dashes, and does not repeat the value."""
+    command = COMMANDS[path]
+    options = command.get_params(click.Context(command))
+    for name in (name for option in options for name in option.opts if name.startswith("--")):
+        ran = kvorum(*path.split()[1:], f"{name[1:]}=secret")
+        assert ran.code == 2
+        assert ran.err.endswith(f"No such option '{name[1:]}'. Did you mean '{name}'?\n")
+
+
+@pytest.mark.parametrize(
+    ("typed", "advice"),
+    [
+        ("kv get -recurse app/", "'kvorum kv list'"),
+        ("kv delete app/ -recurse", "'--recurse'"),
+        ("kv put -flags 5 k v", "'--flags'"),
+        ("kv put -modify-index=7 k v", "'--cas'"),
+        ("kv put k v -modify-index=7", "'--cas'"),
+        ("kv get -ca-file ca.pem k", "KVORUM_CACERT"),
+        ("acl token create -policy-name app", "'--policy'"),
+        ("acl token update t -merge-policies", "has no '--merge-policies'"),
+        ("acl policy create -name app", "as an argument"),
+        ("watch -prefix=app/", "as an argument"),
+    ],
+)
+def test_an_option_of_consul_gets_advice(kvorum: Run, typed: str, advice: str) -> None:
+    """The error says what takes the option's place. No such option passes as ``-m REASON``."""
+    ran = kvorum(*typed.split())
+    assert ran.code == 2
+    assert advice in ran.err
+
+
+@pytest.mark.parametrize(
+    "typed",
+    ["log -pn5 -ojson", "kv put k -recurse -mfix", "kv delete k -m -meta", "lock k -- ls -help"],
+)
+def test_short_options_and_values_are_not_taken_for_options_of_consul(
+    kvorum: Run, typed: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Joined short options, values and the options of another program may have one dash."""
+    for command in COMMANDS.values():
+        monkeypatch.setattr(command, "callback", None)
+    assert kvorum(*typed.split()) == (0, b"", "")
+
+
 @pytest.mark.usefixtures("node")
 def test_json_output_is_a_single_document(
     kvorum: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

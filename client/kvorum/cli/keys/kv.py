@@ -34,6 +34,7 @@ from kvorum.cli.console import (
     write_options,
     yes_option,
 )
+from kvorum.cli.consul_options import refuse_consul_options
 from kvorum.cli.history.common import MOMENT, MOMENTS, explained, word
 from kvorum.cli.history.display import counted, is_short
 from kvorum.cli.history.secrets import is_hidden
@@ -79,6 +80,7 @@ class _KeyThenValue(Command):
             return super().parse_args(ctx, args)
         # Parse the options alone first. Otherwise an option without its value would consume "--".
         options = [*before, *rest[2:]]
+        refuse_consul_options(ctx, options)
         parsed, _, _ = self.make_parser(ctx).parse_args(list(options))
         if isinstance(parsed.get("key"), str) or options[-1:] == ["--"]:
             ctx.fail("there are too many arguments; write options before KEY or after VALUE")
