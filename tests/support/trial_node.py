@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, Self
+from urllib.parse import parse_qs, urlsplit
 
 from tests.support.cluster import wait_until
 
@@ -21,6 +22,7 @@ class TrialNode(ThreadingHTTPServer):
     :ivar receipt: replaces fields of each receipt.
     :ivar refused: the beginnings of paths that get the status 503.
     :ivar reads: how often the keys were read.
+    :ivar listings: the ``index`` of each read below ``/v1/kv/``, or 0.
     """
 
     def __init__(self, **values: object) -> None:
@@ -32,6 +34,7 @@ class TrialNode(ThreadingHTTPServer):
         self.events: list[dict[str, Any]] = []
         self.trial: dict[str, Any] | None = None
         self.reports: list[Report] = []
+        self.listings: list[int] = []
         self.receipt: dict[str, Any] = {}
         self.refused: tuple[str, ...] = ()
         self.is_closed = False
@@ -61,6 +64,7 @@ class TrialNode(ThreadingHTTPServer):
             self.keys |= {row["Key"]: row["New"] for row in _rows(values)}
             if not silently:
                 self._publish("keys", _rows(values))
+            self.changed.notify_all()
             return self.index
 
     def begin(self, rollout: str = "7", *, first: bool = False, **values: object) -> None:
@@ -111,6 +115,9 @@ class _Handler(BaseHTTPRequestHandler):
         if self.path.startswith("/v1/watch") and not self.path.startswith(node.refused):
             self._stream(int(self.path.rpartition("since=")[2]))
             return
+        if self.path.startswith("/v1/kv/"):
+            self._list(int(parse_qs(urlsplit(self.path).query).get("index", ["0"])[0]))
+            return
         with node.changed:
             node.reads += 1
             keys = [
@@ -135,10 +142,18 @@ class _Handler(BaseHTTPRequestHandler):
             node.reports.append({**report, "ID": self.path.rpartition("/")[2]})
         self._respond(json.dumps(receipt))
 
+    def _list(self, index: int) -> None:
+        node = self.server
+        with node.changed:
+            node.listings.append(index)
+            node.changed.wait_for(lambda: node.revision > index or node.is_closed)
+            self._respond(json.dumps(sorted(node.keys)))
+
     def _respond(self, text: str) -> None:
         self.send_response(503 if self.path.startswith(self.server.refused) else 200)
         self.send_header("X-Kvorum-Cluster", self.server.cluster)
         self.send_header("X-Kvorum-Consistency", self.server.consistency)
+        self.send_header("X-Consul-Index", str(self.server.revision))
         self.end_headers()
         self.wfile.write(text.encode())
 

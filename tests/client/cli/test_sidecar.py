@@ -1,7 +1,7 @@
 """``kvorum sidecar`` against a stand-in for a node. Its commands print what they see."""
 
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
@@ -135,6 +135,33 @@ def test_trial_counts_only_after_the_program_has_fetched_it(node: TrialNode, add
         assert wait("size") == "1"
     with running(node, "--listen", address):
         assert wait("size") == "1"
+    assert indexes == sorted(set(indexes))
+
+
+def test_wait_on_a_parent_folder_misses_no_change(node: TrialNode, address: str) -> None:
+    """A client like confd wakes for the cluster, and again when the sidecar has other keys."""
+
+    def wait() -> str:
+        response = ask(address, f"kv/?index={indexes[-1]}&keys")
+        indexes.append(int(response.headers["X-Consul-Index"]))
+        assert response.json() == ["shop/size"]
+        return ask(address, "kv/shop/size?raw").text
+
+    def wait_across(change: Callable[[], object]) -> str:
+        node.listings.clear()
+        waiting = pool.submit(wait)
+        wait_until(lambda: node.listings == [node.revision], "the query waits at the node")
+        change()
+        return waiting.result()
+
+    indexes = [0]
+    with running(node, "--listen", address), ThreadPoolExecutor() as pool:
+        assert wait() == "1"
+        assert wait_across(lambda: node.write(size=2, silently=True)) == "1"
+        assert wait_across(lambda: node.begin(size=3)) == "3"
+        node.end()
+        wait_until(lambda: ask(address, "kv/shop/size?raw").text == "2", "the withdrawal")
+        assert wait() == "2"
     assert indexes == sorted(set(indexes))
 
 

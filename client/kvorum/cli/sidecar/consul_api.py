@@ -100,11 +100,13 @@ class _Handler(BaseHTTPRequestHandler):
             # Traefik lists its folder without the slash.
             if (f"{key}/" if is_tree else key).startswith(prefixes):
                 return self._read(key, query, is_tree=is_tree)
+            if is_tree and any(prefix.startswith(key) for prefix in prefixes):
+                return self._read_parent(int(query.get("index") or 0))
         elif path.startswith(_KV):
             self._check_write(key, is_tree=is_tree)
         elif path == "/v1/txn":
             json.loads(body, object_hook=self._check_operation)
-        return self._forward(body)
+        return self._forward(self._request(self.path, body))
 
     def _read(self, key: str, query: dict[str, str], *, is_tree: bool) -> None:
         keys = self.server.keys
@@ -135,6 +137,26 @@ class _Handler(BaseHTTPRequestHandler):
         else:
             self._respond(200, json.dumps([_entry(*entry) for entry in found]).encode(), headers)
 
+    def _read_parent(self, index: int) -> None:
+        """Forward a listing of a folder above a prefix. A change of the served keys also wakes it,
+        because the program may read them next.
+
+        :param index: of a blocking query, or 0. It is the cluster's index plus the sidecar's.
+        """
+        keys = self.server.keys
+        own_index = keys.index
+        path, _, query = self.path.partition("?")
+        path += "?" + "&".join(part for part in query.split("&") if not part.startswith("index="))
+        blocking = self._request(f"{path}&index={index - own_index}")
+
+        def wait_for_cluster() -> None:
+            with suppress(ClientError):  # the second request reports a lasting error
+                self.server.forward(blocking).close()
+
+        if index > own_index:
+            keys.wait_during(wait_for_cluster, own_index)
+        self._forward(self._request(path), added_index=keys.index)
+
     def _check_operation(self, fields: dict[str, object]) -> None:
         """Refuse an object of a transaction if it writes a served key, or checks its index."""
         texts = {name.lower(): str(value) for name, value in fields.items()}
@@ -147,13 +169,17 @@ class _Handler(BaseHTTPRequestHandler):
             if key.startswith(prefix) or (is_tree and prefix.startswith(key)):
                 raise ClientError(f"the sidecar only reads {prefix!r}; write at a node", status=403)
 
-    def _forward(self, body: bytes) -> None:
+    def _request(self, path: str, body: bytes = b"") -> Request:
         headers = {
             name: x for name, x in self.headers.items() if not _NOT_FORWARDED.fullmatch(name)
         }
-        request = Request(self.command, self.path, body=body, headers=headers, stream=True)
-        request = request._replace(answer_seconds=1.1 * WAIT_SECONDS_MAX)  # nodes add a jitter
+        request = Request(self.command, path, body=body, headers=headers, stream=True)
+        return request._replace(answer_seconds=1.1 * WAIT_SECONDS_MAX)  # nodes add a jitter
+
+    def _forward(self, request: Request, added_index: int = 0) -> None:
         with self.server.forward(request) as response:
+            if index := response.headers.get("X-Consul-Index"):
+                response.headers["X-Consul-Index"] = str(int(index) + added_index)
             self.send_response_only(response.status_code)
             for name, value in response.headers.items():
                 if not _NOT_FORWARDED.fullmatch(name):

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from kvorum.formats.values import Keys
+from kvorum.live.lifecycle.process import in_background
 from kvorum.live.reports import ASKED_MAX
 
 _ASKED_BYTES_MAX = 32 * 1024
@@ -29,6 +30,11 @@ class ServedKeys:
         self._modified: dict[str, int] = {}
         self._asked: set[str] = set()
         self._awaited: set[str] = set()
+
+    @property
+    def index(self) -> int:
+        """The present index. It rises with each :meth:`publish`."""
+        return self._index
 
     def publish(self, keys: Keys) -> None:
         """Serve other keys. Wake all reads, because some clients wait for one prefix at a time."""
@@ -57,6 +63,22 @@ class ServedKeys:
                 self._asked.add(asked)
                 self.on_fetch()
             self._changed.wait_for(lambda: self._index != index, seconds)
+
+    def wait_during(self, call: Callable[[], None], index: int) -> None:
+        """Run ``call`` in another thread. Wait while it runs and ``index`` is the present index."""
+
+        def run(ended: threading.Event) -> None:
+            try:
+                call()
+            finally:
+                with self._changed:
+                    ended.set()
+                    self._changed.notify_all()
+
+        ended = threading.Event()
+        in_background("kvorum-wait", run, ended)
+        with self._changed:
+            self._changed.wait_for(lambda: self._index != index or ended.is_set())
 
     def fetch(
         self, matches: Callable[[str], bool], *, only_names: bool
