@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 import requests
 
-from tests.support.cluster import REQUEST_SECONDS, Cluster, running, wait_until
+from tests.support.acl_cluster import AclCluster
+from tests.support.cluster import REQUEST_SECONDS, STEADY, Cluster, running, wait_until
 
 
 @pytest.fixture
@@ -21,6 +22,17 @@ def cluster_of_the_file(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cl
     """See :func:`shared`."""
     with running(tmp_path_factory.mktemp("shared")) as made:
         yield made
+
+
+@pytest.fixture(scope="module")
+def with_acls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AclCluster]:
+    """Three nodes that deny by default. The tests of a file share them, with their keys."""
+    made = AclCluster(tmp_path_factory.mktemp("acls"), STEADY)
+    try:
+        made.start_all()
+        yield made
+    finally:
+        made.kill_all()
 
 
 @pytest.fixture

@@ -1,7 +1,7 @@
 """Two clients that Python programs use with Consul work unchanged: py-consul (``import consul``)
 and consul-kv (``import consul_kv``).
 
-Each talks to three nodes, writes through one and reads through another.
+Each talks to three nodes with ACLs, writes through one and reads through another.
 """
 
 import base64
@@ -15,23 +15,32 @@ import consul_kv
 import pytest
 import requests
 
-from tests.support.cluster import Cluster, Node
+from tests.support.acl_cluster import AclCluster
+from tests.support.cluster import Node
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
+ANONYMOUS = "00000000-0000-0000-0000-000000000002"
 
 
 @pytest.fixture
-def nodes(shared: Cluster) -> list[Node]:
+def nodes(with_acls: AclCluster) -> list[Node]:
     """A leader, and its followers."""
-    return [shared.leader(), *shared.followers()]
+    return [with_acls.leader(), *with_acls.followers()]
 
 
 @pytest.fixture
-def clients(nodes: list[Node]) -> Iterator[list[Any]]:
-    """A client of py-consul at each node."""
+def clients(with_acls: AclCluster, nodes: list[Node]) -> Iterator[list[Any]]:
+    """A client of py-consul at each node, with a token for the empty prefix ``py/``."""
+    with_acls.call("DELETE", "kv/py/?recurse")
+    token = with_acls.new_token(
+        'key_prefix "py/" { policy = "write" } session_prefix "" { policy = "write" }'
+    )
     made = [
-        consul.Consul(host="127.0.0.1", port=int(node.url.rpartition(":")[2])) for node in nodes
+        consul.Consul(host="127.0.0.1", port=int(node.url.rpartition(":")[2]), token=token)
+        for node in nodes
     ]
+    for client in made:
+        client.http.session.headers["X-Consul-Token"] = token  # its transactions omit the token
     yield made
     for client in made:
         client.http.close()
@@ -130,10 +139,14 @@ def test_py_consul_blocking_query_wakes_on_a_write(clients: list[Any]) -> None:
     assert second.kv.get("py/watched", index=seen[0][0], wait="10ms") == seen[0]
 
 
-def test_consul_kv_library_writes_and_reads_dictionaries(nodes: list[Node]) -> None:
+def test_consul_kv_library_writes_and_reads_dictionaries(
+    with_acls: AclCluster, nodes: list[Node]
+) -> None:
     """Its dictionaries are written as one transaction and read as one listing; a condition that
-    does not hold is an error.
+    does not hold is an error. The library can't send a token, so the anonymous token gets its keys.
     """
+    policy = with_acls.new_policy('key_prefix "ck" { policy = "write" }')
+    with_acls.call("PUT", f"acl/token/{ANONYMOUS}", json={"Policies": [{"ID": policy}]})
     first, second, third = (
         consul_kv.Connection(endpoint=f"{node.url}/v1/", timeout=20) for node in nodes
     )

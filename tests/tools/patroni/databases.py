@@ -35,9 +35,12 @@ class Database:
 
     :param url: of kvorum, of Consul or of a balancer.
     :param times: Patroni's ``ttl``, ``loop_wait`` and ``retry_timeout``, in seconds.
+    :param token: None for a store without ACLs.
     """
 
-    def __init__(self, name: str, directory: Path, url: str, times: Mapping[str, int]) -> None:
+    def __init__(
+        self, name: str, directory: Path, url: str, times: Mapping[str, int], token: str | None
+    ) -> None:
         self.name = name
         self.log_path = directory / f"{name}.log"
         self._home = directory / name
@@ -73,6 +76,8 @@ class Database:
                 },
             },
         }
+        if token:
+            self._settings["consul"]["token"] = token
 
     def start(self) -> None:
         """Start with an empty disk, as a new machine would."""
@@ -145,9 +150,14 @@ class Failover(NamedTuple):
 class Databases:
     """A primary and its replicas, one server for each URL. See :class:`Database`."""
 
-    def __init__(self, directory: Path, urls: Sequence[str], times: Mapping[str, int]) -> None:
+    def __init__(
+        self, directory: Path, urls: Sequence[str], times: Mapping[str, int], token: str | None
+    ) -> None:
         self._url = urls[0]
-        self._all = [Database(f"pg{n}", directory, url, times) for n, url in enumerate(urls, 1)]
+        self._headers = {"X-Consul-Token": token}
+        self._all = [
+            Database(f"pg{n}", directory, url, times, token) for n, url in enumerate(urls, 1)
+        ]
         self._rows = 0
         self.primary = self._all[0]
 
@@ -182,7 +192,9 @@ class Databases:
         old.kill()
         began = time.monotonic()
         url = f"{self._url}/v1/session/{action}/{session}"
-        wait_until(lambda: requests.put(url, timeout=20), f"the store accepts {url}")
+        wait_until(
+            lambda: requests.put(url, headers=self._headers, timeout=20), f"the store accepts {url}"
+        )
         self._await_lock(other_than=session)
         free_seconds = time.monotonic() - began
         name = b64decode(self._await_lock(other_than=None)["Value"]).decode()
@@ -207,7 +219,7 @@ class Databases:
         while time.monotonic() < deadline:
             url = f"{self._url}/v1/kv/service/main/leader?wait=30s&index={index}"
             with suppress(requests.RequestException):
-                response = requests.get(url, timeout=PATIENCE_SECONDS)
+                response = requests.get(url, headers=self._headers, timeout=PATIENCE_SECONDS)
                 if response.status_code in {200, 404}:
                     entry = response.json()[0] if response.ok else {}
                     if entry.get("Session") != other_than:

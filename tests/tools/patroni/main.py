@@ -19,6 +19,7 @@ from statistics import median
 import requests
 
 from benchmarks.consul_nodes import ConsulCluster, find_consul
+from tests.support.acl_cluster import AclCluster, printed_rules
 from tests.support.balancer import HAPROXY, balancer
 from tests.support.cluster import Cluster, Node, wait_until
 from tests.tools.patroni.databases import PATRONI, POSTGRES, Databases, Failover
@@ -46,7 +47,9 @@ def running(
             urls = [node.url for node in cluster.nodes]
             if balanced:
                 urls = [stack.enter_context(balancer(directory, urls))] * len(urls)
-            databases = Databases(directory, urls, times)
+            rules = printed_rules("guides/patroni.md")
+            token = cluster.new_token(rules) if isinstance(cluster, AclCluster) else None
+            databases = Databases(directory, urls, times, token)
             stack.callback(databases.stop)
             databases.start()
             yield cluster, databases
@@ -93,7 +96,8 @@ def make_leader(cluster: Cluster, node: Node) -> None:
     """Transfer leadership to a node. The loss of the leader is the hardest case for clients."""
 
     def leads() -> bool:
-        requests.post(f"{node.url}/v1/cluster/transfer?to={node.name}", timeout=20)
+        url = f"{node.url}/v1/cluster/transfer?to={node.name}"
+        requests.post(url, headers={"X-Consul-Token": cluster.token}, timeout=20)
         return cluster.leader() is node
 
     wait_until(leads, f"{node.name} leads")
@@ -102,7 +106,8 @@ def make_leader(cluster: Cluster, node: Node) -> None:
 def fail_nodes(*, quick: bool) -> None:
     """Kill each node behind the balancer, and check that the primary stays. Then fail over."""
     renewals = 2 if quick else TIMES["ttl"] // TIMES["loop_wait"] + 2
-    with running(Cluster, PATIENT_TIMES if quick else TIMES, balanced=True) as (cluster, databases):
+    times = PATIENT_TIMES if quick else TIMES
+    with running(AclCluster, times, balanced=True) as (cluster, databases):
         for node in cluster.nodes:
             make_leader(cluster, node)
             node.kill()
