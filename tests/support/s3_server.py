@@ -1,6 +1,7 @@
 """A real S3-compatible server: SeaweedFS, whose program is ``weed``."""
 
 import json
+import os
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -16,7 +17,8 @@ BUCKET = "backups"
 KEY_ID = "kvorum-tests"
 SECRET = "the-secret-of-the-tests"
 needs_s3_server = pytest.mark.skipif(
-    not shutil.which("weed"), reason="weed is not on PATH; conda-forge has it as seaweedfs"
+    not (shutil.which("weed") or os.environ.get("CI")),
+    reason="weed is not on PATH; requirements/conda.txt shows how to install it",
 )
 _PARTS = ("master", "volume", "filer", "s3")
 

@@ -50,6 +50,25 @@ describes the features that Consul does not have.
   30 s. It does this only if fewer than half of the voters are dead and at least `MinQuorum` voters
   remain. A server counts as healthy for at least one election timeout after its last message.
 
+## Tested clients
+
+CI runs these clients against three nodes with ACLs that deny by default.
+
+| client | version | what is tested |
+| --- | --- | --- |
+| terraform-provider-consul | 2.23.0 | keys, key prefixes, policies, roles and tokens |
+| Terraform | 1.15.5 | the state backend and its lock; an empty plan after each apply; destroy |
+| [Vault](../guides/vault.md) | 2.0.1 | secrets; a second server takes over |
+| Ansible | 13.4.0 | the modules `consul_kv`, `consul_policy` and `consul_token` |
+| [Traefik](../guides/traefik.md) | 3.7.1 | loading, changing and removing routes |
+| [Patroni](../guides/patroni.md) | 3.0.2 | the primary stays while nodes fail; a failover |
+| py-consul | 1.8.0 | keys, locks, transactions and blocking queries |
+| consul-kv | 0.7.4 | keys and dictionaries |
+
+The two Python clients have limits of their own. py-consul omits its token from transactions, so set
+`client.http.session.headers["X-Consul-Token"]`. consul-kv sends no token, so it has only the rights
+of the anonymous token.
+
 ## Clients for newer versions of Consul
 
 kvorum also has these features of later versions: 128 operations in a transaction, the verb
