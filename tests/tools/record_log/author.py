@@ -5,7 +5,15 @@ from collections.abc import Callable
 from typing import Any
 
 from service.domain import levels
-from service.domain.acl.records import NodeIdentity, Policy, Role, Token, row_id_of, secret_hash
+from service.domain.acl.records import (
+    NodeIdentity,
+    Policy,
+    Role,
+    ServiceIdentity,
+    Token,
+    row_id_of,
+    secret_hash,
+)
 from service.domain.catalog.autopilot import DEFAULT
 from service.domain.commands import (
     AclChange,
@@ -52,6 +60,7 @@ from service.features.backup import record_kinds
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
 from tests.tools.record_log.rollout_author import ORIGINS, PREFIXES, UUID_END, RolloutAuthor
+from tests.tools.record_log.texts import DIGITS, ODD_BYTES, RECENT
 
 STAMP_MS = 1_700_000_000_000
 BATCH_MS = 20_000
@@ -67,6 +76,7 @@ KEYS = [
     b"z" * 200,
     b"r/b",
     b"r/s/c",
+    b"a/" + ODD_BYTES,
 ]
 VALUES = [b"", b"1", b"\x00\xff", b"v" * 900, b"w" * 5_000]
 SESSIONS = [digit * 8 + UUID_END for digit in "0123"]
@@ -81,7 +91,9 @@ VERBS = [
     "check-session",
     "check-not-exists",
 ]
-VERBS += ["delete", "delete-cas", "delete-tree", "get-or-empty", "nonsense"]
+VERBS += ["delete", "delete-cas", "delete-tree", "get-or-empty", RECENT]
+REPEATABLE = Once.__annotations__["command"]
+"""The union of the commands that can have an idempotency key."""
 
 
 class Author:
@@ -94,7 +106,8 @@ class Author:
 
     def __init__(self, reader: Reader, level: int, seed: int) -> None:
         self.now_ms = STAMP_MS
-        self._reader, self._level = reader, level
+        self._reader = reader
+        self._level = level
         self._random = random.Random(seed)
         self._restore: tuple[str, int] = ("", 0)
         self._rollouts = RolloutAuthor(reader, self._random, self._acl_index)
@@ -111,7 +124,7 @@ class Author:
                 ),
             ),
             (5, self._conditional),
-            (15, self._once),
+            (30, self._once),
             (3, lambda: Permitted(self._acl_index(), self._put())),
             (5, self._session),
             (3, lambda: SessionDestroy(self._choose(SESSIONS))),
@@ -126,7 +139,7 @@ class Author:
             (5, self._acl),
             (1, ReapTokens),
             (5, self._archive),
-            (1, lambda: SwitchAcl(*(self._choose([True, False]) for _ in range(3)))),
+            (2, lambda: SwitchAcl(*(self._choose([True, False]) for _ in range(3)))),
             (1, lambda: KeepNote(self._choose(["one", "two", "three"]), self._value())),
             (4, self._bounded),
             (5, lambda: KvExpiring(self._put(), self._choose([1_000, 5 * BATCH_MS]))),
@@ -135,7 +148,7 @@ class Author:
             (6, self._schema),
             (70, self._rollouts.command),
             (8, self._rollouts.protection),
-            (1, lambda: RecordBackup(self.now_ms, "/b", *self._choose([("f", ""), ("", "full")]))),
+            (3, self._backup),
         ]
 
     def command(self) -> Command | None:
@@ -212,21 +225,23 @@ class Author:
     def _once(self) -> Once:
         txn = Txn([self._operation(VERBS)])
         inner = self._choose([self._put(), self._conditional(), self._session(), txn])
+        if isinstance(other := self.command(), REPEATABLE):
+            inner = other
         return Once(
-            self._choose(["k1", "k2", "k3"]),
+            self._choose(["k1", "k2", "k3", f"k{self._random.randrange(100)}"]),
             self._choose([b"d1", b"d2"]),
             inner,
             b"memo",
             self._maybe(1),
             self._choose([60, 600, 600]),
-            self._choose([1, 2_000]),
+            self._choose([1, 2_000, 2_000, 20_000]),
         )
 
     def _session(self) -> SessionCreate:
         checks = self._choose([None, [], [ServiceCheck("s", "")]])
         session = Session(
             self._choose(SESSIONS),
-            "näme",
+            RECENT,
             "n1",
             self._choose([0, 10**9]),
             self._choose(["release", "delete"]),
@@ -239,7 +254,7 @@ class Author:
 
     def _servers(self) -> RecordServers:
         alive = [self._choose([True, False]) for _ in range(3)]
-        names = ["n0", "n1", "n2"]
+        names = ["n0", "n1", self._choose(["n2", RECENT])]
         found = zip(names, alive, strict=True)
         return RecordServers(
             [ServerRecord(name, name, "h:1", name < "n2", up) for name, up in found]
@@ -250,14 +265,22 @@ class Author:
         name = f"name-{number}"
         policy, role, token = (f"{number}{kind}000000{UUID_END}" for kind in "abc")
         records: list[Any] = [
-            Policy(policy, name, "d", 'key_prefix "" { policy = "read" }', ["dc1"]),
-            Role(role, name, "d", [policy], [], [NodeIdentity("n", "dc1")]),
+            Policy(policy, name, RECENT, 'key_prefix "" { policy = "read" }', ["dc1"]),
+            Role(
+                role,
+                name,
+                RECENT,
+                [policy],
+                [ServiceIdentity("s", ["dc1"])],
+                [NodeIdentity("n", "dc1")],
+            ),
             Token(
                 token,
                 secret_hash(name),
                 name,
-                "d",
+                RECENT,
                 [policy],
+                [role],
                 lifetime_ns=self._choose([0, 60 * 10**9]),
             ),
         ]
@@ -266,7 +289,9 @@ class Author:
         return AclChange(self._acl_index(), [chosen], deletes, self._choose([True, False, False]))
 
     def _history(self) -> Command:
-        key, tree, origin = self._key(), self._choose([True, False]), self._choose(ORIGINS)
+        key = self._key()
+        tree = self._choose([True, False])
+        origin = self._choose(ORIGINS)
         rules = {self._choose(PREFIXES): self._choose([True, False, None, None])}
         emergency = self._choose([True, False])
         days = self._choose([None, 0, 30, 30, 30, 30])
@@ -282,10 +307,18 @@ class Author:
 
     def _schema(self) -> Command:
         schema = self._choose([None, None, b"{}", b'{"type":"object"}'])
-        enforce, by_operator = self._choose([True, False]), self._choose([True, False])
+        enforce = self._choose([True, False])
+        by_operator = self._choose([True, False])
         bind = SetSchema(self._choose(PREFIXES), schema, enforce, by_operator=by_operator)
         put = self._put()
         return self._choose([bind, Checked(self._rollouts.checks_version(put.key), put)])
+
+    def _backup(self) -> RecordBackup:
+        """The outcome of a backup. Apply parses its name, which may have a leap second."""
+        time = self._choose(["20231114T221320Z", "20161231T235960Z", f"20{DIGITS}1114T221320Z"])
+        index = self._choose([1, self._index(), DIGITS])
+        name = f"kvorum-0123456789ab-{time}-index-{index}-keys-1.snap"
+        return RecordBackup(self.now_ms, "/b", *self._choose([(name, ""), ("", RECENT)]))
 
     def _archive(self) -> Command:
         """The next step of a restore; now and then the end of one."""
@@ -295,7 +328,8 @@ class Author:
             return RestoreBegin(self._restore[0])
         if parts < 3:
             self._restore = id_, parts + 1
-            row = Row(b"restored/%d" % parts, self._value(), 1, 0, None, 1, 2)
+            session = self._choose([None, SESSIONS[0]])
+            row = Row(b"restored/%d" % parts, self._value(), 1, 0, session, 1, 2)
             records = [
                 (record_kinds.TOMBSTONES, record_kinds.encode([(b"gone", 1)])),
                 (record_kinds.AUTOPILOT, record_kinds.encode((DEFAULT, 1, 1))),

@@ -1,34 +1,23 @@
 """Records what a version makes of a log: `python -m tests.tools record-log LEVEL`.
 
-It applies random commands to a state and writes them to `level-LEVEL.log`, with the digest of the
-state after each batch. Every later version must come to the same digests (`test_log.py`).
+It applies scripted and random commands to a state and writes them to `level-LEVEL.log`, with the
+digest of the state after each batch. Every later version must come to the same digests
+(`test_log.py`), and so must every machine (`test_determinism.py`).
 """
 
 import argparse
-import io
 import zlib
-from functools import partial
+from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import msgspec
 
-from kvorum.archive import container
-from service.domain.codec import decode, encode, stamp
-from service.domain.commands import (
-    Command,
-    KvDelete,
-    RaiseLevel,
-    RestoreBegin,
-    RestoreCommit,
-)
-from service.domain.origin import NOBODY
-from service.features.backup.parts import Parts
-from service.features.backup.save import write_state
-from service.features.state import REGISTRY
-from service.store.machine import KvMachine
-from service.store.reader import Reader
+from service.domain.commands import Command, KvDelete, RaiseLevel
 from tests.tools.record_log.author import BATCH_MS, STAMP_MS, Author
+from tests.tools.record_log.rare_cases import RareCases
+from tests.tools.record_log.recorder import Batch, Recorder
+from tests.tools.record_log.texts import Variants
 
 BATCHES = 600
 SAVED, RESTORED = 200, 250
@@ -37,47 +26,45 @@ WRONG_CLOCK = 40
 """One in so many batches comes from a leader whose clock is ahead."""
 
 
-def own_restore(reader: Reader, saved_ms: int) -> list[Command]:
-    """Save the state, and return the commands that restore it."""
-    written, _ = reader.tables(partial(write_state, io.BytesIO(), True, True))
-    heads = written.heads
-    archive = b"".join(written.writer.finish(heads.index, heads.term, saved_ms, written.version))
-    parts = Parts(io.BytesIO(), "own", 2**20, keep_secrets=True)
-    container.Reader(io.BytesIO(archive).read).read_all(parts.read_state)
-    commit = RestoreCommit(
-        *(parts.id, parts.count, parts.kv_index, parts.sessions_index, NOBODY, parts.last_index),
-        tables=list(parts.tables),
-        saved_ms=saved_ms if parts.tables else 0,
-    )
-    return [RestoreBegin(parts.id), *(decode(stamp(one, 0))[1] for one in parts.written()), commit]
+def record(level: int, seed: int, digest_every: int = 1) -> list[Batch]:
+    """Generate and apply a log of a feature level, which must be 6 or higher.
+
+    :param digest_every: one in so many random batches gets a digest. Digests take most of the time.
+    """
+    with TemporaryDirectory() as folder, closing(Recorder(Path(folder))) as recorder:
+        recorder.apply(RaiseLevel(level))
+        for in_once in (False, True):
+            reset = recorder.save()
+            RareCases(recorder, in_once=in_once).add_outcomes()
+            recorder.apply(*reset)
+        reset = recorder.save()
+        add_random(recorder, level, seed, digest_every)
+        recorder.apply(*reset)
+        # These cases come last, because their large state makes each digest slow.
+        RareCases(recorder, in_once=True).exceed_limits()
+    return recorder.batches
 
 
-def record(level: int, seed: int) -> list[tuple[list[tuple[int, bytes | None]], str]]:
-    """Batches of (term, entry), and the digest of the state after each."""
-    done = []
-    with TemporaryDirectory() as folder:
-        machine, reader = KvMachine(Path(folder), REGISTRY), Reader(Path(folder))
-        author = Author(reader, level, seed)
-        for number in range(BATCHES):
-            ahead = 0 if (number + 1) % WRONG_CLOCK else WRONG_CLOCK // 2
-            author.now_ms = stamp_ms = STAMP_MS + (number + ahead) * BATCH_MS
-            invented = [author.command() for _ in range(author.size())]
-            if number == 0:
-                invented.insert(0, RaiseLevel(level))
-            if number == SAVED - 1:
-                invented.append(KvDelete(b""))  # an archive can't contain this key
-            if number == SAVED:
-                restore = own_restore(reader, stamp_ms)
-            if number == RESTORED:
-                invented += restore
-            term = 1 + number // 50
-            batch = [(term, command and stamp(encode(command), stamp_ms)) for command in invented]
-            first = machine.applied_index + 1
-            machine.apply([(first + offset, *entry) for offset, entry in enumerate(batch)])
-            done.append((batch, machine.digest().sha256))
-        reader.close()
-        machine.close()
-    return done
+def add_random(recorder: Recorder, level: int, seed: int, digest_every: int) -> None:
+    """Apply random commands. Each follows its variants, so that these still fit the state."""
+    author = Author(recorder.reader, level, seed)
+    variants = Variants(seed)
+    for number in range(BATCHES):
+        ahead = 0 if (number + 1) % WRONG_CLOCK else WRONG_CLOCK // 2
+        author.now_ms = recorder.now_ms = STAMP_MS + (number + ahead) * BATCH_MS
+        batch: list[Command | bytes | None] = []
+        for _ in range(author.size()):
+            command = author.command()
+            # The variants begin after the save, because a restore refuses some of their records.
+            batch += variants.of(command) if command and number >= SAVED else ()
+            batch.append(command)
+        if number == SAVED - 1:
+            batch.append(KvDelete(b""))  # an archive can't contain this key
+        if number == SAVED:
+            restore = recorder.save()
+        if number == RESTORED:
+            batch += restore
+        recorder.apply(*batch, has_digest=number % digest_every == 0)
 
 
 def main() -> None:
@@ -86,5 +73,6 @@ def main() -> None:
     parser.add_argument("level", type=int, help="the feature level")
     level = parser.parse_args().level
     path = Path(__file__).parents[2] / "compat" / f"level-{level}.log"
-    path.write_bytes(zlib.compress(msgspec.msgpack.encode(record(level, seed=1)), 9))
+    recorded = [(batch.entries, batch.digest) for batch in record(level, seed=1)]
+    path.write_bytes(zlib.compress(msgspec.msgpack.encode(recorded), 9))
     print(f"{path}: {path.stat().st_size} bytes")

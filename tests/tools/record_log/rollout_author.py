@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
+from itertools import cycle
 from random import Random
 
 from msgspec.structs import replace
@@ -16,21 +17,52 @@ from service.features.protection import rows as protection_rows
 from service.features.rollouts import rows
 from service.features.schemas import rows as schema_rows
 from service.store.reader import Reader
+from tests.tools.record_log.texts import ODD_BYTES, RECENT
 
 UUID_END = "-0000-4000-8000-000000000000"
-ORIGINS = [NOBODY, *(Origin(f"{n}c000000{UUID_END}", "r", "why", "änne", "10.0.0.1") for n in "12")]
+ORIGINS = [
+    NOBODY,
+    *(Origin(f"{n}c000000{UUID_END}", "r", RECENT, "änne", "10.0.0.1") for n in "12"),
+]
 PREFIXES = [b"a/", b"a/b/", b"r/", b"r/s/", b"r/t/", b"s/"]
-NAMES = ["web-1", "web-2", "web-3", "web-4"]
+NAMES = ["web-1", "web-2", "web-3", RECENT]
+
+_SOME = rollouts.Names((RECENT,), 2)
+_GATE = rollouts.GateStatus(RECENT, output=RECENT)
+_SKIPPED = rollouts.GroupRecord(ODD_BYTES, RECENT, rollouts.GroupState.LATE)
+FAILURES = [rollouts.Failure(kind, RECENT, seconds=3) for kind in rollouts.FailureKind]
+WAITS = [
+    rollouts.Wait(kind, _SOME, stage, RECENT, _GATE, RECENT, failure, 1, 3)
+    for kind, stage, failure in zip(rollouts.WaitKind, cycle(rollouts.Stage), cycle(FAILURES))
+]
+CAUSES = [
+    rollouts.Cause(
+        kind,
+        instance=RECENT,
+        failure=wait.failure,
+        gates=(_GATE,),
+        wait=wait,
+        detail=RECENT,
+        key=ODD_BYTES,
+        remarks=rollouts.Remarks((_SKIPPED,), excused=_SOME, unread=_SOME),
+        not_reverted=obstacle,
+    )
+    for kind, wait, obstacle in zip(
+        rollouts.CauseKind, cycle(WAITS), cycle([None, *rollouts.RevertObstacle])
+    )
+]
 
 
 class RolloutAuthor:
     """Most of its commands fit the present state, so that rollouts reach all their ends.
 
-    :param acl_index: returns an index of the ACL, which is mostly the present one.
+    :param acl_index: returns an index of the ACL, which is mostly the present rollout.
     """
 
     def __init__(self, reader: Reader, random: Random, acl_index: Callable[[], int]) -> None:
-        self._reader, self._random, self._acl_index = reader, random, acl_index
+        self._reader = reader
+        self._random = random
+        self._acl_index = acl_index
         self._choose = random.choice
 
     def checks_version(self, name: bytes) -> int:
@@ -40,7 +72,8 @@ class RolloutAuthor:
 
     def protection(self) -> Command:
         """Set or remove a rule, or give a key a TTL, which prevents a rule."""
-        prefix, origin = self._choose(PREFIXES), self._choose(ORIGINS)
+        prefix = self._choose(PREFIXES)
+        origin = self._choose(ORIGINS)
         if self._chance(0.4):
             return KvExpiring(KvPut(prefix + b"b", b"1"), 600_000)
         return rollouts.SetProtection(prefix, self._choose([None, self._trial()]), origin)
@@ -49,32 +82,35 @@ class RolloutAuthor:
         """Return the start of a rollout, or a command for an active one."""
         active, _ = self._reader.tables(rows.active)
         if not active or self._chance(0.3):
-            return self._start([one.id for one in active if self._chance(0.1)])
-        one, origin = self._choose(active), self._choose(ORIGINS)
+            return self._start([rollout.id for rollout in active if self._chance(0.1)])
+        rollout = self._choose(active)
+        origin = self._choose(ORIGINS)
         if self._chance(0.15):
-            return self._interference(one)
+            return self._interference(rollout)
         chosen = [Instance(self._choose(NAMES), [b"process"])]
-        guards = self._acl_index(), self.checks_version(one.prefix)
-        write = rollouts.WriteRollout(one.id, one.step, chosen, *guards, origin)
-        end = rollouts.EndRollout(one.id, self._chance(0.5), "it failed", ["web-1"], origin=origin)
-        expected = self._choose([None, (one.state, one.step)])
+        guards = self._acl_index(), self.checks_version(rollout.prefix)
+        write = rollouts.WriteRollout(rollout.id, rollout.step, chosen, *guards, origin)
+        reason = self._choose(["it failed", self._choose(CAUSES)])
+        end = rollouts.EndRollout(rollout.id, self._chance(0.5), reason, ["web-1"], origin=origin)
+        expected = self._choose([None, (rollout.state, rollout.step)])
         end = replace(end, expected=expected, confirms=self._chance(0.5))
-        advance = rollouts.AdvanceRollout(one.id, one.step, chosen, 3)
-        promote, update = rollouts.PromoteRollout(one.id, origin), self._update(one)
-        likely = end if one.written else write
+        advance = rollouts.AdvanceRollout(rollout.id, rollout.step, chosen, 3)
+        promote = rollouts.PromoteRollout(rollout.id, origin)
+        update = self._update(rollout)
+        likely = end if rollout.written else write
         options: list[Command] = [likely, update, update, update, advance, write, promote, end]
         return self._choose(options)
 
     def _chance(self, share: float) -> bool:
         return self._random.random() < share
 
-    def _interference(self, one: rows.Rollout) -> Command:
+    def _interference(self, rollout: rows.Rollout) -> Command:
         """Revert a recent change of a rollout's key, or take its old values away."""
-        if one.written:
-            return Purge(one.prefix, tree=True)
-        if (row := self._reader.get(one.prefix + b"b").row) and self._chance(0.7):
+        if rollout.written:
+            return Purge(rollout.prefix, tree=True)
+        if (row := self._reader.get(rollout.prefix + b"b").row) and self._chance(0.7):
             return Revert(row.modify_index)
-        return SetRetention(rules=dict.fromkeys(PREFIXES) | {one.prefix: False})
+        return SetRetention(rules=dict.fromkeys(PREFIXES) | {rollout.prefix: False})
 
     def _trial(self) -> Trial:
         steps = self._choose([["1"], ["1", "50%"]])
@@ -82,7 +118,8 @@ class RolloutAuthor:
         return Trial(steps, self._choose([1_000, 1_500]), self._choose([1_000, 60_000]), gates)
 
     def _start(self, withdraws: list[int]) -> Command:
-        prefix, first = self._choose(PREFIXES), self._instance(TrialRole.FIRST)
+        prefix = self._choose(PREFIXES)
+        first = self._instance(TrialRole.FIRST)
         rules, _ = self._reader.tables(partial(protection_rows.covering, prefix=prefix))
         trial = policy.strictest(rules) if rules and self._chance(0.7) else self._trial()
         keys = [
@@ -102,16 +139,19 @@ class RolloutAuthor:
         return Checked(self.checks_version(prefix), replace(start, withdraws=withdraws))
 
     def _instance(self, role: TrialRole) -> InstanceRecord:
-        name, blame = self._choose(NAMES), self._choose(list(rollouts.Blame))
-        failures = self._choose([("", 0, 0), ("crashed", 2, 1)])
+        name = self._choose(NAMES)
+        blame = self._choose(list(rollouts.Blame))
+        failures = self._choose([("", 0, 0), ("crashed", 2, 1), (self._choose(FAILURES), 1, 0)])
         return InstanceRecord(name.encode(), name, b"group", b"process", role, blame, *failures)
 
-    def _update(self, one: rows.Rollout) -> Command:
-        before = one.progress or Progress(one.bake_ms)
-        passed, total = before.passed + self._chance(0.5), self._choose([0, 4])
-        progress = replace(before, baseline=3, passed=passed, total=total, waiting="a report")
+    def _update(self, rollout: rows.Rollout) -> Command:
+        before = rollout.progress or Progress(rollout.bake_ms)
+        passed = before.passed + self._chance(0.5)
+        total = self._choose([0, 4])
+        waiting = self._choose(["a report", self._choose(WAITS)])
+        progress = replace(before, baseline=3, passed=passed, total=total, waiting=waiting)
         group = rollouts.GroupRecord(b"group", "web", self._choose(list(rollouts.GroupState)), 1)
         instance = self._instance(self._choose(list(TrialRole)))
         removed = [name.encode() for name in NAMES if self._chance(0.1)]
-        version = one.version + self._chance(0.1)
-        return rollouts.UpdateRollout(one.id, version, progress, [group, instance], removed)
+        version = rollout.version + self._chance(0.1)
+        return rollouts.UpdateRollout(rollout.id, version, progress, [group, instance], removed)

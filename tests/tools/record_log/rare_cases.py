@@ -1,0 +1,195 @@
+"""Scripts the outcomes that random commands reach seldom or never."""
+
+from dataclasses import dataclass
+
+import msgspec
+from msgspec.structs import replace
+
+from service.domain import commands, rollouts
+from service.domain.commands import (
+    BoundedTxn,
+    Command,
+    KvDelete,
+    KvDeleteTree,
+    KvExpiring,
+    KvLock,
+    KvPut,
+    Once,
+    RestoreBegin,
+    RestoreCommit,
+    RestorePart,
+    SetSchema,
+    Txn,
+    TxnOperation,
+)
+from service.domain.entries import Session
+from service.domain.history import Purge, Revert, Rollback, SetRetention, TrimHistory
+from service.domain.origin import Origin
+from service.domain.rollouts import EndRollout, PromoteRollout, SetProtection, StartRollout, Trial
+from service.features.backup import record_kinds, table_rows
+from service.features.history import errors, shares, undo
+from service.features.protection import rows as protection_rows
+from service.features.rollouts import plan
+from service.features.schemas import rows as schema_rows
+from service.store.apply.txn import ANSWER_BYTES_MAX
+from service.store.rows import acl as acl_rows
+from tests.tools.record_log.author import REPEATABLE, SESSIONS
+from tests.tools.record_log.recorder import Recorder
+from tests.tools.record_log.rollout_author import CAUSES
+from tests.tools.record_log.texts import DIGITS, LOWER, ODD_BYTES, RECENT, TEXTS, UPPER
+
+FOLDER = ODD_BYTES + b"/"
+KEY = FOLDER + ODD_BYTES
+MISSING = FOLDER + ODD_BYTES * 30
+HOLDER, RIVAL, UNKNOWN = SESSIONS[:3]
+TRIAL = Trial(["1"], 1_000, 1_000)
+LOCK = TxnOperation("lock", KEY, b"locked", session=HOLDER)
+UNLOCK = replace(LOCK, verb="unlock")
+
+
+@dataclass
+class RareCases:
+    """Adds the cases to a log whose state is empty.
+
+    :ivar in_once: whether the commands get idempotency keys, so that their results are stored.
+    """
+
+    recorder: Recorder
+    in_once: bool
+
+    def add_outcomes(self) -> None:
+        """Add all cases that need little data."""
+        self._transactions()
+        self._history()
+        self._refused_rollouts()
+        self._interrupted_rollouts()
+        self._protection()
+        self._restores()
+
+    def exceed_limits(self) -> None:
+        """Add too much of everything that has a limit."""
+        folders = [FOLDER + b"%d/" % number for number in range(protection_rows.RULES_MAX)]
+        forgotten = folders[: shares.FORGOTTEN_MAX + 100]
+        self._add(*(KvPut(key, b"1") for key in forgotten), KvDeleteTree(FOLDER))
+        for bytes_max in (100_000, 0):
+            self._add(SetRetention(bytes_max=bytes_max), TrimHistory(0))
+        value = bytes(ANSWER_BYTES_MAX // 100)
+        reads = [TxnOperation("get", KEY)] * 101
+        self._add(KvPut(KEY, value), Txn(reads), BoundedTxn(reads))
+        self._add(SetRetention(rules=dict.fromkeys(folders[: errors.RULES_MAX + 1], True)))
+        self._add(*map(_start, folders[: plan.ACTIVE_MAX + 1]))
+        self._add(*(SetSchema(folder, b"{}") for folder in folders[: schema_rows.SCHEMAS_MAX + 1]))
+        # A restore sets this many rules much faster than single commands do.
+        pack = msgspec.msgpack.encode
+        rules = pack([(folder, 1, pack(TRIAL), pack([])) for folder in folders])
+        commit = RestoreCommit("rules", 1, 1, 1, tables=["protections", "schemas"])
+        self._restore(commit, table_rows.RECORD + "protections", rules)
+        index = self._add(SetProtection(b"another/", TRIAL))
+        writes = [TxnOperation("set", b"%06d" % number) for number in range(undo.KEYS_MAX + 1)]
+        self.recorder.apply(Txn(writes), Revert(index + 1))
+
+    def _add(self, *batch: Command) -> int:
+        """Apply a batch, and return the index of its last command."""
+        wrapped = (
+            Once(f"request-{index}", b"digest", command, b"", None, 100, 10**6)
+            if self.in_once and isinstance(command, REPEATABLE)
+            else command
+            for index, command in enumerate(batch, self.recorder.index)
+        )
+        self.recorder.apply(*wrapped)
+        return self.recorder.index
+
+    def _transactions(self) -> None:
+        self._add(*(commands.SessionCreate(_session(id_)) for id_ in (HOLDER, RIVAL, RIVAL)))
+        self._add(KvLock(LOCK), Txn([LOCK]), BoundedTxn([LOCK]), KvDelete(KEY, cas=1))
+        undone = [TxnOperation("set", MISSING), TxnOperation("delete", MISSING)]
+        self._add(KvLock(LOCK), Txn(undone), *[KvPut(b"same", b"1")] * 2, KvPut(b"same", b"2"))
+        verbs = ["get", "cas", "delete-cas", "unlock", RECENT]
+        verbs += ["check-index", "check-session", "check-not-exists"]
+        for key in (KEY, MISSING, b""):
+            operations = [TxnOperation(verb, key, index=1, session=RECENT) for verb in verbs]
+            self._add(Txn(operations), BoundedTxn(operations))
+        ids = ["", RIVAL, UNKNOWN, RECENT, "-" * 36, "-" + "0" * 35, DIGITS + HOLDER[8:]]
+        locks = [replace(LOCK, session=id_) for id_ in ids]
+        self._add(Txn(locks), *map(KvLock, locks))
+        delayed = replace(LOCK, key=ODD_BYTES, session=RIVAL)
+        renewed = self._add(KvLock(delayed), commands.SessionRenew(RIVAL))
+        self._add(commands.SessionExpire(RIVAL, renewed), commands.SessionDestroy(RIVAL))
+        self._add(Txn([delayed]), KvLock(UNLOCK))
+
+    def _history(self) -> None:
+        first = self._add(KvPut(KEY, b"first"))
+        locked = self._add(KvLock(LOCK))
+        self._add(Revert(locked), KvLock(UNLOCK), Revert(first), Revert(2**40))
+        current = self._add(Revert(first, force=True), Rollback(FOLDER, tree=True, to=first))
+        self._add(Purge(KEY, revision=current), Purge(KEY, revision=first), Purge(KEY))
+        self._add(Revert(current), KvDelete(MISSING), KvDeleteTree(MISSING))
+
+    def _refused_rollouts(self) -> None:
+        start = _start(FOLDER)
+        id_ = self._add(replace(start, chosen=[]), start)
+        self._add(start, SetProtection(FOLDER, TRIAL), PromoteRollout(id_), PromoteRollout(1))
+        self._add(replace(start, steps=[], keys=[], withdraws=[id_]))
+        self._add(
+            PromoteRollout(id_),
+            EndRollout(id_, withdraws=True),
+            rollouts.AdvanceRollout(id_, 1, [], 1),
+            rollouts.UpdateRollout(id_, 0, rollouts.Progress(0)),
+            self._write(id_),
+        )
+
+    def _interrupted_rollouts(self) -> None:
+        """End rollouts for each cause, and then for those that apply finds by itself."""
+        start = _start(FOLDER)
+        for cause in CAUSES:
+            self._add(start, EndRollout(self.recorder.index + 1, withdraws=True, reason=cause))
+        id_ = self._add(start)
+        self._add(SetRetention(rules={FOLDER: False}), self._write(id_), start)
+        self._add(SetRetention(rules={FOLDER: None}))
+        for obstacle in (KvPut(KEY, b"other"), Purge(KEY), KvLock(replace(LOCK, value=b"new"))):
+            id_ = self._add(KvPut(KEY, b"old"), start)
+            self._add(self._write(id_), obstacle, EndRollout(id_, withdraws=True))
+
+    def _write(self, id_: int) -> Command:
+        indexes, _ = self.recorder.reader.tables(acl_rows.indexes)
+        checks, _ = self.recorder.reader.tables(schema_rows.checks)
+        return rollouts.WriteRollout(id_, 1, [], indexes.get(acl_rows.TABLE, 0), checks.version)
+
+    def _protection(self) -> None:
+        protect = SetProtection(FOLDER, TRIAL)
+        put = KvPut(KEY, b"put")
+        before = self._add(KvExpiring(put, 1_000), protect, KvLock(UNLOCK))
+        self._add(put, protect, SetProtection(FOLDER + FOLDER, replace(TRIAL, steps=["2"])))
+        self._add(put, KvExpiring(put, 1_000), KvDeleteTree(FOLDER), SetSchema(FOLDER, b"{}"))
+        self._add(Rollback(KEY, tree=False, to=before), replace(_start(FOLDER), steps=["2"]))
+        self._add(_start(FOLDER + b"a/"), _start(FOLDER + b"b/"))
+        for reason in ("\u2028", *TEXTS):
+            keys = [rollouts.NewValue(ODD_BYTES, reason.encode())]
+            last = self._add(
+                StartRollout(FOLDER, keys, origin=Origin(reason=reason), emergency=True)
+            )
+        self._add(Revert(last), Revert(last + 1))
+        self._add(SetSchema(b"checked/", b"{}"), KvPut(b"checked/key", b"1"))
+
+    def _restores(self) -> None:
+        before = self._add(_start(b"active/"))
+        self._add(*self.recorder.save())
+        commit = RestoreCommit(RECENT, 1, 1, 1, members=[LOWER], tables=[RECENT])
+        self._add(commands.RestoreAbandon(RECENT), RestorePart(RECENT, 0), commit)
+        self._restore(replace(commit, id="unknown"), RECENT, b"")
+        self._restore(replace(commit, id="damaged"), record_kinds.SESSION, ODD_BYTES)
+        self._restore(commit, record_kinds.SESSION, record_kinds.encode(_session(HOLDER)))
+        self._add(Rollback(KEY, tree=False, to=before))
+
+    def _restore(self, commit: RestoreCommit, kind: str, record: bytes) -> None:
+        self._add(RestoreBegin(commit.id), RestorePart(commit.id, 0, [], [(kind, record)]), commit)
+
+
+def _session(id_: str) -> Session:
+    return Session(id_, RECENT, UPPER, 10**9, "release", "10s", 10**10, [], None)
+
+
+def _start(folder: bytes) -> StartRollout:
+    keys = [rollouts.NewValue(ODD_BYTES, b"new")]
+    chosen = [rollouts.Instance(folder.decode(errors="replace"), [])]
+    return StartRollout(folder, keys, TRIAL.steps, TRIAL.bake_ms, chosen=chosen, total=1)
