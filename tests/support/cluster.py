@@ -387,6 +387,16 @@ class Cluster:
         leader: Node = wait_until(find, "a leader is known")
         return leader
 
+    def let_lead(self, node: Node) -> None:
+        """Transfer the leadership to a node, and wait until it leads."""
+
+        def leads() -> bool:
+            if self.leader() is not node:
+                requests.post(f"{self.leader().url}/v1/cluster/transfer?to={node.name}", timeout=30)
+            return self.leader() is node
+
+        wait_until(leads, f"{node.name} leads")
+
     def lose_follower(self) -> Node:
         """Kill a follower, and wait for an election timeout. Until then, the leader would still
         store snapshots for it.

@@ -25,14 +25,10 @@ if [[ ! -f $folder/.installed ]]; then
   "$environment/bin/python" -m venv "$folder"
   (
     cd "$folder/source"
-    # Up to version 1.0.0, the lock files were at the top.
-    if [[ -d requirements ]]; then locks=(requirements/{build,run}.lock); else locks=(requirements{-build,}.lock); fi
-    for lock in "${locks[@]}"; do
+    for lock in requirements/{build,run}.lock; do
       "$folder/bin/pip" install --quiet --no-deps --require-hashes --requirement "$lock" >&2
     done
-    # Before there was a client of its own, the server was built from the top.
-    if [[ -d client ]]; then parts=(./client ./raft ./service); else parts=(./raft .); fi
-    "$folder/bin/pip" install --quiet --no-deps --no-build-isolation "${parts[@]}" >&2
+    "$folder/bin/pip" install --quiet --no-deps --no-build-isolation ./client ./raft ./service >&2
   )
   rm -rf "$folder/source"
   touch "$folder/.installed"

@@ -11,13 +11,13 @@ Prints what was done; the exit status is 1 after a violation.
 """
 
 import argparse
+import os
 import random
 import re
 import subprocess
 import sys
 import tempfile
 import time
-from contextlib import nullcontext
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -28,13 +28,13 @@ from raft.transport.versions import PROTOCOL_VERSION, VERSIONS_PATH, common_vers
 from service.api.keys.conditions import INDEX
 from service.certificates import invitation
 from service.certificates.authority import Authority
-from service.features.history import rows as history
+from service.domain.levels import FEATURE_LEVEL
 from tests.support.cluster import Cluster, Node, wait_until
 from tests.support.load import await_checks, working
 from tests.tools.chaos.record import Promise
 from tests.tools.chaos.run import Run
 from tests.tools.chaos.workloads import Keys, Locks
-from tests.tools.processes import patient_clients
+from tests.tools.processes import patient_clients, upgrade_repair
 from tests.tools.processes.upgrade_data import Data, lost
 from tests.tools.processes.upgrade_rollouts import ActiveRollouts
 
@@ -43,15 +43,11 @@ SHORT_LOG = {"KVORUM_RAFT_SNAPSHOT_THRESHOLD_ENTRIES": "10", "KVORUM_RAFT_TRAILI
 """Settings with which the log is soon cut, so that whoever joins later needs a snapshot."""
 STEADY = {"KVORUM_RAFT_ELECTION_TIMEOUT_MS": "3000"}
 """A busy machine must not cause an election while a node is down: requests would fail twice."""
-FIRST_LEVEL = 1
-"""Of nodes that tell none."""
 TOP = Path(__file__).parents[3]
-FIRST_RELEASE = "83f514ae66236c458c66711ad346e6dc9943f092"
 LOG_CHARACTERS = 3_000
 """Of each node's log, when a step takes too long."""
-COMPACTED = ("compacted the log", "'compacted'")
-INSTALLED = ("installed a snapshot", "'installed'")
-"""What the log of a node says, of this version and of earlier ones."""
+COMPACTED = "compacted the log"
+INSTALLED = "installed a snapshot"
 DONE_A_STEP = 30
 """So many requests each patient client makes before the next step."""
 PATIENT_CLIENTS = 4
@@ -68,7 +64,6 @@ class Version(NamedTuple):
     python: str
     protocol: int
     level: int
-    has_tls: bool
 
 
 def version_of(python: str) -> Version:
@@ -77,34 +72,26 @@ def version_of(python: str) -> Version:
     def output(code: str) -> str:
         return subprocess.check_output([python, "-I", "-c", code], text=True)
 
-    if output("from importlib.metadata import version; print(version('kvorum'))").startswith("0."):
-        return Version(python, 1, FIRST_LEVEL, has_tls=False)
     protocol = output("import raft.transport.versions as it; print(it.PROTOCOL_VERSION)")
     level = output("import service.domain.levels as it; print(it.FEATURE_LEVEL)")
-    return Version(python, int(protocol), int(level), has_tls=True)
-
-
-def says(node: Node, texts: tuple[str, ...]) -> bool:
-    """Whether the log of a node has one of the texts."""
-    return any(text in node.log() for text in texts)
+    return Version(python, int(protocol), int(level))
 
 
 class Upgrade:
     """A cluster on its way from one version to the other.
 
-    :param old: the earlier version. If it has no TLS, the cluster also moves to TLS.
+    :param old: the earlier version.
     :ivar violations: what went wrong, one line each.
     """
 
     def __init__(self, cluster: Cluster, old: Version, seed: int) -> None:
         self.violations: list[str] = []
-        self._cluster, self._old = cluster, old
-        self._tls = "required" if old.has_tls else "optional"
+        self._cluster = cluster
+        self._old = old
         self._data = Data(cluster)
         self._shown: dict[str, Any] = {}
         self._seed = seed
-        has_rollouts = old.level >= history.LEVEL
-        self._rollouts = ActiveRollouts(cluster, self._data, old.python) if has_rollouts else None
+        self._rollouts = ActiveRollouts(cluster, self._data, old.python)
         ports = [int(node.url.rpartition(":")[2]) for node in cluster.nodes]
         kinds = patient_clients.Client, patient_clients.Watcher
         self._patient = [kind(number, ports) for kind in kinds for number in range(PATIENT_CLIENTS)]
@@ -114,8 +101,7 @@ class Upgrade:
     def run(self) -> None:
         """Do all of it."""
         self._make_data()
-        rollouts = self._rollouts.running() if self._rollouts else nullcontext()
-        with rollouts, working(self._cluster, Keys, Locks, seed=self._seed) as run:
+        with self._rollouts.running(), working(self._cluster, Keys, Locks, seed=self._seed) as run:
             for client in self._patient:
                 client.start()
             self._take_steps(run)
@@ -124,6 +110,7 @@ class Upgrade:
             for client in self._patient:
                 client.join()
                 self.violations += client.violations
+        self._compare(self._cluster.leader())  # once more, after the ends of the rollouts
         made = sum(client.requests for client in self._patient)
         repeated = sum(client.repeated for client in self._patient)
         print(f"{made} patient requests, {repeated} made a second time")
@@ -132,18 +119,13 @@ class Upgrade:
     def _take_steps(self, run: Run) -> None:
         first, second, third = self._cluster.nodes
         self._upgrade(first, run)
-        self._lead(second)
+        self._cluster.let_lead(second)
         self._join("n4", sys.executable)
         self._upgrade(second, run)
         last = self._join("n5", self._old.python)
         self._upgrade(third, run)
         self._replace(last)
         self._look(run)
-        if self._tls != "required":
-            self._tls = "required"
-            for node in self._cluster.nodes:
-                self._replace(node)
-            self._look(run)
 
     def _make_data(self) -> None:
         """Start the cluster and fill it; from now on the nodes cut their logs as usual."""
@@ -152,7 +134,8 @@ class Upgrade:
         self._data.make()
         self._shown = self._data.shown(cluster.nodes[0])
         wait_until(
-            lambda: all(says(node, COMPACTED) for node in cluster.nodes), "all nodes cut their logs"
+            lambda: all(COMPACTED in node.log() for node in cluster.nodes),
+            "all nodes cut their logs",
         )
         cluster.stop_all()
         for settings in (cluster.settings, *(node.environ for node in cluster.nodes)):
@@ -162,37 +145,23 @@ class Upgrade:
 
     def _upgrade(self, node: Node, run: Run) -> None:
         """Replace a node while it leads; the new one leads as well."""
-        self._lead(node)
+        self._cluster.let_lead(node)
         self._look(run)
         self._replace(node)
-        self._lead(node)
+        self._cluster.let_lead(node)
         self._look(run)
 
     def _join(self, name: str, python: str) -> Node:
         """Let a learner join, which gets its state from the leader."""
         node = self._cluster.newcomer(name, self._cluster.leader().peer, KVORUM_JOIN_AS="learner")
         node.python = python
-        if python != self._old.python:
-            node.use_tls(self._tls)
-        if self._old.has_tls:  # with access control, such a version admits only invited nodes
-            place = self._cluster.directory / "tls"
-            text = invitation.invite(Authority.load(place), name, place / name, "")
-            node.environ["KVORUM_JOIN_TICKET"] = invitation.read(text).ticket
+        place = self._cluster.directory / "tls"
+        text = invitation.invite(Authority.load(place), name, place / name, "")
+        node.environ["KVORUM_JOIN_TICKET"] = invitation.read(text).ticket
         node.start()
         wait_until(node.ready, f"{name} is ready")
-        wait_until(lambda: says(node, INSTALLED), f"{name} has joined with a snapshot")
+        wait_until(lambda: INSTALLED in node.log(), f"{name} has joined with a snapshot")
         return node
-
-    def _lead(self, node: Node) -> None:
-        """Let a node lead."""
-
-        def leads() -> bool:
-            if self._cluster.leader() is not node:
-                url = f"{self._cluster.leader().url}/v1/cluster/transfer?to={node.name}"
-                requests.post(url, timeout=30)
-            return self._cluster.leader() is node
-
-        wait_until(leads, f"{node.name} leads")
 
     def _replace(self, node: Node) -> None:
         """Stop a node in good order, and start the present version in its place."""
@@ -202,10 +171,10 @@ class Upgrade:
         if code:
             self.violations.append(f"{node.name} ended with {code}: {node.log()[-2000:]}")
         node.python = sys.executable
-        node.use_tls(self._tls)
         node.start()
         wait_until(node.ready, f"{node.name} is ready")
-        down, up = stopped - began, time.monotonic() - stopped
+        down = stopped - began
+        up = time.monotonic() - stopped
         print(f"{node.name} stopped in {down:.1f} s, ready {up:.1f} s later", flush=True)
 
     def _look(self, run: Run) -> None:
@@ -221,9 +190,8 @@ class Upgrade:
         for node in self._cluster.nodes:
             self._compare(node)
         levels = self._levels()
-        self._check_history(has_begun=min(levels) >= history.LEVEL)
-        if self._rollouts:
-            self._rollouts.check()
+        self._check_history()
+        self._rollouts.check()
         versions = [self._protocol_version(node) for node in self._cluster.nodes]
         leader = self._cluster.leader().name
         print(f"{leader} leads; protocol versions {versions}, feature levels {levels}", flush=True)
@@ -234,43 +202,28 @@ class Upgrade:
             index = client.begin_check()
             found = wait_until(lambda: _finished(client.check(index)), "all nodes have a digest")
         if found["verdict"] != "equal":
-            digests = {one["name"]: one["sha256"] or one["stage"] for one in found["nodes"]}
+            digests = {peer["name"]: peer["sha256"] or peer["stage"] for peer in found["nodes"]}
             self.violations.append(f"{node.name} finds the states {found['verdict']}: {digests}")
         for line in lost(self._shown, self._data.shown(node)):
             self.violations.append(f"{node.name} shows other data than before: {line}")
 
-    def _check_history(self, *, has_begun: bool) -> None:
-        """The history begins when all nodes know it. If keys are older, it keeps no old values."""
-        keeps_values = self._old.level >= history.LEVEL
-        token, index = {"X-Consul-Token": self._data.secret}, 0
+    def _check_history(self) -> None:
+        """Each node shows who has changed a key, and its old value."""
+        token = {"X-Consul-Token": self._data.secret}
         for value in (b"old", b"new"):
             url = f"{self._cluster.leader().url}/v1/kv/with-history"
             index = int(requests.put(url, value, headers=token, timeout=30).headers[INDEX])
         for node in self._cluster.nodes:
-            if node.python != sys.executable:
-                continue
             answer = requests.get(f"{node.url}/v1/history/with-history", headers=token, timeout=30)
-            if has_begun:
-                new, old = answer.json()["revisions"][:2]
-                is_right = new["Index"] == index and new["Actor"]
-                is_right = is_right and ("Value" in old) == keeps_values
-            else:
-                is_right = answer.status_code == 501
-            if not is_right:
+            new, old = answer.json()["revisions"][:2]
+            if not (new["Index"] == index and new["Actor"] and "Value" in old):
                 self.violations.append(f"{node.name} shows the history {answer.text}")
 
     def _protocol_version(self, node: Node) -> int:
         """The version that a node speaks with present ones."""
-        if node.environ.get("KVORUM_PEER_TLS") == "required":
-            files = [node.environ[f"KVORUM_PEER_TLS_{name}"] for name in ("CERT", "KEY", "CA")]
-            answer = requests.post(
-                f"https://{node.peer}{VERSIONS_PATH}",
-                timeout=30,
-                cert=(files[0], files[1]),
-                verify=files[2],
-            )
-        else:
-            answer = requests.post(f"http://{node.peer}{VERSIONS_PATH}", timeout=30)
+        files = [node.environ[f"KVORUM_PEER_TLS_{name}"] for name in ("CERT", "KEY", "CA")]
+        url = f"https://{node.peer}{VERSIONS_PATH}"
+        answer = requests.post(url, timeout=30, cert=(files[0], files[1]), verify=files[2])
         version = common_version(answer.status_code, answer.content)
         if version != (PROTOCOL_VERSION if node.python == sys.executable else self._old.protocol):
             self.violations.append(f"{node.name} runs {node.python} and speaks version {version}")
@@ -280,15 +233,14 @@ class Upgrade:
         """The feature level at each node: it rises after the last one was replaced, not before."""
         nodes = self._cluster.nodes
 
-        def levels(name: str) -> list[int]:
-            return [node.status()["node"].get(name, FIRST_LEVEL) for node in nodes]
+        def levels() -> list[int]:
+            return [node.status()["node"]["feature_level"] for node in nodes]
 
         if all(node.python == sys.executable for node in nodes):
-            known = levels("feature_level_known")
-            wait_until(lambda: levels("feature_level") == known, f"the level rises to {known}")
-        elif (found := levels("feature_level")) != [self._old.level] * len(nodes):
+            wait_until(lambda: set(levels()) == {FEATURE_LEVEL}, f"the level is {FEATURE_LEVEL}")
+        elif (found := levels()) != [self._old.level] * len(nodes):
             self.violations.append(f"the feature levels are {found} while {self._old} runs")
-        return levels("feature_level")
+        return levels()
 
 
 def _finished(found: dict[str, Any]) -> dict[str, Any] | None:
@@ -311,19 +263,34 @@ def main(arguments: list[str] | None = None) -> int:
         "commits",
         nargs="*",
         default=[previous_release((TOP / "CHANGELOG.md").read_text())],
-        help=f"full hashes (default: the previous release); version 0.1.0 is {FIRST_RELEASE}",
+        help="full hashes, from 1.2.0 on (default: the previous release)",
     )
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
+    parser.add_argument(
+        "--repair",
+        action="store_true",
+        help="instead, let nodes of 1.2.0 differ, and repair them by the guide; needs OTHER_PYTHON",
+    )
     options = parser.parse_args(arguments)
+    if options.repair:
+        if not (other := os.environ.get("OTHER_PYTHON")):
+            parser.error("OTHER_PYTHON is not set; see tests/tools/get-python.sh")
+        newer = install(upgrade_repair.RELEASE, ".released/other-python", other)
+        upgrade_repair.rehearse(install(upgrade_repair.RELEASE), newer, ACL | STEADY)
+        return 0
     violations = []
     for commit in options.commits:
         print(f"upgrade from {commit}, seed {options.seed}", flush=True)
-        install = [TOP / "tests/tools/get-release.sh", commit, ".released", sys.prefix]
-        violations += upgrade_from(
-            subprocess.check_output(install, text=True).strip(), options.seed
-        )
+        violations += upgrade_from(install(commit), options.seed)
     print(*violations, f"{len(options.commits)} upgrades, {len(violations)} violations", sep="\n")
     return 1 if violations else 0
+
+
+def install(commit: str, folder: str = ".released", python: str = sys.executable) -> str:
+    """Install a commit for a Python, and return the interpreter of the new environment."""
+    script = TOP / "tests/tools/get-release.sh"
+    command = [str(script), commit, folder, str(Path(python).parents[1])]
+    return subprocess.check_output(command, text=True).strip()
 
 
 def upgrade_from(python: str, seed: int) -> list[str]:
@@ -333,7 +300,7 @@ def upgrade_from(python: str, seed: int) -> list[str]:
     """
     with tempfile.TemporaryDirectory(prefix="kvorum-upgrade-") as directory:
         old = version_of(python)
-        cluster = Cluster(Path(directory), settings=ACL | SHORT_LOG | STEADY, secure=old.has_tls)
+        cluster = Cluster(Path(directory), settings=ACL | SHORT_LOG | STEADY)
         upgrade = Upgrade(cluster, old, seed)
         try:
             upgrade.run()

@@ -2,6 +2,7 @@
 
 import json
 from typing import Any
+from uuid import uuid4
 
 import requests
 
@@ -72,6 +73,8 @@ class Data:
             url = f"{node.url}/v1/kv/{PREFIX}0"
             answer = requests.request(method, url, headers=headers, timeout=30)
             found[f"{method} with a token that may read"] = answer.status_code
+        found["a stored failure"] = fail_transaction(node, "the-same-request-each-time")
+        found["a new failure"] = fail_transaction(node, str(uuid4()))
         return found
 
     def _make_acl(self, node: Node) -> None:
@@ -97,6 +100,18 @@ class Data:
     def _make_lock(self, node: Node) -> None:
         self._session = self.ask(node, "PUT", "session/create", {"Name": "kept"}).json()["ID"]
         self.ask(node, "PUT", f"kv/{PREFIX}lock?acquire={self._session}", b"held")
+
+
+def fail_transaction(node: Node, idempotency_key: str, size: int = 1) -> str:
+    """Let the nodes store a failure that names a character of Unicode 15. Return the response.
+
+    :param size: the number of operations, and of characters in their key.
+    """
+    body = [{"KV": {"Verb": "cas", "Key": "\U0001fa77" * size, "Index": 7}}] * size
+    headers = {"Idempotency-Key": idempotency_key}
+    answer = requests.put(f"{node.url}/v1/txn", json=body, headers=headers, timeout=30)
+    assert answer.status_code == 409, answer.text
+    return answer.text
 
 
 def _set(key: str, flags: int) -> dict[str, Any]:

@@ -27,7 +27,9 @@ class ActiveRollouts:
     """
 
     def __init__(self, cluster: Cluster, data: Data, python: str) -> None:
-        self._cluster, self._data, self._python = cluster, data, python
+        self._cluster = cluster
+        self._data = data
+        self._python = python
         self._paths: dict[str, str] = {}
 
     @contextmanager
@@ -39,11 +41,7 @@ class ActiveRollouts:
         urls = ",".join(node.url for node in self._cluster.nodes)
         with subprocess.Popen(
             [self._python, "-I", program, urls, *INSTANCES],
-            env={
-                "KVORUM_COPY_DIR": str(self._cluster.directory / "copies"),
-                # Anonymous instances can look silent in a mixed cluster; the changelog warns of it.
-                "CONSUL_HTTP_TOKEN": self._data.reader,
-            },
+            env={"KVORUM_COPY_DIR": str(self._cluster.directory / "copies")},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
