@@ -10,7 +10,7 @@ def test_writes_have_the_same_idempotency_digests_as_in_release_1_1() -> None:
     """Otherwise, a retry at an upgraded node would count as another request."""
     writes = [KvPut(b"a", b"1"), Revert(7), Rollback(b"a/", True, 7), SetSchema(b"a/", b"{}")]
     writes.append(StartRollout(b"a/", [NewValue(b"k", b"1")]))
-    assert [_digest(one).hex()[:8] for one in writes] == [
+    assert [_digest(write).hex()[:8] for write in writes] == [
         "c2723256",
         "664fc8ae",
         "b1204c59",

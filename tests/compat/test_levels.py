@@ -50,8 +50,10 @@ def listing(level: int) -> str:
     parts = {
         "commands": _classes([Command], level, fields=LATER_FIELDS),
         "kept in the state": _classes(kept, level, fields={}),
-        "archives on their way": [f"{name}: {_told(one.type, level)}" for name, one in kinds],
-        "verbs of transactions": [one for one in _VERBS if levels.VERBS.get(one, FIRST) <= level],
+        "archives on their way": [f"{name}: {_told(field.type, level)}" for name, field in kinds],
+        "verbs of transactions": [
+            verb for verb in _VERBS if levels.VERBS.get(verb, FIRST) <= level
+        ],
         "tables": [
             repr(sql or name) for _, name, _, sql in schema.schema_text_of(REGISTRY.tables, level)
         ],
@@ -67,9 +69,13 @@ def _classes(kinds: Sequence[Any], level: int, fields: dict[str, int]) -> list[s
         if levels.COMMANDS.get(name, FIRST) > level:
             continue
         if issubclass(node.cls, enum.Enum):
-            lines.append(f"{name}: {', '.join(f'{one.name}={one.value}' for one in node.cls)}")
+            lines.append(
+                f"{name}: {', '.join(f'{member.name}={member.value}' for member in node.cls)}"
+            )
             continue
-        known = [one for one in node.fields if fields.get(f"{name}.{one.name}", FIRST) <= level]
+        known = [
+            field for field in node.fields if fields.get(f"{name}.{field.name}", FIRST) <= level
+        ]
         told = [_field(field, level) for field in known]
         lines.append(f"{name} {getattr(node, 'tag', None)}: {', '.join(told)}")
     return [re.sub(r"\w+", lambda word: RELEASED_NAMES.get(word[0], word[0]), x) for x in lines]
@@ -88,7 +94,7 @@ def _value(value: object, level: int) -> str:
         return repr(value)
     kind = type(value).__name__
     names = [
-        one for one in value.__struct_fields__ if LATER_FIELDS.get(f"{kind}.{one}", 0) <= level
+        name for name in value.__struct_fields__ if LATER_FIELDS.get(f"{kind}.{name}", 0) <= level
     ]
     shown = ", ".join(f"{name}={_value(getattr(value, name), level)}" for name in names)
     return f"{kind}({shown})"
@@ -97,15 +103,15 @@ def _value(value: object, level: int) -> str:
 def _text(node: msgspec.inspect.Type, level: int) -> str:
     """A type in one word, without the classes that a later level brought."""
     if isinstance(node, msgspec.inspect.UnionType):
-        names = [_text(one, level) for one in node.types]
+        names = [_text(option, level) for option in node.types]
         return "|".join(name for name in names if levels.COMMANDS.get(name, FIRST) <= level)
     if hasattr(node, "cls"):
         return str(node.cls.__name__)
     values = msgspec.structs.astuple(node)
     inner = [value if isinstance(value, tuple) else (value,) for value in values]
-    parts = [one for some in inner for one in some if isinstance(one, msgspec.inspect.Type)]
+    parts = [part for some in inner for part in some if isinstance(part, msgspec.inspect.Type)]
     name = type(node).__name__.removesuffix("Type").lower()
-    return f"{name}[{', '.join(_text(one, level) for one in parts)}]" if parts else name
+    return f"{name}[{', '.join(_text(part, level) for part in parts)}]" if parts else name
 
 
 def _told(kind: Any, level: int) -> str:
@@ -138,9 +144,9 @@ def test_feature_levels_list_only_existing_commands_fields_and_tables() -> None:
     """What the levels name is there, at a later level than the first that this version knows."""
     commands = _named([Command, *get_args(Result)])
     fields = {
-        f"{name}.{one.name}"
+        f"{name}.{field.name}"
         for name, node in commands.items()
-        for one in getattr(node, "fields", ())
+        for field in getattr(node, "fields", ())
     }
     assert levels.COMMANDS.keys() <= commands.keys()
     assert LATER_FIELDS.keys() <= fields

@@ -15,7 +15,8 @@ from service.domain.results import OnceResult, Protected, Result, Verdict, Write
 from service.store.rows import idempotency
 from service.store.transaction import Transaction
 
-OWNERS_LEVEL, BLIND_PUTS_LEVEL = 3, 4
+OWNERS_LEVEL = 3
+BLIND_PUTS_LEVEL = 4
 
 
 def execute(
