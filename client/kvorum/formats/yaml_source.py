@@ -4,6 +4,7 @@ of its Python values. So each number keeps its spelling, and each error names a 
 
 import re
 from base64 import b64decode
+from collections.abc import Callable
 from typing import Any
 
 import yaml
@@ -81,13 +82,22 @@ def read_yaml(text: str, place: str) -> dict[str, Any]:
             )
         if not isinstance(root, yaml.MappingNode | None):
             raise _invalid(root, "expected a map at the top level; put the data below a name")
-        return dict(_Document().data(root, 0)) if root else {}
+        return dict(to_data(root, literal)) if root else {}
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark
         where = f"line {mark.line + 1}, column {mark.column + 1}: " if mark else ""
         raise ImportInvalid(f"{place}: {where}{error.problem or error.context}") from error
     except (yaml.YAMLError, ValueError, OverflowError) as error:  # also for an invalid escape
         raise ImportInvalid(f"{place}: {str(error).splitlines()[0]}") from error
+
+
+def to_data(root: yaml.Node, scalar: Callable[[str], Any]) -> Any:
+    """Convert a YAML document into dicts and lists. The aliases of a node share its data.
+
+    :param scalar: converts the spelling of a number or a boolean.
+    :raises yaml.MarkedYAMLError: when a map or a tag is invalid. The message can quote the text.
+    """
+    return _Document(scalar).data(root, 0)
 
 
 def check_maps(root: yaml.Node) -> None:
@@ -114,7 +124,8 @@ class _Document:
     so the items of each map are computed only once and then reused.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, scalar: Callable[[str], Any] = literal) -> None:
+        self._scalar = scalar
         self._nodes = 0
         self._maps: dict[int, dict[str, yaml.Node]] = {}
         self._data: dict[yaml.Node, Any] = {}
@@ -146,7 +157,7 @@ class _Document:
                     raise _invalid(node, "no base64") from error
             case yaml.ScalarNode(), kind if node.tag in CORE_SCHEMA:
                 if CORE_SCHEMA[node.tag].match(node.value):
-                    return None if kind == "null" else literal(node.value)
+                    return None if kind == "null" else self._scalar(node.value)
         raise _invalid(node, f"the tag {node.tag} can't be stored; remove it, or put it in quotes")
 
     def items(self, node: yaml.MappingNode) -> dict[str, yaml.Node]:

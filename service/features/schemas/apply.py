@@ -23,18 +23,23 @@ def set_schema(
     connection = transaction.open()
     prefix = command.prefix
     old = rows.find(connection, prefix)
+    checks_content = transaction.level >= rows.CONTENT_LEVEL
     if command.schema is None:
         if old is None:
             return HistoryResult(index, 0)
         connection.execute("DELETE FROM schemas WHERE prefix = ?", (prefix,))
+        if checks_content:
+            connection.execute("DELETE FROM content_checks WHERE prefix = ?", (prefix,))
         summary = texts.SCHEMA_REMOVED
     else:
         if old is None and len(transaction.checks.prefixes) >= rows.SCHEMAS_MAX:
             return HistoryResult(index, refusal=(rows.TOO_MANY, [], None))
-        if old is not None and (old.schema, old.enforce) == (command.schema, command.enforce):
+        row = (prefix, command.enforce, index, command.schema)
+        if old is not None and old._replace(at=index) == Binding(*row, checks_content):
             return HistoryResult(old.at, 0)
-        new = Binding(prefix, command.enforce, index, command.schema)
-        connection.execute("REPLACE INTO schemas VALUES (?, ?, ?, ?)", new)
+        connection.execute("REPLACE INTO schemas VALUES (?, ?, ?, ?)", row)
+        if checks_content:
+            connection.execute("REPLACE INTO content_checks VALUES (?)", (prefix,))
         summary = texts.schema_bound(is_new=old is None, enforce=command.enforce)
     rows.store_version(connection, index)
     transaction.notices.append(Notice(index, "schema", summary, prefix))

@@ -34,7 +34,7 @@ Values = Sequence[tuple[bytes, bytes]]
 class Violation(NamedTuple):
     """A broken rule.
 
-    :ivar key: the whole key. The names of the fields within a JSON value follow it after slashes.
+    :ivar key: the whole key. The names of the fields within a document follow it after slashes.
     :ivar rule: what is wrong, as a phrase to print after the key. It never contains the value.
     """
 
@@ -182,7 +182,12 @@ def describe(binding: Binding, key: bytes) -> tuple[str, str]:
     """
     from service.features.schemas import validation  # noqa: PLC0415 - see the module's docstring
 
-    work = partial(validation.describe, binding.schema, _relative(binding, key))
+    work = partial(
+        validation.describe,
+        binding.schema,
+        _relative(binding, key),
+        checks_content=binding.checks_content,
+    )
     try:
         rule, about = isolation.run(work, _size([(key, b"")]), Budget(WRITE_SECONDS))
     except TooCostly:
@@ -264,7 +269,14 @@ def _violations(
     scope = None if complete is None else _relative(binding, complete)
     if not keys and scope != "":
         return
-    work = partial(validation.problems, binding.schema, keys, scope, ignored=ignored)
+    work = partial(
+        validation.problems,
+        binding.schema,
+        keys,
+        scope,
+        ignored=ignored,
+        checks_content=binding.checks_content,
+    )
     try:
         found = isolation.run(work, _size(values), budget)
     except TooCostly:

@@ -17,6 +17,7 @@ from kvorum.formats.values import data_of
 from kvorum.live.models import fields
 from kvorum.live.models.dataclass_models import CONVERSIONS
 from kvorum.live.models.options import Schema, resolve
+from service.features.schemas.content import Unreadable, parser_for
 from service.features.schemas.limits import VIOLATIONS_MAX, Budget
 
 _Errors = Iterator[ValidationError]
@@ -38,6 +39,12 @@ class Gathered(NamedTuple):
     is_complete: bool
 
 
+class DocumentStep(NamedTuple):
+    """In the path of an error, one of several YAML documents in a text. The first has number 1."""
+
+    number: int
+
+
 class KeyReader(fields.Reader):
     """Builds a JSON document from keys, and validates it against a schema.
 
@@ -49,18 +56,18 @@ class KeyReader(fields.Reader):
     def __init__(self, root: Schema, scope: str | None, budget: Budget) -> None:
         self.folders: dict[int, Gathered] = {}
         self._scope = scope
-        self._budget = budget
+        self.budget = budget
         super().__init__(root)
 
     def spend(self, alternatives: int = 1) -> None:
         """Raise ``TooCostly`` if the validation has exceeded its limit of time or complexity."""
-        self._budget.spend(alternatives)
+        self.budget.spend(alternatives)
 
     def matches(self, pattern: str, name: str | bytes) -> bool:
         """Whether ``name`` matches a schema's regular expression, within the validation's time
         limit.
         """
-        return self._budget.matches(pattern, name)
+        return self.budget.matches(pattern, name)
 
     def is_complete(self, key: str) -> bool:
         """Whether this check has all keys of the folder ``key``, and not only some of them."""
@@ -191,6 +198,21 @@ def _has_format(form: str, text: str) -> bool:
     return True
 
 
+def _content(validator: Any, media_type: str, value: Any, schema: Any) -> _Errors:
+    """Check the syntax of a text, and each of its documents against ``contentSchema``."""
+    if not isinstance(value, str | bytes) or (parse := parser_for(media_type)) is None:
+        return
+    try:
+        documents = parse(value, _reader.get().budget)
+    except Unreadable as error:
+        # The original error would keep the parser's memory alive through its traceback.
+        yield ValidationError("", cause=Unreadable(str(error)))
+        return
+    for number, document in enumerate(documents, 1):
+        step = DocumentStep(number) if len(documents) > 1 else None
+        yield from validator.descend(document, schema.get("contentSchema", True), path=step)
+
+
 class _Alternatives:
     """Wraps the validator to limit the errors that ``anyOf`` and ``oneOf`` collect per branch."""
 
@@ -237,6 +259,7 @@ _KEYWORDS: dict[str, _Keyword] = {
     **_LIBRARY,
     "$ref": _reference,
     "additionalProperties": _additional_properties,
+    "contentMediaType": _content,
     "format": _format,
     "items": _items,
     "multipleOf": _multiple_of,

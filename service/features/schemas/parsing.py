@@ -9,6 +9,7 @@ from jsonschema import Draft202012Validator, FormatChecker, SchemaError
 
 from kvorum.live.models.options import Options, resolve
 from service.domain.quoting import quote_start
+from service.features.schemas.content import parser_for
 from service.features.schemas.limits import Budget, TooCostly, compile_pattern
 
 PARTS_MAX = 2_000
@@ -50,9 +51,10 @@ class Parsed(NamedTuple):
     names: frozenset[str]
 
 
-def parse(text: bytes) -> Parsed:
+def parse(text: bytes, *, checks_content: bool = False) -> Parsed:
     """Parse a JSON Schema, and check that it is safe to use. :func:`mistake` validates it fully.
 
+    :param checks_content: whether ``contentMediaType`` is a rule, and not only an annotation.
     :raises Unusable: when it is not safe to use.
     """
     try:
@@ -70,6 +72,12 @@ def parse(text: bytes) -> Parsed:
     finished: set[int] = set()
     for _, part in parts:
         _follow(root, part, places, [], finished)
+        is_readable = parser_for(part.get("contentMediaType")) and "contentEncoding" not in part
+        if checks_content and is_readable:
+            # Without a type, a value such as 5 or {} would not be read as text, and would pass.
+            part.setdefault("type", "string")
+        elif isinstance(part.get("contentMediaType"), str):  # the metaschema refuses other types
+            del part["contentMediaType"]
     names = {name for _, part in parts for name in part.get("properties", ())}
     return Parsed(root, parts, frozenset(names))
 

@@ -8,6 +8,8 @@ from service.store.disk import engine
 
 LEVEL = 4
 DIGESTS_LEVEL = 5
+CONTENT_LEVEL = 6
+"""A schema that is bound from this level on also checks the YAML or JSON in a text."""
 SCHEMAS_MAX = 256
 """Each write is compared with all bound prefixes. A change needs a new feature level."""
 SCHEMA_BYTES_MAX = 128 * 1024
@@ -20,12 +22,15 @@ class Binding(NamedTuple):
 
     :ivar at: the index of the change that has bound it.
     :ivar schema: JSON. After the restore of a crafted archive, it can be any bytes.
+    :ivar checks_content: whether ``contentMediaType`` and ``contentSchema`` are rules. In a schema
+        that was bound below :data:`CONTENT_LEVEL`, they are only annotations.
     """
 
     prefix: bytes
     enforce: bool
     at: int
     schema: bytes
+    checks_content: bool = False
 
     @property
     def mode(self) -> str:
@@ -51,10 +56,20 @@ def store_version(connection: Connection, index: int) -> None:
 def find(connection: Connection, prefix: bytes) -> Binding | None:
     """Read the schema that is bound to exactly this prefix."""
     row = connection.execute("SELECT * FROM schemas WHERE prefix = ?", (prefix,)).fetchone()
-    return Binding(row[0], bool(row[1]), row[2], row[3]) if row else None
+    if row is None:
+        return None
+    return Binding(row[0], bool(row[1]), row[2], row[3], checks_content(connection, prefix))
+
+
+def checks_content(connection: Connection, prefix: bytes) -> bool:
+    """Whether the schema of this prefix was bound at :data:`CONTENT_LEVEL` or later."""
+    if engine.level(connection) < CONTENT_LEVEL:
+        return False
+    query = "SELECT 1 FROM content_checks WHERE prefix = ?"
+    return connection.execute(query, (prefix,)).fetchone() is not None
 
 
 def overview(connection: Connection) -> list[Binding]:
-    """Read all bindings without their schemas, in the order of their prefixes."""
+    """Read only the prefix, the mode and the index of all bindings, sorted by prefix."""
     found = connection.execute("SELECT prefix, enforce, at FROM schemas ORDER BY prefix")
     return [Binding(prefix, bool(enforce), at, b"") for prefix, enforce, at in found]

@@ -1,4 +1,4 @@
-"""Declares the table of schemas."""
+"""Declares the tables of schemas."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,7 +10,13 @@ from sqlalchemy import (
     LargeBinary,
 )
 
-from service.features.schemas.rows import LEVEL, SCHEMA_BYTES_MAX, SCHEMAS_MAX, store_version
+from service.features.schemas.rows import (
+    CONTENT_LEVEL,
+    LEVEL,
+    SCHEMA_BYTES_MAX,
+    SCHEMAS_MAX,
+    store_version,
+)
 from service.store.tables import Archived, OnRestore, Restore, StateTable, strict_table
 
 
@@ -45,4 +51,21 @@ SCHEMAS = StateTable(
 )
 
 
-TABLES = [SCHEMAS]
+@contextmanager
+def _around_restore_of_content_checks(connection: Connection, restore: Restore) -> Iterator[None]:
+    """Let the schemas of an archive from an earlier level keep their meaning."""
+    yield
+    if SCHEMAS.name in restore.tables and CONTENT_CHECKS.name not in restore.tables:
+        connection.execute("DELETE FROM content_checks")
+
+
+CONTENT_CHECKS = StateTable(
+    strict_table("content_checks", Column("prefix", LargeBinary, primary_key=True)),
+    level=CONTENT_LEVEL,
+    on_restore=OnRestore.KEEP,
+    archived=Archived(refused={"without a schema": "prefix NOT IN (SELECT prefix FROM schemas)"}),
+    around_restore=_around_restore_of_content_checks,
+)
+"""The prefixes whose schemas also check the YAML or JSON in a text."""
+
+TABLES = [SCHEMAS, CONTENT_CHECKS]

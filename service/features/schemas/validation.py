@@ -12,7 +12,8 @@ from kvorum.formats.values import Folder, escape, unescape
 from kvorum.live.errors import Invalid
 from kvorum.live.models import fields
 from kvorum.live.models.options import TYPES, Schema
-from service.features.schemas.keywords import KeyReader
+from service.features.schemas.content import Unreadable
+from service.features.schemas.keywords import DocumentStep, KeyReader
 from service.features.schemas.limits import TOO_COSTLY, VIOLATIONS_MAX, Budget, TooCostly
 from service.features.schemas.parsing import Parsed, parse
 
@@ -36,7 +37,13 @@ _parse_long = lru_cache(maxsize=2)(parse)
 
 
 def problems(
-    text: bytes, keys: fields.Keys, scope: str | None, budget: Budget, ignored: tuple[str, ...] = ()
+    text: bytes,
+    keys: fields.Keys,
+    scope: str | None,
+    budget: Budget,
+    ignored: tuple[str, ...] = (),
+    *,
+    checks_content: bool = False,
 ) -> list[tuple[str, str]] | str:
     """Validate keys against a schema.
 
@@ -44,10 +51,11 @@ def problems(
     :param scope: the folder of which all keys are given, so that rules such as ``required`` apply
         in it; None if no folder is complete.
     :param ignored: the prefixes of keys whose violations are left out.
+    :param checks_content: whether to check the YAML or JSON in texts.
     :returns: the first (key, broken rule) pairs, or a message if the validation could not run.
     """
     try:
-        parsed = _parsed(text)
+        parsed = _parsed(text, checks_content=checks_content)
         found = dict[str, str]()
         reader = KeyReader(parsed.root, scope, budget)
         read = reader.read_keys(keys)
@@ -65,15 +73,16 @@ def problems(
         return UNUSABLE
 
 
-def describe(text: bytes, key: str, budget: Budget) -> tuple[str, str]:
+def describe(text: bytes, key: str, budget: Budget, *, checks_content: bool) -> tuple[str, str]:
     """Return a sentence on what a schema allows for a key, and its ``description`` field.
 
     Either result is empty if it is not available.
 
     :param text: the schema, as JSON.
+    :param checks_content: as for :func:`problems`.
     """
     with suppress(Exception):  # as above
-        reader = KeyReader(_parsed(text).root, None, budget)
+        reader = KeyReader(_parsed(text, checks_content=checks_content).root, None, budget)
         options = _options_of(reader, reader.options(reader.root), key)
         about = next((option["description"] for option in options if "description" in option), "")
         if options and len({option["type"] for option in options}) < len(TYPES):
@@ -83,9 +92,10 @@ def describe(text: bytes, key: str, budget: Budget) -> tuple[str, str]:
     return "", ""
 
 
-def _parsed(text: bytes) -> Parsed:
+def _parsed(text: bytes, *, checks_content: bool) -> Parsed:
     """Parse a schema, with a cache. Few long ones are cached, as parsing can grow them 30-fold."""
-    return _parse_short(text) if len(text) <= _SHORT_BYTES_MAX else _parse_long(text)
+    cached = _parse_short if len(text) <= _SHORT_BYTES_MAX else _parse_long
+    return cached(text, checks_content=checks_content)
 
 
 def _options_of(reader: KeyReader, options: list[Schema], key: str) -> list[Schema]:
@@ -149,6 +159,8 @@ class _Wording:
             key = self._key(error)
             if error.context:
                 yield from self.all(_closest(error))
+            elif isinstance(error.cause, Unreadable):
+                yield Invalid(key, str(error.cause))
             elif name in {"required", "dependentRequired"}:
                 yield from (
                     Invalid(fields.below(key, missing), fields.MISSING) for missing in _lacks(error)
@@ -168,16 +180,19 @@ class _Wording:
     def _key(self, error: ValidationError) -> str:
         key = ""
         value = self._content
-        for step in error.absolute_path:
+        path: Iterable[str | int | DocumentStep] = error.absolute_path
+        for step in path:
             folder = self._reader.folders.get(id(value))
-            if isinstance(step, int):
+            if isinstance(step, DocumentStep):
+                name = f"#{step.number}"
+            elif isinstance(step, int):
                 name = folder.names[step] if folder else str(step)
             elif folder:
                 name = escape(step) if escape(step) in folder.names else step
             else:
                 name = step if step in self._names else fields.HIDDEN
             key = fields.below(key, name)
-            value = value[step]
+            value = value[step] if folder else None  # a key's value contains no folders
         return key
 
 

@@ -52,6 +52,7 @@ class BoundSchema(BoundPrefix):
     """A prefix and its schema."""
 
     Schema: Any
+    ChecksContent: Annotated[bool, note("False if it was bound below feature level 6.")]
 
 
 class NewSchema(BoundPrefix):
@@ -102,7 +103,7 @@ def show_schema(prefix: bytes, params: Params) -> JsonResponse[BoundSchema]:
         schema = None
         with suppress(ValueError, RecursionError):  # a crafted archive can contain any bytes
             schema = msgspec.json.decode(found.schema.decode(), type=msgspec.Raw)
-        return BoundSchema(**_shown(found), Schema=schema)
+        return BoundSchema(**_shown(found), Schema=schema, ChecksContent=found.checks_content)
 
     return queries.show(params, (), query)
 
@@ -182,14 +183,15 @@ def _existing(accessor: str, binding: Binding) -> list[Violation]:
     A failed read is listed as a violation instead of raised, because the binding has succeeded.
     """
 
-    def read(who: Authorizer, connection: Connection) -> checking.Stored:
+    def read(who: Authorizer, connection: Connection) -> tuple[checking.Stored, Binding]:
         if not who.may_on_all(READ, binding.prefix):
             raise denied(READ, "key_prefix", binding.prefix)
-        return checking.Stored.read(connection, binding.prefix)
+        bound = binding._replace(checks_content=rows.checks_content(connection, binding.prefix))
+        return checking.Stored.read(connection, binding.prefix), bound
 
     with suppress(BackendError, RequestRefused):
-        stored = queries.read_fresh(read)
-        return checker().run(accessor, partial(checking.check_stored, stored, binding))
+        stored, bound = queries.read_fresh(read)
+        return checker().run(accessor, partial(checking.check_stored, stored, bound))
     return [Violation(binding.prefix, "was not checked, because its keys could not be read")]
 
 

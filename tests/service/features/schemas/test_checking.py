@@ -33,7 +33,8 @@ def judged(schema: object, key: str, value: bytes, seconds: float = 60) -> str:
     """The reasons why a single value is refused."""
     text = json.dumps(schema).encode()
     assert not checking.mistake(text)
-    rules = checking.Rules(Checks(1, (b"/",)), {b"/": Binding(b"/", True, 1, text)})
+    binding = Binding(b"/", True, 1, text, checks_content=True)
+    rules = checking.Rules(Checks(1, (b"/",)), {b"/": binding})
     with patch.object(checking, "WRITE_SECONDS", seconds):
         found = rules.check_each([(f"/{key}".encode(), value)]).refusals
     return "; ".join(str(violation)[1:] for violation in found)

@@ -114,7 +114,8 @@ def test_schema_can_be_bound_shown_and_removed(node: Any) -> None:
     assert bind(node, "app/", at_most(9)) == first
     shown = json.loads(node.call("GET", "/v1/schema/app").body)
     assert shown == {"Prefix": "app/", "Mode": "enforce", "Index": first["Index"]} | {
-        "Schema": at_most(9)
+        "ChecksContent": True,
+        "Schema": at_most(9),
     }
     assert not [*mismatches(first, ref("NewSchema")), *mismatches(shown, ref("BoundSchema"))]
     assert "/v1/schemas/check" in described()["paths"]

@@ -1,0 +1,152 @@
+"""Parses the YAML or JSON in a text, for the keywords ``contentMediaType`` and ``contentSchema``.
+
+The text can be hostile, and it can contain secrets. The parsers' messages quote the text, so an
+error keeps only their line and column.
+"""
+
+import json
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import Any, NamedTuple, NoReturn
+
+import yaml
+
+from kvorum.formats.sources import refuse_constant, without_duplicates
+from kvorum.formats.values import DEPTH_MAX, data_of, literal
+from kvorum.formats.yaml_source import Loader, to_data
+from service.features.schemas.limits import Budget
+
+ALIASED_CHARACTERS_MAX = 1_000_000
+"""How much all aliases of a text may repeat. The validator prints and compares a value with its
+aliases expanded, and nothing can interrupt these steps.
+"""
+_NODE_CHARACTERS = 4
+"""What each value counts beside its text, so that empty values also use up the limit."""
+
+Parser = Callable[[str | bytes, Budget], list[Any]]
+"""Returns the documents of a text, at least one. Raises ``Unreadable`` or ``TooCostly``."""
+
+
+class Unreadable(Exception):
+    """A text can't be parsed. The message is a phrase to print after the key."""
+
+
+def parser_for(media_type: object) -> Parser | None:
+    """Return the parser for a media type of JSON or YAML (RFC 6839, RFC 9512); otherwise None."""
+    if not isinstance(media_type, str):
+        return None
+    name = media_type.partition(";")[0].strip().lower()
+    if name.endswith(("/json", "+json")):
+        return _parse_json
+    if name.endswith(("/yaml", "/x-yaml", "+yaml")):
+        return _parse_yaml
+    return None
+
+
+def _parse_json(text: str | bytes, _budget: Budget) -> list[Any]:
+    try:
+        document = json.loads(
+            text,
+            parse_float=_scalar,
+            parse_constant=refuse_constant,
+            object_pairs_hook=without_duplicates,
+        )
+    except json.JSONDecodeError as error:
+        raise Unreadable(f"must be valid JSON; see {_place(error.lineno, error.colno)}") from None
+    except ValueError:
+        raise Unreadable("must be valid JSON, with unique names and ordinary numbers") from None
+    return [document]
+
+
+def _parse_yaml(text: str | bytes, budget: Budget) -> list[Any]:
+    loader: Any = partial(_LimitedLoader, budget=budget)
+    try:
+        roots = yaml.compose_all(text if isinstance(text, str) else text.decode(), loader)
+        documents = [to_data(root, _scalar) for root in roots if not _is_empty(root)]
+    except (yaml.YAMLError, ValueError, OverflowError) as error:
+        mark = getattr(error, "problem_mark", None)
+        advice = f"; see {_place(mark.line + 1, mark.column + 1)}" if mark else ""
+        rule = "must be valid YAML, with unique names and no custom tags"
+        raise Unreadable(rule + advice) from None
+    return documents or [None]
+
+
+def _is_empty(root: yaml.Node) -> bool:
+    """Whether a document has no content, as after a "---" at the end of a text."""
+    return isinstance(root, yaml.ScalarNode) and not root.value and not root.style
+
+
+def _place(line: int, column: int) -> str:
+    return f"line {line}, column {column}"
+
+
+def _scalar(spelling: str) -> Any:
+    """Convert a number or a boolean. NaN would pass every limit, so it stays text, as does
+    infinity.
+    """
+    value = data_of(literal(spelling))
+    return spelling if isinstance(value, float) and not math.isfinite(value) else value
+
+
+class _Extent(NamedTuple):
+    """The size of a YAML node with its aliases expanded."""
+
+    characters: int
+    levels: int
+
+
+class _LimitedLoader(Loader):
+    """Limits the time of parsing, the depth of the data, and how much aliases repeat."""
+
+    def __init__(self, text: str, budget: Budget) -> None:
+        super().__init__(text)
+        self._budget = budget
+        self._extents: dict[yaml.Node, _Extent] = {}
+        self._aliased_characters = 0
+        self._depth = 0
+
+    def fetch_more_tokens(self) -> Any:
+        self._budget.spend()
+        return super().fetch_more_tokens()
+
+    def scan_tag_directive_value(self, _start_mark: Any) -> NoReturn:
+        """Refuse ``%TAG``, because the parser would copy its long prefix for each value."""
+        raise Unreadable("must not have a %TAG directive")
+
+    def compose_node(self, parent: Any, index: Any) -> Any:
+        is_alias = self.check_event(yaml.AliasEvent)
+        self._check_depth(0)
+        self._depth += 1
+        node: Any = super().compose_node(parent, index)
+        self._depth -= 1
+        if is_alias:
+            self._count_alias(node)
+        else:
+            self._extents[node] = self._measure(node)
+        return node
+
+    def _measure(self, node: yaml.Node) -> _Extent:
+        if isinstance(node, yaml.ScalarNode):
+            return _Extent(_NODE_CHARACTERS + len(node.value), 0)
+        is_map = isinstance(node, yaml.MappingNode)
+        children = [child for pair in node.value for child in pair] if is_map else node.value
+        extents = [self._extents[child] for child in children]
+        return _Extent(
+            _NODE_CHARACTERS + sum(extent.characters for extent in extents),
+            max((extent.levels + 1 for extent in extents), default=0),
+        )
+
+    def _count_alias(self, target: yaml.Node) -> None:
+        if (extent := self._extents.get(target)) is None:
+            raise Unreadable("must not have an alias inside its own anchor")
+        self._check_depth(extent.levels)
+        self._aliased_characters += extent.characters
+        if self._aliased_characters > ALIASED_CHARACTERS_MAX:
+            raise Unreadable(
+                f"must not repeat more than {ALIASED_CHARACTERS_MAX:,} characters by aliases"
+            )
+
+    def _check_depth(self, levels_below: int) -> None:
+        if self._depth + levels_below > DEPTH_MAX:
+            raise Unreadable(f"must not be nested more than {DEPTH_MAX} levels deep")
