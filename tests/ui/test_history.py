@@ -8,6 +8,8 @@ import pytest
 import requests
 from playwright.sync_api import expect
 
+from kvorum.formats.secrets import line_masks
+from tests.support.secret_cases import DOCUMENTS, SPRING, WHOLLY_HIDDEN, edited
 from tests.support.ui.shop import MANAGEMENT, WITH_ACL, Api
 from tests.support.ui.tab import SCRIPT, Tab
 
@@ -227,3 +229,24 @@ def test_pages_omit_history_if_the_server_has_none(admin: Tab) -> None:
     admin.follow("Cluster")
     admin.sees("Cluster requests per second")
     assert not [url for url in admin.requested if "/v1/history" in url or "/v1/changes" in url]
+
+
+def test_differences_hide_the_same_lines_as_the_command_line(admin: Tab, api: Api) -> None:
+    """The page contains a secret line only after a button is pressed."""
+    for text in (SPRING, edited(SPRING)):
+        api.put({"spring/data": text.encode()})
+    admin.open(f"changes/{api.entry('spring/data')['ModifyIndex']}")
+    expect(admin.page.locator("ins")).to_have_text(["password: (hidden)", "pool: shown3"])
+    assert "hunter" not in admin.page.content()
+    admin.audit()
+    admin.press("Show the hidden lines")
+    admin.sees("hunter3")
+
+    script = """async (cases) => {
+      const { lineMasks } = await import(new URL("static/values/secrets.js", document.baseURI));
+      return cases.map(([key, texts]) => lineMasks(key, texts))
+        .map((masks) => masks && Object.fromEntries(masks));
+    }"""
+    values = [*(("data", text) for text in DOCUMENTS), *WHOLLY_HIDDEN]
+    cases = [(key, [text, edited(text)]) for key, text in values]
+    assert admin.page.evaluate(script, cases) == [line_masks(*case) for case in cases]

@@ -6,12 +6,12 @@ the client may not read have no effect on any result. All functions need a conne
 read transaction.
 """
 
-import re
 from collections.abc import Iterator
 from contextlib import closing
 from sqlite3 import Connection
 from typing import NamedTuple
 
+from kvorum.formats.secrets import looks_secret
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ
 from service.domain.keys import fold, upper_bound
@@ -25,15 +25,6 @@ SEARCHED_BYTES_MAX = 2 * 1024 * 1024
 _ROW_BYTES = 100
 """What each key counts beside its name and value, so that tiny keys also use up the limit."""
 _BYTES_BEFORE_MATCH = 24
-
-# The pages and the command line have the same patterns, and tests compare them.
-SECRET_NAME = re.compile(
-    r"passw(or)?d|passphrase|secret|credential|(api|private|access)key"
-    r"|(?<![a-z])(pass|pwd?|tokens?|private|dsn|pem)(?![a-z])"
-    r"|[-_.]key(?![a-z])"
-)
-FIELD_NAME = re.compile(r"""(?<![\w.-])[\w.-]+(?=["']?[ \t]*[:=])""", re.ASCII)
-SECRET_TEXT = re.compile(r":\/\/[^\s/:@]*:[^\s/@]+@|PRIVATE KEY-----")
 
 _SUMMARY = (
     "SELECT flags, substr(value, 1, ?), length(value), modify_index, session FROM kv WHERE key = ?"
@@ -151,19 +142,13 @@ def search_with_values(
 def _match(connection: Connection, key: bytes, value: bytes, part: bytes) -> Key | None:
     if part in key.lower():
         return _summary(connection, key)
-    if (place := value.lower().find(part)) < 0 or _looks_secret(key, value):
+    if (place := value.lower().find(part)) < 0:
+        return None
+    if looks_secret(key.decode(errors="replace"), value.decode(errors="replace")):
         return None
     first = max(0, place - _BYTES_BEFORE_MATCH)
     excerpt = ("…" if first else "") + value[first : first + PREVIEW_BYTES].decode(errors="ignore")
     return _summary(connection, key)._replace(preview=excerpt.encode())
-
-
-def _looks_secret(key: bytes, value: bytes) -> bool:
-    """Whether a key's name, or the text of its value, suggests a secret."""
-    name = key.decode(errors="replace")
-    text = value.decode(errors="replace")
-    names = re.sub(r"([a-z])([A-Z])", r"\1_\2", " ".join([name, *FIELD_NAME.findall(text)]))
-    return bool(SECRET_NAME.search(names.lower()) or SECRET_TEXT.search(text))
 
 
 def locks(connection: Connection, who: Authorizer, prefix: bytes, start: bytes, limit: int) -> Page:

@@ -6,11 +6,14 @@ from base64 import b64encode
 from pathlib import Path
 from typing import Any
 
+import click
 import pytest
 
 from kvorum import Content, Difference
-from kvorum.cli.history import display, secrets
+from kvorum.cli.history import display
+from kvorum.formats import secrets
 from tests.client.cli.test_apply import rollout
+from tests.support.secret_cases import DOCUMENTS, SPRING, WHOLLY_HIDDEN, edited
 
 TOP = Path(__file__).resolve().parents[3]
 
@@ -56,6 +59,49 @@ def test_diff_hides_both_values_if_one_is_secret(old: bytes) -> None:
 def test_web_ui_and_cli_detect_secrets_with_the_same_patterns() -> None:
     """Neither front end can change the rule alone."""
     script = (TOP / "service/features/ui/static/values/secrets.js").read_text()
-    assert "|".join(re.findall(r'(?m)^  "(.*)",$', script)) == secrets.SECRET_NAME.pattern
-    assert f"FIELD_NAME = /{secrets.FIELD_NAME.pattern}/g;" in script
-    assert f"SECRET_TEXT = /{secrets.SECRET_TEXT.pattern}/;" in script
+    in_script = {
+        name: "|".join(re.findall(r"(?m)^ *?/(?!/)(.*?)/y?(?:,(?: //.*)?)?$", definition))
+        for name, definition in re.findall(r"(?ms)^const ([A-Z_]+) = ((?:anyOf|/).*?);$", script)
+    }
+    assert in_script == {
+        name.removeprefix("_"): value.pattern
+        for name, value in vars(secrets).items()
+        if isinstance(value, re.Pattern)
+    }
+
+
+def printed(key: str, old: str, new: str, detail: str = display.FULL) -> str:
+    """The difference between two values, without colors."""
+    change = Difference(key, Content(old.encode()), Content(new.encode()))
+    return click.unstyle("\n".join(display.difference(change, detail)))
+
+
+@pytest.mark.parametrize("text", DOCUMENTS)
+def test_a_secret_is_hidden_with_all_its_lines_and_the_rest_is_shown(text: str) -> None:
+    """This holds for a new, a changed and a removed document."""
+    for old, new in (("", text), (text, edited(text)), (text, "")):
+        full = printed("data", old, new)
+        assert "hunter" not in full + printed("data", old, new, display.BRIEF)
+        assert full.count("shown") == (old + new).count("shown")
+
+
+@pytest.mark.parametrize(("key", "text"), WHOLLY_HIDDEN)
+def test_some_values_are_hidden_as_a_whole(key: str, text: str) -> None:
+    """Not even their size is shown."""
+    assert printed(key, text, edited(text)) == f"changed  {key}: (hidden) -> (hidden)"
+
+
+def test_a_changed_secret_shows_as_a_change() -> None:
+    """The name of its field stays visible."""
+    assert printed("data", SPRING, SPRING.replace("hunter2", "other")).splitlines()[2:] == [
+        "     db:",
+        "    -  password: (hidden)",
+        "    +  password: (hidden)",
+        "       pool: shown2",
+    ]
+
+
+def test_lines_stay_hidden_when_their_field_gets_a_harmless_name() -> None:
+    """Also in a text that is too long for a comparison of single lines."""
+    old = "secret: |\n" + "  hunter2\n" * 3_000
+    assert "hunter" not in printed("data", old, old.replace("secret", "text") + "a: 1\n")

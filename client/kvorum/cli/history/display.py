@@ -15,7 +15,8 @@ from itertools import islice
 import click
 
 from kvorum.cli.console import printable
-from kvorum.cli.history.secrets import is_hidden
+from kvorum.cli.history.secrets import masks_for
+from kvorum.formats.secrets import HIDDEN
 from kvorum.formats.values import describe_flags
 from kvorum.history.records import Attribution, Change, Content, Difference
 
@@ -135,9 +136,9 @@ def difference(
         return
     old, new = changed_key.old or Content(b""), changed_key.new or Content(b"")
     texts = _text(old), _text(new)
-    hides = any(is_hidden(within + changed_key.key, text or "") for text in texts)
+    masks = masks_for(within + changed_key.key, *(text or "" for text in texts))
     sides = [
-        ("(hidden)" if hides and side.value else value_text(side), color)
+        (HIDDEN if masks is None and side.value else value_text(side), color)
         for side, color in ((changed_key.old, "red"), (changed_key.new, "green"))
         if side
     ]
@@ -148,10 +149,10 @@ def difference(
     change = f" (flags {describe_flags(old.flags)} -> {describe_flags(new.flags)})"
     flags = change if changed_key.new and old.flags != new.flags else ""
     yield f"{first}{' ' if folder else ':'} {values}{flags}"
-    if hides:
+    if masks is None:
         return
     if texts[0] is not None and texts[1] is not None and not all(map(is_short, texts)):
-        yield from (f"    {line}" for line in _compared(texts[0], texts[1], detail, more))
+        yield from (f"    {line}" for line in _compared(texts[0], texts[1], masks, detail, more))
 
 
 def value_text(content: Content) -> str:
@@ -179,12 +180,12 @@ def is_short(text: str | None) -> bool:
     return text is not None and len(text) <= _INLINE_CHARACTERS_MAX and "\n" not in text[:-1]
 
 
-def _compared(old: str, new: str, detail: str, more: str) -> Iterator[str]:
+def _compared(old: str, new: str, masks: dict[str, str], detail: str, more: str) -> Iterator[str]:
     sides = [text.split("\n") if text else [] for text in (old, new)]
     if all(side[-1] == "" for side in sides if side):
         sides = [side[:-1] for side in sides]  # only a difference in the last line end is shown
     if detail == FULL:
-        lines = _unified(sides[0], sides[1], 3)
+        lines = _masked(_unified(sides[0], sides[1], 3), masks)
     else:
         if len(sides[0]) == len(sides[1]) == 1:
             # In one long line, such as compact JSON, the difference can be far to the right.
@@ -192,12 +193,17 @@ def _compared(old: str, new: str, detail: str, more: str) -> Iterator[str]:
             sides = [["…" + side[0][skipped:]] for side in sides] if skipped > 0 else sides
         lines = (
             line if len(line) <= _LINE_CHARACTERS_MAX else line[:_LINE_CHARACTERS_MAX] + "…"
-            for line in _unified(sides[0], sides[1], 1)
+            for line in _masked(_unified(sides[0], sides[1], 1), masks)
         )
     for line in islice(lines, None if detail == FULL else LINES_BRIEF_MAX):
         yield _styled(_line(line), _COLORS.get(line[0]))
     if rest := sum(1 for _ in lines):
         yield f"… and {counted(rest, 'more line')}; {more}"
+
+
+def _masked(lines: Iterator[str], masks: dict[str, str]) -> Iterator[str]:
+    """Replace the secret lines of a finished diff, so that a changed secret shows as a change."""
+    return (line[0] + masks.get(line[1:].removesuffix("\r"), line[1:]) for line in lines)
 
 
 def _unified(old: list[str], new: list[str], context: int) -> Iterator[str]:

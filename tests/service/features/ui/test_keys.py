@@ -8,7 +8,6 @@ from urllib.parse import quote, unquote_to_bytes
 
 import pytest
 
-from kvorum.cli.history import secrets as cli_secrets
 from service.domain import codec, commands
 from service.domain.acl.authorizer import EVERYTHING
 from service.domain.keys import fold
@@ -82,12 +81,6 @@ def test_value_search_finds_only_readable_values_with_limited_work_per_page(
     assert names(found) == READABLE
     assert len(found) >= len(READABLE) / 5
     assert {unquote_to_bytes(page["next"]) for page in found[:-1]} <= set(READABLE)
-
-
-def test_search_has_the_same_patterns_for_secrets_as_the_command_line() -> None:
-    """Another test compares those of the command line with those of the pages."""
-    for name in ("SECRET_NAME", "FIELD_NAME", "SECRET_TEXT"):
-        assert getattr(browsing, name) == getattr(cli_secrets, name)
 
 
 def test_page_cost_does_not_grow_with_the_folder(worker: Any) -> None:

@@ -10,7 +10,7 @@ import { notice } from "../parts/notice.js";
 import { rolloutHref } from "../rollouts/record.js";
 import { diffView } from "../values/diff-view.js";
 import { textOf } from "../values/formats.js";
-import { concealed, looksSecret } from "../values/secrets.js";
+import { concealed, lineMasks, looksSecret, partlyConcealed } from "../values/secrets.js";
 
 const DIFFERENCES_MAX = 20;
 const RECENT_MS = 6 * 3_600_000;
@@ -101,16 +101,18 @@ function remark(content, other) {
 
 /** Two contents of a key, side by side. `before` is undefined if it is not known. */
 export function differenceView(difference, beforeTitle, afterTitle) {
-  const { before, after } = difference;
+  const { path, before, after, secret } = difference;
   const title = (text, content, other) => {
     const added = content !== undefined && remark(content, other);
     return [text, Boolean(added) && quiet(` · ${added}`)];
   };
   const [old, fresh] = [textIn(before) ?? "", textIn(after) ?? ""];
-  const view =
-    diffView(title(beforeTitle, before, after), old, title(afterTitle, after, before), fresh);
-  const hides = (old || fresh) && isSecret(difference);
-  return h("div", hides ? concealed("Show the difference", view) : view);
+  const view = (masks) =>
+    diffView(title(beforeTitle, before, after), old, title(afterTitle, after, before), fresh, masks);
+  if (!(old || fresh) || !isSecret(difference)) return h("div", view());
+  const masks = secret ? null : lineMasks(nameOf(path), [old, fresh]);
+  return h("div",
+    masks ? partlyConcealed(view(masks), view()) : concealed("Show the difference", view()));
 }
 
 /** The first differences of `count` keys. If `isCut`, there are more than `count`. */

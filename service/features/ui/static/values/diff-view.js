@@ -7,12 +7,16 @@ import { changes, splitLines, withoutEnd } from "./diff.js";
 const CONTEXT_LINES = 3;
 const VISIBLE_ENDS = { "\r": "␍", "\n": "↵" };
 
-export function diffView(beforeTitle, before, afterTitle, after) {
-  const lines = splitLines(before);
+/** `masks` maps lines to the texts to show instead. A masked line still shows as changed. */
+export function diffView(beforeTitle, before, afterTitle, after, masks = new Map()) {
+  const masked = (line) => line.replace(/^[^\r\n]+/, (text) => masks.get(text) ?? text);
+  const original = splitLines(before);
+  const lines = original.map(masked);
   const rows = [];
   let next = 0;
-  for (const { start, end, added } of changes(lines, splitLines(after))) {
-    rows.push(unchanged(lines.slice(next, start)), changed(lines.slice(start, end), added));
+  for (const { start, end, added } of changes(original, splitLines(after))) {
+    rows.push(unchanged(lines.slice(next, start)));
+    rows.push(changed(lines.slice(start, end), added.map(masked)));
     next = end;
   }
   return h("div.diff",

@@ -1,26 +1,130 @@
 // Hides values that look secret until the user asks for them. This protects against a glance at
 // the screen. Only access control keeps a value from the user.
-// The command line has the same patterns in cli/history/secrets.py, and a test compares them.
+// The command line has the same rule in kvorum/formats/secrets.py, which explains it. Tests compare
+// the patterns, and give both the same cases.
 
 import { focus, h } from "../lib/dom.js";
 import { button } from "../parts/form.js";
 import { quiet } from "../parts/layout.js";
 
+const HIDDEN = "(hidden)";
+const SCANS_MAX = 10;
+
+const anyOf = (patterns, flags) => new RegExp(patterns.map(({ source }) => source).join("|"), flags);
+
 // Short words count only as whole words, so that "passenger" and "monkey" stay visible.
-const SECRET_NAME = new RegExp([
-  "passw(or)?d|passphrase|secret|credential|(api|private|access)key",
-  "(?<![a-z])(pass|pwd?|tokens?|private|dsn|pem)(?![a-z])",
-  "[-_.]key(?![a-z])",
-].join("|"));
-const FIELD_NAME = /(?<![\w.-])[\w.-]+(?=["']?[ \t]*[:=])/g;
-const SECRET_TEXT = /:\/\/[^\s/:@]*:[^\s/@]+@|PRIVATE KEY-----/;
+const SECRET_NAME = anyOf([
+  /passw(or)?d|passphrase|secret|credential|authorization|webhook|(api|private|access)key/,
+  /(?<![a-z])(pass|pwd?|tokens?|private|dsn|pem)(?![a-z])/,
+  /[-_.]key(?![a-z])/,
+]);
+const FIELD_NAME = anyOf([
+  /\b(?:name|key)["']?[ \t]*[:=>][ \t]*["']?[\w.-]+/, // name: DB_PASSWORD
+  /(?<![\w.-])[\w.-]+(?=["']?[ \t]*[:=>\]])/,
+], "g");
+const SECRET_TEXT = anyOf([
+  /:\/\/[^ \t\n/:@]*:[^ \t\n/@]+@|@tcp\(/, // an address with a password
+  /-----begin |private key-----/,
+  // Directives have no colon. Fewer words count here, so that "proxy_pass" stays visible.
+  /(passw(or)?d|passphrase|secrets?|credentials?|token|api[-_]?key)["']?[ \t]+[^ \t\r\n]/,
+  /(authorization|bearer|requirepass|masterauth)["']?[ \t\r\n]|authorization$/,
+]);
+// The parts of a text that decide where a secret ends. An unclosed part takes the rest of the text.
+// The groups are numbered across all alternatives.
+const TOKEN = anyOf([
+  /("{3}|'{3}|`)(?:\\[\s\S]|[^\\])*?(?:\1|\\?$)/,
+  /(?<!\w)(["'])(?:\\''|\\[\s\S]|\2\2|(?!\2)[^\\])*\2?/,
+  /-----BEGIN [\s\S]*?(?:-----END |$)/,
+  /<<[-~]?["']?(\w{1,64})[\s\S]*?(?:\n[ \t]*\3(?=\n)|$)/, // a here document
+  /(?<![:=] )<([\w:.-]{1,64})(?:[ \t\n][^<>]*)?(?<!\/)>[\s\S]*?(?:<\/\4>|$)/, // XML
+  /(?<![^\n])\[[^\n]*\][\s\S]*?(?=\n\[|$)/, // a section of INI or TOML
+  /(?:\\|(?<=["' ])[:=])[ \t]*\n/, // the value continues in the next line
+  /[()[\]{}]/,
+  /\n(?:[ \t]*(?:#[^\n]*)?\n)*/, // a line end, with the empty lines and comments after it
+], "g");
+const INDENT = /[ \t]*/y;
+const MARGIN = /[ \t]*(?:- +)*/y;
+const VALUE_START = /-[ \n]|\{|["'<]?value\b/y;
+const LABEL = /[ \t]*(?:- +)*(?:["']?[\w.-]+["']?[ \t]*(?::(?: |$)|= ?))?/y;
+const ALIAS = /[ \t[,]\*[\w-]/;
+const ANCHOR = /[ \t[,]&[\w-]/;
+const CONTENT = /[^ \t()[\]{},]/;
 
 const isSecretName = (name) =>
   SECRET_NAME.test(name.replace(/([a-z])([A-Z])/g, "$1_$2").toLowerCase());
 
-/** Whether a key's name, or the name of a field in its text, suggests a secret. */
+/** Whether a key's name, or any part of its text, suggests a secret. */
 export const looksSecret = (name, text) =>
-  [name, ...(text?.match(FIELD_NAME) ?? [])].some(isSecretName) || SECRET_TEXT.test(text ?? "");
+  [name, ...(text?.match(FIELD_NAME) ?? [])].some(isSecretName)
+  || SECRET_TEXT.test(text?.toLowerCase() ?? "");
+
+/**
+ * Decide what a difference between the values of a key hides. Return a map from each secret line,
+ * without its line end, to the text to show instead; or null to hide the whole values.
+ */
+export function lineMasks(name, texts) {
+  if (!texts.some((text) => looksSecret(name, text))) return new Map();
+  const documents = texts.filter(Boolean).map((text) => text.replaceAll("\r\n", "\n"));
+  const lacksLines = (text) => text.includes("\r") || !text.slice(0, -1).includes("\n");
+  if (isSecretName(name) || documents.some(lacksLines)) return null;
+  const found = documents.map((text) => {
+    const masks = masksOf(text, false);
+    const hasAlias = masks && [...masks.keys()].some((line) => ALIAS.test(line));
+    return hasAlias ? masksOf(text, true) : masks;
+  });
+  return found.includes(null) ? null : new Map(found.flatMap((masks) => [...masks]));
+}
+
+function masksOf(text, withAnchors) {
+  const masks = new Map();
+  let start = 0;
+  let hiddenUntil = 0;
+  let scanned = 0;
+  for (const line of text.split("\n")) {
+    const visible = start < hiddenUntil ? INDENT : LABEL;
+    const column = matchAt(MARGIN, line, 0).length;
+    for (const offset of secretOffsets(line, withAnchors)) {
+      const end = endOfSecret(text, start + offset, column);
+      hiddenUntil = Math.max(hiddenUntil, end);
+      scanned += end - start;
+      if (scanned > SCANS_MAX * text.length) return null;
+    }
+    if (start < hiddenUntil && CONTENT.test(line)) {
+      const label = matchAt(visible, line, 0);
+      masks.set(line, label === line ? line : label + HIDDEN);
+    }
+    start += line.length + 1;
+  }
+  return masks;
+}
+
+function secretOffsets(line, withAnchors) {
+  if (!looksSecret("", line) && !(withAnchors && ANCHOR.test(line))) return [];
+  const names = [...line.matchAll(FIELD_NAME)].filter(([name]) => isSecretName(name));
+  return [0, ...names.map(({ 0: name, index }) => index + name.length)];
+}
+
+/** A secret continues while a quote or a bracket is open, and over the lines nested in it. */
+function endOfSecret(text, start, column) {
+  let depth = 0;
+  TOKEN.lastIndex = start;
+  for (const { 0: token, index } of text.matchAll(TOKEN)) {
+    if (["(", "[", "{"].includes(token)) depth += 1;
+    else if ([")", "]", "}"].includes(token)) depth = Math.max(0, depth - 1);
+    else if (token.startsWith("\n") && depth === 0) {
+      const end = index + token.length;
+      const indent = matchAt(INDENT, text, end).length;
+      const isValue = indent === column && matchAt(VALUE_START, text, end + indent);
+      if (indent <= column && !isValue) return end;
+    }
+  }
+  return text.length;
+}
+
+function matchAt(stickyPattern, text, offset) {
+  stickyPattern.lastIndex = offset;
+  return stickyPattern.exec(text)?.[0] ?? "";
+}
 
 /** A button that replaces itself with `content`. Until then, `content` is not in the page. */
 export function concealed(label, content) {
@@ -29,4 +133,14 @@ export function concealed(label, content) {
     focus(content);
   }
   return h("span.concealed", quiet("hidden "), button(label, reveal, "plain"));
+}
+
+/** Show `masked`, with a button that replaces it with `content`. */
+export function partlyConcealed(masked, content) {
+  function reveal() {
+    view.replaceWith(content);
+    focus(content);
+  }
+  const view = h("div", masked, button("Show the hidden lines", reveal, "plain"));
+  return view;
 }

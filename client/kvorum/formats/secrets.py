@@ -1,0 +1,143 @@
+"""Guesses which values, and which lines of a document, are secret.
+
+The format of a value is unknown, and its syntax can be broken. So the rule parses nothing, and
+hides too much where it is in doubt. The web UI has the same rule in ``values/secrets.js``. Tests
+compare the patterns, and give both the same cases.
+"""
+
+import re
+from collections.abc import Sequence
+
+HIDDEN = "(hidden)"
+SCANS_MAX = 10
+"""Secrets can overlap. If they cover a text more often than this, all of it is hidden, so that the
+time stays linear.
+"""
+
+
+def _any_of(*patterns: str) -> re.Pattern[str]:
+    return re.compile("|".join(patterns), re.ASCII)
+
+
+# Short words count only as whole words, so that "passenger" and "monkey" stay visible.
+_SECRET_NAME = _any_of(
+    r"passw(or)?d|passphrase|secret|credential|authorization|webhook|(api|private|access)key",
+    r"(?<![a-z])(pass|pwd?|tokens?|private|dsn|pem)(?![a-z])",
+    r"[-_.]key(?![a-z])",
+)
+_FIELD_NAME = _any_of(
+    r"""\b(?:name|key)["']?[ \t]*[:=>][ \t]*["']?[\w.-]+""",  # name: DB_PASSWORD
+    r"""(?<![\w.-])[\w.-]+(?=["']?[ \t]*[:=>\]])""",
+)
+_SECRET_TEXT = _any_of(
+    r":\/\/[^ \t\n/:@]*:[^ \t\n/@]+@|@tcp\(",  # an address with a password
+    r"-----begin |private key-----",
+    # Directives have no colon. Fewer words count here, so that "proxy_pass" stays visible.
+    r"""(passw(or)?d|passphrase|secrets?|credentials?|token|api[-_]?key)["']?[ \t]+[^ \t\r\n]""",
+    r"""(authorization|bearer|requirepass|masterauth)["']?[ \t\r\n]|authorization$""",
+)
+# The parts of a text that decide where a secret ends. An unclosed part takes the rest of the text.
+# The groups are numbered across all alternatives.
+_TOKEN = _any_of(
+    r"""("{3}|'{3}|`)(?:\\[\s\S]|[^\\])*?(?:\1|\\?$)""",
+    r"""(?<!\w)(["'])(?:\\''|\\[\s\S]|\2\2|(?!\2)[^\\])*\2?""",
+    r"-----BEGIN [\s\S]*?(?:-----END |$)",
+    r"""<<[-~]?["']?(\w{1,64})[\s\S]*?(?:\n[ \t]*\3(?=\n)|$)""",  # a here document
+    r"(?<![:=] )<([\w:.-]{1,64})(?:[ \t\n][^<>]*)?(?<!\/)>[\s\S]*?(?:<\/\4>|$)",  # XML
+    r"(?<![^\n])\[[^\n]*\][\s\S]*?(?=\n\[|$)",  # a section of INI or TOML
+    r"""(?:\\|(?<=["' ])[:=])[ \t]*\n""",  # the value continues in the next line
+    r"[()[\]{}]",
+    r"\n(?:[ \t]*(?:#[^\n]*)?\n)*",  # a line end, with the empty lines and comments after it
+)
+_INDENT = _any_of(r"[ \t]*")
+_MARGIN = _any_of(r"[ \t]*(?:- +)*")
+_VALUE_START = _any_of(r"""-[ \n]|\{|["'<]?value\b""")
+_LABEL = _any_of(r"""[ \t]*(?:- +)*(?:["']?[\w.-]+["']?[ \t]*(?::(?: |$)|= ?))?""")
+_ALIAS = _any_of(r"[ \t[,]\*[\w-]")
+_ANCHOR = _any_of(r"[ \t[,]&[\w-]")
+_CONTENT = _any_of(r"[^ \t()[\]{},]")
+
+
+def looks_secret(key: str, text: str) -> bool:
+    """Whether a key's name, or any part of its text, suggests a secret."""
+    names = re.sub(r"([a-z])([A-Z])", r"\1_\2", " ".join([key, *_FIELD_NAME.findall(text)]))
+    return bool(_SECRET_NAME.search(names.lower()) or _SECRET_TEXT.search(text.lower()))
+
+
+def line_masks(key: str, texts: Sequence[str]) -> dict[str, str] | None:
+    """Decide what a difference between the values of a key hides.
+
+    :returns: a map from each secret line, without its line end, to the text to show instead. So a
+        line that is secret in one value is also hidden in the other. None means to hide the whole
+        values: the key's name is secret, or there is a secret and a value has only one line.
+    """
+    if not any(looks_secret(key, text) for text in texts):
+        return {}
+    documents = [text.replace("\r\n", "\n") for text in texts if text]
+    if looks_secret(key, "") or any("\r" in text or "\n" not in text[:-1] for text in documents):
+        return None
+    masks: dict[str, str] = {}
+    for text in documents:
+        found = _masks_of(text, with_anchors=False)
+        if found and any(map(_ALIAS.search, found)):  # the secret itself is at a YAML anchor
+            found = _masks_of(text, with_anchors=True)
+        if found is None:
+            return None
+        masks |= found
+    return masks
+
+
+def _masks_of(text: str, *, with_anchors: bool) -> dict[str, str] | None:
+    masks = {}
+    start = 0
+    hidden_until = 0
+    scanned = 0
+    for line in text.split("\n"):
+        visible = _INDENT if start < hidden_until else _LABEL
+        column = len(_match_at(_MARGIN, line, 0))
+        for offset in _secret_offsets(line, with_anchors=with_anchors):
+            end = _end_of_secret(text, start + offset, column)
+            hidden_until = max(hidden_until, end)
+            scanned += end - start
+            if scanned > SCANS_MAX * len(text):
+                return None
+        if start < hidden_until and _CONTENT.search(line):
+            label = _match_at(visible, line, 0)
+            masks[line] = line if label == line else label + HIDDEN
+        start += len(line) + 1
+    return masks
+
+
+def _secret_offsets(line: str, *, with_anchors: bool) -> list[int]:
+    """Return where secrets can begin in a line. The line may begin inside the quotes of an earlier
+    value, so each secret field is also a beginning of its own.
+    """
+    if not (looks_secret("", line) or (with_anchors and _ANCHOR.search(line))):
+        return []
+    return [0, *(name.end() for name in _FIELD_NAME.finditer(line) if looks_secret(name[0], ""))]
+
+
+def _end_of_secret(text: str, start: int, column: int) -> int:
+    """Return the offset after the secret that begins at the offset ``start``.
+
+    A secret continues while a quote or a bracket is open, and over the lines that are nested in it.
+
+    :param column: the indentation of its first line.
+    """
+    depth = 0
+    for token in _TOKEN.finditer(text, start):
+        if token[0] in {"(", "[", "{"}:
+            depth += 1
+        elif token[0] in {")", "]", "}"}:
+            depth = max(0, depth - 1)
+        elif token[0].startswith("\n") and depth == 0:
+            indent = len(_match_at(_INDENT, text, token.end()))
+            is_value = indent == column and _match_at(_VALUE_START, text, token.end() + indent)
+            if indent <= column and not is_value:
+                return token.end()
+    return len(text)
+
+
+def _match_at(pattern: re.Pattern[str], text: str, offset: int) -> str:
+    found = pattern.match(text, offset)
+    return found[0] if found else ""
