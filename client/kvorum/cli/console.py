@@ -7,7 +7,7 @@ import json
 import os
 import socket
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import NamedTemporaryFile
@@ -286,6 +286,12 @@ def output_file(path: Path) -> Iterator[IO[bytes]]:
 def printable(text: str) -> str:
     """Format a key for one line of a terminal. Control characters and invalid bytes are escaped."""
     return escaped(text)
+
+
+def first_names(names: Collection[str], most: int = 10) -> str:
+    """Quote the first ``most`` names in sorted order, and count the others; for a message."""
+    shown = ", ".join(map(repr, sorted(names)[:most]))
+    return shown + (f" and {len(names) - most} more" if len(names) > most else "")
 
 
 def columns(rows: Sequence[Sequence[object]]) -> str:

@@ -25,7 +25,7 @@ from kvorum.cli.console import (
     write_options,
     yes_option,
 )
-from kvorum.cli.formats.leftovers import find_leftovers
+from kvorum.cli.formats.leftovers import check_left_out, find_leftovers
 from kvorum.cli.formats.options import read_source, source_options
 from kvorum.cli.history import display
 from kvorum.cli.history.common import as_json, word
@@ -34,7 +34,7 @@ from kvorum.cli.history.secrets import secrets_option
 from kvorum.errors import UNKNOWN
 from kvorum.formats.errors import ImportInvalid
 from kvorum.formats.sources import Source
-from kvorum.formats.values import marked, with_folders
+from kvorum.formats.values import marked
 from kvorum.operations.rollouts import NewValues
 from kvorum.paths import as_folder
 from kvorum.text import is_utf8
@@ -175,7 +175,7 @@ def _plan_input(
         how["typed"] = source.is_nested
         wanted = _wanted(source, path, folder)
         if prune:
-            _check_left_out(client, source, folder)
+            check_left_out(client, source, folder)
         return _plan(client, folder, wanted, source.is_nested and not prune, how)
     if origin is None:
         return _plan(client, folder, edited(client, folder, sets, deletes), False, how)
@@ -215,18 +215,6 @@ def _wanted(source: Source, path: Path, folder: str) -> NewValues:
         key = record.key.removeprefix(folder) if is_whole else record.key
         wanted[key] = Content(value, record.flags) if source.is_export or record.flags else value
     return wanted
-
-
-def _check_left_out(client: Client, source: Source, folder: str) -> None:
-    """Fail if ``--prune`` would delete a key only because its file was skipped, for example as a
-    broken link.
-    """
-    for key in client.keys(folder) if source.left_out else ():
-        if not source.left_out.isdisjoint(with_folders([key])):
-            raise ImportInvalid(
-                f"--prune would delete {key!r}, but only because its file was left out; repair or"
-                " remove the file"
-            )
 
 
 def _plan(

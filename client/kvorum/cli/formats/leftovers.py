@@ -1,6 +1,6 @@
 """Finds stored keys that conflict with the lists and maps in an imported file, such as the extra
 items of a list that has become shorter. ``kvorum apply`` deletes these keys, and ``kvorum kv
-import`` warns about them.
+import`` warns about them. Also finds the keys that ``--prune`` must not delete.
 """
 
 import shlex
@@ -9,7 +9,8 @@ from itertools import pairwise
 from os.path import commonprefix
 
 from kvorum import Client, ClientError
-from kvorum.formats.sources import NOTES_MAX
+from kvorum.formats.errors import ImportInvalid
+from kvorum.formats.sources import NOTES_MAX, Source
 from kvorum.formats.values import Keys, lists_in, unescape, with_folders
 
 
@@ -38,6 +39,18 @@ def leftover_warnings(client: Client, folder: str, keys: Keys) -> list[str]:
     ]
     more = len(found) - NOTES_MAX
     return lines + [f"{more} further warnings are not shown"] * (more > 0)
+
+
+def check_left_out(client: Client, source: Source, folder: str) -> None:
+    """Fail if ``--prune`` would delete a key only because its file was skipped, for example as a
+    broken link.
+    """
+    for key in client.keys(folder) if source.left_out else ():
+        if not source.left_out.isdisjoint(with_folders([key])):
+            raise ImportInvalid(
+                f"--prune would delete {key!r}, but only because its file was left out; repair or"
+                " remove the file"
+            )
 
 
 def _leftovers(others: list[str], keys: Keys, folder: str) -> Iterator[tuple[str, str]]:

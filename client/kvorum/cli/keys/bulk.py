@@ -48,6 +48,7 @@ class Tally:
 
     written: int = 0
     unchanged: int = 0
+    deleted: int = 0
     rejected: int = 0
     unknown: int = 0
     unreadable: int = 0

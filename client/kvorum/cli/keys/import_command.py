@@ -16,15 +16,19 @@ from kvorum.cli.console import (
     Nodes,
     Terminated,
     complain,
+    confirm,
+    first_names,
     leave,
     output_option,
     printable,
     say,
     write_options,
+    yes_option,
 )
 from kvorum.cli.formats.leftovers import leftover_warnings
 from kvorum.cli.formats.options import read_source, source_options
 from kvorum.cli.keys.bulk import MESSAGES_MAX, BulkWriter, Digest, Tally, digest
+from kvorum.cli.keys.pruning import delete_surplus, find_surplus
 from kvorum.cli.progress import progress
 from kvorum.formats.errors import ImportInvalid
 from kvorum.formats.sources import Source
@@ -33,7 +37,9 @@ from kvorum.paths import as_folder
 
 
 @click.command(
-    "import", cls=Command, examples=["./config --prefix app/", "backup.json --skip-unchanged"]
+    "import",
+    cls=Command,
+    examples=["./config --prefix app/", "backup.json --skip-unchanged", "app.json --prune app/"],
 )
 @click.option("--prefix", default="", metavar="KEY", help="Add this prefix to all keys.")
 @source_options
@@ -42,6 +48,12 @@ from kvorum.paths import as_folder
     is_flag=True,
     help="Compare with the stored keys, and write only the differences.",
 )
+@click.option(
+    "--prune",
+    metavar="PREFIX",
+    help="Then delete the keys that begin with PREFIX and that PATH lacks. '' means all keys.",
+)
+@yes_option
 @click.option(
     "--parallel",
     type=click.IntRange(1, 64),
@@ -66,6 +78,8 @@ def import_command(
     form: str,
     everything: bool,
     skip_unchanged: bool,
+    prune: str | None,
+    yes: bool,
     parallel: int,
     patience_seconds: float,
     output: str,
@@ -79,9 +93,9 @@ def import_command(
     invalid file is rejected before any key is written.
 
     Up to 64 keys with up to 256 KiB of values are written as one change, in one transaction. A
-    larger import, or one whose transaction is refused, makes several changes. An import deletes
-    nothing, but warns about old keys that would spoil a list or a map of the file. "kvorum apply"
-    deletes those keys, and always makes one change.
+    larger import, or one whose transaction is refused, makes several changes. Without --prune, an
+    import deletes nothing, but warns about old keys that would spoil a list or a map of the file.
+    "kvorum apply" deletes those keys, and always makes one change.
 
     If a write fails temporarily, the command repeats it. A write with an unknown outcome is
     repeated only on a kvorum server, where it takes effect only once.
@@ -93,14 +107,24 @@ def import_command(
     started = time.monotonic()
     # The bulk writer has its own pauses, which a signal can end.
     with nodes.writer(retry_seconds=0) as client:
-        known = _stored(client, prefix) if skip_unchanged else None
+        surplus = {} if prune is None else find_surplus(client, source, prune)
+        if surplus and not yes:
+            confirm(f"import the keys, and delete {len(surplus)} others: {first_names(surplus)}")
+        known = _stored(client, prune or prefix) if skip_unchanged else None
         keys = {
             record.key: marked(b"", record.flags) for record in source.records if source.is_nested
         }
-        warnings = leftover_warnings(client, as_folder(prefix), keys) if keys else []
+        may_conflict = keys and prune is None
+        warnings = leftover_warnings(client, as_folder(prefix), keys) if may_conflict else []
         with progress("importing", len(source.records)) as advance:
             bulk = BulkWriter(client, parallel, patience_seconds, since=_index(client), known=known)
             tally = bulk.write(source.records, advance)
+    if surplus and bulk.stopped_by is None and not _exit_code(tally):
+        with nodes.writer(retry_seconds=patience_seconds) as client:
+            delete_surplus(client, surplus)
+        tally.deleted = len(surplus)
+    elif surplus:
+        say("nothing was deleted, because the import is incomplete")
     _report(source, tally, time.monotonic() - started, output)
     for warning in warnings if tally.written or tally.unchanged else []:
         say(printable(warning))
@@ -140,9 +164,9 @@ def _report(source: Source, tally: Tally, seconds: float, output: str) -> None:
     if output == "json":
         click.echo(json.dumps({**counts, "seconds": round(seconds, 3)}))
     shown = ["written", "unchanged", "rejected", "unknown"]
-    shown += [name for name in ("unreadable", "not_tried") if counts[name]]
+    shown += [name for name in ("deleted", "unreadable", "not_tried") if counts[name]]
     told = ", ".join(f"{counts[name]} {name.replace('_', ' ')}" for name in shown)
-    changes = ", as one change" if tally.atomic else ", as separate changes"
+    changes = ", as one change" if tally.atomic and not tally.deleted else ", as separate changes"
     say(
         f"{len(source.records)} keys: {told}; {tally.bytes_written} bytes in {seconds:.1f} s"
         + (changes if tally.written > 1 else "")

@@ -1,0 +1,75 @@
+"""``kvorum kv import --prune`` deletes only the keys that the user can expect."""
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+Run = Callable[..., Any]
+STORED = {b"app/old", b"apple"}
+
+
+@pytest.fixture
+def prune(node: Any, kvorum: Run, tmp_path: Path) -> Run:
+    """Imports an export with the given keys into a node that has :data:`STORED`."""
+    for key in STORED:
+        node.store(key.decode(), b"1")
+
+    def run(keys: list[str], *options: str) -> Any:
+        path = tmp_path / "keys.json"
+        path.write_text(json.dumps([{"key": key, "value": ""} for key in keys]))
+        return kvorum("kv", "import", str(path), "--prune", *options)
+
+    return run
+
+
+@pytest.mark.parametrize(("prefix", "kept"), [("app/", {b"apple"}), ("", set())])
+def test_prune_deletes_only_below_its_prefix(
+    node: Any, prune: Run, prefix: str, kept: set[bytes]
+) -> None:
+    """The empty prefix means all keys."""
+    ran = prune(["app/new"], prefix, "--yes", "-o", "json")
+    assert (ran.code, json.loads(ran.out)["deleted"]) == (0, len(STORED - kept))
+    assert set(node.data) == {b"app/new", *kept}
+
+
+@pytest.mark.parametrize(
+    ("keys", "options", "reason"),
+    [
+        ([], ["--yes"], "has no keys"),
+        (["app/new", "blog/a"], ["--yes"], "don't: 'blog/a'"),
+        (["app/new"], [], "'app/old'; add --yes"),
+    ],
+)
+def test_a_doubtful_prune_changes_nothing(
+    node: Any, prune: Run, keys: list[str], options: list[str], reason: str
+) -> None:
+    """An empty file, a file of another prefix and a missing confirmation are refused."""
+    ran = prune(keys, "app/", *options)
+    assert ran.code
+    assert reason in ran.err
+    assert set(node.data) == STORED
+
+
+def test_prune_refuses_a_token_that_sees_only_some_keys(node: Any, prune: Run) -> None:
+    """Nothing is written or deleted."""
+    node.extra["X-Consul-Results-Filtered-By-ACLs"] = "true"
+    assert "must see all keys" in prune(["app/new"], "app/", "--yes").err
+    assert set(node.data) == STORED
+
+
+def test_prune_deletes_nothing_after_a_failed_write(node: Any, prune: Run) -> None:
+    """A renamed key must not disappear under both names."""
+    node.fail(403, "Permission denied", method="PUT")
+    assert "nothing was deleted" in prune(["app/new"], "app/", "--yes").err
+    assert set(node.data) == STORED
+
+
+def test_prune_keeps_a_key_that_changes_during_the_import(node: Any, prune: Run) -> None:
+    """The command fails, and names the key."""
+    node.on_put = lambda: node.store("app/old", b"2")
+    ran = prune(["app/new"], "app/", "--yes")
+    assert (ran.code, node.data[b"app/old"].value) == (1, b"2")
+    assert "'app/old'" in ran.err
