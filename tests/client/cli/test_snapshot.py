@@ -7,14 +7,14 @@ import json
 import os
 from collections.abc import Iterator
 from pathlib import Path
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
 import msgspec
 import pytest
 
 from kvorum import Client
 from kvorum.archive.container import KVORUM_VERSION, Writer
-from kvorum.archive.state_bin import Piece
+from kvorum.archive.state_bin import ACL_POLICY, ACL_ROLE, KEY, SESSION, Piece
 from kvorum.cli.main import run
 from service.domain.entries import Row
 from service.features.backup import archived_tables, consul_records
@@ -204,3 +204,41 @@ def test_damaged_file_is_refused_before_it_is_sent(
     assert run(["snapshot", "restore", str(path), "--yes"]) == 1
     assert "unexpected EOF" in capsys.readouterr().err
     assert sent == []
+
+
+def test_saving_in_consuls_format_warns_of_what_a_restore_erases(
+    sent: list[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The warning names the lost records and the safe command."""
+    sent += [archive()]
+    assert run(["snapshot", "save", str(tmp_path / "state.tgz"), "--format", "consul"]) == 0
+    warning = capsys.readouterr().err
+    assert "services, intentions" in warning
+    assert "kv import --prune" in warning
+
+
+@pytest.mark.parametrize(
+    ("datacenter", "member", "warns"), [("dc1", "n1", True), ("eu1", "Web", False)]
+)
+def test_restore_names_lost_locks_and_rights_before_it_asks(
+    node: Any, kvorum: Any, tmp_path: Path, *, datacenter: str, member: str, warns: bool
+) -> None:
+    """Locks and rights are named only if this cluster would lose them."""
+    pack = consul_records.pack_record
+    writer = Writer(io.BytesIO())
+    writer.write(
+        consul_records.pack_header(9, "")
+        + pack(SESSION, ID="s", Node="web")
+        + pack(KEY, Key="jobs/lock", Session="s")
+        + pack(ACL_POLICY, Name="shop", Datacenters=["eu1"])
+        + pack(ACL_POLICY, Name="everywhere")
+        + pack(ACL_ROLE, NodeIdentities=[{"NodeName": "db", "Datacenter": "eu1"}])
+    )
+    path = tmp_path / "state.tgz"
+    path.write_bytes(b"".join(writer.finish(9, 2, 0)))
+    node.documents["/v1/agent/self"] = {"Config": {"Datacenter": datacenter}}
+    node.documents["/v1/agent/members"] = [{"Name": member}]
+    ran = kvorum("snapshot", "restore", str(path))
+    assert "add --yes" in ran.err
+    for words in ("'jobs/lock'", "'eu1'", "'dc1': 'db', 'shop'.", "KVORUM_DATACENTER"):
+        assert (words in ran.err) == warns

@@ -6,6 +6,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from http import HTTPStatus
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, BinaryIO, NamedTuple, cast
@@ -20,6 +21,7 @@ from kvorum.archive.msgpack import Unpacker
 from kvorum.archive.names import backups_among
 from kvorum.archive.places import S3, place_at
 from kvorum.cli import plugins
+from kvorum.cli.cluster.restore_losses import Losses
 from kvorum.cli.commands import Group
 from kvorum.cli.console import (
     Nodes,
@@ -43,6 +45,12 @@ ANSWER_SECONDS = 900.0
 """The time to wait for the response to a save or a restore. A restore may replace millions of keys
 before the node responds.
 """
+ERASES_CONSUL = (
+    "a restore into Consul erases all that the file lacks. A file from kvorum lacks Consul's"
+    " services, intentions, prepared queries, config entries and certificate authority. To move"
+    " keys into a Consul that is in use, run kvorum kv export and kvorum kv import --prune, as in"
+    ' the guide "Moving from Consul"'
+)
 
 
 def _file_or_url(context: click.Context, parameter: click.Parameter, value: str) -> str:
@@ -58,8 +66,8 @@ _archive_argument = click.argument("file", callback=_file_or_url)
 
 @click.group(cls=Group, examples=["save backup.snap", "restore backup.snap"])
 def snapshot() -> None:
-    """Save, inspect and restore the whole state. kvorum can restore the files of `consul snapshot`,
-    and Consul can restore the files of `save --format consul`.
+    """Save, inspect and restore the whole state. kvorum can also restore the files of `consul
+    snapshot`. For a Consul that is in use, follow the guide "Moving from Consul".
     """
 
 
@@ -74,9 +82,9 @@ def _format_option(text: str) -> Callable[[FC], FC]:
     )
 
 
-@snapshot.command(examples=["backup.snap", "backup.snap --stale", "move.snap --format consul"])
+@snapshot.command(examples=["backup.snap", "backup.snap --stale", "plain.snap --format consul"])
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
-@_format_option("Consul can read only the format consul, which has no history and no deadlines.")
+@_format_option("The format consul has no history and no deadlines.")
 @consistency_options
 @output_option
 @node_options
@@ -115,6 +123,8 @@ def save(*, file: Path, form: str, consistency: str, nodes: Nodes, output: str) 
             "warning: the snapshot has the format consul, without history and deadlines, because"
             " not all nodes of this cluster know the format kvorum"
         )
+    if form == "consul":
+        say(f"warning: {ERASES_CONSUL}")
 
 
 @snapshot.command("list", examples=["/backups", "s3://bucket/prefix --all"])
@@ -182,20 +192,13 @@ def _show(found: "Contents", output: str) -> None:
     }
     held = {state_bin.NAMES[number]: count for number, count in sorted(found.counts.items())}
     held |= {f"rows of {name}": count for name, count in sorted(found.tables.items())}
-    passed_over = [
-        state_bin.NAMES[number]
-        for number in sorted(found.counts)
-        if number not in state_bin.RESTORED
-    ]
-    passed_over += sorted(found.dropped)
     if output == "json":
-        print_json(
-            {**about, "records": held, "not_restored": passed_over, "left_out": found.left_out}
-        )
+        skipped = found.losses.skipped
+        print_json({**about, "records": held, "not_restored": skipped, "left_out": found.left_out})
         return
     click.echo(columns([("", "VALUE"), *about.items(), *held.items()]))
-    if passed_over:
-        say(f"a restore takes the keys of this file, but leaves out: {', '.join(passed_over)}")
+    for warning in found.losses.warnings():
+        say(f"warning: {warning}")
     if found.left_out:
         say(f"left out when it was saved: {found.left_out}")
 
@@ -211,6 +214,9 @@ def restore(*, file: str, form: str, yes: bool, nodes: Nodes, output: str) -> No
     sessions. If FILE contains ACL tokens, policies or roles, these replace the current tokens,
     policies and roles, too. Access control stays on or off. If FILE contains a history, it replaces
     the cluster's history. FILE can be s3://…, or "-" for standard input.
+
+    Before it asks, the command names what will not arrive: held locks, records that kvorum lacks,
+    and policies for another datacenter.
     """
     with (
         _rewindable(file) as stream,
@@ -219,6 +225,7 @@ def restore(*, file: str, form: str, yes: bool, nodes: Nodes, output: str) -> No
         found = read_archive(stream.read)
         keys = found.counts[state_bin.KEY]
         has_acl = not state_bin.RESTORED_ACL.isdisjoint(found.counts)
+        _warn_of_losses(nodes, found.losses)
         if has_acl:
             _warn_if_open(nodes)
         if found.left_out:
@@ -246,14 +253,14 @@ class Contents(NamedTuple):
 
     :ivar counts: the number of records of each type.
     :ivar tables: the number of rows of each table.
-    :ivar dropped: descriptions of the parts of the ACL that kvorum can't restore.
+    :ivar losses: the parts that will not arrive in a restore.
     :ivar left_out: a description of the parts of the state that were not saved in the archive.
     """
 
     meta: Meta
     counts: Counter[int]
     tables: Counter[str]
-    dropped: set[str]
+    losses: Losses
     left_out: str
 
     @property
@@ -270,7 +277,7 @@ def read_archive(read: Callable[[int], bytes], activity: str = "verifying") -> C
     """
     counts: Counter[int] = Counter()
     tables: Counter[str] = Counter()
-    dropped: set[str] = set()
+    losses = Losses()
     left_out = ""
 
     def take(read_state: Callable[[int], bytes]) -> None:
@@ -283,14 +290,11 @@ def read_archive(read: Callable[[int], bytes], activity: str = "verifying") -> C
                 tables[piece.table] += piece.count
                 continue
             counts[record.number] += 1
-            if record.number == state_bin.ACL_TOKEN and state_bin.has_no_place(record):
-                dropped.add(state_bin.NO_PLACE)
-            if state_bin.has_templates(record):
-                dropped.add(state_bin.TEMPLATES)
+            losses.add(record)
 
     with progress(activity):
         meta = Reader(read).read_all(take)
-    return Contents(meta, counts, tables, dropped, left_out)
+    return Contents(meta, counts, tables, losses, left_out)
 
 
 def _without(found: Contents) -> str:
@@ -336,6 +340,23 @@ def _rewindable(path: str) -> Iterator[BinaryIO]:
             shutil.copyfileobj(stream, copy)
             copy.seek(0)
             yield copy
+
+
+def _warn_of_losses(nodes: Nodes, losses: Losses) -> None:
+    """Say what a restore into this cluster loses."""
+    try:
+        with nodes.client(retry_seconds=0) as client:
+            client.status()  # Consul lacks this route, but has the next two
+            datacenter = client.call("GET", "/v1/agent/self")["Config"]["Datacenter"]
+            members = [member["Name"] for member in client.call("GET", "/v1/agent/members")]
+        warnings = list(losses.warnings(datacenter, members))
+    except ClientError as error:
+        if error.status == HTTPStatus.NOT_FOUND:
+            warnings = [f"this server seems to be Consul, not kvorum, and {ERASES_CONSUL}"]
+        else:  # the restore itself reports the error
+            warnings = list(losses.warnings())
+    for warning in warnings:
+        say(f"warning: {warning}")
 
 
 def _warn_if_open(nodes: Nodes) -> None:

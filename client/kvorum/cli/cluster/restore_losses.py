@@ -1,0 +1,103 @@
+"""Finds the parts of an archive that a restore drops, or that have no effect after it."""
+
+from collections.abc import Collection, Iterator
+
+from kvorum.archive import state_bin
+from kvorum.archive.state_bin import Given, Record
+from kvorum.cli.console import first_names
+
+
+class Losses:
+    """Collects these parts from the records of one archive."""
+
+    def __init__(self) -> None:
+        self._skipped_types: set[int] = set()
+        self._skipped_acl: set[str] = set()
+        self._services: set[str] = set()
+        self._session_of_key: dict[str, str] = {}
+        self._node_of_session: dict[str, str] = {}
+        self._datacenters_of_grant: list[tuple[str, list[str]]] = []
+
+    def add(self, record: Record) -> None:
+        """Examine the next record.
+
+        :raises ArchiveInvalid: when a field has the wrong type.
+        """
+        given = Given(record)
+        if record.number not in state_bin.RESTORED:
+            self._skipped_types.add(record.number)
+            if record.number == state_bin.REGISTRATION:
+                self._add_service(record)
+        elif record.number == state_bin.KEY and given.data(b"Session"):
+            self._session_of_key[_name(given, b"Key")] = _name(given, b"Session")
+        elif record.number == state_bin.SESSION:
+            self._node_of_session[_name(given, b"ID")] = _name(given, b"Node").lower()
+        elif record.number == state_bin.ACL_TOKEN and state_bin.has_no_place(record):
+            self._skipped_acl.add(state_bin.NO_PLACE)
+        elif record.number in state_bin.RESTORED_ACL:
+            self._datacenters_of_grant += [grant for grant in _grants(given) if grant[1]]
+        if state_bin.has_templates(record):
+            self._skipped_acl.add(state_bin.TEMPLATES)
+
+    def _add_service(self, record: Record) -> None:
+        service = record.fields.get(b"Service")
+        name = service.get(b"Service") if isinstance(service, dict) else None
+        if isinstance(name, bytes) and name != b"consul":  # kvorum lists this service itself
+            self._services.add(name.decode(errors="replace"))
+
+    @property
+    def skipped(self) -> list[str]:
+        """The kinds of records that a restore skips."""
+        types = [state_bin.NAMES[number] for number in sorted(self._skipped_types)]
+        return types + sorted(self._skipped_acl)
+
+    def warnings(self, datacenter: str = "", members: Collection[str] = ()) -> Iterator[str]:
+        """Describe each kind of loss.
+
+        :param datacenter: the datacenter of the cluster; empty if it is unknown.
+        :param members: the names of the cluster's nodes; empty if they are unknown.
+        """
+        if self.skipped:
+            kinds = ", ".join(self.skipped)
+            yield f"a restore takes the keys of this file, but leaves out: {kinds}"
+        if self._services:
+            yield (
+                "kvorum has no service discovery, so keep Consul for these services:"
+                f" {first_names(self._services)}"
+            )
+        nodes = {name.lower() for name in members}
+        released = [
+            key
+            for key, session in self._session_of_key.items()
+            if self._node_of_session.get(session) not in nodes
+        ]
+        if released:
+            condition = "because their nodes are not" if members else "unless their nodes are"
+            yield (
+                f"a restore ends the sessions of these held locks, {condition} members of the"
+                f" cluster: {first_names(released)}. Stop their holders before clients use the"
+                " restored keys, or a lock can have two holders"
+            )
+        foreign = [grant for grant in self._datacenters_of_grant if datacenter not in grant[1]]
+        if foreign:
+            wanted = {name for _, datacenters in foreign for name in datacenters}
+            actual = f", not in this cluster's {datacenter!r}" if datacenter else ""
+            yield (
+                f"these ACL policies and identities apply only in the datacenter"
+                f" {first_names(wanted)}{actual}: {first_names({name for name, _ in foreign})}."
+                " Their tokens keep these rights only if all nodes have that name in"
+                " KVORUM_DATACENTER"
+            )
+
+
+def _grants(given: Given) -> Iterator[tuple[str, list[str]]]:
+    """The name and the datacenters of a policy, or of each identity in a token or a role."""
+    yield _name(given, b"Name"), given.texts(b"Datacenters") or []
+    for identity in given.records(b"ServiceIdentities") or ():
+        yield _name(identity, b"ServiceName"), identity.texts(b"Datacenters") or []
+    for identity in given.records(b"NodeIdentities") or ():
+        yield _name(identity, b"NodeName"), [_name(identity, b"Datacenter")]
+
+
+def _name(given: Given, field: bytes) -> str:
+    return given.data(field).decode(errors="replace")
