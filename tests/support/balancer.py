@@ -30,6 +30,14 @@ def balancer(directory: Path, urls: Sequence[str]) -> Iterator[str]:
     text = printed("operations/load-balancers.md", "haproxy").replace("127.0.0.1:8500", address)
     for number, url in enumerate(urls, 1):
         text = text.replace(f"10.0.0.{number}:8500", url.removeprefix("http://"))
+    with haproxy(directory, text):
+        wait_until(lambda: requests.get(f"http://{address}/livez", timeout=5), "HAProxy runs")
+        yield f"http://{address}"
+
+
+@contextmanager
+def haproxy(directory: Path, text: str) -> Iterator[None]:
+    """Start HAProxy with the configuration ``text``, and kill it at the end."""
     path = directory / "haproxy.cfg"
     path.write_text(text)
     with (
@@ -37,7 +45,6 @@ def balancer(directory: Path, urls: Sequence[str]) -> Iterator[str]:
         subprocess.Popen([HAPROXY, "-db", "-f", path], stdout=log, stderr=log) as process,
     ):
         try:
-            wait_until(lambda: requests.get(f"http://{address}/livez", timeout=5), "HAProxy runs")
-            yield f"http://{address}"
+            yield
         finally:
             process.kill()

@@ -28,10 +28,11 @@ def find_consul() -> str:
 class ConsulServer:
     """One server, in memory; its output goes to ``<directory>/consul.log``.
 
+    :param settings: further configuration, in HCL.
     :ivar token: of its bootstrap.
     """
 
-    def __init__(self, program: str, directory: Path) -> None:
+    def __init__(self, program: str, directory: Path, settings: str = "") -> None:
         self.token = ""
         self._program = program
         self._log = directory / "consul.log"
@@ -56,6 +57,7 @@ class ConsulServer:
             ports,
             "-hcl",
             rest,
+            *(["-hcl", settings] if settings else []),
         ]
         self._environ = {
             key: value for key, value in os.environ.items() if not key.startswith("CONSUL_")
