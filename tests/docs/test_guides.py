@@ -71,13 +71,19 @@ def test_the_django_project_runs_from_a_file_and_then_takes_a_rollout(
     assert [len(rollout.instances) for rollout in client.rollouts("tea/prod/")] == [2]
 
 
-def test_the_tokens_of_a_team_permit_what_the_page_says(terminal: Terminal, tmp_path: Path) -> None:
-    """In addition, a token that sees only a part of a prefix can't copy from it."""
+def test_the_tokens_of_a_team_permit_what_the_page_says(
+    terminal: Terminal, client: kvorum.Client, tmp_path: Path
+) -> None:
+    """Production keeps its database. A token that sees only a part of a prefix can't copy it."""
+    client.put("shop/staging/db/host", "staging-db")
+    client.put("shop/prod/db/host", "prod-db")
     page = (GUIDES / "teams.md").read_text()
     for name, rules in FILE.findall(page):
         (tmp_path / name).write_text(rules)
     for command, expected in COMMAND.findall(page):
-        terminal.type(command, expected)
+        index = next(client.changes("shop/staging/")).index
+        terminal.type(command.replace("--change 66", f"--change {index}"), expected)
+    assert [entry.value for entry in client.entries("shop/prod/db/")] == [b"prod-db"]
     copy = "kvorum apply --token-file app.token --prefix copy/ --from shop/"
     for options in ("", "--change 1"):
         terminal.type(f"{copy} {options} 2>&1 | grep 'may not read all keys'")

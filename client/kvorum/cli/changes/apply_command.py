@@ -58,7 +58,7 @@ _BYTES_FOR_EACH_KEY = 64
 @partial(source_options, required=False)
 @click.option("--set", "sets", multiple=True, metavar="NAME=VALUE", help="Set a key below PREFIX.")
 @click.option("--delete", "deletes", multiple=True, metavar="NAME", help="Delete a key or folder.")
-@click.option("--from", "origin", metavar="PREFIX", help="Copy the keys of this folder.")
+@click.option("--from", "origin", metavar="PREFIX", help="Copy all keys of this folder.")
 @click.option("--change", type=click.IntRange(1), metavar="INDEX", help="Copy only this change.")
 @click.option("--prune", is_flag=True, help="Also delete the keys below PREFIX that PATH lacks.")
 @click.option(
