@@ -116,7 +116,7 @@ services:
     volumes: ["authority:/authority", "authority:/data:ro", "node1-tls:/tls/node1", "node2-tls:/tls/node2",
               "node3-tls:/tls/node3", "node4-tls:/tls/node4", "node5-tls:/tls/node5"]
 
-  # An optional cache: `docker compose --profile cache up`. It keeps no file, and may vanish at any time.
+  # An optional cache: `docker compose --profile cache up --detach redis`. It keeps no file, and may vanish any time.
   redis:
     <<: *confined
     profiles: [cache]

@@ -2,7 +2,7 @@
 #
 #   docker volume create kvorum-backups
 #   echo COMPOSE_FILE=docker-compose.yml:docker/backups.yml >> .env
-#   docker compose up --detach
+#   make up
 #
 # If .env already has COMPOSE_FILE, append :docker/backups.yml to that line instead.
 # All nodes share the volume. It is external, so `docker compose down --volumes` does not delete it.

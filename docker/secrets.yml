@@ -6,8 +6,9 @@
 #   python3 -c 'import uuid; print(f"redis://:{uuid.uuid4()}@redis:6379/0")' > secrets/redis_url
 #   chmod 644 secrets/*
 #   echo COMPOSE_FILE=docker-compose.yml:docker/secrets.yml >> .env
-#   docker compose up --detach
+#   make up
 #
+# In an existing cluster, access control stays off until you turn it on; docs/operations/access.md has the safe order.
 # If .env already has COMPOSE_FILE, append :docker/secrets.yml to that line instead.
 # The containers run as another user, so the files must be readable for all. Their directory protects them.
 

@@ -259,7 +259,10 @@ def test_cluster_grows_to_five_nodes_and_shrinks_back(
 def test_changed_settings_restart_one_node_at_a_time(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No request fails twice during the change. Unchanged or invalid settings replace nothing."""
+    """No request fails twice during the change, with the command from the guide to backups.
+    Unchanged or invalid settings replace nothing.
+    """
+    (restart,) = re.findall(r">> \.env\n(.*)", (TOP / "docs/operations/backups.md").read_text())
     before = Cluster().nodes  # an earlier test may have replaced a container
     monkeypatch.setenv("KVORUM_LOG_LEVEL", "loud")
     with pytest.raises(ClusterError, match="the new settings are invalid"):
@@ -271,7 +274,7 @@ def test_changed_settings_restart_one_node_at_a_time(
     client = Client(0, ports, pause_seconds=0.1)
     client.start()
     try:
-        run(["make", "up"], UP_SECONDS_MAX)
+        run(restart.split(), UP_SECONDS_MAX)
     finally:
         client.stopping.set()
         client.join()
