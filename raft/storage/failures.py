@@ -9,8 +9,8 @@ from pathlib import Path
 from raft.errors import StorageFailed, StorageFull
 
 RESTORE_HINT = (
-    "the node must not use these data: move the directory away and let the node join again with an"
-    " empty one, or restore a backup"
+    "the node must not use these data, or an older copy of them: if the other nodes have a leader,"
+    " move the directory away and let the node join again with an empty one"
 )
 DISK_HINT = "look for disk errors in the system log"
 

@@ -1,5 +1,7 @@
 """Tokens and policies in a real browser."""
 
+import re
+
 import pytest
 from playwright.sync_api import expect
 
@@ -106,3 +108,15 @@ def test_policies_and_tokens_can_be_created_edited_and_deleted(tab: Tab, api: Ap
     tab.press("Delete the token")
     tab.sees("Deleted the token")
     assert SCRIPT not in [token["Description"] for token in api.call("GET", "acl/tokens")]
+
+
+def test_the_page_turns_access_control_on_without_locking_clients_out(tab: Tab, api: Api) -> None:
+    """While access control is off, the command that refuses clients without a token comes last."""
+    api.call("POST", "cluster/acl", {"enabled": False})
+    try:
+        tab.open("access")
+        order = re.compile("policy allow.*acl bootstrap.*with their tokens.*policy deny")
+        expect(tab.page.locator("main")).to_contain_text(order)
+        tab.audit()
+    finally:
+        api.call("POST", "cluster/acl", {"enabled": True, "default_policy": "deny"})

@@ -82,7 +82,11 @@ def acl() -> None:
 @output_option
 @write_options
 def enable(*, policy: str, nodes: Nodes, output: str) -> None:
-    """Turn access control on for all nodes. Requests that no rule permits are then refused."""
+    """Turn access control on for all nodes. Requests that no rule permits are then refused.
+
+    This locks out running applications that have no token yet. To prevent that, begin with
+    --default-policy allow, give each application its token, and then run the command without it.
+    """
     fields = {"enabled": True, "default_policy": policy}
     with nodes.writer() as client:
         client.call("POST", "/v1/cluster/acl", fields)

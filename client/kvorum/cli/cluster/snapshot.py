@@ -372,4 +372,5 @@ def _warn_if_open(nodes: Nodes) -> None:
                 f"warning: the snapshot has tokens and policies, but access control {state} in this"
                 " cluster, and a restore does not change that. Clients without a token can read and"
                 " change the restored keys until you run: kvorum acl enable"
+                " (first give running applications their tokens)"
             )

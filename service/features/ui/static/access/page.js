@@ -37,12 +37,17 @@ export async function accessPage({ rest, query, context }) {
 const switchedOff = () => [
   pageHead("Access control is off.", "Every client may read and change all keys."),
   h("div.narrow",
-    h("p", "This command turns it on for all nodes. A client can then do only what its token ",
-      "permits, and clients without a token are refused."),
-    command("kvorum acl enable --default-policy deny"),
-    h("p", "Then create the management token at once, because any client can claim the first one. ",
-      "Sign in with it to see tokens and policies on this page."),
-    command("kvorum acl bootstrap")),
+    h("p", "To turn it on without locking out running applications, follow this order."),
+    h("p", "1. Make sure that no application sends a made-up token, because unknown tokens will be ",
+      "refused. Then turn access control on, and leave all keys open:"),
+    command("kvorum acl enable --default-policy allow"),
+    h("p", "2. Create the management token at once, because any client can claim the first one:"),
+    command("kvorum acl bootstrap"),
+    h("p", "3. Sign in with it. On this page, create a token for each application and pipeline, ",
+      "and restart them with their tokens. Wait for the end of rollouts that began without a token."),
+    h("p", "4. Only then refuse clients without a token. Run this with the management token in ",
+      h("code", "KVORUM_HTTP_TOKEN"), ":"),
+    command("kvorum acl enable --default-policy deny")),
 ];
 
 function identity({ token: own, acl }) {

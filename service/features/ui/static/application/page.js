@@ -100,7 +100,8 @@ function protectionView(path, rules) {
     ].join(" ")),
   ];
   return section("Protection", null, rules.length > 0 ? rules.map(ruleView) : [
-    h("p", "A write can reach all instances at once. To allow only rollouts:"),
+    h("p", "A write can reach all instances at once. This command allows only rollouts, ",
+      "so programs that write or lock these keys directly are then refused:"),
     protect(nameOf(path), "--steps 1,25%"),
   ]);
 }

@@ -132,5 +132,7 @@ export function valuesOffNotice({ acl }, name = "") {
     [
       h("p", `To keep them from now on, run this${acl.enabled ? " with a management token" : ""}:`),
       command(`kvorum retention --keep-values ${shellWord(name)}`),
+      !name && h("p", "This also keeps replaced secrets. Add ", h("code", "--drop-values PREFIX"),
+        " for each prefix that has them."),
     ]);
 }
