@@ -31,8 +31,11 @@ class Terminal:
         self._environ = {key: os.environ[key] for key in os.environ if not key.startswith(others)}
         self._environ |= {"HOME": str(home), "PATH": f"{sys.prefix}/bin:{os.environ['PATH']}"}
 
-    def type(self, command: str, expected: str = "") -> None:
-        """Run a command. If the page shows its output, repeat it until it prints this output."""
+    def type(self, command: str, expected: str = "") -> str:
+        """Run a command. If the page shows its output, repeat it until it prints this output.
+
+        :returns: its standard output and standard error; empty for a job in the background.
+        """
         if command.startswith(("export ", "unset ", "umask ", "mkdir ")):
             self._prelude += f"{command}\n"
         elif command.endswith("&"):
@@ -54,8 +57,10 @@ class Terminal:
             with suppress(NotInTime):
                 wait_until(is_done, command)
             done = runs[-1]
-            assert done.returncode == 0, done
+            assert done.returncode == 0, str(done)
             assert not expected or without_indexes(done.stdout) == without_indexes(expected), done
+            return done.stdout + done.stderr
+        return ""
 
     def _run(self, command: str) -> subprocess.CompletedProcess[str]:
         argv = ["bash", "-ec", self._prelude + command]
