@@ -14,8 +14,8 @@ from flask import Blueprint, Flask, Response, make_response, request
 from flask.json.provider import JSONProvider
 from werkzeug.exceptions import HTTPException, MethodNotAllowed
 
-from kvorum.browsers import is_browser
 from kvorum.errors import UNKNOWN
+from kvorum.serving.browsers import is_browser
 from service.api.acl import policy_routes, switch_routes, token_routes
 from service.api.acl import routes as acl
 from service.api.acl.guard import guarded, requirements_of

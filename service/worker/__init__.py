@@ -1,7 +1,7 @@
 """An HTTP/1.1 server for a gunicorn worker. The server can serve any WSGI application, not only
 kvorum's own.
 
-:mod:`~service.worker.parser` and :mod:`~service.worker.body` parse requests, and
+:mod:`~kvorum.serving.parser` and :mod:`~service.worker.body` parse requests, and
 :mod:`~service.worker.response` creates responses. :mod:`~service.worker.connection` serves one
 client connection, with :mod:`~service.worker.channel` and :mod:`~service.worker.short_path`.
 :mod:`~service.worker.timeouts` detects slow clients and disconnected clients.

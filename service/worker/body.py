@@ -1,36 +1,14 @@
-"""Reads the body of a request. This module finds the end of the body, and provides the body as a
-stream for the application.
-
-A decoder takes the data from the client and returns the part that belongs to the body. The
-remaining data belong to the next request.
-"""
+"""Provides the body of a request as a stream for the application."""
 
 import io
-import re
 from collections.abc import Callable
 from http import HTTPStatus
-from typing import Protocol
 
-from service.worker.parser import Fields, Refused, check_trailers
+from kvorum.serving.framing import Decoder
+from kvorum.serving.parser import Refused
 
 PIECE_BYTES = 32 * 1024
-SIZE_LINE_BYTES_MAX = 8190
-SIZE_DIGITS_MAX = 16
-TRAILERS_BYTES_MAX = 16 * 1024
 NO_ROOM = "The node has no room for this request at the moment. Send fewer long requests at once."
-
-_TOKEN = rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+"
-_QUOTED = rb'"(?:[\t !#-\[\]-~\x80-\xff]|\\[\t -~\x80-\xff])*"'
-_SIZE_LINE = re.compile(
-    rb"([0-9A-Fa-f]+)(?:[ \t]*;[ \t]*"
-    + _TOKEN
-    + rb"(?:[ \t]*=[ \t]*(?:"
-    + _TOKEN
-    + rb"|"
-    + _QUOTED
-    + rb"))?)*"
-)
-_BARE_LF = re.compile(rb"(?<!\r)\n")
 
 
 class BodyBroken(OSError):
@@ -50,141 +28,6 @@ class NoRoom(BodyBroken):
 
     def __init__(self) -> None:
         super().__init__(NO_ROOM)
-
-
-class Decoder(Protocol):
-    """Extracts a request body from the bytes of a connection, and detects where the body ends.
-
-    :ivar done: whether the end was found.
-    :ivar rest: the data after the end.
-    :ivar must_be_whole: if True, an incomplete body is an error. If False, the application receives
-        the incomplete body.
-    """
-
-    done: bool
-    rest: bytes
-    must_be_whole: bool
-
-    def feed(self, data: bytes) -> bytes:
-        """Decode the next data from the client, and return the part that belongs to the body.
-
-        :raises Refused: when the body is malformed.
-        """
-
-
-class LengthDecoder:
-    """Decodes a body with a known length."""
-
-    must_be_whole = False
-
-    def __init__(self, length: int) -> None:
-        self.done = length == 0
-        self.rest = b""
-        self._left = length
-
-    def feed(self, data: bytes) -> bytes:
-        """Return the data up to the end of the body."""
-        if len(data) < self._left:
-            self._left -= len(data)
-            return data
-        taken, self.rest = data[: self._left], data[self._left :]
-        self._left = 0
-        self.done = True
-        return taken
-
-
-class ChunkedDecoder:
-    """Decodes a body that is sent in chunks (RFC 9112, section 7.1)."""
-
-    must_be_whole = True
-
-    def __init__(self) -> None:
-        self.done = False
-        self.rest = b""
-        self._undecided = b""
-        self._left = 0
-        self._step: Callable[[bytes, int, list[bytes]], int] = self._size
-
-    def feed(self, data: bytes) -> bytes:
-        """Return the content of the chunks, without their sizes, extensions and trailers."""
-        if self._undecided:
-            data = self._undecided + data
-        pieces: list[bytes] = []
-        position = 0
-        while not self.done:
-            ahead = self._step(data, position, pieces)
-            if ahead < 0:
-                break
-            position = ahead
-        self._undecided, self.rest = (b"", data[position:]) if self.done else (data[position:], b"")
-        return b"".join(pieces)
-
-    # Each method takes the data, the position, and the list of the body's pieces. It returns the
-    # next position, or -1 to wait for more data.
-
-    def _size(self, data: bytes, position: int, _pieces: list[bytes]) -> int:
-        end = data.find(b"\r\n", position)
-        if (len(data) if end < 0 else end) - position > SIZE_LINE_BYTES_MAX:
-            raise Refused(HTTPStatus.BAD_REQUEST, "the size line of a chunk is too long")
-        if end < 0:
-            if _BARE_LF.search(data, position):
-                raise Refused(
-                    HTTPStatus.BAD_REQUEST,
-                    "the size line of a chunk ends without a carriage return",
-                )
-            return -1
-        matched = _SIZE_LINE.fullmatch(data, position, end)
-        if not matched or len(matched[1]) > SIZE_DIGITS_MAX:
-            raise Refused(
-                HTTPStatus.BAD_REQUEST, "the size of a chunk is not a valid hexadecimal number"
-            )
-        self._left = int(matched[1], 16)
-        self._step = self._data if self._left else self._trailers
-        return end + 2
-
-    def _data(self, data: bytes, position: int, pieces: list[bytes]) -> int:
-        piece = data[position : position + self._left]
-        if not piece:
-            return -1
-        pieces.append(piece)
-        self._left -= len(piece)
-        if not self._left:
-            self._step = self._data_end
-        return position + len(piece)
-
-    def _data_end(self, data: bytes, position: int, _pieces: list[bytes]) -> int:
-        end = data[position : position + 2]
-        if not b"\r\n".startswith(end):
-            raise Refused(
-                HTTPStatus.BAD_REQUEST, "a chunk contains more bytes than its size line says"
-            )
-        if len(end) < 2:
-            return -1
-        self._step = self._size
-        return position + 2
-
-    def _trailers(self, data: bytes, position: int, _pieces: list[bytes]) -> int:
-        if data.startswith(b"\r\n", position):
-            self.done = True
-            return position + 2
-        end = data.find(b"\r\n\r\n", position)
-        if (len(data) if end < 0 else end) - position > TRAILERS_BYTES_MAX:
-            raise Refused(
-                HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE,
-                "the trailers after the body are too long",
-            )
-        if end < 0:
-            if _BARE_LF.search(data, position):
-                raise Refused(HTTPStatus.BAD_REQUEST, "a trailer ends without a carriage return")
-            return -1
-        check_trailers(data[position:end])
-        self.done = True
-        return end + 4
-
-
-def decoder(fields: Fields) -> Decoder:
-    """Return a decoder for a chunked or a fixed-length request body, as the headers require."""
-    return ChunkedDecoder() if fields.chunked else LengthDecoder(fields.length or 0)
 
 
 class Body(io.RawIOBase):

@@ -32,12 +32,13 @@ from typing import Any
 
 import gevent
 
+from kvorum.serving import parser
+from kvorum.serving.framing import Decoder, decoder
+from kvorum.serving.parser import Fields, Head, Refused
 from service.process.logs import BUDGET
-from service.worker import parser
-from service.worker.body import NO_ROOM, PIECE_BYTES, Body, BodyBroken, Decoder, NoRoom, decoder
+from service.worker.body import NO_ROOM, PIECE_BYTES, Body, BodyBroken, NoRoom
 from service.worker.buffers import COPIES, HOLD_FILE
 from service.worker.channel import ANSWERING, BODY, HEAD, HEAD_BYTES, ClientGone
-from service.worker.parser import Fields, Head, Refused
 from service.worker.response import (
     CONTINUE,
     FAILED,

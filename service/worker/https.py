@@ -10,7 +10,7 @@ from typing import Any
 
 import gevent.socket
 
-from service.worker.parser import Refused
+from kvorum.serving.parser import Refused
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ import gevent
 import greenlet
 from gevent.event import Event
 
-from service.worker.parser import Refused
+from kvorum.serving.parser import Refused
 from service.worker.response import RETRY_AFTER_SECONDS
 from service.worker.shared import Service, client_of
 

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from gunicorn import SERVER
 
-from service.worker.parser import Head
+from kvorum.serving.parser import Head
 from service.worker.spool import Spool
 
 Headers = list[tuple[str, str]]

@@ -17,7 +17,7 @@ class Service:
         even if the client wants to keep it open.
     :ivar finished: called when a connection ends that was being watched for a disconnection.
     :ivar admit: called with the head of each request while the worker is overloaded. The function
-        raises :class:`~service.worker.parser.Refused` to refuse the request.
+        raises :class:`~kvorum.serving.parser.Refused` to refuse the request.
     """
 
     application: Any

@@ -17,7 +17,7 @@ from wsgiref.types import StartResponse
 
 from flask import Flask
 
-from kvorum.browsers import is_browser
+from kvorum.serving.browsers import is_browser
 from service.api.app import failure
 from service.api.fast.plain_reads import PlainReads
 from service.api.fast.plain_writes import PlainWrites

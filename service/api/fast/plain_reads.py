@@ -8,7 +8,8 @@ only declines, and :meth:`service.api.keys.endpoints.KeyValue.handle` then decid
 import re
 from functools import lru_cache
 
-from kvorum.browsers import is_browser
+from kvorum.serving import parser
+from kvorum.serving.browsers import is_browser
 from service.api.acl.permissions import secret_of
 from service.api.fast.plain_writes import HARMLESS, HEADER_SETS_MAX, KEY
 from service.api.http.compression import BYTES_MIN
@@ -20,7 +21,6 @@ from service.api.services import Services
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import READ
 from service.errors import StateUnreadable
-from service.worker import parser
 from service.worker.response import EncodedResponse
 
 _LINE = re.compile(rb"GET /v1/kv/(%b) HTTP/1\.1(?=\r\n)" % KEY)

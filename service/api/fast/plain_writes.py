@@ -15,7 +15,8 @@ from functools import lru_cache, partial
 from time import monotonic
 from typing import NamedTuple
 
-from kvorum.browsers import is_browser
+from kvorum.serving import parser
+from kvorum.serving.browsers import is_browser
 from service.api.acl.permissions import secret_of
 from service.api.http import attribution
 from service.api.http.errors import RequestRefused, backend_failure
@@ -31,7 +32,6 @@ from service.domain.commands import KvPut, Once, Permitted
 from service.domain.results import PROTECTED, UNCHECKED, WriteResult, acl_moved, decode
 from service.domain.stored_texts.failures import text_of
 from service.errors import BackendError
-from service.worker import parser
 from service.worker.response import EncodedResponse
 from service.worker.short_path import PENDING, Caller
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from service.worker import body, parser
+from kvorum.serving import framing, parser
 from service.worker.connection import Connection
 from tests.support.worker.cases import make_case
 from tests.support.worker.growth import Look, grown
@@ -62,7 +62,7 @@ def both_lengths(monkeypatch: pytest.MonkeyPatch) -> None:
 def miscounted_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     """What stands behind a chunk is not looked at."""
     monkeypatch.setattr(
-        body.ChunkedDecoder,
+        framing.ChunkedDecoder,
         "_data_end",
         lambda self, _data, position, _pieces: setattr(self, "_step", self._size) or position + 2,
     )

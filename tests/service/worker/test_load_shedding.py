@@ -8,9 +8,9 @@ import gevent
 import pytest
 from greenlet import greenlet
 
+from kvorum.serving.parser import Refused
 from service.api.fast.application import FastPath
 from service.worker import load_shedding
-from service.worker.parser import Refused
 from service.worker.shared import Service
 
 READ = b"GET /v1/kv/a HTTP/1.1"

@@ -9,8 +9,8 @@ from typing import Any
 import gevent
 import pytest
 
-from service.worker.body import BodyBroken, ChunkedDecoder
-from service.worker.parser import (
+from kvorum.serving.framing import ChunkedDecoder
+from kvorum.serving.parser import (
     FIELDS_BYTES_MAX,
     FIELDS_MAX,
     REMEMBERED_BYTES_MAX,
@@ -18,6 +18,7 @@ from service.worker.parser import (
     Refused,
     parse,
 )
+from service.worker.body import BodyBroken
 from tests.support.worker.serving import (
     Application,
     Own,

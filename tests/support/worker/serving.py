@@ -14,8 +14,8 @@ import gevent
 import gevent.socket
 from gunicorn.config import Config
 
+from kvorum.serving.parser import FIELDS_BYTES_MAX
 from service.worker.connection import Connection
-from service.worker.parser import FIELDS_BYTES_MAX
 from service.worker.response import EncodedResponse
 from service.worker.shared import Service
 from tests.support.worker.stock import StockWorker, relax_parser, write_error

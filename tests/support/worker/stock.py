@@ -9,9 +9,9 @@ import gunicorn.http.message
 import gunicorn.http.wsgi
 import gunicorn.util
 
+from kvorum.serving.parser import FIELDS_BYTES_MAX, TARGET_LINE_BYTES_MAX
 from service.worker.drain import DrainingWorker
 from service.worker.https import is_from_another_node
-from service.worker.parser import FIELDS_BYTES_MAX, TARGET_LINE_BYTES_MAX
 
 
 class StockWorker(DrainingWorker):

@@ -13,10 +13,10 @@ import requests
 
 from kvorum.addresses import Address
 from kvorum.answers import OUTCOME_HEADER
-from kvorum.browsers import is_browser
 from kvorum.cli.sidecar.served_keys import ServedKeys
 from kvorum.errors import ClientError, KvorumError, Unreachable
 from kvorum.formats.values import flags_of
+from kvorum.serving.browsers import is_browser
 from kvorum.transport.connection import Connection, Request
 
 WAIT_SECONDS = 300
