@@ -90,7 +90,7 @@ class Connection(ShortPathChannel):
                 except Refused as refused:
                     if refused.status != HTTPStatus.TOO_MANY_REQUESTS:  # these would fill the log
                         log.info("rejected a request with status %d: %s", refused.status, refused)
-                    keeps = self._send_last(refusal(refused.status))
+                    keeps = self._send_last(refusal(refused.status, str(refused)))
                 if self._unsent:
                     self._flush()
                 if self._held:
@@ -153,19 +153,19 @@ class Connection(ShortPathChannel):
         """Wait for the rest of a request's head (the request line and the headers).
 
         :param data: the part of the head that has already arrived.
-        :returns: the head and all data that have arrived after it. An empty line before the head is
+        :returns: the head and all data that have arrived after it. Empty lines before the head are
             removed. Empty if the client disconnects before the head is complete.
         """
         gathered = bytearray(data)
         searched = 0
-        begun = False
+        empty_lines = 0
         self.state, self.since = HEAD, time.monotonic()
         while True:
-            if not begun and len(gathered) >= 2:
-                begun = True
-                if gathered.startswith(b"\r\n"):
-                    del gathered[:2]
-            if begun and gathered.find(b"\r\n\r\n", max(0, searched - 3)) >= 0:
+            while empty_lines < parser.EMPTY_LINES_MAX and gathered.startswith(b"\r\n"):
+                del gathered[:2]
+                empty_lines += 1
+                searched = 0
+            if gathered.find(b"\r\n\r\n", max(0, searched - 3)) >= 0:
                 self._release()  # the complete request is counted anew
                 return bytes(gathered)
             parser.check_beginning(gathered, searched)

@@ -149,21 +149,22 @@ class EncodedResponse:
         )
 
 
-def refusal(status: HTTPStatus) -> bytes:
-    """Create the response to an invalid request, in the same form as Consul's server. The response
-    does not contain the reason, which is only logged.
+def refusal(status: HTTPStatus, why: str) -> bytes:
+    """Create the response to a request that the server refuses. The body has the same form as in
+    Go's server: the status, a colon and the reason.
     """
-    text = f"{status.value} {_PHRASES.get(status, status.phrase)}"
+    line = f"{status.value} {_PHRASES.get(status, status.phrase)}"
+    text = f"{line}: {why}"
     advice = _TRY_AGAIN if status == HTTPStatus.TOO_MANY_REQUESTS else ""
     return (
-        f"HTTP/1.1 {text}\r\nContent-Type: text/plain; charset=utf-8\r\nConnection:"
+        f"HTTP/1.1 {line}\r\nContent-Type: text/plain; charset=utf-8\r\nConnection:"
         f" close\r\n{advice}Content-Length: {len(text)}\r\n\r\n{text}"
     ).encode("latin-1")
 
 
 # Python versions before 3.13 have another reason phrase for this status.
 _PHRASES = {HTTPStatus.REQUEST_URI_TOO_LONG: "URI Too Long"}
-FAILED = refusal(HTTPStatus.INTERNAL_SERVER_ERROR)
+FAILED = refusal(HTTPStatus.INTERNAL_SERVER_ERROR, "the log of this node says more")
 """The response if the application raises an exception."""
 
 

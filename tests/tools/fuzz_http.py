@@ -45,7 +45,7 @@ seed from which to look for it.
 ABOVE_A_LIMIT = "just above a limit: gunicorn does not count the headers that it leaves out"
 NAMED = {
     "the Host header is missing": "HTTP/1.1 without Host",
-    "the Expect header has an unknown value": "Expect twice",
+    "neither a path nor a URL": "a URL with an invalid scheme",
     "the only supported Transfer-Encoding is chunked": "gzip before chunked",
     "the headers have ": ABOVE_A_LIMIT,
     " headers; the limit is": ABOVE_A_LIMIT,
@@ -100,7 +100,7 @@ class Noted(logging.Handler):
             self.failed = logging.Formatter().format(record)
         elif record.msg.startswith("rejected a request"):
             status, why = record.args  # type: ignore[misc]  # as the line's format has it
-            self.refused = refusal(status), str(why)
+            self.refused = refusal(status, str(why)), str(why)
 
 
 class Served(NamedTuple):

@@ -15,17 +15,9 @@ SIZE_LINE_BYTES_MAX = 8190
 SIZE_DIGITS_MAX = 16
 TRAILERS_BYTES_MAX = 16 * 1024
 
-_TOKEN = rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+"
 _QUOTED = rb'"(?:[\t !#-\[\]-~\x80-\xff]|\\[\t -~\x80-\xff])*"'
-_SIZE_LINE = re.compile(
-    rb"([0-9A-Fa-f]+)(?:[ \t]*;[ \t]*"
-    + _TOKEN
-    + rb"(?:[ \t]*=[ \t]*(?:"
-    + _TOKEN
-    + rb"|"
-    + _QUOTED
-    + rb"))?)*"
-)
+# Extensions are ignored. But after an open quote, a proxy could read past the end of the line.
+_SIZE_LINE = re.compile(rb"([0-9A-Fa-f]+)[ \t]*(?:;(?:[\t !#-~\x80-\xff]|%b)*)?" % _QUOTED)
 _BARE_LF = re.compile(rb"(?<!\r)\n")
 
 
@@ -102,7 +94,10 @@ class ChunkedDecoder:
     def _size(self, data: bytes, position: int, _pieces: list[bytes]) -> int:
         end = data.find(b"\r\n", position)
         if (len(data) if end < 0 else end) - position > SIZE_LINE_BYTES_MAX:
-            raise Refused(HTTPStatus.BAD_REQUEST, "the size line of a chunk is too long")
+            raise Refused(
+                HTTPStatus.BAD_REQUEST,
+                f"the size line of a chunk is longer than {SIZE_LINE_BYTES_MAX} bytes",
+            )
         if end < 0:
             if _BARE_LF.search(data, position):
                 raise Refused(
@@ -113,7 +108,8 @@ class ChunkedDecoder:
         matched = _SIZE_LINE.fullmatch(data, position, end)
         if not matched or len(matched[1]) > SIZE_DIGITS_MAX:
             raise Refused(
-                HTTPStatus.BAD_REQUEST, "the size of a chunk is not a valid hexadecimal number"
+                HTTPStatus.BAD_REQUEST,
+                "a chunk has no valid hexadecimal size, or an invalid extension",
             )
         self._left = int(matched[1], 16)
         self._step = self._data if self._left else self._trailers
@@ -148,7 +144,7 @@ class ChunkedDecoder:
         if (len(data) if end < 0 else end) - position > TRAILERS_BYTES_MAX:
             raise Refused(
                 HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE,
-                "the trailers after the body are too long",
+                f"the trailers after the body are longer than {TRAILERS_BYTES_MAX} bytes",
             )
         if end < 0:
             if _BARE_LF.search(data, position):

@@ -3,8 +3,8 @@ uses no sockets and no clock.
 
 If two servers could interpret a request in different ways, the parser rejects it
 (:class:`Refused`), and the connection is closed. This prevents request smuggling, where a second
-request is hidden in the first one. The parser accepts any token as a method, and UTF-8 in the
-target, because Consul's server accepts such requests and Consul's clients send them.
+request is hidden in the first one. The parser also limits the size of a head. It accepts every
+other request that Consul's server accepts; docs/reference/consul-compatibility.md lists the cases.
 
 A client usually sends the same header lines with every request. So the parsed headers are cached,
 with the bytes of all header lines as the cache key.
@@ -18,6 +18,9 @@ from types import MappingProxyType
 from typing import NamedTuple
 from urllib.parse import unquote_to_bytes, urlsplit
 
+from kvorum.serving.browsers import FOREIGN_SITE
+from kvorum.serving.targets import SCHEME_AND_HOST
+
 TARGET_LINE_BYTES_MAX = 64 * 1024
 """The longest request line. A key can have 8000 bytes, and three times as many if it is
 percent-encoded.
@@ -30,6 +33,8 @@ for a value of 64 KiB beside the other headers.
 HEAD_BYTES_MAX = TARGET_LINE_BYTES_MAX + FIELDS_BYTES_MAX + 6
 LENGTH_MAX = 2**63 - 1
 """The largest accepted ``Content-Length``, as in Go. Applications have lower limits."""
+EMPTY_LINES_MAX = 2
+"""The empty lines that are ignored before a request. Old clients send them after a body."""
 REMEMBERED = 256
 REMEMBERED_BYTES_MAX = 1024
 
@@ -38,10 +43,18 @@ _NO_TARGET = re.compile(r"[\x00-\x20\x7f]")
 _NO_VALUE = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _BARE_LF = re.compile(rb"(?<!\r)\n")
 _VERSION = re.compile(r"HTTP/1\.([0-9])")
-_ONCE = frozenset(("HOST", "CONTENT-LENGTH"))
-_IN_NO_TRAILER = frozenset(
-    ("HOST", "CONTENT-LENGTH", "TRANSFER-ENCODING", "TRAILER", "AUTHORIZATION", "TE")
+_CONTINUE = re.compile(r"(?:^|[ \t,])100-continue(?:$|[ \t,])", re.IGNORECASE)
+_FIRST_COUNTS = frozenset(
+    (
+        "AUTHORIZATION",
+        "CACHE-CONTROL",
+        "CONTENT-TYPE",
+        "EXPECT",
+        "X-CONSUL-NAMESPACE",
+        "X-CONSUL-TOKEN",
+    )
 )
+"""Consul reads only the first line of these headers."""
 _CODINGS = frozenset(("chunked", "identity", "compress", "deflate", "gzip"))
 _WITHOUT_PREFIX = {"CONTENT-TYPE": "CONTENT_TYPE", "CONTENT-LENGTH": "CONTENT_LENGTH"}
 _OWN_MINOR = 1
@@ -51,7 +64,8 @@ class Refused(Exception):
     """The server rejects a request. The client gets a response with the status :attr:`status`, and
     the connection is closed.
 
-    :param why: the reason, for the log.
+    :param why: the reason, for the response and the log. It must not contain a header's value or
+        the target, because these can contain a token.
     """
 
     def __init__(self, status: HTTPStatus, why: str) -> None:
@@ -74,6 +88,14 @@ class Fields(NamedTuple):
     chunked: bool
     keep: bool | None
     expects: bool
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The headers under their names in HTTP, for forwarding them."""
+        return {
+            name.removeprefix("HTTP_").replace("_", "-").title(): value
+            for name, value in self.variables.items()
+        }
 
 
 class Head(NamedTuple):
@@ -141,14 +163,20 @@ def _parse_line(line: str) -> tuple[str, str, int]:
     if not _TOKEN.fullmatch(method):
         raise Refused(HTTPStatus.BAD_REQUEST, "the method is missing or invalid")
     if not target or _NO_TARGET.search(target):
-        raise Refused(HTTPStatus.BAD_REQUEST, "the target of the request is invalid")
+        raise Refused(
+            HTTPStatus.BAD_REQUEST, "the target is missing or contains a control character"
+        )
     if target[0] != "/":
         _check_other_form(method, target)
     if version == "HTTP/1.1":
         return method, target, 1
     matched = _VERSION.fullmatch(version)
     if not matched:
-        raise Refused(HTTPStatus.BAD_REQUEST, "the version of HTTP is not supported")
+        raise Refused(
+            HTTPStatus.BAD_REQUEST,
+            "the request line must end with HTTP/1.1 or HTTP/1.0, a carriage return and a line"
+            " feed; write %20 for a space in the target",
+        )
     return method, target, min(int(matched[1]), _OWN_MINOR)
 
 
@@ -158,7 +186,7 @@ def _check_other_form(method: str, target: str) -> None:
     """
     if target == "*" and method == "OPTIONS":
         return
-    if method != "CONNECT" and "://" not in target:
+    if method != "CONNECT" and not SCHEME_AND_HOST.match(target):
         raise Refused(
             HTTPStatus.BAD_REQUEST, "the target of the request is neither a path nor a URL"
         )
@@ -196,8 +224,8 @@ def parse_fields(block: bytes) -> Fields:
         raise Refused(
             HTTPStatus.BAD_REQUEST, "the request has both Content-Length and Transfer-Encoding"
         )
-    expects = "EXPECT" in values
-    if expects and values["EXPECT"].lower() != "100-continue":
+    expects = bool(values.get("EXPECT"))
+    if expects and not _CONTINUE.search(values["EXPECT"]):
         raise Refused(HTTPStatus.EXPECTATION_FAILED, "the Expect header has an unknown value")
     # Ignore names with an underscore. In WSGI's environment, such a header could replace a header
     # whose name has a hyphen instead.
@@ -216,19 +244,13 @@ def check_trailers(block: bytes) -> None:
     """Check the trailers of a chunked body, which are headers after the body. Their content is
     ignored.
 
-    :raises Refused: when a trailer is malformed, or when it would change the meaning of the
-        request.
+    :raises Refused: when a trailer is malformed.
     """
-    if forbidden := _IN_NO_TRAILER & _values(block).keys():
-        raise Refused(
-            HTTPStatus.BAD_REQUEST, f"the header {min(forbidden)} is not allowed in a trailer"
-        )
+    _values(block)
 
 
 def _values(block: bytes) -> dict[str, str]:
-    """Return a map from the names of the headers, in capitals, to their values. If several headers
-    have the same name, their values are joined by commas.
-    """
+    """Return a map from the names of the headers, in capitals, to their values."""
     values: dict[str, str] = {}
     lines = block.decode("latin-1").split("\r\n")
     if len(lines) > FIELDS_MAX:
@@ -240,18 +262,33 @@ def _values(block: bytes) -> dict[str, str]:
         name, colon, value = line.partition(":")
         # Folded lines begin with a space, so they are refused here, too.
         if not colon or not _TOKEN.fullmatch(name):
-            raise Refused(HTTPStatus.BAD_REQUEST, "a header line is invalid")
+            raise Refused(
+                HTTPStatus.BAD_REQUEST,
+                "a header line must begin with a name and a colon, without spaces",
+            )
         value = value.strip(" \t")
         if _NO_VALUE.search(value):
-            raise Refused(HTTPStatus.BAD_REQUEST, "a header contains a control character")
+            raise Refused(
+                HTTPStatus.BAD_REQUEST, f"the header {name[:100]} contains a control character"
+            )
         name = name.upper()
-        if name not in values:
-            values[name] = value
-        elif name in _ONCE:
-            raise Refused(HTTPStatus.BAD_REQUEST, f"the header {name} appears twice")
-        elif name != "CONTENT-TYPE":  # the first one counts, as in Go
-            values[name] += "," + value
+        values[name] = _combine(name, values[name], value) if name in values else value
     return values
+
+
+def _combine(name: str, earlier: str, later: str) -> str:
+    """Return the value of a repeated header."""
+    if name in _FIRST_COUNTS:
+        return earlier
+    if name in FOREIGN_SITE:
+        return earlier if earlier == later else FOREIGN_SITE[name]
+    if name == "HOST":
+        raise Refused(HTTPStatus.BAD_REQUEST, "the Host header appears twice")
+    if name == "CONTENT-LENGTH":
+        if earlier != later:
+            raise Refused(HTTPStatus.BAD_REQUEST, "two Content-Length headers differ")
+        return earlier
+    return f"{earlier},{later}"
 
 
 def _length(values: Mapping[str, str]) -> int | None:

@@ -230,7 +230,8 @@ def secret_of(environ: Environ) -> str:
     order of precedence. Return an empty text if the request has no token.
     """
     query = environ.get("QUERY_STRING", "")
-    if "token" in query and (given := parse_for_write(query).query.get("token", ("",))[0]):
+    may_have_token = "token" in query or "%" in query  # the name can be percent-encoded
+    if may_have_token and (given := parse_for_write(query).query.get("token", ("",))[0]):
         return given
     if given := environ.get("HTTP_X_CONSUL_TOKEN", ""):
         return str(given)

@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from functools import lru_cache
 from types import MappingProxyType
 from typing import Any
-from urllib.parse import quote_plus, unquote_to_bytes
+from urllib.parse import quote_plus
 
+from kvorum.serving.targets import ESCAPE_ADVICE, MALFORMED_ESCAPE, split_query
 from service.api.go.numbers import parse_duration, parse_uint64
 from service.api.http.errors import RequestRefused
-from service.api.http.paths import MALFORMED_ESCAPE
 from service.domain.quoting import quote
 
 WAIT_SECONDS_DEFAULT = 300.0
@@ -316,12 +316,7 @@ def request_id(environ: Mapping[str, Any]) -> str:
 
 def _parse_query(text: str) -> Query:
     _check_form(text)
-    query: dict[str, list[str]] = {}
-    for pair in text.replace(";", "&").split("&"):
-        if pair:
-            name, _, value = pair.partition("=")
-            query.setdefault(_unescape(name), []).append(_unescape(value))
-    return MappingProxyType(query)
+    return MappingProxyType(split_query(text))
 
 
 def _check_form(text: str) -> None:
@@ -331,14 +326,7 @@ def _check_form(text: str) -> None:
             _BAD, f"The query has {count} parameters; at most {PARAMETERS_MAX} are allowed."
         )
     if "%" in text and MALFORMED_ESCAPE.search(text):
-        # Consul refuses this in the same way, with an empty body.
-        raise RequestRefused(_FAILED, "")
-
-
-def _unescape(text: str) -> str:
-    return unquote_to_bytes(text.replace("+", " ").encode("latin-1")).decode(
-        "utf-8", "surrogateescape"
-    )
+        raise RequestRefused(_FAILED, f"The query has {ESCAPE_ADVICE}.")
 
 
 def _escape(text: str) -> str:

@@ -8,17 +8,20 @@ refused.
 """
 
 import html
-import posixpath
-import re
 from collections.abc import Container, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
-from service.api.http.errors import RequestRefused
+from kvorum.serving.targets import (
+    ESCAPE_ADVICE,
+    MALFORMED_ESCAPE,
+    UNCLEAN_PATH,
+    clean_path,
+    without_host,
+)
+from service.api.http.errors import REASON, RequestRefused
 from service.api.http.types import ResponseTuple
 
-MALFORMED_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
-_UNCLEAN = re.compile(rb"//|/\.\.?(/|\Z)")
 # The characters that Go's URL.EscapedPath does not escape.
 _SAFE_IN_PATH = "$&+,/:;=@-_.~"
 _REDIRECTED = 301
@@ -57,25 +60,18 @@ def parse(raw_uri: str) -> Target:
     :raises RequestRefused: for a malformed escape or an unprintable character.
     """
     if not raw_uri.startswith("/"):
-        raw_uri = _without_host(raw_uri)
+        raw_uri = without_host(raw_uri)
     path, mark, query = raw_uri.partition("?")
     if "%" not in path:
         if path.isascii() and path.isprintable():
             return Target(path.encode("ascii"), query, mark)
     elif MALFORMED_ESCAPE.search(path):
-        raise RequestRefused(400, "400 Bad Request")
+        raise RequestRefused(400, f"400 Bad Request: the path has {ESCAPE_ADVICE}")
     decoded = unquote_to_bytes(path.encode("latin-1"))
     if not decoded.decode("utf-8", "replace").isprintable():
-        raise RequestRefused(400, "")
+        # The recorded responses of Consul have an empty body here.
+        raise RequestRefused(400, "", ((REASON, "the path has an unprintable character"),))
     return Target(decoded, query, mark)
-
-
-def _without_host(raw_uri: str) -> str:
-    _, scheme, rest = raw_uri.partition("://")
-    if not scheme:
-        return raw_uri
-    slash = rest.find("/")
-    return rest[slash:] if slash >= 0 else "/"
 
 
 def is_clean(path: bytes, subtrees: Container[bytes]) -> bool:
@@ -84,17 +80,15 @@ def is_clean(path: bytes, subtrees: Container[bytes]) -> bool:
 
     :param subtrees: the paths that end with a slash before a key, an id or a name.
     """
-    return path.startswith(b"/") and not _UNCLEAN.search(path) and path + b"/" not in subtrees
+    return path.startswith(b"/") and not UNCLEAN_PATH.search(path) and path + b"/" not in subtrees
 
 
 def clean(path: bytes, subtrees: Container[bytes]) -> bytes:
     """Normalize a URL path for a redirect: resolve ``//``, ``/./`` and ``/../``, and add the final
     slash if the path is one of ``subtrees``.
     """
-    result = posixpath.normpath(b"/" + path.lstrip(b"/"))
-    if result + b"/" in subtrees:
-        return result + b"/"
-    return result + b"/" if path.endswith(b"/") and result != b"/" else result
+    result = clean_path(path)
+    return result + b"/" if result + b"/" in subtrees else result
 
 
 def lacks_slash(path: bytes, subtrees: Container[bytes]) -> bool:

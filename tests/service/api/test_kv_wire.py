@@ -8,6 +8,8 @@ from typing import Any
 
 import pytest
 
+from kvorum.serving.targets import ESCAPE_ADVICE
+
 JSON = "application/json"
 TEXT = "text/plain; charset=utf-8"
 NO_NAMESPACES = "Namespaces are a Consul Enterprise feature"
@@ -40,7 +42,7 @@ REFUSED_WRITES = [
     ("PUT", "a?flags=%22a%0a%ff%c3%a9", 500, SYNTAX.format('"\\"a\\n\\xffé"')),
     ("PUT", "a?cas=zz&flags=yy", 500, SYNTAX.format('"yy"')),
     ("PUT", "a?cas=-1", 500, SYNTAX.format('"-1"')),
-    ("PUT", "a?flags=%zz", 500, ""),
+    ("PUT", "a?flags=%zz", 500, f"The query has {ESCAPE_ADVICE}."),
     ("PUT", "a?cas=1;acquire=x", 400, "Conflicting flags: acquire=x&cas=1"),
     (
         "PUT",

@@ -46,15 +46,20 @@ def test_unprintable_characters_are_refused(escape: str) -> None:
     """Control characters and what else Go calls unprintable are refused without a word."""
     with pytest.raises(RequestRefused) as refused:
         paths.parse(f"/v1/kv/a{escape}b")
-    assert refused.value.response("GET") == (b"", 400, [])
+    assert refused.value.response("GET") == (
+        b"",
+        400,
+        [("X-Kvorum-Reason", "the path has an unprintable character")],
+    )
 
 
 @pytest.mark.parametrize("raw", ["/v1/kv/%zz", "/v1/kv/a%", "/v1/kv/%4"])
 def test_path_with_invalid_percent_encoding_gets_400(raw: str) -> None:
-    """A broken escape is refused with Go's text."""
+    """A broken escape is refused with Go's text and the reason."""
     with pytest.raises(RequestRefused) as refused:
         paths.parse(raw)
-    assert (refused.value.status, refused.value.text) == (400, "400 Bad Request")
+    assert refused.value.status == 400
+    assert refused.value.text.startswith("400 Bad Request: the path has a % without")
 
 
 @pytest.mark.parametrize(

@@ -131,7 +131,8 @@ def test_malformed_query_is_refused_before_method_and_body(
 ) -> None:
     """A query that can't be read is refused before method and body are looked at."""
     reply = worker.call(method, f"{path}?a=%zz", b"[{")
-    assert (reply.status, reply.body) == (500, b"")
+    assert reply.status == 500
+    assert reply.body.startswith(b"The query has a % without")
 
 
 def test_app_works_with_flasks_test_client(worker: Any) -> None:

@@ -160,12 +160,11 @@ def test_application_error_gives_500_or_closes_the_connection(
     def early(*_: Any) -> Any:
         raise ZeroDivisionError
 
+    text = b"500 Internal Server Error: the log of this node says more"
     assert answer(early, GET + GET).endswith(
-        b"\r\nConnection: close\r\nContent-Length: 25\r\n\r\n500 Internal Server Error"
+        b"\r\nConnection: close\r\nContent-Length: 57\r\n\r\n" + text
     )
-    assert answer(SimpleNamespace(fast=early), GET + GET).endswith(
-        b"\r\n\r\n500 Internal Server Error"
-    )
+    assert answer(SimpleNamespace(fast=early), GET + GET).endswith(b"\r\n\r\n" + text)
     assert answer(lambda *_: [b""]).startswith(b"HTTP/1.1 500 ")
     assert answer(wsgi("200 OK", [], ["text"])).startswith(b"HTTP/1.1 500 ")
     assert answer(wsgi("200 OK", [("Content-Length", "9")], late), GET + GET).endswith(

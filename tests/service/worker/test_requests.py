@@ -3,6 +3,7 @@ connections end.
 """
 
 import contextlib
+import re
 from types import SimpleNamespace
 from typing import Any
 
@@ -42,7 +43,6 @@ REFUSED = {
         HEAD + b"Content-Length: 5\r\nContent-Length: 6\r\n\r\nabcdef",
         400,
     ),
-    "two lengths alike": (HEAD + b"Content-Length: 1\r\nContent-Length: 1\r\n\r\na", 400),
     "a list of lengths": (HEAD + b"Content-Length: 1, 1\r\n\r\na", 400),
     "a length with a sign": (HEAD + b"Content-Length: +1\r\n\r\na", 400),
     "a length of no digits": (HEAD + b"Content-Length: \r\n\r\n", 400),
@@ -89,9 +89,8 @@ REFUSED = {
     "a target without a slash": (b"GET a HTTP/1.1\r\nHost: x\r\n\r\n", 400),
     "a star for another method": (b"GET * HTTP/1.1\r\nHost: x\r\n\r\n", 400),
     "the target is not a valid URL": (b"GET http://[x/ HTTP/1.1\r\nHost: x\r\n\r\n", 400),
-    "two empty lines first": (b"\r\n\r\n" + HEAD + b"\r\n", 400),
+    "three empty lines first": (b"\r\n" * 3 + HEAD + b"\r\n", 400),
     "an unknown expectation": (HEAD + b"Expect: tea\r\n\r\n", 417),
-    "an expectation of nothing": (HEAD + b"Expect:\r\n\r\n", 417),
     "a long target": (
         b"GET /" + b"a" * TARGET_LINE_BYTES_MAX + b" HTTP/1.1\r\nHost: x\r\n\r\n",
         414,
@@ -114,17 +113,15 @@ BAD_CHUNKS = {
     "a prefix": b"0x3\r\nabc\r\n0\r\n\r\n",
     "a separator": b"0_3\r\nabc\r\n0\r\n\r\n",
     "a space before the size": b" 3\r\nabc\r\n0\r\n\r\n",
-    "a space behind the size": b"3 \r\nabc\r\n0\r\n\r\n",
     "a huge size": b"1" + b"0" * 16 + b"\r\n",
     "too short a size": b"2\r\nabc\r\n0\r\n\r\n",
     "too long a size": b"4\r\nabc\r\n0\r\n\r\n",
     "a bare LF behind the size": b"3\nabc\r\n0\r\n\r\n",
     "a bare LF behind the data": b"3\r\nabc\n0\r\n\r\n",
     "a bare CR in an extension": b"3;a\r=b\r\nabc\r\n0\r\n\r\n",
-    "an extension that is none": b"3;a=(\r\nabc\r\n0\r\n\r\n",
+    "an open quote in an extension": b'3;a="\r\nabc\r\n0\r\n\r\n',
     "a size line without an end": b"3;" + b"a" * 9_000,
     "a trailer that is none": b"0\r\nx\r\n\r\n",
-    "a length behind the body": b"0\r\nContent-Length: 3\r\n\r\n",
     "a bare LF in the trailers": b"0\r\nX: y\n\r\n",
     "an early end": b"3\r\nab",
 }
@@ -132,7 +129,7 @@ BAD_CHUNKS = {
 
 def statuses(answered: bytes) -> list[int]:
     """The status of each answer."""
-    return [int(part[2:5]) for part in answered.split(b"HTTP/1.")[1:]]
+    return [int(status) for status in re.findall(rb"HTTP/1\.\d (\d{3})", answered)]
 
 
 @pytest.mark.parametrize("name", REFUSED)
@@ -146,7 +143,7 @@ def test_ambiguous_requests_are_refused(name: str) -> None:
     assert application.seen == []
     assert statuses(answered) == [status]
     assert b"\r\nConnection: close\r\n" in answered
-    assert answered.partition(b"\r\n\r\n")[2].startswith(str(status).encode())
+    assert re.fullmatch(rb"%d [\w ]+: .{20,}" % status, answered.partition(b"\r\n\r\n")[2])
 
 
 @pytest.mark.parametrize("name", BAD_CHUNKS)
@@ -365,9 +362,8 @@ def test_broken_streamed_body_raises_in_the_application() -> None:
 
     data = CHUNKED + b"20000\r\n" + b"x" * 0x20000 + b"\r\nzzz\r\n"
     assert statuses(exchange(Own(application), [data + NEXT])) == [400]
-    assert [str(error) for error in errors] == [
-        "the request's body is malformed: the size of a chunk is not a valid hexadecimal number"
-    ]
+    reason = "a chunk has no valid hexadecimal size, or an invalid extension"
+    assert [str(error) for error in errors] == [f"the request's body is malformed: {reason}"]
 
 
 @pytest.mark.parametrize("target", [b"/lazy", b"/part"])
@@ -474,6 +470,25 @@ def test_wsgi_environ_has_the_target_and_headers() -> None:
     ]
     assert environ["CONTENT_LENGTH"] == "0"
     assert "HTTP_SCRIPT_NAME" not in environ
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        HEAD + b"Content-Length: 3\r\nContent-Length: 3\r\n\r\nabc",
+        HEAD + b"Content-Length: 3\r\nExpect:\r\n\r\nabc",
+        HEAD + b"Content-Length: 3\r\n\r\nabc\r\n\r\n",
+        CHUNKED + b"3 \r\nabc\r\n0\r\n\r\n",
+        CHUNKED + b"3;a=(\r\nabc\r\n0\r\n\r\n",
+        CHUNKED + b"3\r\nabc\r\n0\r\nContent-Length: 9\r\n\r\n",
+    ],
+)
+def test_harmless_oddities_do_not_move_the_end_of_a_request(sent: bytes) -> None:
+    """The body and the next request are found, in one piece and byte by byte."""
+    for pieces in ([sent], [bytes([byte]) for byte in sent]):
+        application = Application()
+        exchange(Own(application), [*pieces, NEXT])
+        assert application.seen == [Seen("PUT", "/a", b"abc"), Seen("GET", "/next", b"")]
 
 
 def test_the_first_content_type_counts() -> None:

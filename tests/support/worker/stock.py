@@ -3,8 +3,10 @@ the HTTP fuzzer compare kvorum's web server.
 """
 
 import re
+from functools import partialmethod
 from typing import Any
 
+import gunicorn.http.body
 import gunicorn.http.message
 import gunicorn.http.wsgi
 import gunicorn.util
@@ -34,8 +36,8 @@ class StockWorker(DrainingWorker):
 
 
 def relax_parser() -> None:
-    """Change gunicorn's parser so that it accepts two kinds of requests that Consul's server
-    accepts: UTF-8 in the path, and request lines longer than 8190 bytes.
+    """Change gunicorn's parser so that it accepts the harmless requests that Consul's server
+    accepts, such as UTF-8 in the path, long request lines and repeated headers.
 
     gunicorn has no settings for this. Also limit the size of all headers together, which gunicorn
     would set to a hundred times the limit for one header.
@@ -46,6 +48,58 @@ def relax_parser() -> None:
     gunicorn.http.message.Message.max_buffer_headers = property(
         lambda _: FIELDS_BYTES_MAX + 4 + 8192, lambda _, _value: None
     )
+    gunicorn.http.message.RFC9110_6_5_1_FORBIDDEN_TRAILER = frozenset()
+    gunicorn.http.body.CHUNK_EXT_RE = re.compile(
+        rb'(?!.*[\0-\x08\n-\x1f\x7f])([^"]|"([^"\\]|\\.)*")*'
+    )
+    for owner, name, wrapper in (
+        (gunicorn.http.message.Message, "_apply_header_policy", _tolerate_headers),
+        (gunicorn.http.message.Request, "parse", _skip_empty_line),
+        (gunicorn.http.message.Request, "parse_request_line", _allow_url_without_host),
+        (gunicorn.http.body.ChunkedReader, "parse_chunk_size", _trim_chunk_size),
+    ):
+        setattr(owner, name, partialmethod(wrapper, getattr(owner, name)))
+
+
+def _tolerate_headers(
+    message: Any, plain: Any, name: str, value: str, *rest: Any, **more: Any
+) -> Any:
+    """Drop the repeated headers that Go ignores, and accept Go's forms of ``Expect``."""
+    seen = rest[1]  # gunicorn's set of the earlier headers of this request
+    if name in {"CONTENT-LENGTH", "CONTENT-TYPE", "EXPECT", "X-CONSUL-TOKEN"}:
+        identity = name, value if name == "CONTENT-LENGTH" else ""
+        if identity in seen:
+            return None
+        seen.add(identity)
+    if name == "EXPECT" and "100-continue" in re.split("[ \t,]", value.lower()):
+        plain(message, name, "100-continue", *rest, **more)
+    elif name != "EXPECT" or value:
+        return plain(message, name, value, *rest, **more)
+    return name, value
+
+
+def _skip_empty_line(request: Any, plain: Any, unreader: Any) -> Any:
+    """Skip an empty line before a request. gunicorn skips a second one."""
+    unreader.unread(_with_whole_line(unreader, b"").removeprefix(b"\r\n"))
+    return plain(request, unreader)
+
+
+def _allow_url_without_host(request: Any, plain: Any, line: bytes) -> None:
+    """Accept a target such as ``http:/a``."""
+    plain(request, re.sub(rb"^([^ ]+ [A-Za-z][A-Za-z0-9+.-]*:)/(?!/)", rb"\1///", line))
+    request.uri = line.split(b" ")[1].decode("latin-1")
+
+
+def _trim_chunk_size(reader: Any, plain: Any, unreader: Any, data: bytes = b"") -> Any:
+    """Remove the spaces after the size of a chunk."""
+    line, end, rest = _with_whole_line(unreader, data).partition(b"\r\n")
+    return plain(reader, unreader, line.rstrip(b" \t") + end + rest)
+
+
+def _with_whole_line(unreader: Any, data: bytes) -> bytes:
+    while b"\r\n" not in data and (more := unreader.read()):
+        data += more
+    return data
 
 
 def write_error(sock: Any, status: int, reason: str, _detail: str) -> None:

@@ -60,6 +60,13 @@ def _star(operation: Operation, replies: Replies, _messages: Messages) -> bool:
     return operation.target.startswith("*") and replies[0].status == replies[1].status == 400
 
 
+def _with_reason(_operation: Operation, replies: Replies, _messages: Messages) -> bool:
+    consul, kvorum = replies
+    is_bare = (consul.status, consul.body) in {(400, b"400 Bad Request"), (500, b"")}
+    reasons = b"400 Bad Request: ", b"The query has a %"
+    return is_bare and kvorum.status == consul.status and kvorum.body.startswith(reasons)
+
+
 def _null_operation(operation: Operation, replies: Replies, _messages: Messages) -> bool:
     return replies[0].status == 0 and replies[1].status > 0 and b"null" in (operation.body or b"")
 
@@ -109,9 +116,16 @@ DIFFERENCES: tuple[Difference, ...] = (
     Difference(
         "target `*`",
         "400 without a body for methods other than OPTIONS",
-        "400 with the body `400 Bad Request`",
+        "400 with the reason in the body",
         "The request is refused before it reaches the API.",
         _star,
+    ),
+    Difference(
+        "malformed request",
+        "400 without a reason, or 500 without a body for an invalid escape in the query",
+        "The same status, with the reason in the body",
+        "The reason tells the user what to correct.",
+        _with_reason,
     ),
 )
 

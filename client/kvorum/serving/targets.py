@@ -1,0 +1,42 @@
+"""Splits the target of a request as Go's package ``net/url`` does."""
+
+import posixpath
+import re
+from urllib.parse import unquote_to_bytes
+
+MALFORMED_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
+ESCAPE_ADVICE = "a % without two hexadecimal digits after it; write %25 for a percent sign"
+SCHEME_AND_HOST = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:(?://[^/?]*|(?=/))")
+UNCLEAN_PATH = re.compile(rb"//|/\.\.?(/|\Z)")
+"""The parts of a decoded path that Go's router removes with a redirect."""
+
+
+def without_host(target: str) -> str:
+    """Return the path and the query of a target that may be a whole URL, as proxies send it."""
+    found = SCHEME_AND_HOST.match(target)
+    return "/" + target[found.end() :].removeprefix("/") if found else target
+
+
+def clean_path(path: bytes) -> bytes:
+    """Resolve ``//``, ``/./`` and ``/../`` in a decoded path. A final slash stays."""
+    result = posixpath.normpath(b"/" + path.lstrip(b"/"))
+    return result + b"/" if path.endswith(b"/") and result != b"/" else result
+
+
+def split_query(text: str) -> dict[str, list[str]]:
+    """Return the decoded values of each parameter. Both ``&`` and ``;`` separate parameters.
+
+    :param text: the query as it arrived, decoded as Latin-1.
+    """
+    query: dict[str, list[str]] = {}
+    for pair in text.replace(";", "&").split("&"):
+        if pair:
+            name, _, value = pair.partition("=")
+            query.setdefault(_unescape(name), []).append(_unescape(value))
+    return query
+
+
+def _unescape(text: str) -> str:
+    return unquote_to_bytes(text.replace("+", " ").encode("latin-1")).decode(
+        "utf-8", "surrogateescape"
+    )
