@@ -1,6 +1,7 @@
 """``kvorum sidecar`` against a stand-in for a node. Its commands print what they see."""
 
 import signal
+import socket
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -171,6 +172,7 @@ def test_api_refuses_writes_and_browsers_and_lends_no_token(node: TrialNode, add
         refused = [
             ask(address, "kv/%73hop/size", "PUT"),
             ask(address, "kv/sh?recurse", "DELETE"),
+            ask(address, "kv/sh?a;recurse", "DELETE"),
             ask(address, "txn", "PUT", json=[{"kv": {"verb": "cas", "KEY": "shop/size"}}]),
             ask(address, "kv/shop/size", headers={"Origin": "http://example.com"}),
         ]
@@ -184,6 +186,21 @@ def test_api_refuses_writes_and_browsers_and_lends_no_token(node: TrialNode, add
             None,
             "callers",
         ]
+
+
+def test_api_reads_chunks_and_sends_none_to_an_old_client(node: TrialNode, address: str) -> None:
+    """Both requests arrive in one piece. The second has HTTP/1.0, which nginx uses by default."""
+    host, port = address.split(":")
+    with running(node, "--listen", address), socket.create_connection((host, port), 60) as link:
+        link.sendall(
+            b"PUT /v1/kv/other HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
+            b"1\r\n{\r\n1\r\n}\r\n0\r\n\r\n\r\n"
+            b"PUT /v1/kv/other HTTP/1.0\r\nContent-Length: 2\r\n\r\n{}"
+        )
+        with link.makefile("rb") as stream:
+            _, first, second = stream.read().split(b"HTTP/1.1 200 OK\r\n")
+    assert first.endswith(b"\r\n0\r\n\r\n")
+    assert b"chunked" not in second
 
 
 def test_new_token_in_the_file_replaces_the_old_one(node: TrialNode) -> None:

@@ -4,27 +4,30 @@ import json
 import re
 import socket
 from base64 import b64encode
+from collections.abc import Mapping
 from contextlib import suppress
-from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingTCPServer
-from urllib.parse import parse_qsl, unquote
+from string import punctuation
+from urllib.parse import quote, unquote, unquote_to_bytes
 
 import requests
 
 from kvorum.addresses import Address
 from kvorum.answers import OUTCOME_HEADER
+from kvorum.cli.sidecar.http_handler import HttpHandler
 from kvorum.cli.sidecar.served_keys import ServedKeys
 from kvorum.errors import ClientError, KvorumError, Unreachable
 from kvorum.formats.values import flags_of
+from kvorum.serving import targets
 from kvorum.serving.browsers import is_browser
 from kvorum.transport.connection import Connection, Request
 
 WAIT_SECONDS = 300
 WAIT_SECONDS_MAX = 600
-BODY_BYTES_MAX = 8 * 1024 * 1024
 _KV = "/v1/kv/"
 _UNITS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1, "m": 60, "h": 3600}
 _DURATION = re.compile(rf"([0-9]+(?:\.[0-9]+)?)({'|'.join(_UNITS)})")
+_NOT_ESCAPED = punctuation.replace("#", "")
 _NOT_FORWARDED = re.compile(r"(?i)host|connection|keep-alive|expect|content-length|.*-encoding")
 
 
@@ -57,46 +60,39 @@ class ConsulApi(ThreadingTCPServer):
         return self.node.attempt(last, request)
 
 
-class _Handler(BaseHTTPRequestHandler):
+class _Handler(HttpHandler):
     server: ConsulApi
-    protocol_version = "HTTP/1.1"
-    disable_nagle_algorithm = True
 
-    def handle(self) -> None:
-        with suppress(OSError):  # the client or the node has closed its connection
-            super().handle()
-
-    def log_message(self, *_arguments: object) -> None:
-        """Log nothing, because a URL can contain a token."""
-
-    def do_GET(self) -> None:
+    def serve(self, body: bytes) -> None:
         try:
-            self._route()
+            self._route(body)
         except (ValueError, RecursionError) as error:
-            self._respond(400, f"invalid request: {error}".encode(), {"Connection": "close"})
+            self._respond(400, f"invalid request: {error}".encode(), {})
         except ClientError as error:
-            headers = {"Connection": "close", OUTCOME_HEADER: error.outcome}
-            self._respond(error.status or 502, str(error).encode(), headers)
+            self._respond(error.status or 502, str(error).encode(), {OUTCOME_HEADER: error.outcome})
 
-    do_PUT = do_POST = do_DELETE = do_GET  # noqa: N815 - the names that http.server calls
+    @property
+    def _target(self) -> str:
+        """The path and the query, escaped so that forwarding does not change their meaning."""
+        return quote(targets.without_host(self.head.target), _NOT_ESCAPED, "latin-1")
 
-    def _route(self) -> None:
-        headers = self.headers.items()
-        if is_browser({f"HTTP_{name.upper().replace('-', '_')}": value for name, value in headers}):
+    def _route(self, body: bytes) -> None:
+        if is_browser(self.head.fields.variables):
             raise ClientError("the sidecar refuses requests of browsers", status=403)
-        if not self.path.startswith("/v1/"):
-            raise ClientError("the sidecar serves only paths below /v1/", status=404)
-        length = int(self.headers.get("Content-Length", 0))
-        if "Transfer-Encoding" in self.headers or not 0 <= length <= BODY_BYTES_MAX:
-            raise ValueError(f"a body needs a Content-Length of at most {BODY_BYTES_MAX:,}")
-        body = self.rfile.read(length)
-        prefixes = self.server.keys.prefixes
-        path, _, text = self.path.partition("?")
+        path, mark, text = self._target.partition("?")
+        if targets.UNCLEAN_PATH.search(decoded := unquote_to_bytes(path)):
+            location = quote(targets.clean_path(decoded)) + mark + text
+            return self._respond(301, b"", {"Location": location})
+        if targets.MALFORMED_ESCAPE.search(self._target):
+            raise ValueError(f"the target has {targets.ESCAPE_ADVICE}")
         path = unquote(path)
-        query = dict(parse_qsl(text, keep_blank_values=True))
+        if not path.startswith("/v1/"):
+            raise ClientError("the sidecar serves only paths below /v1/", status=404)
+        query = {name: values[0] for name, values in targets.split_query(text).items()}
+        prefixes = self.server.keys.prefixes
         key = path.removeprefix(_KV)
         is_tree = "recurse" in query or "keys" in query
-        if path.startswith(_KV) and self.command == "GET":
+        if path.startswith(_KV) and self.head.method == "GET":
             # Traefik lists its folder without the slash.
             if (f"{key}/" if is_tree else key).startswith(prefixes):
                 return self._read(key, query, is_tree=is_tree)
@@ -104,9 +100,9 @@ class _Handler(BaseHTTPRequestHandler):
                 return self._read_parent(int(query.get("index") or 0))
         elif path.startswith(_KV):
             self._check_write(key, is_tree=is_tree)
-        elif path == "/v1/txn":
+        elif path == "/v1/txn" and body:
             json.loads(body, object_hook=self._check_operation)
-        return self._forward(self._request(self.path, body))
+        return self._forward(self._request(self._target, body))
 
     def _read(self, key: str, query: dict[str, str], *, is_tree: bool) -> None:
         keys = self.server.keys
@@ -129,7 +125,7 @@ class _Handler(BaseHTTPRequestHandler):
             self._respond(404, b"", headers)
         elif "keys" in query:
             names = [name.removeprefix(key) for name, _, _ in found]
-            if separator := query.get("separator"):
+            if separator := query.get("separator", query.get("seperator")):  # as in Consul
                 names = sorted({"".join(name.partition(separator)[:2]) for name in names})
             self._respond(200, json.dumps([key + name for name in names]).encode(), headers)
         elif "raw" in query and not is_tree:
@@ -145,7 +141,7 @@ class _Handler(BaseHTTPRequestHandler):
         """
         keys = self.server.keys
         own_index = keys.index
-        path, _, query = self.path.partition("?")
+        path, _, query = self._target.partition("?")
         path += "?" + "&".join(part for part in query.split("&") if not part.startswith("index="))
         blocking = self._request(f"{path}&index={index - own_index}")
 
@@ -170,33 +166,25 @@ class _Handler(BaseHTTPRequestHandler):
                 raise ClientError(f"the sidecar only reads {prefix!r}; write at a node", status=403)
 
     def _request(self, path: str, body: bytes = b"") -> Request:
-        headers = {
-            name: x for name, x in self.headers.items() if not _NOT_FORWARDED.fullmatch(name)
-        }
-        request = Request(self.command, path, body=body, headers=headers, stream=True)
+        headers = _end_to_end(self.head.fields.headers)
+        request = Request(self.head.method, path, body=body, headers=headers, stream=True)
         return request._replace(answer_seconds=1.1 * WAIT_SECONDS_MAX)  # nodes add a jitter
 
     def _forward(self, request: Request, added_index: int = 0) -> None:
         with self.server.forward(request) as response:
             if index := response.headers.get("X-Consul-Index"):
                 response.headers["X-Consul-Index"] = str(int(index) + added_index)
-            self.send_response_only(response.status_code)
-            for name, value in response.headers.items():
-                if not _NOT_FORWARDED.fullmatch(name):
-                    self.send_header(name, value)
-            self.send_header("Transfer-Encoding", "chunked")
-            self.send_header("Connection", "close")
-            self.end_headers()
-            for chunk in filter(None, response.iter_content(64 * 1024)):
-                self.wfile.write(b"%x\r\n%b\r\n" % (len(chunk), chunk))
-            self.wfile.write(b"0\r\n\r\n")
+            pieces = response.iter_content(64 * 1024)
+            self._stream(response.status_code, pieces, _end_to_end(response.headers))
 
-    def _respond(self, status: int, body: bytes, headers: dict[str, str]) -> None:
-        self.send_response_only(status)
-        for name, value in (headers | {"Content-Length": str(len(body))}).items():
-            self.send_header(name, value)
-        self.end_headers()
-        self.wfile.write(body)
+
+def _end_to_end(headers: Mapping[str, str]) -> dict[str, str]:
+    """Return the headers to forward. ``requests`` refuses even a no-break space before a value."""
+    return {
+        name: value.lstrip()
+        for name, value in headers.items()
+        if not _NOT_FORWARDED.fullmatch(name)
+    }
 
 
 def _wait_seconds(text: str) -> float:
