@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 import requests
 
+from tests.support.form import by_form
+from tests.tools.differential import effects
 from tests.tools.differential.compare import INSIDE_DELETED, Order, compare
 from tests.tools.differential.differences import DIFFERENCES
 from tests.tools.differential.generate import sequence
@@ -65,6 +67,30 @@ def test_sessions_expire_as_in_consul() -> None:
     assert seen[0] == seen[1]
     assert seen[0]["refused at first"] == ["false", "false"]
     assert seen[0]["keys"] == [[["held", 1, False]], 404]
+
+
+@with_consul
+@pytest.mark.processes
+@pytest.mark.timeout(600)
+def test_unusual_forms_of_http_have_the_same_effect_as_in_consul() -> None:
+    """This holds for a node and a sidecar, with and without ACLs, except for the listed cases."""
+    assert effects.main(CONSUL, seed=1, count=by_form(full=3000, short=600)) == 0
+
+
+@pytest.mark.parametrize(
+    ("consul", "own"),
+    [
+        ((200, True, ["a"]), (200, True, ["b"])),
+        ((200, True, ["a"]), (400, b"a reason", None)),
+        ((403, b"denied", None), (200, b"value", None)),
+        ((400, b"", None), (400, b"400 Bad Request", None)),
+        ((400, b"", None), (400, b"a reason", ["a"])),
+    ],
+    ids=["other keys", "refused", "not denied", "no reason", "refused but written"],
+)
+def test_comparison_of_effects_notices_a_difference(consul: Any, own: Any) -> None:
+    """Each rule of the comparison can fail."""
+    assert not effects.agrees(effects.Effect(*consul), effects.Effect(*own))
 
 
 def _session(url: str, **fields: str) -> str:

@@ -472,31 +472,6 @@ def test_wsgi_environ_has_the_target_and_headers() -> None:
     assert "HTTP_SCRIPT_NAME" not in environ
 
 
-@pytest.mark.parametrize(
-    "sent",
-    [
-        HEAD + b"Content-Length: 3\r\nContent-Length: 3\r\n\r\nabc",
-        HEAD + b"Content-Length: 3\r\nExpect:\r\n\r\nabc",
-        HEAD + b"Content-Length: 3\r\n\r\nabc\r\n\r\n",
-        CHUNKED + b"3 \r\nabc\r\n0\r\n\r\n",
-        CHUNKED + b"3;a=(\r\nabc\r\n0\r\n\r\n",
-        CHUNKED + b"3\r\nabc\r\n0\r\nContent-Length: 9\r\n\r\n",
-    ],
-)
-def test_harmless_oddities_do_not_move_the_end_of_a_request(sent: bytes) -> None:
-    """The body and the next request are found, in one piece and byte by byte."""
-    for pieces in ([sent], [bytes([byte]) for byte in sent]):
-        application = Application()
-        exchange(Own(application), [*pieces, NEXT])
-        assert application.seen == [Seen("PUT", "/a", b"abc"), Seen("GET", "/next", b"")]
-
-
-def test_the_first_content_type_counts() -> None:
-    """Terraform's Consul provider sends two with every key that it writes."""
-    head = parse(HEAD + b"Content-Type: application/octet-stream\r\nContent-Type: application/json")
-    assert head.fields.variables["CONTENT_TYPE"] == "application/octet-stream"
-
-
 def test_request_cannot_modify_cached_headers() -> None:
     """Nobody can change what the headers of a later request say."""
     head = parse(HEAD[:-2])

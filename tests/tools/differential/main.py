@@ -3,6 +3,7 @@
     python -m tests.tools differential --operations 20000 --seed 1 --jobs 2
     python -m tests.tools differential --seed 1 --sequence 17              one sequence again,
     shown
+    python -m tests.tools differential --oddities --operations 2000        unusual forms of HTTP
 
 Each job has a Consul and a node of kvorum of its own, made anew after every PAIR_OPERATIONS. Prints
 what was carried out, and ends with 1 when an answer differed in a way that ``differences.py`` does
@@ -17,6 +18,7 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Any
 
+from tests.tools.differential import effects
 from tests.tools.differential.differences import PANIC
 from tests.tools.differential.generate import sequence
 from tests.tools.differential.run import Counts, Failure, Session, shorten
@@ -158,6 +160,11 @@ def read_arguments(argv: list[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--record", type=Path, help="add what was carried out to this file, if nothing differed"
     )
+    parser.add_argument(
+        "--oddities",
+        action="store_true",
+        help="vary headers, framing and targets, and compare the effects, also through a sidecar",
+    )
     return parser.parse_args(argv)
 
 
@@ -175,6 +182,13 @@ def main(argv: list[str] | None = None) -> int:
         return 2
     if arguments.sequence is not None:
         return replay(consul, seed, arguments.sequence)
+    if arguments.oddities:
+        return effects.main(consul, seed, arguments.operations)
+    return compare_sequences(consul, seed, arguments)
+
+
+def compare_sequences(consul: str, seed: int, arguments: argparse.Namespace) -> int:
+    """Run the jobs, print their results, and return the exit code."""
     began = time.monotonic()
     share = -(-arguments.operations // arguments.jobs)
     total = Counts()

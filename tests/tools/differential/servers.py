@@ -6,6 +6,7 @@ import signal
 import subprocess
 import tempfile
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -32,9 +33,10 @@ class Consul:
     """A Consul server of one node, as it is by default but for its ports.
 
     :param directory: for its data and its log.
+    :param token: a management token. With it, ACLs are on and deny by default.
     """
 
-    def __init__(self, program: str, directory: Path) -> None:
+    def __init__(self, program: str, directory: Path, token: str = "") -> None:
         self.port, server, serf = free_ports(3)
         self.url = f"http://127.0.0.1:{self.port}"
         self._log = directory / "consul.log"
@@ -59,6 +61,9 @@ class Consul:
             "-hcl",
             "performance { raft_multiplier = 1 }",
         ]
+        if token:
+            rules = f'enabled = true default_policy = "deny" tokens {{ master = "{token}" }}'
+            self._argv += ["-hcl", f"acl {{ {rules} }}"]
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
@@ -92,32 +97,38 @@ class Consul:
             self._process.wait()
 
 
-def takes_sessions(url: str) -> bool:
+def takes_sessions(url: str, token: str) -> bool:
     """Begin a session and end it. Once Consul lets it, its own node is known, and healthy. Both
     servers have had one then.
     """
-    answer = requests.put(f"{url}/v1/session/create", timeout=10)
-    return (
-        answer.ok and requests.put(f"{url}/v1/session/destroy/{answer.json()['ID']}", timeout=10).ok
-    )
+    put = partial(requests.put, headers={"X-Consul-Token": token}, timeout=10)
+    answer = put(f"{url}/v1/session/create")
+    return answer.ok and put(f"{url}/v1/session/destroy/{answer.json()['ID']}").ok
 
 
 class Pair:
     """One of each, ready. Used by ``with``.
 
+    :param token: a management token. With it, ACLs are on and deny by default.
     :ivar ports: of Consul and of kvorum.
     """
 
-    def __init__(self, consul: str) -> None:
+    def __init__(self, consul: str, token: str = "") -> None:
+        self.token = token
         shared = Path("/dev/shm")
         self._directory = Path(
             tempfile.mkdtemp(
                 prefix="differential-", dir=shared if os.access(shared, os.W_OK) else None
             )
         )
-        self.consul = Consul(consul, self._directory)
+        self.consul = Consul(consul, self._directory, token)
         # Consul 1.8.7 allows fewer operations than later versions.
-        self._cluster = Cluster(self._directory, 1, {"KVORUM_TXN_OPERATIONS_MAX": "64"})
+        settings = {"KVORUM_TXN_OPERATIONS_MAX": "64"}
+        if token:
+            settings["KVORUM_ACL_ENABLED"] = "true"
+            settings["KVORUM_ACL_DEFAULT_POLICY"] = "deny"
+            settings["KVORUM_ACL_INITIAL_MANAGEMENT"] = token
+        self._cluster = Cluster(self._directory, 1, settings)
         self.ports = (self.consul.port, int(self._cluster.nodes[0].url.rpartition(":")[2]))
 
     def __enter__(self) -> Self:
@@ -126,7 +137,9 @@ class Pair:
             self._cluster.start_all()
             for url in (self.consul.url, self._cluster.nodes[0].url):
                 wait_until(
-                    lambda url=url: takes_sessions(url), f"{url} takes sessions; {self.logs()}", 60
+                    lambda url=url: takes_sessions(url, self.token),
+                    f"{url} takes sessions; {self.logs()}",
+                    60,
                 )
         except BaseException:
             self.stop()

@@ -77,6 +77,10 @@ class Connection:
 
     def send(self, request: Request) -> None:
         """Send a request. :meth:`receive` must come before the next."""
+        self.send_bytes(request.encode(self._host))
+
+    def send_bytes(self, data: bytes) -> None:
+        """Send a request that is already encoded."""
         if time.monotonic() - self._used > IDLE_SECONDS_MAX:
             self.close()
         if self._socket is None:
@@ -85,7 +89,7 @@ class Connection:
         # A server may refuse a request by its head and not read the rest: its answer is there all
         # the same.
         with suppress(BrokenPipeError, ConnectionResetError):
-            self._socket.sendall(request.encode(self._host))
+            self._socket.sendall(data)
 
     def receive(self, method: str) -> Reply:
         """The answer to what was sent.
@@ -116,6 +120,8 @@ class Connection:
                     f"{headers[name]}, {value.strip()}" if name in headers else value.strip()
                 )
         keep = headers.get("connection", "").lower() != "close"
+        if head[0].startswith("HTTP/1.0") and "connection" not in headers:
+            keep = False
         if method == "HEAD" or status in _WITHOUT_BODY:
             body = b""
         elif headers.get("transfer-encoding", "").lower() == "chunked":

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.tools.differential.differences import DIFFERENCES
+from tests.tools.differential.refusals import REFUSALS
 
 TOP = Path(__file__).resolve().parents[3]
 TABLE = Path(__file__).with_suffix(".toml")
@@ -151,9 +152,33 @@ def render() -> str:
     return (
         HEAD
         + rows
+        + _refusals()
         + _differential(json.loads((DOCS / "differential.json").read_text("utf-8")))
         + _conformance(DOCS / "conformance.json")
     )
+
+
+def _refusals() -> str:
+    rows = "".join(f"| {row.request} | {row.status} | {row.reason} |\n" for row in REFUSALS)
+    return f"""
+## Requests that only Consul accepts
+
+A node and a sidecar accept the same forms of HTTP as Consul, except for those in this table. The
+body of each refusal says what is wrong. *Smuggling* means that a proxy could find the end of the
+request in another place than the node, so that the request could hide a second one.
+
+| request | status | reason |
+| --- | --- | --- |
+{rows}
+If a request repeats `X-Consul-Token`, `Authorization` or `Content-Type`, the first line counts, as
+in Consul. If it repeats `Origin`, `Referer` or `Sec-Fetch-Site` with different values, this header
+names a foreign site. A path with an unprintable character gets 400 without a body, as in Consul;
+the header `X-Kvorum-Reason` has the reason.
+
+`python -m tests.tools differential --oddities` checks this table. It sends requests with unusual
+headers, framing, targets and queries to a real Consul, a node and a sidecar, with and without ACLs.
+Then it compares the responses and the stored keys.
+"""
 
 
 def _differential(record: dict[str, Any]) -> str:
