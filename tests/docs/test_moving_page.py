@@ -58,7 +58,7 @@ class Guide:
 
     def type(self, commands: str, code: int = 0) -> str:
         """Run commands that must end with this exit code, and return all their output."""
-        script = f"set -a; . ./variables; trap 'export -p > variables' EXIT\n{commands}"
+        script = f"set -a; . ./variables; trap '(export -p; declare -f) > variables' EXIT\n{commands}"
         keyboard, terminal = os.openpty()
         try:
             os.write(keyboard, b"y\n")
@@ -151,6 +151,11 @@ def move(company: Company, old: Api, new: Api, name: str) -> None:
     proxy.call("PUT", f"kv/shop/ä b?flags={FLAGS}", data=binary)
     proxy.call("DELETE", f"kv/shop/until-{name}")
 
+    for slip in ("$NEW-paused $PATHS", "$NEW $PATHS"):
+        assert "nothing was changed" in guide.type(f"set-route {slip}", code=1)
+    guide.type("set-route $OLD-paused shop/", code=2)
+    guide.type("set-route $OLD /v1/kv/shop/written/")  # as a cancelled move leaves it
+
     if LOCK in guide.follow("1. Pause the writers"):
         guide.type("set-route $OLD $PATHS")
         clients.wait_for_writes()
@@ -158,6 +163,7 @@ def move(company: Company, old: Api, new: Api, name: str) -> None:
         clients.stop_holder(proxy)
         assert guide.follow("1. Pause the writers").endswith("\n[]\n")
     assert not clients.try_lock(proxy)
+    assert proxy.send("PUT", "kv/shop/written/in-the-pause").status_code == 500
     assert "1 deleted" in guide.follow("2. Copy the keys")
     assert guide.follow("3. Verify that both stores are equal").endswith("equal\n")
     guide.follow("4. Switch")
