@@ -58,7 +58,9 @@ class Guide:
 
     def type(self, commands: str, code: int = 0) -> str:
         """Run commands that must end with this exit code, and return all their output."""
-        script = f"set -a; . ./variables; trap '(export -p; declare -f) > variables' EXIT\n{commands}"
+        script = (
+            f"set -a; . ./variables; trap '(export -p; declare -f) > variables' EXIT\n{commands}"
+        )
         keyboard, terminal = os.openpty()
         try:
             os.write(keyboard, b"y\n")

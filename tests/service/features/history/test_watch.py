@@ -17,6 +17,7 @@ from service.features.history.web import events, feeds
 from service.ipc import protocol
 from tests.support.acl_keeper import Keeper
 from tests.support.api_worker import Worker
+from tests.support.form import by_form
 from tests.support.watch_server import KIB, Server
 from tests.support.watching import PATIENCE_SECONDS
 
@@ -161,7 +162,8 @@ def test_stream_resumed_within_a_multipart_change_resends_all_parts(server: Serv
     """Only the last part has the id, so a client that resumes gets the whole change. One
     revert brings all keys back.
     """
-    keys = [f"tree/{number:05}" for number in range(100_000)]
+    count = by_form(full=10, short=3)
+    keys = [f"tree/{number:05}" for number in range(count * 10_000)]
     before = server.apply(*(commands.KvPut(key.encode(), b"v", 0) for key in keys))
     broken = server.watch("prefix=tree/")
     server.worker.call("DELETE", "/v1/kv/tree/?recurse")
@@ -169,17 +171,17 @@ def test_stream_resumed_within_a_multipart_change_resends_all_parts(server: Serv
     broken.close()
     assert broken.position == before
     resumed = server.watch("prefix=tree/", Last_Event_ID=broken.position)
-    parts = [resumed.event() for _ in range(10)]
+    parts = [resumed.event() for _ in range(count)]
     assert [key for part in parts for key in part.keys] == keys
     assert {part.data["Index"] for part in parts} == {before + 1}
-    assert [(part.id, "More" in part.data) for part in parts] == [(None, True)] * 9 + [
+    assert [(part.id, "More" in part.data) for part in parts] == [(None, True)] * (count - 1) + [
         (before + 1, False)
     ]
     done = json.loads(server.worker.call("POST", "/v1/revert", b'{"Index":%d}' % (before + 1)).body)
     assert (done["Count"], len(done["Keys"]), server.worker.reader.totals().keys) == (
-        100_000,
+        len(keys),
         1_000,
-        100_000,
+        len(keys),
     )
 
 
