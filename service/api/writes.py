@@ -40,7 +40,7 @@ from service.domain.commands import (
     origin_of,
 )
 from service.domain.effects import NO_CHECKS, Checks, checked_names
-from service.domain.levels import FIELDS, IGNORED_FIELDS
+from service.domain.levels import FEATURE_LEVEL, FIELDS, FIRST, IGNORED_FIELDS
 from service.domain.origin import Origin
 from service.domain.quoting import quote
 from service.domain.results import (
@@ -62,7 +62,10 @@ from service.worker.shared import client_of
 IDEMPOTENCY_KEY = "HTTP_IDEMPOTENCY_KEY"
 SINCE = "HTTP_X_KVORUM_SINCE"
 KEY_CHARACTERS_MAX = 255
-_ADDED_FIELDS = Counter(name.partition(".")[0] for name in FIELDS | IGNORED_FIELDS)
+_ADDED_FIELDS = Counter(
+    (name.partition(".")[0], level) for name, level in (FIELDS | IGNORED_FIELDS).items()
+)
+"""The number of fields that each class has gained at each level."""
 CHECKS_MAX = 5
 REPLAYED = ("Idempotency-Replayed", "true")
 _KEY_REUSED = type_of_status(422, "idempotency-key-reused")
@@ -301,9 +304,11 @@ def _since(environ: Mapping[str, Any]) -> int | None:
 def _digest(command: Write) -> bytes:
     """Hash a write. Unused fields of later levels are left out, so a retry survives an upgrade."""
     data = encode(_essence(command))
-    if added := _ADDED_FIELDS.get(type(command).__name__):
-        fields = msgspec.msgpack.decode(data[1:])
-        if not any(fields[-added:]):
+    for level in range(FEATURE_LEVEL, FIRST, -1):
+        if added := _ADDED_FIELDS.get((type(command).__name__, level)):
+            fields = msgspec.msgpack.decode(data[1:])
+            if any(fields[-added:]):
+                break
             data = data[:1] + msgspec.msgpack.encode(fields[:-added])
     return sha256(data).digest()
 

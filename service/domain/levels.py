@@ -66,6 +66,7 @@ COMMANDS = {
     "CauseKind": 6,
     "Remarks": 6,
     "RevertObstacle": 6,
+    "StopRecord": 6,
 }
 """Maps the name of a command's class, or of a class that is used in commands or results, to the
 level that added the class.
@@ -83,6 +84,7 @@ FIELDS = {
     "StartRollout.is_unused": 5,
     "StartRollout.gates": 5,
     "EndRollout.confirms": 5,
+    "StartRollout.repair": 6,
 }
 """Maps a field that was added to an existing class, as ``Class.field``, to the level that added it.
 

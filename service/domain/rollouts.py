@@ -65,7 +65,7 @@ class Blame(enum.IntEnum):
     NEW = 0  # it has been neither healthy nor unhealthy yet
     COUNTS = 1
     NEVER_HEALTHY = 2  # it counts once it has been healthy
-    OLD_FAILURE = 3  # it counts once it has been healthy with the change
+    OLD_FAILURE = 3  # in a repair: it counts once it has been healthy with the change
 
 
 class FailureKind(enum.StrEnum):
@@ -85,12 +85,18 @@ class Failure(Redacted, msgspec.Struct, array_like=True, frozen=True):
     :param detail: the instance's own words, such as the problem that its health check has found.
     :param accessor: of the token that has sent the report, so that a false one can be traced.
     :param seconds: for ``UNHEALTHY``, for how long the instance had been watched or been a canary.
+    :param stops: for ``CRASHED``, the number of stops by a signal, if these count as the crash.
+    :param missing_line: after an unexplained end, what would declare that the program may end.
+    :param is_newcomer: whether a crashed instance had appeared during the rollout, as scripts do.
     """
 
     kind: FailureKind
     detail: str = ""
     accessor: str = ""
     seconds: int = 0
+    stops: Natural = 0
+    missing_line: str = ""
+    is_newcomer: bool = False
 
 
 class InstanceRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=0):
@@ -143,7 +149,22 @@ class GroupRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=1)
     tries: Natural = 0
 
 
-FleetRecord = InstanceRecord | GroupRecord
+class StopRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=2):
+    """How often a signal has stopped an instance with the change. The record stays when the
+    instance leaves, because it may come back.
+    """
+
+    instance: bytes
+    group: bytes
+    count: Natural
+
+    @property
+    def id(self) -> bytes:
+        """The id of this record, which differs from that of the instance's own record."""
+        return b"stops/" + self.instance
+
+
+FleetRecord = InstanceRecord | GroupRecord | StopRecord
 
 
 class Stage(enum.StrEnum):
@@ -259,6 +280,7 @@ class Cause(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """Why a rollout has ended. :class:`CauseKind` explains the arguments.
 
     :param not_reverted: set if the keys stay although this cause demands a revert.
+    :param lacks_change: whether none of the failed instances had the change.
     """
 
     kind: CauseKind
@@ -276,6 +298,7 @@ class Cause(Redacted, msgspec.Struct, array_like=True, frozen=True):
     change: Natural = 0
     remarks: Remarks = Remarks()
     not_reverted: RevertObstacle | None = None
+    lacks_change: bool = False
 
 
 class Progress(Redacted, msgspec.Struct, array_like=True, frozen=True):
@@ -314,6 +337,7 @@ class StartRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=7
     :param emergency: change protected keys without a trial.
     :param is_unused: the worker has found that the protected prefix has no instances.
     :param gates: the names of the gates that must pass each step.
+    :param repair: instances other than the first count only once they are healthy with the change.
     """
 
     prefix: bytes
@@ -330,6 +354,7 @@ class StartRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=7
     emergency: bool = False
     is_unused: bool = False
     gates: list[str] = []
+    repair: bool = False
 
 
 class UpdateRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=84):

@@ -50,8 +50,9 @@ class Attribution:
     :ivar author: the name that the client has sent. The cluster does not verify it.
     :ivar address: the network address of the client.
     :ivar summary: a description of a special operation, such as ``reverted change 812``. It is for
-        people. Programs read the next three fields, which nodes up to release 1.2 leave unset.
+        people. Programs read the next four fields, which nodes up to release 1.2 leave unset.
     :ivar emergency: whether the change has skipped the trial of a protected prefix.
+    :ivar repair: whether it has started or written a rollout that was declared as a repair.
     :ivar reverts: the index of the change that it has reverted, or None.
     :ivar rollout: the id of the rollout that it has started, promoted, written or ended, or None.
     """
@@ -65,6 +66,7 @@ class Attribution:
     summary: str
     _: KW_ONLY
     emergency: bool = False
+    repair: bool = False
     reverts: int | None = None
     rollout: str | None = None
 
@@ -218,6 +220,7 @@ def attribution_fields(row: Any) -> dict[str, Any]:
         "actor": row["Actor"] and Actor(row["Actor"]["Accessor"], row["Actor"]["Description"]),
         **{name.lower(): row.get(name, "") for name in ("Author", "Address", "Reason", "Summary")},
         "emergency": row.get("Emergency", False),
+        "repair": row.get("Repair", False),
         "reverts": row.get("Reverts"),
         "rollout": row.get("Rollout"),
     }

@@ -28,6 +28,8 @@ class Instance:
     :ivar crash: how a lost process has ended, if it could still report this.
     :ivar opted_out: whether rollouts neither choose nor count the instance.
     :ivar rollout: the id of the rollout whose values a process is trying; empty for none.
+    :ivar missing_line: after an unexplained end, the code or option with which the program would
+        declare that it may end.
     """
 
     name: str
@@ -43,6 +45,7 @@ class Instance:
     crash: str = ""
     opted_out: bool = False
     rollout: str = ""
+    missing_line: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,4 +87,5 @@ def _instances(found: Any) -> Instances:
 def _instance(row: Any) -> Instance:
     names = "Name", "State", "Index", "Reason", "Processes", "Source", "Unknown", "Note", "Healthy"
     newer = {"Group": "", "Crash": "", "OptedOut": False}  # release 1.1 lacks these
-    return Instance(*((newer | row)[name] for name in (*names, *newer, "Rollout")))
+    row = newer | {"MissingLine": ""} | row  # release 1.2 lacks this one
+    return Instance(*(row[name] for name in (*names, *newer, "Rollout", "MissingLine")))

@@ -104,6 +104,7 @@ class Rollout:
         ``confirmation``; None without steps, or if the cluster has not recorded it.
     :ivar cause: ``reason`` for programs; None while the rollout is active, and if it has ended
         below feature level 6.
+    :ivar repair: whether the rollout was declared as a repair.
     """
 
     id: str
@@ -131,6 +132,7 @@ class Rollout:
     keys: list[Difference] | None
     stage: str | None = None
     cause: RolloutCause | None = None
+    repair: bool = False
 
     @property
     def is_active(self) -> bool:
@@ -152,12 +154,13 @@ class Rollouts(Base):
         bake: str | float | None = None,
         confirm: str | float | None = None,
         emergency: bool = False,
+        repair: bool = False,
         gates: Sequence[str] = (),
     ) -> Plan:
         """Return what :meth:`apply` would change, and change nothing. This call raises the same
         errors as :meth:`apply`, but needs only the right to read the prefix.
         """
-        body = _body(prefix, keys, prune, emergency)
+        body = _body(prefix, keys, prune, emergency, repair)
         body |= trial_fields(steps, gates, Bake=bake, Confirm=confirm) | {"DryRun": True}
         parameters = {**EXACT, "typed": ""} if typed else EXACT
         request = with_json("POST", _ROLLOUTS, body)._replace(parameters=parameters, reads=True)
@@ -174,6 +177,7 @@ class Rollouts(Base):
         bake: str | float | None = None,
         confirm: str | float | None = None,
         emergency: bool = False,
+        repair: bool = False,
         gates: Sequence[str] = (),
         seen: int | None = None,
         once: Once | None = None,
@@ -196,6 +200,8 @@ class Rollouts(Base):
         :param bake: how long each step lasts, in seconds or as ``"2m"``, which is the default.
         :param confirm: how long the instances are watched after the write; by default, ``bake``.
         :param emergency: change protected keys without a trial. This needs a reason.
+        :param repair: the change repairs failing instances. Except for the first one, they count
+            only once they have been healthy with it. This needs steps, and feature level 6.
         :param gates: the names of running gates that must pass each step (docs/guides/gates.md).
         :param seen: the index of a :meth:`plan`. Nothing happens if a key below the prefix has
             changed after it.
@@ -203,7 +209,7 @@ class Rollouts(Base):
             keys, when a gate is not running, or when no instance could try the change.
         :raises SchemaViolated: when a schema refuses the result.
         """
-        body = _body(prefix, keys, prune, emergency)
+        body = _body(prefix, keys, prune, emergency, repair)
         body |= trial_fields(steps, gates, Bake=bake, Confirm=confirm)
         body |= {} if seen is None else {"Seen": seen}
         headers = self._node.write_headers(once, author, reason)
@@ -265,9 +271,12 @@ def _path(id: str) -> str:
     return f"{_ROLLOUTS}/{quote(key_bytes(id), safe='')}"
 
 
-def _body(prefix: str, keys: NewValues, prune: bool, emergency: bool) -> dict[str, Any]:
+def _body(
+    prefix: str, keys: NewValues, prune: bool, emergency: bool, repair: bool
+) -> dict[str, Any]:
     rows = [{"Key": key, **_new(value)} for key, value in keys.items()]
-    return {"Prefix": prefix, "Keys": rows, "Prune": prune} | emergency_field(emergency)
+    body = {"Prefix": prefix, "Keys": rows, "Prune": prune} | emergency_field(emergency)
+    return body | {"Repair": True} if repair else body  # release 1.2 refuses this field
 
 
 def trial_fields(
@@ -311,7 +320,7 @@ def _rollout(row: Any) -> Rollout:
     row = {"Confirm": row["Bake"], "Waiting": "", "Gates": [], **row}
     if row["State"] == "done" and row["Failed"]:
         row["State"] = "unconfirmed"
-    row = {"Stage": None, "Cause": None, **row}  # release 1.2 lacks these
+    row = {"Stage": None, "Cause": None, "Repair": False, **row}  # release 1.2 lacks these
     if cause := row["Cause"]:
         row["Cause"] = RolloutCause(*(cause[own.name.title()] for own in fields(RolloutCause)))
     names = {own.name: own.name.title().replace("_", "") for own in fields(Rollout)} | {"id": "ID"}

@@ -15,6 +15,7 @@ _NAME_BYTES_MAX = 200
 _SEPARATOR = "; "
 
 EMERGENCY = "emergency: skipped the trial"
+REPAIR = "(repair)"
 PROTECTION_REMOVED = "removed the protection"
 SCHEMA_REMOVED = "removed the schema"
 
@@ -26,6 +27,9 @@ MANAGEMENT_DESCRIPTION = "Builtin Policy that grants unlimited access"
 ANONYMOUS_DESCRIPTION = "Anonymous Token"
 
 _ROLLOUT = re.compile(rf"(?:{EMERGENCY}{_SEPARATOR})?rollout ([0-9]{{1,19}}) ")
+_REPAIR = re.compile(
+    rf"(?:rollout [0-9]+ was withdrawn{_SEPARATOR})*rollout [0-9]+ {re.escape(REPAIR)} "
+)
 _REVERT = re.compile(r"reverted change ([0-9]{1,19})\Z")
 
 
@@ -36,12 +40,14 @@ class ChangeFacts(NamedTuple):
     :ivar rollout: the id of the first rollout that it has started, promoted, written or ended.
     :ivar is_undo: whether it is a revert or a rollback.
     :ivar reverts: the index of the change that it has reverted.
+    :ivar is_repair: whether it has started or written a rollout that was declared as a repair.
     """
 
     is_emergency: bool = False
     rollout: int | None = None
     is_undo: bool = False
     reverts: int | None = None
+    is_repair: bool = False
 
 
 def facts_of(kind: str, summary: str) -> ChangeFacts:
@@ -56,6 +62,7 @@ def facts_of(kind: str, summary: str) -> ChangeFacts:
         return ChangeFacts()
     rollout = _ROLLOUT.match(summary)
     facts = ChangeFacts(summary.startswith(EMERGENCY), int(rollout[1]) if rollout else None)
+    facts = facts._replace(is_repair=bool(_REPAIR.match(summary)))
     if kind == "rollout":
         return facts
     # A summary of the greatest length may be cut off within a number.

@@ -21,7 +21,7 @@ from service.domain.rollouts import (
     Wait,
     WaitKind,
 )
-from service.domain.stored_texts.changes import shown
+from service.domain.stored_texts.changes import REPAIR, shown
 
 # --- the history
 
@@ -30,9 +30,9 @@ INSTANCES_FAILED = "too many instances have failed"
 GATE_FAILED = "a gate has failed"
 
 
-def began(id_: int, steps: Sequence[str]) -> str:
+def began(id_: int, steps: Sequence[str], *, is_repair: bool = False) -> str:
     """Describe the start of a rollout."""
-    return f"rollout {id_} began, with the steps {', '.join(steps)}"
+    return f"{_marked(id_, is_repair)} began, with the steps {', '.join(steps)}"
 
 
 def promoted(id_: int) -> str:
@@ -40,9 +40,9 @@ def promoted(id_: int) -> str:
     return f"rollout {id_} was promoted"
 
 
-def wrote(id_: int) -> str:
+def wrote(id_: int, *, is_repair: bool = False) -> str:
     """Describe the write of a rollout's keys."""
-    return f"rollout {id_} wrote its keys"
+    return f"{_marked(id_, is_repair)} wrote its keys"
 
 
 def reverted(id_: int, change: int) -> str:
@@ -56,6 +56,10 @@ def ended(id_: int, state: str, why: str | Cause = "") -> str:
         why = "" if why.kind is CauseKind.CONFIRMED else why.kind.value
     outcome = "was withdrawn" if state == "withdrawn" else f"is {state}"
     return f"rollout {id_} {outcome}: {why}" if why else f"rollout {id_} {outcome}"
+
+
+def _marked(id_: int, is_repair: bool) -> str:
+    return f"rollout {id_} {REPAIR}" if is_repair else f"rollout {id_}"
 
 
 # --- below level 6

@@ -44,6 +44,8 @@ class Instance(msgspec.Struct, rename="pascal"):
     :param group: text from the client, or else its prefixes; empty if it is hidden.
     :param crash: how a lost process has ended, if it could still report this; text from the client.
     :param opted_out: whether rollouts neither choose nor count the instance.
+    :param missing_line: after an unexplained end, the code or option with which the program would
+        declare that it may end; text from the client.
     """
 
     name: str
@@ -60,6 +62,7 @@ class Instance(msgspec.Struct, rename="pascal"):
     group: str = ""
     crash: str = ""
     opted_out: bool = False
+    missing_line: str = ""
 
 
 class Instances(TypedDict):
@@ -155,6 +158,7 @@ class Listing:
         trial = report.trial if state != LOST else None
         rollout = trial.rollout if trial and not trial.rejected else ""
         shown = partial(shown, group=report.group or ", ".join(report.prefixes), crash=report.crash)
+        shown = partial(shown, missing_line=seen.missing_line)
         return shown(state, report.index, reason, 1, report.source, report.unknown, rollout=rollout)
 
     def _fetchers(self, fetchers: list[Fetcher]) -> Iterator[Instance]:
@@ -195,6 +199,7 @@ def _joined(processes: list[Instance]) -> Instance:
         checked=any(process.checked for process in processes),
         rollout=max(process.rollout for process in processes),
         crash=max(process.crash for process in processes),
+        missing_line=max(process.missing_line for process in processes),
         opted_out=all(process.opted_out for process in processes),
     )
 

@@ -100,6 +100,9 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     :param asked: the only keys that the program reads; a final ``*`` makes one a prefix.
     :param worker: whether a parent process replaces this one when it ends.
     :param gate: whether the process is no instance, but judges rollouts with its ``verdicts``.
+    :param stopped: beside ``goodbye``: whether a signal has asked for the end.
+    :param unexplained: beside ``crash``: whether the process does not know why it ends.
+    :param missing_line: the code or option with which the program would declare that it may end.
     """
 
     name: str
@@ -122,6 +125,9 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     worker: bool = False
     gate: bool = False
     verdicts: tuple[GateVerdict, ...] = ()
+    stopped: bool = False
+    unexplained: bool = False
+    missing_line: str = ""
 
     @property
     def group_id(self) -> bytes:
@@ -148,6 +154,12 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     def is_failing(self) -> bool:
         """Whether the health check says that the process is unhealthy."""
         return self.check is not None and self.check.failing
+
+    @property
+    def line_for_its_end(self) -> str:
+        """``missing_line``, unless this report explains why it is the last one."""
+        is_explained = self.goodbye or (self.crash and not self.unexplained)
+        return "" if is_explained else self.missing_line
 
 
 class Mark(NamedTuple):

@@ -37,6 +37,11 @@ class LatestReport(NamedTuple):
         report = self.process.report
         return self.silent_seconds < silent_seconds_max and not (report.goodbye or report.crash)
 
+    @property
+    def missing_line(self) -> str:
+        """The line that the program lacks, if the process has ended unexplained or in silence."""
+        return "" if self.is_running() else self.process.report.line_for_its_end
+
 
 class ClusterReports:
     """The clients of the whole cluster.

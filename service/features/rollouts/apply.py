@@ -64,7 +64,8 @@ def start(transaction: Transaction, index: int, stamp_ms: int, command: StartRol
     if rollout.is_active:
         rows.store_candidate(connection, index, keys)
         rows.store_fleet(connection, index, [command.first] if command.first else [])
-        _store(transaction, index, rollout, stored_texts.began(rollout.id, rollout.steps))
+        news = stored_texts.began(rollout.id, rollout.steps, is_repair=rollout.is_repair)
+        _store(transaction, index, rollout, news)
     else:
         _write(transaction, index, stamp_ms, rollout.prefix, keys)
         remarks = Remarks(deadlines=len(expiring), withdrew=tuple(withdrew))
@@ -136,7 +137,8 @@ def write(transaction: Transaction, index: int, stamp_ms: int, command: WriteRol
     if progress := rollout.progress:
         wait = Wait(WaitKind.CONFIRM_TIME, stage=Stage.CONFIRMATION)
         rollout = replace(rollout, progress=replace(progress, waiting=wait))
-    _store(transaction, index, rollout, stored_texts.wrote(rollout.id), history_rows.KEYS)
+    news = stored_texts.wrote(rollout.id, is_repair=rollout.is_repair)
+    _store(transaction, index, rollout, news, history_rows.KEYS)
     return len(keys)
 
 

@@ -1,4 +1,4 @@
-"""Finds the clients that a change would affect, and the rollouts that came before it."""
+"""Finds the clients that a change would affect."""
 
 import sys
 from bisect import bisect_left
@@ -14,9 +14,6 @@ from service.domain.rollouts import NewValue
 from service.features.clients.model import Report, digest
 from service.features.clients.states import ClusterReports, LatestReport
 from service.features.history import past
-from service.features.rollouts import rows
-from service.features.rollouts.judge.fleet import OLD_SECONDS, Background
-from service.features.rollouts.rows import Rollout
 
 NAMES_MAX = 200_000
 """The number of keys that are read to find out whether later prefixes override a change."""
@@ -31,26 +28,6 @@ def by_prefixes(view: ClusterReports) -> ByPrefixes:
     for key, seen in view.processes.items():
         found[seen.process.report.prefixes][digest(*key)] = seen
     return found
-
-
-def background(
-    connection: Connection, rollout: Rollout, cluster: str, now: float, now_ms: int
-) -> Background:
-    """Collect the start time of a rollout, and the periods of recent failed rollouts on its keys.
-
-    The result's times are on the caller's monotonic clock.
-
-    :param now: the current time on the monotonic clock, in seconds.
-    :param now_ms: the same moment, in milliseconds since 1970.
-    """
-
-    def moment(at_ms: int) -> float:
-        return now - max(0, now_ms - at_ms) / 1000
-
-    since_ms = rollout.started_ms - int(2 * OLD_SECONDS * 1000)
-    earlier = rows.failed_since(connection, rollout.prefix, since_ms)
-    attempts = [(moment(attempt.started_ms), moment(attempt.ended_ms)) for attempt in earlier]
-    return Background(cluster, moment(rollout.started_ms), attempts)
 
 
 class Audience:

@@ -51,6 +51,7 @@ class RolloutDocument(TypedDict):
     Bake: str
     Confirm: str
     Gates: list[str]
+    Repair: Annotated[bool, note("Whether it was declared as a repair.")]
     Promoted: Annotated[bool, note("Whether someone has cut the steps short.")]
     Total: Annotated[int, note("The number of instances that use the keys.")]
     Failed: Annotated[list[str], note("The instances that have caused the outcome.")]
@@ -87,6 +88,7 @@ def describe(rollout: Rollout) -> RolloutDocument:
         Bake=format_duration(rollout.bake_ms * 1_000_000),
         Confirm=format_duration(progress.confirm_ms * 1_000_000),
         Gates=rollout.gates,
+        Repair=rollout.is_repair,
         Promoted=rollout.promoted,
         Total=rollout.total,
         Failed=rollout.failed,

@@ -186,5 +186,6 @@ def started(command: StartRollout, index: int, stamp_ms: int, count: int) -> Rol
         total=command.total,
         progress=replace(progress, gates=command.gates) if steps and command.first else None,
         written=index if count and not steps else 0,
+        is_repair=command.repair and bool(steps),
     )
     return rollout if steps else rollout.ended(rows.DONE, Cause(CauseKind.NO_TRIAL), stamp_ms)

@@ -60,8 +60,7 @@ class Recorder:
                 yield AdvanceRollout(rollout.id, rollout.step, chosen, progress.total)
             return
         before = self._stored
-        records = self.evaluator.records()
-        now = {id_: rows.record_at(level, record) for id_, record in records.items()}
+        now = rows.records_at(level, self.evaluator.records())
         new = (record for id_, record in now.items() if before.get(id_) != record)
         items: Iterable[FleetRecord | bytes] = chain(new, before.keys() - now.keys())
         parts = list(_parts(items, room))

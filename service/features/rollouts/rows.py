@@ -24,6 +24,7 @@ from service.domain.rollouts import (
     NewValue,
     Progress,
     Stage,
+    StopRecord,
     TrialRole,
     Wait,
 )
@@ -60,6 +61,7 @@ class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
     :param failed: the names of the instances that have caused the outcome.
     :param progress: what a new leader needs to continue the rollout; None at feature level 4.
     :param version: the number of ``UpdateRollout`` commands that were applied to the rollout.
+    :param is_repair: whether it was declared as a repair, which needs feature level 6.
     """
 
     id: int
@@ -82,6 +84,7 @@ class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
     ended_ms: int = 0
     progress: Progress | None = None
     version: int = 0
+    is_repair: bool = False
 
     @property
     def is_active(self) -> bool:
@@ -121,10 +124,20 @@ def progress_at(level: int, progress: Progress) -> Progress:
     return replace(progress, waiting=stored_texts.waiting(progress.waiting))
 
 
-def record_at(level: int, record: FleetRecord) -> FleetRecord:
-    """Return the record of an instance or a group in the form that a feature level stores."""
+def records_at(level: int, records: dict[bytes, FleetRecord]) -> dict[bytes, FleetRecord]:
+    """Return those of a fleet's records that a feature level stores, in this level's form."""
+    if level >= FACTS_LEVEL:
+        return records
+    return {
+        id_: _with_sentence(record)
+        for id_, record in records.items()
+        if not isinstance(record, StopRecord)
+    }
+
+
+def _with_sentence(record: FleetRecord) -> FleetRecord:
     failure = record.failure if isinstance(record, InstanceRecord) else None
-    if level < FACTS_LEVEL and isinstance(failure, Failure):
+    if isinstance(failure, Failure):
         return replace(record, failure=stored_texts.failed(failure))
     return record
 
@@ -231,17 +244,6 @@ def with_steps(connection: Connection) -> Iterable[tuple[int, bytes]]:
     return connection.execute(query)
 
 
-def failed_since(connection: Connection, prefix: bytes, since_ms: int) -> list[Rollout]:
-    """Return the rollouts that overlap ``prefix`` and ended withdrawn or unconfirmed since
-    ``since_ms``.
-    """
-    found = connection.execute(
-        "SELECT prefix, record FROM rollouts WHERE state IN (?, ?) AND ended_ms >= ?",
-        (WITHDRAWN, UNCONFIRMED, since_ms),
-    )
-    return [_RECORD.decode(record) for own, record in found if overlap(own, prefix)]
-
-
 def numbers(connection: Connection) -> tuple[int, ...]:
     """Count the active rollouts. Also return the times of the last withdrawal, unconfirmed end and
     emergency, in milliseconds since 1970.
@@ -313,7 +315,9 @@ def store(connection: Connection, index: int, rollout: Rollout) -> None:
     progress = rollout.progress and progress_at(level, rollout.progress)
     rollout = replace(rollout, reason=reason_at(level, rollout.reason), progress=progress)
     fields = msgspec.structs.astuple(rollout)
-    record = msgspec.msgpack.encode(fields if rollout.progress else fields[:-2])
+    if not rollout.is_repair:  # levels 5 and 4 don't have the last fields
+        fields = fields[:-1] if rollout.progress else fields[:-3]
+    record = msgspec.msgpack.encode(fields)
     has_steps = bool(rollout.steps)
     connection.execute(
         "REPLACE INTO rollouts VALUES (?, ?, ?, ?, ?, ?)",

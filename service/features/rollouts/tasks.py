@@ -32,7 +32,7 @@ from service.features.history.rows import LEVEL
 from service.features.rollouts import audience, plan, rows, wording
 from service.features.rollouts.audience import Audience
 from service.features.rollouts.judge.evaluator import Decision, Evaluator
-from service.features.rollouts.judge.fleet import FleetSnapshot
+from service.features.rollouts.judge.fleet import Background, FleetSnapshot
 from service.features.rollouts.last_check import LastChecks
 from service.features.rollouts.recording import Recorder, end_command
 from service.features.rollouts.rows import CONFIRMING, DONE, TRYING, UNCONFIRMED, WITHDRAWN, Rollout
@@ -224,7 +224,7 @@ class Driver:
             return known
         stored = rows.fleet(connection, rollout)
         cluster = self._context.node.cluster_id
-        background = audience.background(connection, rollout, cluster, now, now_ms)
+        background = Background(cluster, now - max(0, now_ms - rollout.started_ms) / 1000)
         return Recorder(Evaluator(rollout, stored, background, now), stored, rollout.version)
 
     def _write(

@@ -4,7 +4,11 @@ Most causes and waits are still worded as feature level 5 stores them. To reword
 sentence here, because those in :mod:`service.domain.stored_texts.rollouts` are frozen.
 """
 
-from service.domain.rollouts import Cause, CauseKind, FailureKind
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from service.domain.rollouts import Cause, CauseKind, Failure, FailureKind, Wait
 from service.domain.stored_texts import rollouts as stored_texts
 from service.features.rollouts.rows import CONFIRMING, DONE, TRYING, UNCONFIRMED, Rollout
 
@@ -30,15 +34,42 @@ def waiting(rollout: Rollout) -> str:
         return ""
     if rollout.progress is None:
         return "the reports of the instances"
-    return stored_texts.waiting(rollout.progress.waiting)
+    wait = rollout.progress.waiting
+    return wait if isinstance(wait, str) else stored_texts.waiting(_worded_wait(wait))
 
 
 def reason(cause: str | Cause) -> str:
     """Say why a rollout has ended, and what it could not try. A stored sentence stays as it is."""
-    text = stored_texts.reason(cause)
-    if isinstance(cause, Cause) and (more := cause.remarks.more_skipped):
-        return f"{text}; the trial skipped {_counted(more, 'more group', 'more groups')}"
-    return text
+    if isinstance(cause, str):
+        return cause
+    wait = cause.wait and _worded_wait(cause.wait)
+    parts = [stored_texts.reason(replace(cause, failure=_worded(cause.failure), wait=wait))]
+    if more := cause.remarks.more_skipped:
+        parts.append(f"the trial skipped {_counted(more, 'more group', 'more groups')}")
+    return "; ".join([*parts, *_advice(cause)])
+
+
+def _worded(failure: Failure | None) -> Failure | None:
+    """Give a failure its whole sentence, if the stored texts have none for it."""
+    if failure is None or not failure.stops:
+        return failure
+    text = f"was stopped {failure.stops} times with the change, perhaps by a liveness probe"
+    return Failure(FailureKind.UNKNOWN, text, failure.accessor)
+
+
+def _worded_wait(wait: Wait) -> Wait:
+    return replace(wait, failure=_worded(wait.failure))
+
+
+def _advice(cause: Cause) -> Iterator[str]:
+    """Say what to do if the change is not to blame for a failure."""
+    failure = (cause.wait or cause).failure
+    if failure and failure.missing_line:
+        yield f"if this program may end by itself, add `{failure.missing_line}`"
+    if failure and failure.is_newcomer:
+        yield "if it is a script that should not count, give it rollouts=False or --no-rollouts"
+    if cause.lacks_change:
+        yield "if this failure is older than the change, and the change repairs it, add --repair"
 
 
 def title(cause: Cause) -> str:
@@ -46,6 +77,8 @@ def title(cause: Cause) -> str:
     match cause.kind:
         case CauseKind.INSTANCE_FAILED if cause.count > 1:
             return f"{cause.count} of {cause.total} instances failed"
+        case CauseKind.INSTANCE_FAILED if cause.failure and cause.failure.stops:
+            return f"{cause.instance} was stopped {cause.failure.stops} times"
         case CauseKind.INSTANCE_FAILED if cause.failure:
             return _FAILURES[cause.failure.kind].format(cause.instance)
         case CauseKind.GATE_FAILED if cause.gates:

@@ -40,7 +40,6 @@ class Cluster:
         self.evaluator: Evaluator | None = None
         self._entries: dict[bytes, Process] = {}
         self._goodbyes: set[bytes] = set()
-        self._attempts: list[tuple[float, float]] = []
 
     def after(self, seconds: float, action: Callable[..., object], *arguments: object) -> None:
         """Call a function later."""
@@ -83,7 +82,7 @@ class Cluster:
         """Start a rollout as the route does. Return False if it is refused."""
         scenario = self.scenario
         command = StartRollout(b"app/", [], scenario.steps.split(","), int(scenario.bake * 1000))
-        self._background = Background("", self.now, list(self._attempts))
+        self._background = Background("", self.now)
         fleet = Fleet(self._background, (), self.now)
         id_ = next(self.numbers)
         fleet.observe(plan.started(command, id_, 0, 1), self._snapshot())
@@ -98,7 +97,7 @@ class Cluster:
         )
         first.choose(TrialRole.FIRST, self.now)
         command = replace(command, first=first.record, confirm_ms=int(scenario.confirm * 1000))
-        command = replace(command, gates=["gate"] if scenario.gate else [])
+        command = replace(command, gates=["gate"] if scenario.gate else [], repair=scenario.repair)
         self._stored: dict[bytes, FleetRecord] = {first.id: first.record}
         self.rollout = plan.started(command, id_, 0, 1)
         self.evaluator = None
@@ -122,7 +121,6 @@ class Cluster:
         elif decision and decision.state == WITHDRAWN:
             self.revision = next(self.numbers)
             self.written_at = math.inf
-            self._attempts.append((self._background.started_at, self.now))
         instances = {} if decision or self.rollout.written else self.evaluator.fleet.instances
         self.chosen = {id_ for id_, instance in instances.items() if instance.role}
         return decision

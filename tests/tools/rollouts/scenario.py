@@ -25,6 +25,7 @@ class Scenario(NamedTuple):
     :param retry: the time between a withdrawal and a second attempt; 0 for none.
     :param gate: "passes", or one of ``GATE_TROUBLES``; empty without a gate. A trouble begins
         with the rollout, or with the write if ``needs_write`` is set.
+    :param repair: whether the change is declared as a repair.
     """
 
     groups: tuple[int, ...] = (4,)
@@ -40,6 +41,7 @@ class Scenario(NamedTuple):
     needs_write: bool = False
     retry: float = 0
     gate: str = ""
+    repair: bool = False
     seed: int = 0
 
 
@@ -64,7 +66,7 @@ def draw(seed: int) -> Scenario:
         seed=seed,
     )
     if kind == "repair":
-        return fleet._replace(events=("flapping",))
+        return fleet._replace(events=("flapping",), repair=True)
     possible = [*FAULTS, "recycling"] if workers else [*FAULTS]
     if random.random() < (0.8 if kind == "harmless" else 0.4):
         possible += CHURN if kind == "harmless" else [*CHURN, "noise", "flapping"]

@@ -75,6 +75,11 @@ _BYTES_FOR_EACH_KEY = 64
 )
 @click.option("--gate", "gates", multiple=True, metavar="NAME", help="A gate that must pass, too.")
 @click.option(
+    "--repair",
+    is_flag=True,
+    help="The change repairs failing instances. They count once they were healthy with it.",
+)
+@click.option(
     "--dry-run",
     is_flag=True,
     help=f"Only show the difference. The exit code is {DIFFERENT} if there is one.",
@@ -93,6 +98,7 @@ def apply(
     confirm_time: str | None,
     emergency: bool,
     gates: tuple[str, ...],
+    repair: bool,
     dry_run: bool,
     yes: bool,
     output: str,
@@ -114,7 +120,7 @@ def apply(
     folder = as_folder(prefix)
     totals = [step.strip() for step in steps.split(",")] if steps else []
     how: dict[str, Any] = {"prune": prune, "steps": totals, "bake": bake, "confirm": confirm_time}
-    how |= {"emergency": emergency, "gates": gates}
+    how |= {"emergency": emergency, "gates": gates, "repair": repair}
     with nodes.writer() as client, advised(folder):
         keys, plan = _plan_input(client, folder, how, given)
         if bake is not None and not steps and plan.steps is None:

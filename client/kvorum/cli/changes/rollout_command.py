@@ -114,6 +114,7 @@ def _details(found: Rollout) -> Iterator[str]:
         "Steps:": found.steps and f"{', '.join(found.steps)}; each for {found.bake}",
         "Confirm:": found.steps and found.confirm,
         "Gates:": ", ".join(found.gates),
+        "Repair:": found.repair and "yes",
         "Chosen:": ", ".join(found.instances),
         "Failed:": ", ".join(found.failed),
     }

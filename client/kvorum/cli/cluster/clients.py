@@ -66,6 +66,7 @@ def _row(instance: Instance) -> tuple[object, ...]:
     texts.append(instance.rollout and f"runs the candidate of rollout {instance.rollout}")
     more = (
         instance.crash and f"crashed: {instance.crash}",
+        instance.missing_line and f"if it may end by itself, add `{instance.missing_line}`",
         instance.opted_out and "takes no part in rollouts",
     )
     details = printable("; ".join(text for text in (*texts, *more, unknown) if text))

@@ -141,6 +141,7 @@ def _clean(report: Report) -> None:
     report.cluster = _plain(report.cluster)
     report.group = _plain(report.group)
     report.crash = _plain(report.crash)
+    report.missing_line = _plain(report.missing_line)
     report.goodbye = report.goodbye and not report.crash
     report.unknown = tuple(map(_plain, report.unknown[:UNKNOWN_MAX]))
     report.rejected = _plain_rejection(report.rejected)

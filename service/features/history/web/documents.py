@@ -36,6 +36,7 @@ class Attribution(TypedDict):
     Reason: str
     Summary: NotRequired[Annotated[str, note("What was done, if the keys don't tell.")]]
     Emergency: NotRequired[Annotated[bool, note("Present if it has skipped a required trial.")]]
+    Repair: NotRequired[Annotated[bool, note("Present if it has started or written a repair.")]]
     Reverts: NotRequired[Annotated[int, note("The index of the change that it has reverted.")]]
     Rollout: NotRequired[Annotated[str, note("The ID of the rollout that it has affected.")]]
 
@@ -129,6 +130,8 @@ def attribution(index: int, change: Change | None) -> Attribution:
         facts = facts_of(change.kind, change.summary)
         if facts.is_emergency:
             found["Emergency"] = True
+        if facts.is_repair:
+            found["Repair"] = True
         if facts.reverts is not None:
             found["Reverts"] = facts.reverts
         if facts.rollout is not None:

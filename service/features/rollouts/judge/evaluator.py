@@ -14,7 +14,6 @@ from service.domain.rollouts import (
     CauseKind,
     FleetRecord,
     GroupRecord,
-    InstanceRecord,
     Progress,
     Remarks,
 )
@@ -56,9 +55,8 @@ class Evaluator:
     ) -> None:
         if rollout.progress and rollout.progress.baseline is not None:
             background = background._replace(started_at=NEVER)
-        instances = (record for record in stored.values() if isinstance(record, InstanceRecord))
         groups = (record for record in stored.values() if isinstance(record, GroupRecord))
-        self.fleet = Fleet(background, instances, now)
+        self.fleet = Fleet(background, stored.values(), now)
         self._groups = Groups(self.fleet, groups)
         self._stages = Stages(rollout, self.fleet, self._groups, now)
 
@@ -70,7 +68,8 @@ class Evaluator:
     def records(self) -> dict[bytes, FleetRecord]:
         """Return the records of all groups and instances by their ids, for replication."""
         instances = {id_: instance.record for id_, instance in self.fleet.instances.items()}
-        return {**self._groups.records, **instances}
+        stops = {record.id: record for record in self.fleet.stops.values()}
+        return {**self._groups.records, **instances, **stops}
 
     def evaluate(self, rollout: Rollout, snapshot: FleetSnapshot) -> Decision | None:
         """Process the latest reports, and return the rollout's next state; None if it stays."""
@@ -81,7 +80,8 @@ class Evaluator:
         if failed_gates := tuple(gate.failure for gate in gates if gate.failure):
             return Decision(WITHDRAWN, Cause(CauseKind.GATE_FAILED, gates=failed_gates))
         failing = failures.significant(self.fleet)
-        if failing and not failures.may_be_chance(failing, self.fleet, self._groups, snapshot.now):
+        paused_since = snapshot.now - self._stages.patience()
+        if failing and not failures.may_be_chance(failing, self.fleet, self._groups, paused_since):
             cause = failures.cause(failing, self.fleet, is_written=bool(rollout.written))
             return Decision(WITHDRAWN, cause, [instance.name for instance in failing])
         if rollout.promoted and not rollout.written:

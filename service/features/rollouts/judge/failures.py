@@ -3,11 +3,13 @@
 from collections.abc import Sequence
 
 from service.domain.rollouts import Cause, CauseKind, Failure, FailureKind
-from service.features.rollouts.judge.fleet import PAUSE_SECONDS, Fleet
+from service.features.rollouts.judge.fleet import Fleet
 from service.features.rollouts.judge.groups import Groups, share
 from service.features.rollouts.judge.instance import TrackedInstance
 
 FAILING_PERCENT = 10
+CHANCE_GROUPS_MAX = 2
+"""Single failures in more groups are not chance."""
 
 
 def significant(fleet: Fleet) -> list[TrackedInstance]:
@@ -25,7 +27,10 @@ def significant(fleet: Fleet) -> list[TrackedInstance]:
 
 def _significant_in_group(fleet: Fleet, members: list[TrackedInstance]) -> list[TrackedInstance]:
     """Failures count in a tenth of a group, a tenth of its canaries, or its first instance."""
-    if not (failed := [member for member in members if member.failure or member.crashes]):
+    failing = [member for member in members if member.failure]
+    crashed = [member for member in members if member.crashes]
+    # A crash from which an instance has recovered adds up only with other crashes.
+    if not (failed := max(failing, crashed, key=len)):
         return []
     counted = [member for member in members if not member.is_excused]
     if len(failed) >= share(len(counted), FAILING_PERCENT):
@@ -37,16 +42,20 @@ def _significant_in_group(fleet: Fleet, members: list[TrackedInstance]) -> list[
 
 
 def may_be_chance(
-    failing: Sequence[TrackedInstance], fleet: Fleet, groups: Groups, now: float
+    failing: Sequence[TrackedInstance], fleet: Fleet, groups: Groups, since: float
 ) -> bool:
-    """Whether only a single instance is failing, and the rollout should wait for its recovery."""
-    instance = failing[0]
-    return (
-        len(failing) == 1
-        and (groups.has_baked(instance.group) or not instance.is_first)
+    """Whether each instance fails alone in its group, and the rollout should wait for it.
+
+    :param since: an instance that has been failing since this moment has had its time to recover.
+    """
+    if len(failing) > min(len({instance.group for instance in failing}), CHANCE_GROUPS_MAX):
+        return False
+    return all(
+        (groups.has_baked(instance.group) or not instance.is_first)
         and any(other is not instance for other in fleet.present())
         and not instance.is_hopeless
-        and now - instance.failed_at < PAUSE_SECONDS
+        and instance.failed_at > since
+        for instance in failing
     )
 
 
@@ -59,4 +68,5 @@ def cause(failing: Sequence[TrackedInstance], fleet: Fleet, *, is_written: bool)
         count=len(failing),
         total=len({*fleet.present(), *failing}),
         is_written=is_written,
+        lacks_change=not any(map(fleet.is_exposed, failing)),
     )

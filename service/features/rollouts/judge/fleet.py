@@ -1,10 +1,17 @@
 """Turns the reports of processes into events of the instances that use a rollout's keys."""
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
-from service.domain.rollouts import Blame, Failure, FailureKind, InstanceRecord, TrialRole
+from service.domain.rollouts import (
+    Failure,
+    FailureKind,
+    FleetRecord,
+    InstanceRecord,
+    StopRecord,
+    TrialRole,
+)
 from service.features.clients.model import LOST_SECONDS
 from service.features.clients.states import LatestReport
 from service.features.rollouts.judge.instance import (
@@ -16,12 +23,10 @@ from service.features.rollouts.judge.instance import (
 )
 from service.features.rollouts.rows import Rollout
 
-OLD_SECONDS = 600.0
-"""A failure in this time before the start is an old failure."""
-PAUSE_SECONDS = 120.0
-"""The time in which a single failing instance must recover."""
 AFTERMATH_SECONDS = 15.0
 """For this time after a candidate was withdrawn, a failure can still be its effect."""
+STOPS_MAX = 2
+"""Deployments stop an instance once or twice. A liveness probe stops it again and again."""
 
 
 class FleetSnapshot(NamedTuple):
@@ -48,12 +53,10 @@ class Background(NamedTuple):
     :ivar cluster: the id of this cluster.
     :ivar started_at: when the rollout began, to recognize failures that are older; ``NEVER`` if an
         earlier evaluation has already recorded those.
-    :ivar attempts: the start and end times of recent failed rollouts on the same keys.
     """
 
     cluster: str
     started_at: float
-    attempts: Sequence[tuple[float, float]] = ()
 
 
 class Fleet:
@@ -62,15 +65,23 @@ class Fleet:
     :ivar instances: the instances by id. A stopped instance is kept only if it has failed.
     :ivar groups: the instances by the ids of their groups.
     :ivar group_names: the display name of each group, by the group's id.
+    :ivar stops: the instances that a signal has stopped with the change, by id.
+    :ivar groups_with_stops: the ids of the groups of these instances.
     :ivar missing: the hashed ids of tracked processes for which no node had a report last time.
     """
 
     _rollout: Rollout
 
-    def __init__(
-        self, background: Background, stored: Iterable[InstanceRecord], now: float
-    ) -> None:
-        self.instances = {record.id: TrackedInstance.restored(record, now) for record in stored}
+    def __init__(self, background: Background, stored: Collection[FleetRecord], now: float) -> None:
+        self.instances = {
+            record.id: TrackedInstance.restored(record, now)
+            for record in stored
+            if isinstance(record, InstanceRecord)
+        }
+        self.stops = {
+            record.instance: record for record in stored if isinstance(record, StopRecord)
+        }
+        self.groups_with_stops = {record.group for record in self.stops.values()}
         self.groups: dict[bytes, list[TrackedInstance]] = {}
         self.group_names: dict[bytes, str] = {}
         self.missing: set[bytes] = set()
@@ -118,7 +129,7 @@ class Fleet:
 
         The unit is the memory for one running process. An ended process counts as a fraction.
         """
-        traces = len(self._ended) + len(self._left) + len(self.group_names)
+        traces = len(self._ended) + len(self._left) + len(self.group_names) + 2 * len(self.stops)
         return max(processes + len(self.missing), len(self.instances)) + traces // 8
 
     def is_exposed(self, instance: TrackedInstance) -> bool:
@@ -138,7 +149,17 @@ class Fleet:
         """Return the healthy instances that are not trying any change, the most suitable first."""
         free = (member for member in members if not (member.is_canary or self.is_busy(member)))
         healthy = (member for member in free if member.is_healthy(self._now))
-        return sorted(healthy, key=lambda member: member.rank(self._now))
+        return sorted(healthy, key=self.rank)
+
+    def rank(self, instance: TrackedInstance) -> tuple[int, bool, bool, int, str]:
+        """Return a sort key that puts the best instances for a trial first.
+
+        One that was stopped with the change tries it again, so that a hang harms no other instance.
+        """
+        return -self._stops_of(instance), *instance.rank(self._now)
+
+    def _stops_of(self, instance: TrackedInstance) -> int:
+        return self.stops[instance.id].count if instance.id in self.stops else 0
 
     def _join(self, key: bytes, seen: LatestReport) -> None:
         report = seen.process.report
@@ -146,36 +167,28 @@ class Fleet:
         joined_at = NEVER if self._now == self._began_at else reported_at
         new = TrackedInstance(report.instance_id, report.name, report.group_id, joined_at=joined_at)
         instance = self.instances.setdefault(new.id, new)
-        offset = reported_at - seen.process.received_at
-        failed_from = seen.process.failed_from + offset
-        self._excuse(instance, failed_from, seen.process.failed_until + offset)
-        if report.rejected and report.rejected.index < self._rollout.id:
-            self._excuse(instance, NEVER, self._now)
+        if instance is new and self._rollout.is_repair and not self._rollout.written:
+            instance.excuse()
         dead_seconds = seen.silent_seconds - (0 if report.crash else LOST_SECONDS)
         if dead_seconds > FRESH_SECONDS:  # before the start, or an earlier leader has seen it
             self._ended[key] = report.sequence
-            self._excuse(instance, reported_at, reported_at)
         else:
+            failed_from = seen.process.failed_from + reported_at - seen.process.received_at
             was_failing = report.is_failing and failed_from < self._background.started_at
             if seen.process.was_healthy and not was_failing:
                 instance.note_earlier_health()  # the trial can harm it before the first look
             instance.add_process(key, joined_at, self._now)
-            self._follow(instance, key, seen)
+            self._follow(instance, key, seen, is_new=True)
         self._check_presence(instance)
 
-    def _excuse(self, instance: TrackedInstance, failed_from: float, failed_until: float) -> None:
-        """Ignore an instance's failures if it was already failing shortly before the rollout.
-
-        Failures that began during an earlier rollout of these keys are not excused here. Otherwise
-        a bad change would pass on its second attempt.
-        """
-        _, started_at, attempts = self._background
-        is_old = failed_from < started_at <= failed_until + OLD_SECONDS
-        in_attempts = (start <= failed_from <= end + AFTERMATH_SECONDS for start, end in attempts)
-        if is_old and not any(in_attempts):
-            instance.excuse()
-
-    def _follow(self, instance: TrackedInstance, key: bytes, seen: LatestReport | None) -> None:
+    def _follow(
+        self,
+        instance: TrackedInstance,
+        key: bytes,
+        seen: LatestReport | None,
+        *,
+        is_new: bool = False,
+    ) -> None:
         """Update a process from its latest report. Drop it if it exited, crashed or fell silent."""
         process = instance.processes[key]
         known = process.seen and process.seen.process.report
@@ -191,13 +204,14 @@ class Fleet:
         if report and report.goodbye:
             if process.problem:  # a liveness probe also stops a program cleanly
                 instance.fail(process.problem, self._now, is_exposed=is_exposed)
+            if report.stopped and not is_new:  # or else an earlier leader may have counted it
+                self._count_stop(instance, process)
             if report.worker:
                 instance.expect_worker(process)
         elif report and report.crash:
-            crash = Failure(FailureKind.CRASHED, report.crash, process.accessor)
-            self._crash(instance, process, process.problem or crash)
+            self._crash(instance, process, process.problem or _death(instance, process))
         elif self._now - max(process.heard_at, self._listening_since) >= LOST_SECONDS:
-            self._crash(instance, process, Failure(FailureKind.SILENT, accessor=process.accessor))
+            self._crash(instance, process, _death(instance, process))
         else:
             return
         instance.end_process(key)
@@ -229,11 +243,20 @@ class Fleet:
             return has_change, problem
         return has_change, None
 
+    def _count_stop(self, instance: TrackedInstance, process: ProcessStatus) -> None:
+        """Count a stop with the change. Of an instance's processes, only the last one counts."""
+        if not process.has_change or len(instance.processes) > 1:
+            return
+        count = self._stops_of(instance) + 1
+        self.stops[instance.id] = StopRecord(instance.id, instance.group, count)
+        self.groups_with_stops.add(instance.group)
+        if count > STOPS_MAX:
+            failure = Failure(FailureKind.CRASHED, accessor=process.accessor, stops=count)
+            self._crash(instance, process, failure)
+
     def _crash(self, instance: TrackedInstance, process: ProcessStatus, failure: Failure) -> None:
         # A process learns of a rollout from the response to a report, so this one never did.
-        if NEVER < process.reported_at < self._background.started_at and not process.has_change:
-            self._excuse(instance, process.reported_at, process.reported_at)
-        else:
+        if process.has_change or not NEVER < process.reported_at < self._background.started_at:
             instance.crash(process, failure, self._now, is_exposed=self.is_exposed(instance))
 
     def _check_presence(self, instance: TrackedInstance) -> None:
@@ -241,7 +264,7 @@ class Fleet:
         instance.update_presence(self._now)
         if not (instance.is_present or instance.failure):
             self._left.add(instance.id)
-            if not instance.crashes and instance.blame is not Blame.OLD_FAILURE:
+            if not (instance.crashes or instance.has_died_excused):
                 del self.instances[instance.id]
 
     def _replace_the_dead(self, members: list[TrackedInstance]) -> None:
@@ -266,8 +289,7 @@ class Fleet:
                 break
             if gone.is_canary and not replacement.is_canary:
                 replacement.choose(TrialRole.CHOSEN, self._now)
-            is_recent = self._now - gone.failed_at < PAUSE_SECONDS
-            if replacement.has_lasted(RECOVERY_SECONDS if is_recent else 0):
+            if replacement.has_lasted(RECOVERY_SECONDS):
                 replacement.inherit_failures(gone)
                 del self.instances[gone.id]
         members[:] = [member for member in members if member.id in self.instances]
@@ -276,3 +298,17 @@ class Fleet:
         is_new = instance.joined_at > NEVER and instance.id not in self._left
         is_well = instance.is_present and not (instance.failures or instance.problem)
         return is_new and is_well and not self.is_busy(instance)
+
+
+def _death(instance: TrackedInstance, process: ProcessStatus) -> Failure:
+    """Return the failure of a process that has reported a crash, or has fallen silent."""
+    if process.seen is None:
+        return Failure(FailureKind.SILENT)
+    report = process.seen.process.report
+    return Failure(
+        FailureKind.CRASHED if report.crash else FailureKind.SILENT,
+        report.crash,
+        process.accessor,
+        missing_line=report.line_for_its_end,
+        is_newcomer=instance.joined_at > NEVER,
+    )

@@ -68,6 +68,7 @@ class TrackedInstance:
         process may be restarting a worker.
     :ivar distracted_until: until when its failures may be due to the trial of another rollout.
     :ivar is_present: False if it has left or is dead.
+    :ivar has_died_excused: whether it is kept after a crash only so that the outcome names it.
     """
 
     id: bytes
@@ -89,6 +90,7 @@ class TrackedInstance:
     expected_until: float = NEVER
     distracted_until: float = NEVER
     is_present: bool = True
+    has_died_excused: bool = False
     is_checked: bool = False
     restarts: bool = False
     start_period: float = 0.0
@@ -108,6 +110,7 @@ class TrackedInstance:
             instance.add_process(record.process, NEVER, now)
         elif record.role and not record.failure:  # it is between two workers
             instance.expected_until = now + WORKER_SECONDS
+        instance.has_died_excused = instance.is_excused and not record.process
         return instance
 
     # --- questions
@@ -217,6 +220,7 @@ class TrackedInstance:
     def add_process(self, key: bytes, joined_at: float, now: float) -> None:
         """Begin to track a process by its hashed id."""
         self.processes[key] = ProcessStatus(joined_at, now)
+        self.has_died_excused = False
 
     def read_report(
         self,
@@ -234,9 +238,6 @@ class TrackedInstance:
             self.is_checked |= report.check is not None
             self.restarts |= report.restarts
             self.start_period = min(report.start_period, START_PERIOD_SECONDS_MAX)
-        was_well = process.seen and not (process.problem or process.seen.process.report.rejected)
-        if was_well and problem and problem.kind is FailureKind.REJECTED:
-            self.blame = Blame.COUNTS  # no old failure explains this
         if process.has_change and not has_change:  # it has lost the cluster for a while
             self.changed_at = math.inf
             self.chosen_at = now
@@ -276,9 +277,8 @@ class TrackedInstance:
             self.blame = Blame.COUNTS
 
     def excuse(self) -> None:
-        """Ignore its failures until it is healthy with the change, unless they already count."""
-        if not (self.is_first or self.failure):
-            self.blame = Blame.OLD_FAILURE
+        """Ignore its failures until it is healthy with the change, or is a first instance."""
+        self.blame = Blame.OLD_FAILURE
 
     def distract(self, until: float) -> None:
         """Ignore its failures until a moment plus its start period, as it tries another change."""
@@ -325,6 +325,7 @@ class TrackedInstance:
         if self.fail(failure, now, is_exposed=is_exposed) and is_exposed and is_another:
             self.crashes = self.crashes + 1
             self.crashed_at = process.reported_at
+        self.has_died_excused = self.is_excused
 
     def assess(self, now: float, *, is_exposed: bool) -> None:
         """Update the instance's health from the last reports of its processes."""

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from service.domain.rollouts import (
+    Blame,
     GroupRecord,
     GroupState,
     Progress,
@@ -36,6 +37,8 @@ TOGETHER_PERCENT = 25
 REPLACEMENTS_MAX = 3
 VACANCY_SECONDS = 5.0
 """The wait before a first instance is replaced, because instances often leave together."""
+RETURN_SECONDS = 45.0
+"""The same wait if a signal has stopped it, because its supervisor may start it again."""
 OVERDUE_BAKES = 3
 OVERDUE_SECONDS_MIN = 120.0
 EXTENSIONS_MAX = 10
@@ -101,11 +104,17 @@ class Stages:
 
     def is_overdue(self) -> bool:
         """Whether the current stage has waited too long."""
-        patience = self._patience()
+        patience = self.patience()
         deadline = min(self._timed_from + patience, self._began_at + EXTENSIONS_MAX * patience)
         if self._rollout.written:
             deadline += self.progress.confirm_ms / 1000 - self._bake_seconds
         return self._now >= deadline
+
+    def patience(self) -> float:
+        """Return how many seconds a rollout's stage may wait for instances before it times out."""
+        instances = self._fleet.instances.values()
+        start_period = max((instance.start_period for instance in instances), default=0)
+        return max(OVERDUE_BAKES * self._bake_seconds, OVERDUE_SECONDS_MIN) + start_period
 
     def _take_baseline(self) -> None:
         """On the first evaluation, record the instance groups and count healthy instances."""
@@ -179,7 +188,7 @@ class Stages:
             if pending := self._closed_gate(baked_at):
                 return pending
             self._groups.mark(group.id, GroupState.BAKED)
-        elif group.tries and self._is_newly_vacant(group):
+        elif group.tries and self._is_newly_vacant(group, members):
             return Pending(Wait(WaitKind.REPLACEMENT, group=group.name))
         elif all(member.problem for member in members):
             self._groups.mark(group.id, GroupState.UNHEALTHY if members else GroupState.EMPTY)
@@ -191,8 +200,12 @@ class Stages:
             self._groups.mark(group.id, GroupState.SHORT_LIVED)
         return None
 
-    def _is_newly_vacant(self, group: GroupRecord) -> bool:
-        return self._now < self._vacant_since.setdefault(group.id, self._now) + VACANCY_SECONDS
+    def _is_newly_vacant(self, group: GroupRecord, members: list[TrackedInstance]) -> bool:
+        fleet = self._fleet
+        is_back = any(member.id in fleet.stops for member in fleet.free(members))
+        may_return = group.id in fleet.groups_with_stops and not is_back
+        seconds = RETURN_SECONDS if may_return else VACANCY_SECONDS
+        return self._now < self._vacant_since.setdefault(group.id, self._now) + seconds
 
     def _outlasts_its_canaries(self, group: GroupRecord, members: list[TrackedInstance]) -> bool:
         """Short jobs also end without the change. Otherwise the change may stop the instances."""
@@ -204,7 +217,9 @@ class Stages:
             return Pending(Wait(WaitKind.FREE_INSTANCE, group=group.name))
         # A deployment stops the oldest instances, and a scale-down the newest. So try both in turn.
         sign = -1 if group.tries % 2 else 1
-        first = min(free, key=lambda member: (member.rank(self._now)[:2], sign * member.joined_at))
+        first = min(
+            free, key=lambda member: (self._fleet.rank(member)[:3], sign * member.joined_at)
+        )
         self._choose([first], TrialRole.FIRST)
         self._groups.count_try(group.id)
         self._vacant_since.pop(group.id, None)
@@ -266,7 +281,7 @@ class Stages:
             for member in self._fleet.present()
             if member.restarts and member.group not in short_lived
         ]
-        joined_until = self._began_at + self._patience()
+        joined_until = self._began_at + self.patience()
         wanted = [
             member
             for member in members
@@ -317,7 +332,8 @@ class Stages:
             others = [
                 member
                 for member in members
-                if not member.is_excused and (member.failure or member not in self._baked)
+                if member.blame is not Blame.NEVER_HEALTHY
+                if member.failure or member not in self._baked
                 if member.failure or (member.is_present and member.joined_at <= moment)
             ]
             healthy += len(well)
@@ -362,12 +378,6 @@ class Stages:
         self._sizes: dict[bytes, int] = {}  # a step shrinks with its groups, but does not grow
         self._baked: set[TrackedInstance] = set()
         self._baked_at = math.inf  # when half of the step's canaries had baked
-
-    def _patience(self) -> float:
-        """Return how many seconds a rollout's stage may wait for instances before it times out."""
-        instances = self._fleet.instances.values()
-        start_period = max((instance.start_period for instance in instances), default=0)
-        return max(OVERDUE_BAKES * self._bake_seconds, OVERDUE_SECONDS_MIN) + start_period
 
 
 def _waiting(kind: WaitKind, lacking: Sequence[TrackedInstance]) -> Pending:

@@ -38,6 +38,7 @@ class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, re
     :param Seen: the Index of a dry run. Nothing happens if a key below the prefix has changed.
     :param Prune: also delete the keys below the prefix that Keys lacks.
     :param Emergency: change protected keys without a trial. This needs X-Change-Reason.
+    :param Repair: instances other than the first count only once they are healthy with the change.
     """
 
     prefix: str
@@ -50,6 +51,7 @@ class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, re
     prune: bool = False
     dry_run: bool = False
     emergency: bool = False
+    repair: bool = False
 
 
 def command_of(asked: RolloutRequest, value_bytes_max: int) -> StartRollout:
@@ -73,7 +75,9 @@ def command_of(asked: RolloutRequest, value_bytes_max: int) -> StartRollout:
     confirm_ms = duration_ms("Confirm", asked.confirm)
     values = [keys[name] for name in sorted(keys)]
     command = StartRollout(prefix, values, steps, bake_ms, asked.seen, confirm_ms=confirm_ms)
-    return msgspec.structs.replace(command, emergency=asked.emergency, gates=asked.gates or [])
+    return msgspec.structs.replace(
+        command, emergency=asked.emergency, gates=asked.gates or [], repair=asked.repair
+    )
 
 
 def check_count(count: int, what: str = "Keys has") -> None:

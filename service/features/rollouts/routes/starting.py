@@ -39,7 +39,7 @@ from service.features.history.web import queries
 from service.features.history.web.documents import KeyDifference
 from service.features.rollouts import audience, documents, plan, rows
 from service.features.rollouts.documents import KEYS_MAX, RolloutDocument
-from service.features.rollouts.judge.fleet import Fleet, FleetSnapshot
+from service.features.rollouts.judge.fleet import Background, Fleet, FleetSnapshot
 from service.features.rollouts.judge.gates import Gate
 from service.features.rollouts.judge.instance import TrackedInstance
 from service.features.rollouts.routes import refusals
@@ -220,9 +220,10 @@ class _Planner:
         completed = self._writes.complete(self.command)
         command = completed or self.command
         self._is_protected = completed is not None
-        if (command.confirm_ms or command.gates) and not (command.steps or completed):
-            field = "Gates" if command.gates else "Confirm"
-            raise Problem(400, f"{field} needs Steps; without steps, no instance is watched")
+        options = {"Gates": command.gates, "Confirm": command.confirm_ms, "Repair": command.repair}
+        for field, is_given in options.items():
+            if is_given and not (command.steps or completed):
+                raise Problem(400, f"{field} needs Steps; without steps, no instance is watched")
         self.last = replace(command, bake_ms=command.bake_ms or BAKE_MS_DEFAULT)
         if command.steps:
             self._view = current_view()
@@ -323,7 +324,7 @@ class _Planner:
         """Return the running application instances that use the changed keys."""
         now_ms = time.time_ns() // 10**6
         rollout = plan.started(self.last, past.now(connection) + 1, now_ms, 1)
-        fleet = Fleet(audience.background(connection, rollout, self._cluster, 0, now_ms), (), 0)
+        fleet = Fleet(Background(self._cluster, 0), (), 0)
         fleet.observe(rollout, FleetSnapshot(0, users.processes))
         return [instance for instance in fleet.instances.values() if instance.is_present]
 
