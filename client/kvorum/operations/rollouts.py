@@ -2,7 +2,7 @@
 
 from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import KW_ONLY, dataclass, field, fields
 from datetime import datetime
 from typing import Any, TypeVar
 from urllib.parse import quote
@@ -40,6 +40,12 @@ class Plan:
         ``keys`` shows the values of those rollouts as the old values.
     :ivar active: the ids of the other active rollouts of keys below the prefix.
     :ivar steps: the steps that a protected prefix requires; None for another prefix.
+    :ivar failing: with steps, the names of the instances that are failing now.
+    :ivar missing_lines: for each instance with an unexplained end, the code or option with which
+        its program would declare that it may end.
+    :ivar shared_names: the instances that consist of several processes, which are no workers.
+    :ivar unconfirmed: with steps but no difference, the id of the unconfirmed rollout that has
+        written these values, if any.
     """
 
     index: int
@@ -53,7 +59,12 @@ class Plan:
     deadlines: list[str]
     withdraws: list[str]
     active: list[str]
-    steps: list[str] | None = field(default=None, kw_only=True)
+    _: KW_ONLY
+    steps: list[str] | None = None
+    failing: list[str] = field(default_factory=list)
+    missing_lines: dict[str, str] = field(default_factory=dict)
+    shared_names: list[str] = field(default_factory=list)
+    unconfirmed: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -312,6 +323,10 @@ def _plan(row: Any) -> Plan:
         *(row.get(name, 0) for name in ("Instances", "Unchecked", "Groups", "Untried")),
         *(row.get(name, []) for name in ("Deadlines", "Withdraws", "Active")),
         steps=row.get("Steps"),
+        failing=row.get("Failing", []),
+        missing_lines=row.get("MissingLines", {}),
+        shared_names=row.get("SharedNames", []),
+        unconfirmed=row.get("Unconfirmed"),
     )
 
 

@@ -3,7 +3,7 @@
 import sys
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from sqlite3 import Connection
 
@@ -45,7 +45,7 @@ class Audience:
         self._all: dict[bytes, LatestReport] = {}
         is_asked = cache(self._layers.is_asked)
         for prefixes in filter(self._layers.overlap, known):
-            is_affected = self._layers.are_affected(prefixes)
+            is_affected = any(self._layers.in_effect(prefixes))
             for key, seen in known[prefixes].items():
                 asked = seen.process.report.asked
                 if is_affected if asked is None else is_asked(prefixes, asked):
@@ -64,12 +64,15 @@ class Audience:
         return len({(fetcher.address, fetcher.accessor) for fetcher in fetchers}) + len(opted_out)
 
     def unread_keys(self) -> list[str]:
-        """Return the changed keys that no running process uses, according to their reports."""
-        unread = self._layers.keys
-        for prefixes, unknown in {(report.prefixes, report.unknown) for report in self._running()}:
+        """Return the changed keys that every running process ignores, or has an override for."""
+        unread = set(self._layers.keys)
+        for prefixes, unknown, merges in {
+            (report.prefixes, report.unknown, report.asked is None) for report in self._running()
+        }:
             ignored = {prefix + name for prefix in prefixes for name in unknown}
-            unread = [key for key in unread if key in ignored or not key.startswith(prefixes)]
-        return unread
+            keys = self._layers.in_effect(prefixes) if merges and unread else unread
+            unread -= {key for key in keys if key.startswith(prefixes)} - ignored
+        return sorted(unread)
 
     def _running(self) -> list[Report]:
         return [seen.process.report for seen in self._all.values() if seen.is_running()]
@@ -109,13 +112,15 @@ class _Layers:
         found = self.keys[at : at + 1]
         return any(key == start if pattern == start else key.startswith(start) for key in found)
 
-    def are_affected(self, prefixes: tuple[str, ...]) -> bool:
+    def in_effect(self, prefixes: tuple[str, ...]) -> Iterator[str]:
+        """Yield the changed keys that no later prefix overrides; all, once the budget is spent."""
         for place, prefix in enumerate(prefixes):
             if not self._changes(f"{prefix}*"):
                 continue
             self._budget -= len(self.keys)
             if self._budget < 0:
-                return True
+                yield from self.keys
+                return
             # A key belongs to the longest prefix that it has.
             longer = tuple(
                 other for other in prefixes if other != prefix and other.startswith(prefix)
@@ -131,9 +136,8 @@ class _Layers:
                 stored = self._stored[other] = self._stored.get(other) or self._read(other)
                 later.append(stored)
                 self._budget -= len(stored) + _extra_cost(stored)
-            if self._budget < 0 or any(fields.merge([changed, *later]).values()):
-                return True
-        return False
+            merged = changed if self._budget < 0 else fields.merge([changed, *later])
+            yield from (prefix + name for name, value in merged.items() if value)
 
     def _read(self, prefix: str) -> dict[str, bytes]:
         """The names of the keys below a prefix, each with an empty value. If they exceed the

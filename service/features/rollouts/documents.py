@@ -32,6 +32,7 @@ class RolloutCause(TypedDict):
     Detail: Annotated[str, note("What the instance, gate, person or schema has said, or the key.")]
     Actor: Annotated[str, note("The accessor of the token of that instance, gate or person.")]
     Title: Annotated[str, note("The cause in a few words, for people.")]
+    Advice: Annotated[str, note("What to do if the change is not to blame, for people.")]
 
 
 class RolloutDocument(TypedDict):
@@ -125,6 +126,7 @@ def _cause(cause: Cause) -> RolloutCause:
         Detail=detail,
         Actor=(gate or failure or cause).accessor,
         Title=wording.title(cause),
+        Advice="; ".join(wording.advice(cause)),
     )
 
 

@@ -244,6 +244,13 @@ def with_steps(connection: Connection) -> Iterable[tuple[int, bytes]]:
     return connection.execute(query)
 
 
+def unconfirmed(connection: Connection, prefix: bytes, count: int) -> list[Rollout]:
+    """Return the last ``count`` unconfirmed rollouts that overlap ``prefix``, newest first."""
+    query = "SELECT id, prefix FROM rollouts WHERE state = ? ORDER BY ended_ms DESC, id DESC"
+    ids = [id_ for id_, own in connection.execute(query, (UNCONFIRMED,)) if overlap(own, prefix)]
+    return [rollout for id_ in ids[:count] if (rollout := find(connection, id_))]
+
+
 def numbers(connection: Connection) -> tuple[int, ...]:
     """Count the active rollouts. Also return the times of the last withdrawal, unconfirmed end and
     emergency, in milliseconds since 1970.

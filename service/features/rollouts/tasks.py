@@ -33,6 +33,7 @@ from service.features.rollouts import audience, plan, rows, wording
 from service.features.rollouts.audience import Audience
 from service.features.rollouts.judge.evaluator import Decision, Evaluator
 from service.features.rollouts.judge.fleet import Background, FleetSnapshot
+from service.features.rollouts.judge.instance import NAMES_MAX
 from service.features.rollouts.last_check import LastChecks
 from service.features.rollouts.recording import Recorder, end_command
 from service.features.rollouts.rows import CONFIRMING, DONE, TRYING, UNCONFIRMED, WITHDRAWN, Rollout
@@ -261,7 +262,8 @@ def _with_limits(decision: Decision, users: Audience, view: ClusterReports) -> D
         return decision
     remarks = replace(decision.cause.remarks, untried=users.count_untried(view))
     if decision.state == DONE and (unread := users.unread_keys()):
-        remarks = replace(remarks, unread=Names((unread[0],), len(unread) - 1))
+        named = tuple(unread[:NAMES_MAX])
+        remarks = replace(remarks, unread=Names(named, len(unread) - len(named)))
     return decision._replace(cause=replace(decision.cause, remarks=remarks))
 
 

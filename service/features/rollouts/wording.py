@@ -46,7 +46,7 @@ def reason(cause: str | Cause) -> str:
     parts = [stored_texts.reason(replace(cause, failure=_worded(cause.failure), wait=wait))]
     if more := cause.remarks.more_skipped:
         parts.append(f"the trial skipped {_counted(more, 'more group', 'more groups')}")
-    return "; ".join([*parts, *_advice(cause)])
+    return "; ".join([*parts, *advice(cause)])
 
 
 def _worded(failure: Failure | None) -> Failure | None:
@@ -61,7 +61,7 @@ def _worded_wait(wait: Wait) -> Wait:
     return replace(wait, failure=_worded(wait.failure))
 
 
-def _advice(cause: Cause) -> Iterator[str]:
+def advice(cause: Cause) -> Iterator[str]:
     """Say what to do if the change is not to blame for a failure."""
     failure = (cause.wait or cause).failure
     if failure and failure.missing_line:

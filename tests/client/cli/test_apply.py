@@ -202,3 +202,27 @@ def test_failed_read_makes_the_drift_check_an_error(node: Any, kvorum: Run, meth
     """The listing and the plan must both succeed."""
     node.fail(500, "No cluster leader", method=method)
     assert kvorum(*APPLY, "--dry-run")[:2] == (1, b"")
+
+
+def test_the_plan_says_what_to_do_about_its_instances(node: Any, kvorum: Run) -> None:
+    """Only a declared repair sends its field, because release 1.2 refuses it."""
+    concerns = {"Failing": ["a"], "MissingLines": {"job": EVIL}, "SharedNames": ["copy"]}
+    node.documents["/v1/rollouts"] |= concerns
+    failing, ended, shared = kvorum(*APPLY, "--steps", "1", "--dry-run").err.splitlines()
+    assert re.search("failing: a; .* add --repair", failing)
+    assert re.search(r"job ended .* add `web\\x1b", ended)
+    assert re.search("the name copy, .* name=", shared)
+    assert "Repair" not in json.loads(node.bodies[-1])
+    assert "--repair" not in kvorum(*APPLY, "--steps", "1", "--dry-run", "--repair").err
+    assert json.loads(node.bodies[-1])["Repair"]
+
+
+@pytest.mark.parametrize(("failing", "code"), [(["a"], 16), ([], 0)])
+def test_repeating_an_unconfirmed_change_fails_while_instances_fail(
+    node: Any, kvorum: Run, failing: list[str], code: int
+) -> None:
+    """The command names that rollout in both cases."""
+    node.documents["/v1/rollouts"] |= {"Count": 0, "Unconfirmed": "812", "Failing": failing}
+    node.documents["/v1/rollouts/812"] = rollout("unconfirmed")
+    ran = kvorum(*APPLY, "--steps", "1")
+    assert (ran.code, "rollout 812 wrote these values" in ran.err) == (code, True)

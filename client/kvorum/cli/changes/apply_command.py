@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from kvorum import Client, ClientError, Conflict, Content, Plan, Rollout
-from kvorum.cli.changes.following import advised, finish, follow
+from kvorum.cli.changes.following import advised, finish, follow, names
 from kvorum.cli.changes.without_file import copied, edited, repeated
 from kvorum.cli.commands import Command
 from kvorum.cli.console import (
@@ -49,7 +49,7 @@ _BYTES_FOR_EACH_KEY = 64
     cls=Command,
     examples=[
         "prod.yaml --prefix shop/prod/ --prune --dry-run",
-        "prod.yaml --prefix shop/prod/ --steps 1,25% --bake 2m --reason 'Save connections'",
+        "prod.yaml --prefix shop/prod/ --steps 1,25% --confirm 10m --reason 'Save connections'",
         "--prefix shop/prod/ --set pool_size=10 --set db/port=6432 --delete old",
         "--prefix shop/prod/ --from shop/staging/ --change 66",
     ],
@@ -126,11 +126,15 @@ def apply(
         if bake is not None and not steps and plan.steps is None:
             raise click.UsageError("--bake needs --steps")
         _show(plan, folder, FULL if dry_run else BRIEF, output, asks=not (yes or dry_run))
+        _show_concerns(plan, repair=repair)
         unproven = list(_show_active(client, plan, keys, prune=prune))
         if unproven and steps and not (dry_run or plan.count):
             # A repeated job must not succeed with a change that is then reverted.
             ended = [follow(client, rollout) for rollout in unproven]
             finish(min(ended, key=lambda rollout: rollout.state == "done"), output)
+            return
+        if plan.unconfirmed and plan.failing and not (dry_run or plan.count):
+            finish(client.rollout(plan.unconfirmed), output)
             return
         if dry_run or not plan.count:
             if output == "json":
@@ -270,6 +274,28 @@ def _show(plan: Plan, folder: str, detail: str, output: str, *, asks: bool) -> N
             f"warning: no health check in {plan.unchecked:,} of"
             f" {counted(plan.instances, 'instance')}, so healthy only means running;"
             " add healthy= to kvorum.settings, or --check to kvorum exec"
+        )
+
+
+def _show_concerns(plan: Plan, *, repair: bool) -> None:
+    """Name the instances that could end the rollout without the change's fault, or spoil it."""
+    if plan.unconfirmed:
+        still = f"; still failing: {names(plan.failing)}" if plan.failing else ""
+        say(f"note: rollout {word(plan.unconfirmed)} wrote these values, and is unconfirmed{still}")
+    elif plan.failing and not repair:
+        say(
+            f"note: already failing: {names(plan.failing)}; if this change is the fix, add --repair"
+        )
+    for line in sorted(set(plan.missing_lines.values())):
+        ended = [name for name, missing in plan.missing_lines.items() if missing == line]
+        say(
+            f"warning: {names(ended)} ended without an explanation, which a rollout counts as a"
+            f" crash; if this program may end by itself, add `{printable(line)}`"
+        )
+    if plan.shared_names:
+        say(
+            f"warning: several processes share the name {names(plan.shared_names)}, so they try a"
+            " change together; name each with name= in kvorum.settings, or with --name"
         )
 
 

@@ -17,7 +17,9 @@ from kvorum.cli.history.common import print_array
 from kvorum.cli.history.display import heading
 
 
-@click.command(cls=Command, examples=["shop/prod/ --steps 1,25% --bake 5m", "shop/prod/ --remove"])
+@click.command(
+    cls=Command, examples=["shop/prod/ --steps 1,25% --confirm 10m", "shop/prod/ --remove"]
+)
 @click.argument("prefix", default="")
 @click.option("--steps", metavar="1,25%", help="The steps of each rollout.")
 @click.option("--bake", metavar="DURATION", help="The shortest time of a step. Default: 2m.")

@@ -6,7 +6,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain
 from sqlite3 import Connection
-from typing import Annotated, NamedTuple, NotRequired, TypedDict, TypeVar
+from typing import Annotated, NamedTuple, NotRequired, TypeVar
 
 from flask import request
 from msgspec.structs import replace
@@ -37,7 +37,7 @@ from service.features.history.errors import CHANGED_SINCE, Refused
 from service.features.history.past import Difference
 from service.features.history.web import queries
 from service.features.history.web.documents import KeyDifference
-from service.features.rollouts import audience, documents, plan, rows
+from service.features.rollouts import audience, documents, plan, preview, rows
 from service.features.rollouts.documents import KEYS_MAX, RolloutDocument
 from service.features.rollouts.judge.fleet import Background, Fleet, FleetSnapshot
 from service.features.rollouts.judge.gates import Gate
@@ -66,7 +66,7 @@ Found = TypeVar("Found")
 blueprint = NativeBlueprint(__name__)
 
 
-class RolloutPlan(TypedDict):
+class RolloutPlan(preview.Concerns):
     """What a request would do."""
 
     Index: Annotated[int, note("The value for Seen.")]
@@ -149,7 +149,7 @@ class _Planned(NamedTuple):
     :param keys: the values that differ from the stored ones.
     :param expiring: the keys that keep their values, but lose their TTLs.
     :param reversals: the trial changes of other rollouts that this request would undo.
-    :param untried: the number of affected clients that can't try the change before it is written.
+    :param users: the clients that the change affects; None without steps or a difference.
     """
 
     command: StartRollout
@@ -159,7 +159,7 @@ class _Planned(NamedTuple):
     expiring: list[NewValue]
     reversals: list[Difference]
     members: list[TrackedInstance]
-    untried: int
+    users: audience.Audience | None
 
 
 class _Planner:
@@ -230,7 +230,7 @@ class _Planner:
         return queries.read_fresh(permitted)
 
     def describe(self, connection: Connection) -> RolloutPlan:
-        command, keys, _, warnings, expiring, reversals, members, untried = self._plan(connection)
+        command, keys, _, warnings, expiring, reversals, members, users = self._plan(connection)
         prefix = command.prefix
         active = rows.active(connection)
         dated = [prefix + new.name for new in expiring]
@@ -259,10 +259,22 @@ class _Planner:
             found["Bake"] = format_duration(command.bake_ms * 10**6)
         if command.steps:
             found["Instances"] = len(members)
-            found["Untried"] = untried
+            found["Untried"] = users.count_untried(self._view) if users else 0
             found["Unchecked"] = sum(not instance.is_checked for instance in members)
             found["Groups"] = len({instance.group for instance in members})
+            found = {**found, **self._concerns(connection, users)}
         return found
+
+    def _concerns(
+        self, connection: Connection, users: audience.Audience | None
+    ) -> preview.Concerns:
+        if users:
+            return preview.of_change(self._who, users.processes.values())
+        prefix = self.command.prefix
+        named = {prefix + new.name for new in self.command.keys}
+        return preview.of_repetition(
+            connection, self._who, self._view, prefix, lambda key: self.prune or key in named
+        )
 
     def _plan(self, connection: Connection) -> _Planned:
         command = self.last
@@ -270,7 +282,7 @@ class _Planner:
         now = past.now(connection)
         prefix = command.prefix
         members = list[TrackedInstance]()
-        untried = 0
+        users = None
         if command.seen is not None:
             queries.Moment("Seen", command.seen).resolve(connection)
         command = replace(command, keys=[self._unmarked(connection, new) for new in command.keys])
@@ -297,11 +309,10 @@ class _Planner:
                     raise Refused(plan.NO_GATE, [name.encode()])
             users = audience.Audience(connection, audience.by_prefixes(self._view), prefix, keys)
             members = self._members(connection, users)
-            untried = users.count_untried(self._view)
             command = _with_first_instance(connection, command, members)
         plan.check_start(connection, command, keys)
         pending = expiring, list(chain(*contradicted.values()))
-        return _Planned(command, keys, checks, verdict.warnings, *pending, members, untried)
+        return _Planned(command, keys, checks, verdict.warnings, *pending, members, users)
 
     def _contradicted(
         self, connection: Connection, changing: list[NewValue]

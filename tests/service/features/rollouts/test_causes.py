@@ -29,8 +29,12 @@ ROLLOUT = plan.started(StartRollout(b"app/", [], ["1"], 1_000), 7, 0, 1)
 
 
 def facts(rollout: Any) -> dict[str, str]:
-    """The fields of a rollout's cause that apply, without its title."""
-    return {name: value for name, value in rollout["Cause"].items() if value and name != "Title"}
+    """The fields of a rollout's cause that apply, without those for people."""
+    return {
+        name: value
+        for name, value in rollout["Cause"].items()
+        if value and name not in ("Title", "Advice")
+    }
 
 
 def test_a_good_rollout_names_each_of_its_stages(fleet: Fleet) -> None:

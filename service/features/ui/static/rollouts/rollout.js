@@ -144,7 +144,9 @@ function wordsOf(rollout) {
   // A rollout that has ended below feature level 6 has only sentences.
   if (!Cause) return { title: h(`span.${tone}`, word), lead: untrusted(withPublicIds(Summary)) };
   const state = h(`span.${tone}`, `${word}: `);
-  const detail = Reason !== Cause.Title && !culpritOf(rollout) && withPublicIds(Reason);
+  const detail = culpritOf(rollout)
+    ? Cause.Advice
+    : Reason !== Cause.Title && withPublicIds(Reason);
   if (State === "done") {
     const isPromoted = Promoted || Cause.Kind === "promoted";
     const lead = isPromoted ? "It was promoted by hand." : "The change has passed every step.";

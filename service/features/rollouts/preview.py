@@ -1,0 +1,108 @@
+"""Finds what a person should know about the instances before a change is rolled out."""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable
+from sqlite3 import Connection
+from typing import Annotated, TypedDict
+
+from service.api.openapi.annotations import note
+from service.domain.acl.authorizer import Authorizer, Range
+from service.domain.acl.rules import READ
+from service.domain.rollouts import NewValue
+from service.features.clients.model import LOST_SECONDS
+from service.features.clients.states import ClusterReports, LatestReport
+from service.features.history import past
+from service.features.rollouts import rows
+from service.features.rollouts.audience import Audience, by_prefixes
+from service.features.rollouts.judge.instance import FRESH_SECONDS, RECOVERY_SECONDS
+from service.features.rollouts.rows import Rollout
+
+NAMED_MAX = 250
+UNCONFIRMED_MAX = 10
+"""The number of a prefix's unconfirmed rollouts that a plan looks at."""
+
+
+class Concerns(TypedDict, total=False):
+    """The fields of a plan that name instances. Each has at most 250 names."""
+
+    Failing: Annotated[list[str], note("With steps: the instances that are failing now.")]
+    MissingLines: Annotated[
+        dict[str, str], note("For each instance with an unexplained end, the line that it lacks.")
+    ]
+    SharedNames: Annotated[list[str], note("Instances of several processes that are no workers.")]
+    Unconfirmed: Annotated[
+        str, note("Without a difference: the unconfirmed rollout that has written these values.")
+    ]
+
+
+def of_change(who: Authorizer, processes: Collection[LatestReport]) -> Concerns:
+    """Return the concerns about the processes that a change would affect."""
+    lines = {
+        seen.process.report.name: seen.missing_line
+        for seen in processes
+        if seen.missing_line and _may_see_details(who, seen)
+    }
+    running = (seen.process.report for seen in processes if seen.is_running(FRESH_SECONDS))
+    copies = Counter((report.name, report.group_id) for report in running if not report.worker)
+    return Concerns(
+        Failing=_named(seen.process.report.name for seen in processes if _is_failing(who, seen)),
+        MissingLines={name: lines[name] for name in _named(lines)},
+        SharedNames=_named(name for (name, _), count in copies.items() if count > 1),
+    )
+
+
+def of_repetition(
+    connection: Connection,
+    who: Authorizer,
+    view: ClusterReports,
+    prefix: bytes,
+    is_requested: Callable[[bytes], bool],
+) -> Concerns:
+    """Find the last unconfirmed rollout whose values a request repeats, and its failing instances.
+
+    :param is_requested: whether the request determines the value of a key below ``prefix``.
+    """
+    for rollout in rows.unconfirmed(connection, prefix, UNCONFIRMED_MAX):
+        if not who.may_on_all(READ, rollout.prefix):
+            continue
+        written = filter(is_requested, _still_written(connection, rollout, prefix))
+        if keys := [NewValue(key.removeprefix(prefix), None) for key in written]:
+            processes = Audience(connection, by_prefixes(view), prefix, keys).processes.values()
+            failing = {seen.process.report.name for seen in processes if _is_failing(who, seen)}
+            failing |= _dead(processes).intersection(rollout.failed)
+            return Concerns(Unconfirmed=str(rollout.id), Failing=_named(failing))
+    return Concerns()
+
+
+def _still_written(connection: Connection, rollout: Rollout, prefix: bytes) -> list[bytes]:
+    """Return the keys below a prefix whose last change is the write of a rollout."""
+    condition, parameters = past.within([Range.below(max(prefix, rollout.prefix, key=len))])
+    query = f"SELECT key FROM heads WHERE {condition} AND at = :written"
+    return [key for (key,) in connection.execute(query, parameters | {"written": rollout.written})]
+
+
+def _is_failing(who: Authorizer, seen: LatestReport) -> bool:
+    """Whether a process rejects its keys, or was unhealthy or has died in the time of recovery."""
+    process = seen.process
+    if process.report.goodbye:
+        return False
+    if not seen.is_running():
+        dead_seconds = seen.silent_seconds - (0 if process.report.crash else LOST_SECONDS)
+        return dead_seconds < RECOVERY_SECONDS
+    if process.report.rejected and _may_see_details(who, seen):
+        return True
+    return seen.age_seconds + process.received_at - process.failed_until < RECOVERY_SECONDS
+
+
+def _dead(processes: Collection[LatestReport]) -> set[str]:
+    """Return the names of the instances that have crashed, and were not started again."""
+    known = {seen.process.report.name for seen in processes if not seen.process.report.goodbye}
+    return known - {seen.process.report.name for seen in processes if seen.is_running()}
+
+
+def _may_see_details(who: Authorizer, seen: LatestReport) -> bool:
+    return all(who.may_on_all(READ, prefix.encode()) for prefix in seen.process.report.prefixes)
+
+
+def _named(names: Iterable[str]) -> list[str]:
+    return sorted(set(names))[:NAMED_MAX]

@@ -1,0 +1,177 @@
+"""Stops, unexplained ends and repairs, and what the plan and the outcome say about them."""
+
+from typing import Any
+
+import pytest
+
+from service.domain import levels
+from service.domain.stored_texts.changes import facts_of
+from tests.support.acl_keeper import Keeper
+from tests.support.api_worker import Worker
+from tests.support.simulated_fleet import Fleet
+
+FAILING = {"Check": {"Failing": True}}
+LINE = "with settings:"
+UNEXPLAINED = {"Crash": "it ended", "Unexplained": True, "MissingLine": LINE}
+
+
+def plan_of(fleet: Fleet, **more: Any) -> Any:
+    """The plan of a rollout with one step."""
+    status, plan = fleet.request(Steps=["1"], DryRun=True, **more)
+    assert status == 200, plan
+    return plan
+
+
+def restart_canary(fleet: Fleet, *, is_stopped: bool = True, elects: bool = False) -> None:
+    """End the canary's processes, and start them 20 s later. Leaders can change around the end."""
+    fleet.live(20, lambda: any(process.trial for process in fleet.processes))
+    fleet.live(1)
+    canaries = [process for process in fleet.processes if process.trial]
+    for process in canaries:
+        process.fields["Stopped"] = is_stopped
+        fleet.stop(process)
+    for _ in range(2):
+        fleet.term += elects
+        fleet.live(10)
+    fleet.start(*(process.name for process in canaries))
+
+
+@pytest.mark.parametrize(("level", "elects"), [(5, False), (6, False), (6, True)])
+def test_the_third_stop_of_an_instance_is_a_crash(worker: Worker, level: int, elects: bool) -> None:
+    """Its processes count as one, and a new leader neither forgets a stop nor counts it again."""
+    fleet = Fleet(worker, level=level)
+    fleet.start("a", "a", "b", "c")
+    id_ = fleet.begin(Bake="1m")
+    for _ in range(3):
+        assert fleet.shown(id_)["State"] == "trying"
+        restart_canary(fleet, elects=elects)
+    assert fleet.shown(id_)["Reason"].startswith(
+        "a was stopped 3 times" if level > 5 else "a crashed"
+    )
+    assert (fleet.testers(), max(map(levels.needed, fleet.proposed))) == ({"a"}, level)
+
+
+def test_the_goodbyes_of_release_1_2_are_no_stops(fleet: Fleet) -> None:
+    """They don't say whether a signal has caused them."""
+    fleet.start("a")
+    id_ = fleet.begin(Bake="30s")
+    for _ in range(3):
+        restart_canary(fleet, is_stopped=False)
+    assert fleet.until(id_)["State"] == "done"
+
+
+@pytest.mark.parametrize(
+    ("end", "line"), [(UNEXPLAINED, LINE), ({}, LINE), ({"Crash": "OSError"}, "")]
+)
+def test_a_missing_line_is_named_after_an_unexplained_end_or_silence(
+    fleet: Fleet, end: Any, line: str
+) -> None:
+    """The withdrawal, the list of clients and the next plan have it."""
+    job = fleet.start("a", fields={"MissingLine": LINE})
+    fleet.start("b", fields={"MissingLine": LINE})
+    id_ = fleet.begin()
+    fleet.live(2)
+    job.fields |= end
+    fleet.report_of(job)
+    job.is_silent = True
+    assert (LINE in fleet.until(id_)["Summary"]) == bool(line)
+    clients = fleet.call("GET", "/v1/clients?prefix=app/")[1]["Clients"]
+    assert [client["MissingLine"] for client in clients] == [line, ""]
+    assert plan_of(fleet)["MissingLines"] == ({"a": line} if line else {})
+
+
+def test_a_plan_hides_the_line_of_a_process_with_other_prefixes(
+    guarded: Fleet, acl: Keeper
+) -> None:
+    """The list of clients hides the texts of such a process, too."""
+    guarded.start("a")
+    guarded.start("job", prefixes=("other/", "app/"), fields=UNEXPLAINED)
+    token = acl.token('key_prefix "app/" { policy = "read" }')["SecretID"]
+    assert plan_of(guarded)["MissingLines"] == {"job": LINE}
+    assert plan_of(guarded, X_Consul_Token=token)["MissingLines"] == {}
+
+
+def test_the_outcome_says_how_to_leave_out_a_script_that_has_failed(fleet: Fleet) -> None:
+    """The script starts in the confirm time."""
+    fleet.start("a", "b")
+    fleet.until(id_ := fleet.begin(), "confirming")
+    fleet.start("manage", fields={"Crash": "exit code 2"}, is_silent=True)
+    cause = fleet.until(id_)["Cause"]
+    assert (cause["Instance"], "rollouts=False" in cause["Advice"]) == ("manage", True)
+
+
+@pytest.mark.parametrize("repair", [False, True])
+def test_only_a_declared_repair_excuses_instances_that_fail_again(
+    fleet: Fleet, repair: bool
+) -> None:
+    """The plan names them. A new leader knows of the repair, and the history marks it."""
+    fleet.start("a")
+    flapping = [fleet.start(name, fields=FAILING, on_written={"Check": None}) for name in "bc"]
+    for process in flapping:
+        process.fields = {}
+    fleet.live(2)
+    assert plan_of(fleet)["Failing"] == ["b", "c"]
+    id_ = fleet.begin(Repair=repair)
+    fleet.live(2)
+    fleet.term += 1
+    for process in flapping:
+        process.fields = FAILING
+    rollout = fleet.until(id_)
+    assert (rollout["State"], rollout["Repair"]) == ("done" if repair else "withdrawn", repair)
+    assert ("add --repair" in rollout["Summary"]) != repair
+    changes = fleet.call("GET", "/v1/changes?prefix=app/")[1]["changes"]
+    marked = [change["Index"] for change in changes if change.get("Repair")]
+    assert marked == ([rollout["Index"], int(id_)] if repair else [])
+
+
+def test_the_text_of_a_client_cannot_mark_a_repair() -> None:
+    """A repair that withdraws another rollout is marked."""
+    assert not facts_of("rollout", "rollout 5 was withdrawn: x; rollout 7 (repair) began").is_repair
+    assert facts_of("rollout", "rollout 5 was withdrawn; rollout 7 (repair) began").is_repair
+
+
+def test_a_repair_does_not_excuse_its_first_instance(fleet: Fleet) -> None:
+    """A bad repair stops there."""
+    fleet.start("a", "b", on_candidate=FAILING)
+    assert (fleet.until(fleet.begin(Repair=True))["State"], fleet.testers()) == ("withdrawn", {"a"})
+
+
+def test_a_repair_is_refused_where_it_would_have_no_effect(worker: Worker) -> None:
+    """It needs feature level 6, and steps."""
+    fleet = Fleet(worker, level=5)
+    fleet.start("a")
+    assert fleet.request(Steps=["1"], Repair=True)[0] == 501
+    worker.raise_level()
+    assert (fleet.request(Repair=True)[0], fleet.value()) == (400, b"20")
+
+
+def test_a_repeated_plan_names_the_unconfirmed_rollout_and_its_failures(fleet: Fleet) -> None:
+    """Here, a repair has not helped. Other keys and later writes have nothing to do with it."""
+    fleet.put("app/other", b"1")
+    fleet.start("a")
+    sick = fleet.start("b", fields=FAILING)
+    assert fleet.until(id_ := fleet.begin(Repair=True))["State"] == "unconfirmed"
+    assert (plan_of(fleet)["Unconfirmed"], plan_of(fleet)["Failing"]) == (id_, ["b"])
+    assert "Unconfirmed" not in plan_of(fleet, keys={"app/other": b"1"})
+    sick.is_silent = True
+    fleet.live(100)
+    assert plan_of(fleet)["Failing"] == ["b"]
+    fleet.start("b")
+    assert (plan_of(fleet)["Unconfirmed"], plan_of(fleet)["Failing"]) == (id_, [])
+    fleet.put("app/size", b"3")
+    assert "Unconfirmed" not in plan_of(fleet, keys={"app/size": b"3"})
+
+
+def test_the_plan_names_copies_that_share_a_name(fleet: Fleet) -> None:
+    """The workers of a server share their name on purpose."""
+    fleet.start("copy", "copy", "single")
+    fleet.start("server", "server", fields={"Worker": True})
+    assert plan_of(fleet)["SharedNames"] == ["copy"]
+
+
+def test_the_outcome_names_a_key_that_an_override_has_hidden(fleet: Fleet) -> None:
+    """The instance has tried only the other key."""
+    fleet.put("local/size", b"5")
+    fleet.start("a", prefixes=("app/", "local/"))
+    rollout = fleet.until(fleet.begin(keys={"app/size": b"2", "app/other": b"1"}))
+    assert rollout["Reason"] == 'no running program reads "app/size"'
