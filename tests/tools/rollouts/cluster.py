@@ -97,7 +97,9 @@ class Cluster:
         )
         first.choose(TrialRole.FIRST, self.now)
         command = replace(command, first=first.record, confirm_ms=int(scenario.confirm * 1000))
-        command = replace(command, gates=["gate"] if scenario.gate else [], repair=scenario.repair)
+        command = replace(
+            command, gates=["gate"] if scenario.gate else [], repair="repair" in scenario.events
+        )
         self._stored: dict[bytes, FleetRecord] = {first.id: first.record}
         self.rollout = plan.started(command, id_, 0, 1)
         self.evaluator = None

@@ -9,6 +9,8 @@ from tests.tools.rollouts.cluster import Cluster
 
 CHECK_SECONDS = 2
 START_PERIOD_SECONDS = 30
+JOB = -1, 0
+"""The machine of the short jobs. Groups that begin without instances have negative numbers."""
 
 
 @dataclass(eq=False)
@@ -65,7 +67,10 @@ class Instance:
             cluster.after(0.1, self.follow)
 
     def end(self, how: str, count: int | None = None) -> None:
-        """End some or all processes by "goodbye", "exit" or "kill"."""
+        """End some or all processes by "signal", "return", "exit" (with an error) or "kill".
+
+        A client of release 1.2 sends a plain "goodbye" for the first two.
+        """
         self.report()
         self.cluster.random.shuffle(self.processes)
         for process in self.processes[:count]:
@@ -132,8 +137,14 @@ class Instance:
     def _send(self, process: Process, at: float, end: str = "") -> None:
         process.sent_at = at
         report = self._compose(process, at)
-        report.goodbye = end == "goodbye"
-        report.crash = "exit code 1" if end == "exit" else ""
+        may_end = report.worker or self.machine == JOB  # only these programs declare it
+        if end == "signal":
+            report.goodbye = report.stopped = True
+        elif end == "goodbye" or (end == "return" and may_end):
+            report.goodbye = True
+        elif end:
+            report.crash = "it ended"
+            report.unexplained = not may_end
         if at >= self.muted_until or report.goodbye:  # without its goodbye, it would be a kill
             self.cluster.receive(process.key, report, at)
 

@@ -4,6 +4,7 @@ Each outcome is judged by what has really happened to the instances.
 """
 
 import argparse
+import itertools
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
@@ -12,7 +13,8 @@ from service.domain.rollouts import GroupRecord, GroupState
 from service.features.rollouts import wording
 from service.features.rollouts.judge.evaluator import Decision
 from service.features.rollouts.rows import DONE, WITHDRAWN
-from tests.tools.rollouts.scenario import BREAKS, CHURN, GATE_TROUBLES, Scenario, draw
+from tests.tools.rollouts.kinds import KINDS, outcomes
+from tests.tools.rollouts.scenario import BREAKS, CHURN, CLEAN_ENDS, GATE_TROUBLES, Scenario, draw
 from tests.tools.rollouts.world import ENDLESS, REFUSED, World
 
 
@@ -46,7 +48,7 @@ def judge(world: World, outcome: Decision) -> Iterator[tuple[Promise, bool]]:
     end = cluster.written_at + scenario.confirm
     harmed = Counter(group for (group, _), since in world.harmed.items() if since < end)
     if any(100 * harmed[group] > size for group, size in enumerate(sizes)):
-        if scenario.harm == "stops":
+        if scenario.harm in CLEAN_ENDS and (scenario.harm != "returns" or scenario.workers):
             yield Promise("a change that stops instances cleanly is not done", 0), not is_done
         elif is_still and not skipped:
             yield STOPPED, not is_done
@@ -83,12 +85,33 @@ def play(scenarios: Iterable[Scenario]) -> Iterator[tuple[Promise, bool, Scenari
             world.repair()
 
 
+def measure(name: str, start: int, count: int) -> bool:
+    """Print how many fleets of a kind end wrongly, and return whether these are few enough."""
+    limit = KINDS[name].wrong_percent_max
+    wrong = 0
+    for is_wrong, scenario, outcome in itertools.islice(
+        outcomes(name, itertools.count(start)), count
+    ):
+        wrong += is_wrong
+        if is_wrong and limit < 100:
+            reason = wording.reason(outcome.cause or "")
+            print(f"exception in {name}: {scenario}: {outcome.state} {reason}")
+    print(f"{wrong:6} of {count:6} are wrong (at most {limit:3} %): {name}", flush=True)
+    return 100 * wrong <= limit * count
+
+
 def main() -> int:
     """Print each exception and a summary. Return 1 if a promise was kept too seldom."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--start", type=int, default=1, help="the first seed")
     parser.add_argument("--count", type=int, default=10_000, help="the number of fleets")
+    parser.add_argument(
+        "--kinds", nargs="*", choices=KINDS, help="run COUNT fleets of these kinds, or of all"
+    )
     options = parser.parse_args()
+    if options.kinds is not None:
+        passed = [measure(name, options.start, options.count) for name in options.kinds or KINDS]
+        return int(not all(passed))
     results = defaultdict[Promise, list[bool]](list)
     seeds = range(options.start, options.start + options.count)
     for promise, is_kept, scenario, outcome in play(map(draw, seeds)):

@@ -5,6 +5,9 @@ from typing import NamedTuple
 
 LOOPS = "exit loop", "kill loop", "renaming loop"
 BREAKS = "unhealthy", "rejects", "exits", "vanishes", *LOOPS
+PROBES = "probe loop", "renaming probe"
+CLEAN_ENDS = "returns", "stops", *PROBES
+"""The program exits with 0, or gets SIGTERM: for good, or from a liveness probe."""
 CHURN = "deployment", "scaling", "evictions", "jobs", "new group"
 FAULTS = "new leaders", "lost nodes", "late reports"
 GATE_TROUBLES = "fails", "lacks data", "dies", "leaves"
@@ -17,15 +20,15 @@ class Scenario(NamedTuple):
     :param groups: the number of instances in each group.
     :param workers: the processes of each instance; 0 for one process without a parent.
     :param restart: how long the programs restart for a change; 0 if they don't restart.
-    :param events: some of ``CHURN`` and ``FAULTS``, "noise", "flapping" and "recycling".
-    :param harm: one of ``BREAKS``, "stops" or "starves"; empty for a harmless change.
+    :param events: some of ``CHURN`` and ``FAULTS``, and others that ``World`` plans. "repair"
+        declares the change as one.
+    :param harm: one of ``BREAKS`` and ``CLEAN_ENDS``, or "starves"; empty for a harmless change.
     :param victims: the share of the last group that the change harms.
     :param delay: how long an instance works with the change; with 0, it does not even start.
     :param needs_write: whether this time begins only when the keys are written.
     :param retry: the time between a withdrawal and a second attempt; 0 for none.
     :param gate: "passes", or one of ``GATE_TROUBLES``; empty without a gate. A trouble begins
         with the rollout, or with the write if ``needs_write`` is set.
-    :param repair: whether the change is declared as a repair.
     """
 
     groups: tuple[int, ...] = (4,)
@@ -41,7 +44,6 @@ class Scenario(NamedTuple):
     needs_write: bool = False
     retry: float = 0
     gate: str = ""
-    repair: bool = False
     seed: int = 0
 
 
@@ -66,7 +68,7 @@ def draw(seed: int) -> Scenario:
         seed=seed,
     )
     if kind == "repair":
-        return fleet._replace(events=("flapping",), repair=True)
+        return fleet._replace(events=("flapping", "repair"))
     possible = [*FAULTS, "recycling"] if workers else [*FAULTS]
     if random.random() < (0.8 if kind == "harmless" else 0.4):
         possible += CHURN if kind == "harmless" else [*CHURN, "noise", "flapping"]
@@ -75,7 +77,7 @@ def draw(seed: int) -> Scenario:
         gate = random.choices(["", "passes", random.choice(GATE_TROUBLES)])[0]
         return fleet._replace(gate=gate, needs_write=random.random() < 0.4)
     return fleet._replace(
-        harm=random.choice([*BREAKS, "stops", "starves"]),
+        harm=random.choice([*BREAKS, *CLEAN_ENDS, "starves"]),
         victims=random.choice([1, 1, 0.3, 0.05, 0.011]),
         delay=round(random.random() * random.choice([0, bake, bake, fleet.confirm, 3 * bake]), 1),
         needs_write=random.random() < 0.4,

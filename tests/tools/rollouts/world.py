@@ -6,12 +6,10 @@ from collections.abc import Callable
 
 from service.features.rollouts.judge.evaluator import Decision
 from tests.tools.rollouts.cluster import Cluster
-from tests.tools.rollouts.instances import Instance
-from tests.tools.rollouts.scenario import LOOPS, Scenario
+from tests.tools.rollouts.instances import JOB, Instance
+from tests.tools.rollouts.scenario import LOOPS, PROBES, Scenario
 
 DAY = 86_400
-JOB = -1, 0
-"""The machine of the short jobs. Groups that begin without instances have negative numbers."""
 REFUSED = "refused"
 ENDLESS = "endless"
 QUIET_SHARE = 1.0
@@ -47,6 +45,8 @@ class World:
                 self.add((group, place))
         self.cluster.advance(200)
         self._plan_events()
+        self._plan_jobs()
+        self._play_past()
 
     def roll_out(self) -> Decision:
         """Run one attempt to its end."""
@@ -117,19 +117,24 @@ class World:
             self.after(self.random.uniform(30, 120), self._flap, instance)
         return instance
 
-    def remove(self, instance: Instance, gap: float = math.inf, how: str = "goodbye") -> None:
+    def remove(self, instance: Instance, gap: float = math.inf, how: str = "signal") -> None:
         """End an instance, and replace it after ``gap`` seconds."""
         if instance in self.instances:
             instance.end(how)
             instance.is_down = True
             self.instances.remove(instance)
-            self.reached -= {instance} if how == "goodbye" else set()
+            self.reached -= {instance} if how == "signal" else set()
             self.smallest = min(self.smallest, len(self.instances))
             self.after(gap, self.add, instance.machine)
 
     def restart(self, instance: Instance, how: str, gap: float) -> None:
         """End a process, which its parent or supervisor starts again after ``gap`` seconds."""
         instance.end(how, 1)
+        self.after(gap, instance.start)
+
+    def stop(self, instance: Instance, gap: float) -> None:
+        """Send SIGTERM to all processes, and start them under the same name after ``gap`` s."""
+        instance.end("signal")
         self.after(gap, instance.start)
 
     def deploy(self, seconds: float) -> None:
@@ -155,11 +160,11 @@ class World:
         kinds: list[tuple[str, float, Callable[[Instance], object]]] = [
             ("scaling", length / 2, self._scale),
             ("evictions", length / 3, lambda instance: self.remove(instance, between(0, 20))),
-            ("jobs", length / 6, lambda _: self.after(between(1, 40), self.remove, self.add(JOB))),
+            ("jobs", length / 6, lambda _: self._run_job(between(1, 40))),
             (
                 "recycling",
                 length / 10,
-                lambda instance: self.restart(instance, "goodbye", between(0, 3)),
+                lambda instance: self.restart(instance, "return", between(0, 3)),
             ),
             ("late reports", length / 5, self._stall),
             ("new leaders", length, lambda _: self._fail_node(is_leader=True)),
@@ -184,6 +189,53 @@ class World:
             self.after(between(0, length / 2), self.deploy, between(5, 120))
         for place in range(2 * ("new group" in scenario.events)):
             self.after(between(0, length), self.add, (-2, place))
+        for _ in range(scenario.events.count("rolling restart")):
+            self.after(between(0, length - 60), self._restart_all, between(5, 120))
+
+    def _restart_all(self, seconds: float) -> None:
+        for place, instance in enumerate(self.instances):
+            gap = self.random.uniform(1, 8)
+            self.after(seconds * place / len(self.instances), self.stop, instance, gap)
+
+    def _plan_jobs(self) -> None:
+        between = self.random.uniform
+        if "cron job" in self.scenario.events:
+            self._run_cron_job(self.add(JOB), self.random.choice([60, 300]), between(1, 40))
+        if "slow jobs" in self.scenario.events:
+            self.after(between(0, 300), self._run_slow_jobs)
+
+    def _run_job(self, seconds: float) -> None:
+        self.after(seconds, self.remove, self.add(JOB), math.inf, "return")
+
+    def _run_slow_jobs(self) -> None:
+        self._run_job(self.random.uniform(70, 280))
+        self.after(300, self._run_slow_jobs)
+
+    def _run_cron_job(self, job: Instance, period: float, seconds: float) -> None:
+        job.start()
+        self.after(seconds, job.end, "return")
+        self.after(period, self._run_cron_job, job, period, seconds)
+
+    def _play_past(self) -> None:
+        """Play the events that come before the rollout."""
+        cluster = self.cluster
+        events = self.scenario.events
+        between = self.random.uniform
+        if "long past" in events:
+            for _ in range(self.random.randrange(30, 45)):
+                cluster.advance(cluster.now + 20)
+                self._report()
+        if "outage" in events:
+            self._infect(self.instances, "outage", 12)
+            cluster.advance(cluster.now + between(30, 500))
+        if "illness" in events:
+            count = math.ceil(len(self.instances) * between(0.2, 0.9))
+            self._infect(self.instances[1 : 1 + count], "old values")
+            cluster.advance(cluster.now + 60)
+        if "crashing" in events:
+            for instance in self.instances[1::3]:
+                self.after(between(0, 60), self._crash_without_change, instance)
+            cluster.advance(cluster.now + 200)
 
     def _repeat(self, kind: str, mean: float, action: Callable[[Instance], object]) -> None:
         if lasting := [
@@ -222,6 +274,11 @@ class World:
         if instance in self.instances:
             self.after(self.random.uniform(30, 120), self._flap, instance)
 
+    def _crash_without_change(self, instance: Instance) -> None:
+        if not any(process.has_change for process in instance.processes):
+            self.restart(instance, self.random.choice(["exit", "kill"]), 5)
+        self.after(self.random.uniform(30, 120), self._crash_without_change, instance)
+
     def _is_victim(self, instance: Instance) -> bool:
         (group, place) = instance.machine
         sizes = self.scenario.groups
@@ -254,9 +311,22 @@ class World:
             self.after(1, self._hit, instance, number)
             return
         harm = self.scenario.harm
-        victims = [instance]
         self._hit_at = self.cluster.now
         self._hits[instance.machine] += 1
+        victims = self._harm(instance)
+        # If a program then runs well for a minute, only its second crash makes a loop.
+        if (
+            harm not in LOOPS + PROBES
+            or self.scenario.delay < 60
+            or self._hits[instance.machine] > 1
+        ):
+            for victim in victims:
+                self.harmed.setdefault(victim.machine, self.cluster.now)
+
+    def _harm(self, instance: Instance) -> list[Instance]:
+        """Let the change take effect on an instance, and return the instances that suffer."""
+        harm = self.scenario.harm
+        victims = [instance]
         gap = min(2.0 ** min(self._hits[instance.machine], 9), 1 if self.scenario.workers else 300)
         match harm:
             case "unhealthy":
@@ -270,6 +340,13 @@ class World:
                 self._infect(victims, "starved")
             case "stops":
                 self.remove(instance)
+            case "returns":
+                self.remove(instance, how="return")
+            case "renaming probe":
+                self.remove(instance, gap)
+            case "probe loop":
+                del self._doomed[instance]
+                self.stop(instance, gap)
             case "exits" | "vanishes":
                 instance.is_down = True
                 instance.end("exit" if harm == "exits" else "kill")
@@ -278,7 +355,4 @@ class World:
             case "exit loop" | "kill loop":
                 del self._doomed[instance]
                 self.restart(instance, harm.split()[0], gap)
-        # If a program then runs well for a minute, only its second crash makes a loop.
-        if harm not in LOOPS or self.scenario.delay < 60 or self._hits[instance.machine] > 1:
-            for victim in victims:
-                self.harmed.setdefault(victim.machine, self.cluster.now)
+        return victims

@@ -8,13 +8,15 @@ import pytest
 from service.domain.rollouts import Failure, FailureKind, GroupState
 from service.features.rollouts import wording
 from service.features.rollouts.judge.fleet import Fleet
-from service.features.rollouts.judge.groups import Groups
+from service.features.rollouts.judge.groups import Groups, share
 from service.features.rollouts.judge.instance import TrackedInstance
 from service.features.rollouts.judge.stages import Stages
-from tests.tools.rollouts.instances import Instance
+from tests.support.form import by_form
+from tests.tools.rollouts.instances import JOB, Instance
+from tests.tools.rollouts.kinds import KINDS, outcomes
 from tests.tools.rollouts.main import CONTAINED, PASSES, STOPPED, Promise, play
 from tests.tools.rollouts.scenario import BREAKS, FAULTS, GATE_TROUBLES, Scenario, draw
-from tests.tools.rollouts.world import JOB, World
+from tests.tools.rollouts.world import World
 
 SMALL = [one for one in map(draw, range(1, 501)) if sum(one.groups) <= 25]
 FAIL, CHECK_PRESENCE = TrackedInstance.fail, Fleet._check_presence
@@ -30,6 +32,14 @@ def test_rollout_invariants_hold_for_random_fleets() -> None:
     """Only noise and the known limits cause exceptions."""
     broken = [(one, *rest) for one, is_kept, *rest in play(SMALL) if not is_kept]
     assert [one for one in broken if one[0].percent >= PASSES.percent] == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [name for name in KINDS if KINDS[name].wrong_percent_max < 100])
+def test_few_fleets_of_each_kind_end_wrongly(name: str) -> None:
+    """The sample is small, so the limit is rounded up. ``--kinds`` measures the rates."""
+    wrong = [is_wrong for is_wrong, *_ in outcomes(name, range(by_form(full=40, short=12)))]
+    assert sum(wrong) <= share(len(wrong), KINDS[name].wrong_percent_max) < len(wrong)
 
 
 def no_first_instance(self: Stages, group: Any) -> None:
@@ -194,6 +204,17 @@ def test_a_single_failure_pauses_the_rollout(
     """There is no pause before the first instance has baked, or in a fleet of one."""
     world = World(Scenario((size,)))
     world.after(at, fail, world, seconds)
+    assert world.roll_out().state == state
+
+
+@pytest.mark.parametrize(
+    ("places", "state"), [((0, 4), "done"), ((0, 1), "withdrawn"), ((0, 4, 8), "withdrawn")]
+)
+def test_chance_is_judged_in_each_group(places: tuple[int, ...], state: str) -> None:
+    """Single failures in two groups only pause the rollout."""
+    world = World(Scenario((4, 4, 4), steps="1", confirm=300))
+    for place in places:
+        world.after(150, world.instances[place].fall_ill, "chance", 15)
     assert world.roll_out().state == state
 
 
