@@ -18,3 +18,9 @@ def test_writes_have_the_same_idempotency_digests_as_in_release_1_1() -> None:
         "7253c43e",
     ]
     assert _digest(Revert(7, emergency=True)) != _digest(Revert(7))
+
+
+def test_a_rollout_has_the_same_idempotency_digest_as_in_release_1_2() -> None:
+    """This also holds if it uses a field of feature level 5."""
+    assert _digest(StartRollout(b"a/", [], confirm_ms=5)).hex()[:8] == "60733cb1"
+    assert _digest(StartRollout(b"a/", [], repair=True)) != _digest(StartRollout(b"a/", []))

@@ -30,7 +30,10 @@ NAMES = ["web-1", "web-2", "web-3", RECENT]
 _SOME = rollouts.Names((RECENT,), 2)
 _GATE = rollouts.GateStatus(RECENT, output=RECENT)
 _SKIPPED = rollouts.GroupRecord(ODD_BYTES, RECENT, rollouts.GroupState.LATE)
-FAILURES = [rollouts.Failure(kind, RECENT, seconds=3) for kind in rollouts.FailureKind]
+FAILURES = [
+    rollouts.Failure(kind, RECENT, seconds=3, stops=3, missing_line=RECENT, is_newcomer=True)
+    for kind in rollouts.FailureKind
+]
 WAITS = [
     rollouts.Wait(kind, _SOME, stage, RECENT, _GATE, RECENT, failure, 1, 3)
     for kind, stage, failure in zip(rollouts.WaitKind, cycle(rollouts.Stage), cycle(FAILURES))
@@ -46,6 +49,7 @@ CAUSES = [
         key=ODD_BYTES,
         remarks=rollouts.Remarks((_SKIPPED,), excused=_SOME, unread=_SOME),
         not_reverted=obstacle,
+        lacks_change=obstacle is None,
     )
     for kind, wait, obstacle in zip(
         rollouts.CauseKind, cycle(WAITS), cycle([None, *rollouts.RevertObstacle])
@@ -136,6 +140,7 @@ class RolloutAuthor:
             start = replace(start, steps=trial.steps, bake_ms=trial.bake_ms, chosen=chosen, total=3)
             if self._chance(0.8):  # otherwise it begins as at level 4
                 start = replace(start, first=first, confirm_ms=trial.confirm_ms, gates=trial.gates)
+                start = replace(start, repair=self._chance(0.2))
         return Checked(self.checks_version(prefix), replace(start, withdraws=withdraws))
 
     def _instance(self, role: TrialRole) -> InstanceRecord:
@@ -152,6 +157,9 @@ class RolloutAuthor:
         progress = replace(before, baseline=3, passed=passed, total=total, waiting=waiting)
         group = rollouts.GroupRecord(b"group", "web", self._choose(list(rollouts.GroupState)), 1)
         instance = self._instance(self._choose(list(TrialRole)))
+        changed: list[rollouts.FleetRecord] = [group, instance]
+        if self._chance(0.2):
+            changed.append(rollouts.StopRecord(instance.id, group.id, self._choose([1, 3])))
         removed = [name.encode() for name in NAMES if self._chance(0.1)]
         version = rollout.version + self._chance(0.1)
-        return rollouts.UpdateRollout(rollout.id, version, progress, [group, instance], removed)
+        return rollouts.UpdateRollout(rollout.id, version, progress, changed, removed)
