@@ -212,9 +212,9 @@ def test_the_plan_says_what_to_do_about_its_instances(node: Any, kvorum: Run) ->
     assert re.search("failing: a; .* add --repair", failing)
     assert re.search(r"job ended .* add `web\\x1b", ended)
     assert re.search("the name copy, .* name=", shared)
-    assert "Repair" not in json.loads(node.bodies[-1])
+    assert b"Repair" not in b"".join(node.bodies)
     assert "--repair" not in kvorum(*APPLY, "--steps", "1", "--dry-run", "--repair").err
-    assert json.loads(node.bodies[-1])["Repair"]
+    assert b"Repair" in b"".join(node.bodies)
 
 
 @pytest.mark.parametrize(("failing", "code"), [(["a"], 16), ([], 0)])

@@ -40,6 +40,7 @@ class Cluster:
         self.evaluator: Evaluator | None = None
         self._entries: dict[bytes, Process] = {}
         self._goodbyes: set[bytes] = set()
+        self._stored: dict[bytes, FleetRecord] = {}
 
     def after(self, seconds: float, action: Callable[..., object], *arguments: object) -> None:
         """Call a function later."""
@@ -100,7 +101,7 @@ class Cluster:
         command = replace(
             command, gates=["gate"] if scenario.gate else [], repair="repair" in scenario.events
         )
-        self._stored: dict[bytes, FleetRecord] = {first.id: first.record}
+        self._stored = {first.id: first.record}
         self.rollout = plan.started(command, id_, 0, 1)
         self.evaluator = None
         self.chosen = {first.id}
