@@ -40,7 +40,7 @@ class Plan:
         ``keys`` shows the values of those rollouts as the old values.
     :ivar active: the ids of the other active rollouts of keys below the prefix.
     :ivar steps: the steps that a protected prefix requires; None for another prefix.
-    :ivar failing: with steps, the names of the instances that are failing now.
+    :ivar failing: with steps, the names of the instances that have failed in the last minute.
     :ivar missing_lines: for each instance with an unexplained end, the code or option with which
         its program would declare that it may end.
     :ivar shared_names: the instances that consist of several processes, which are no workers.

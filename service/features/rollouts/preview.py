@@ -25,7 +25,7 @@ UNCONFIRMED_MAX = 10
 class Concerns(TypedDict, total=False):
     """The fields of a plan that name instances. Each has at most 250 names."""
 
-    Failing: Annotated[list[str], note("With steps: the instances that are failing now.")]
+    Failing: Annotated[list[str], note("With steps: those that have failed in the last minute.")]
     MissingLines: Annotated[
         dict[str, str], note("For each instance with an unexplained end, the line that it lacks.")
     ]

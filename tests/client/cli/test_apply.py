@@ -209,7 +209,7 @@ def test_the_plan_says_what_to_do_about_its_instances(node: Any, kvorum: Run) ->
     concerns = {"Failing": ["a"], "MissingLines": {"job": EVIL}, "SharedNames": ["copy"]}
     node.documents["/v1/rollouts"] |= concerns
     failing, ended, shared = kvorum(*APPLY, "--steps", "1", "--dry-run").err.splitlines()
-    assert re.search("failing: a; .* add --repair", failing)
+    assert re.search("a failed .* add --repair", failing)
     assert re.search(r"job ended .* add `web\\x1b", ended)
     assert re.search("the name copy, .* name=", shared)
     assert b"Repair" not in b"".join(node.bodies)

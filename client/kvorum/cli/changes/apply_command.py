@@ -284,7 +284,8 @@ def _show_concerns(plan: Plan, *, repair: bool) -> None:
         say(f"note: rollout {word(plan.unconfirmed)} wrote these values, and is unconfirmed{still}")
     elif plan.failing and not repair:
         say(
-            f"note: already failing: {names(plan.failing)}; if this change is the fix, add --repair"
+            f"note: {names(plan.failing)} failed within the last minute; if the present values"
+            " cause this, and the change fixes it, add --repair"
         )
     for line in sorted(set(plan.missing_lines.values())):
         ended = [name for name, missing in plan.missing_lines.items() if missing == line]
