@@ -306,6 +306,7 @@ class Progress(Redacted, msgspec.Struct, array_like=True, frozen=True):
 
     :param confirm_ms: how long the instances' health is watched after the keys are written.
     :param baseline: the number of healthy instances at the start; None until they are counted.
+        A scale-down before the write lowers it.
     :param passed: the number of steps that have passed.
     :param total: the number of instances that use the changed keys now.
     :param waiting: what the rollout waits for.

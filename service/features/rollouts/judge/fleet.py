@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from service.domain.rollouts import (
+    Blame,
     Failure,
     FailureKind,
     FleetRecord,
@@ -67,6 +68,7 @@ class Fleet:
     :ivar group_names: the display name of each group, by the group's id.
     :ivar stops: the instances that a signal has stopped with the change, by id.
     :ivar groups_with_stops: the ids of the groups of these instances.
+    :ivar left_unexposed: how many of the first look's instances have left without the change.
     :ivar missing: the hashed ids of tracked processes for which no node had a report last time.
     """
 
@@ -85,6 +87,7 @@ class Fleet:
         self.groups: dict[bytes, list[TrackedInstance]] = {}
         self.group_names: dict[bytes, str] = {}
         self.missing: set[bytes] = set()
+        self.left_unexposed = 0
         self._background = background
         self._now = self._began_at = self._listening_since = now
         self._unreachable: frozenset[str] = frozenset()
@@ -261,8 +264,11 @@ class Fleet:
 
     def _check_presence(self, instance: TrackedInstance) -> None:
         """Forget an instance that has no process left, unless it has failed."""
+        was_counted = instance.joined_at == NEVER and instance.blame is Blame.COUNTS
+        was_unexposed = was_counted and not self.is_exposed(instance)
         instance.update_presence(self._now)
         if not (instance.is_present or instance.failure):
+            self.left_unexposed += was_unexposed and instance.id not in self._left
             self._left.add(instance.id)
             if not (instance.crashes or instance.has_died_excused):
                 del self.instances[instance.id]

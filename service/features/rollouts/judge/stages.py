@@ -69,6 +69,7 @@ class Stages:
         self._fleet = fleet
         self._groups = groups
         self._gates: Sequence[Gate] = ()
+        self._first_baseline = self.progress.baseline or 0
         self._now = self._previous_look_at = now
         self._bake_seconds = rollout.bake_ms / 1000
         self._stage = rollout.stage or (
@@ -94,6 +95,8 @@ class Stages:
     def advance(self) -> Pending | None:
         """Advance as far as possible. None means that the trial or the confirmation has passed."""
         pending = self._confirmation() if self._rollout.written else self._trial()
+        if not (pending or self._rollout.written):
+            self._lower_baseline()
         return self._record(pending) if pending else None
 
     def pause_for(self, failing: TrackedInstance) -> Pending:
@@ -127,11 +130,18 @@ class Stages:
                 for place, canary in enumerate(canaries):
                     canary.choose(TrialRole.CHOSEN if place else TrialRole.FIRST, self._now)
         healthy = sum(instance.can_begin(self._now) for instance in present)
-        self.progress = replace(self.progress, baseline=max(1, healthy, len(rollout.watched)))
+        self._first_baseline = max(1, healthy, len(rollout.watched))
+        self.progress = replace(self.progress, baseline=self._first_baseline)
         self._groups.discover(GroupState.BAKED if rollout.written else GroupState.PENDING)
         for instance in present:
             if instance.is_first and not rollout.written:
                 self._groups.count_try(instance.group)
+
+    def _lower_baseline(self) -> None:
+        """Before the write, accept a scale-down of instances that never had the change."""
+        expected = self._first_baseline - self._fleet.left_unexposed
+        baseline = min(self._first_baseline, max(1, expected, len(self._fleet.present())))
+        self.progress = replace(self.progress, baseline=baseline)
 
     def _trial(self) -> Pending | None:
         """Run the stages before the write. After each step, new groups get first instances."""

@@ -122,6 +122,15 @@ def test_rollout_ends_unconfirmed_if_one_of_25_healthy_instances_dies(is_old: bo
     assert victim.name in wording.reason(outcome.cause or "")
 
 
+@pytest.mark.parametrize(("at", "state"), [(10, "done"), (100, "unconfirmed")])
+def test_most_instances_may_leave_only_without_the_change(at: int, state: str) -> None:
+    """After the write, the change may be what has stopped them."""
+    world = World(Scenario((10,), steps="1", confirm=300))
+    for instance in world.instances[3:]:
+        world.after(at, world.remove, instance)
+    assert world.roll_out().state == state
+
+
 def test_restart_of_another_instance_does_not_mask_a_dead_instance() -> None:
     """Only an instance with a new name can take the place."""
     world = World(Scenario((25,), steps="1", confirm=300))
