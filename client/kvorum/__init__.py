@@ -19,8 +19,6 @@ only once. A request that fails in the end raises a :class:`ClientError`. For a 
 effect.
 """
 
-import sys
-from functools import wraps
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -147,16 +145,6 @@ if not TYPE_CHECKING:  # with __getattr__, a type checker would accept every nam
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         found = globals()[name] = getattr(import_module(_LOADED_WHEN_USED[name]), name)
         return found
-
-
-if sys.version_info < (3, 12) and type(sys.exit) is type(len):
-    # Live settings read the exit code from the SystemExit (live/lifecycle), but Python 3.11 often
-    # makes no such object. This can't wait for them: sys.exit(main()) finds the function first.
-    @wraps(sys.exit)
-    def _exit(status: object = None, /) -> None:
-        raise SystemExit if status is None else SystemExit(status)
-
-    sys.exit = _exit  # type: ignore[assignment]  # it never returns
 
 
 def __dir__() -> list[str]:

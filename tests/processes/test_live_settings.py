@@ -21,7 +21,7 @@ from pydantic_settings import BaseSettings
 
 import kvorum
 from kvorum import Client, ClientError, Invalid, PermissionDenied
-from kvorum.live.lifecycle import process
+from kvorum.live.lifecycle import threads
 from kvorum.live.pydantic_source import KvorumSource
 from tests.support.cluster import PATIENCE_SECONDS, Node, running, wait_until
 from tests.support.live_shop import ACL, QUICK, App, Shop
@@ -115,7 +115,7 @@ def test_a_change_is_rejected_if_its_callback_raises_cancelled_error(shop: Shop)
     shop.listed(State="current", Index=shop.write(pool_size=3))
     assert shop.calls == [(1, 2), (2, 1), (1, 3)]
     with pytest.raises(GreenletExit):
-        process.pass_on_kill(GreenletExit())
+        threads.pass_on_kill(GreenletExit())
 
 
 def test_a_client_keeps_reporting_its_status_while_a_slow_callback_runs(shop: Shop) -> None:

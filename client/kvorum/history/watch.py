@@ -2,7 +2,6 @@
 
 import json
 import os
-import random
 import socket
 import threading
 from collections.abc import Generator, Iterable, Iterator
@@ -18,6 +17,7 @@ from kvorum.answers import CHUNK_BYTES, CLUSTER_HEADER, FILTERED_HEADER
 from kvorum.errors import ClientError, HistoryGone
 from kvorum.history.records import Change, Parts, decoding
 from kvorum.transport.connection import NOTHING, Connection, Headers, Parameters, Request
+from kvorum.transport.jitter import jitter
 
 SILENCE_SECONDS = 15.0
 """Three heartbeats. After this time without a byte, the connection counts as dead."""
@@ -130,7 +130,7 @@ class Watch:
                     raise
                 yield Disconnected(error)
             # The delay is random, so that the clients of a failed node don't all return at once.
-            self._closed.wait(random.uniform(0, pause))  # noqa: S311 - no secret
+            self._closed.wait(jitter(0, pause))
             pause = min(2 * pause, PAUSE_SECONDS_MAX)
 
     def connect(self, *, fails_over: bool = True) -> Generator[Change | Heartbeat]:

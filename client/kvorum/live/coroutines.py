@@ -2,57 +2,70 @@
 
 import asyncio
 import inspect
-import logging
 import os
 import threading
+import time
 from collections.abc import Callable
 
-from kvorum.live.lifecycle import process
-from kvorum.live.lifecycle.servers import current_stacks
+from kvorum.live.errors import Invalid
+from kvorum.live.lifecycle import threads
 
 _POLL_SECONDS = 0.1
+_NO_LOOP = 'an async function has no event loop; add "with settings:" to a coroutine of the program'
 
-log = logging.getLogger("kvorum")
 
+class _Place:
+    """Remembers the event loop of the calling thread, if it has one."""
 
-def blocking(function: Callable[..., object]) -> Callable[..., object]:
-    """Wrap a function. If it returns an awaitable, the wrapper waits for the result.
+    def __init__(self) -> None:
+        self._pid = os.getpid()
+        try:
+            self._loop: asyncio.AbstractEventLoop | None = asyncio.get_running_loop()
+        except RuntimeError:
+            self._loop = None
 
-    The awaitable runs on the event loop in which the function was wrapped. Programs often create
-    their settings before their loop, so the loop of the main thread is the second choice.
-    """
-    home = asyncio._get_running_loop()  # noqa: SLF001 - asyncio exports it
-    pid = os.getpid()
-
-    def find_loop() -> asyncio.AbstractEventLoop | None:
+    def running_loop(self) -> asyncio.AbstractEventLoop | None:
         # In the child of a fork, the parent's loop still claims to run.
-        return home if home and home.is_running() and pid == os.getpid() else _loop_of_main_thread()
+        is_running = self._loop and self._loop.is_running() and self._pid == os.getpid()
+        return self._loop if is_running else None
 
-    def call(*arguments: object) -> object:
-        if not inspect.isawaitable(result := function(*arguments)):
-            return result
-        coroutine = asyncio.wait_for(result, None)  # not every awaitable is a coroutine
-        # Settings.override calls from the thread of a test, which can't wait for its own loop.
-        if asyncio._get_running_loop():  # noqa: SLF001 - asyncio exports it
-            return asyncio.create_task(coroutine)
-        if find_loop() is None:
-            if threading.current_thread() is threading.main_thread():
+
+class Coroutines:
+    """Lets the background threads of one settings object call ``async`` functions."""
+
+    def __init__(self) -> None:
+        self._entered: _Place | None = None
+
+    def enter(self) -> None:
+        """Use the calling thread's loop for the functions that were given outside of a loop."""
+        self._entered = _Place()
+
+    def blocking(self, function: Callable[..., object], seconds: float) -> Callable[..., object]:
+        """Wrap a function. If it returns an awaitable, the wrapper runs that on the loop that is
+        running now, or else on the loop of :meth:`enter`, and waits for the result.
+
+        :param seconds: how long the wrapper waits for a loop before it raises :class:`Invalid`.
+        """
+        given = _Place()
+
+        def find_loop() -> asyncio.AbstractEventLoop | None:
+            return given.running_loop() or (self._entered or given).running_loop()
+
+        def call(*arguments: object) -> object:
+            if not inspect.isawaitable(result := function(*arguments)):
+                return result
+            coroutine = result if inspect.iscoroutine(result) else asyncio.wait_for(result, None)
+            # Settings.override calls from the thread of a test, which can't wait for its own loop.
+            if _Place().running_loop():
+                return asyncio.create_task(coroutine)
+            if find_loop() is None and threading.current_thread() is threading.main_thread():
                 return asyncio.run(coroutine)
-            log.warning("a health check or a callback waits for the program's event loop to start")
-        while (loop := find_loop()) is None:
-            process.pause(_POLL_SECONDS)
-        return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
+            deadline = time.monotonic() + seconds
+            while (loop := find_loop()) is None:
+                if time.monotonic() >= deadline:
+                    coroutine.close()
+                    raise Invalid("", _NO_LOOP)
+                threads.pause(_POLL_SECONDS)
+            return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
 
-    return call
-
-
-def _loop_of_main_thread() -> asyncio.AbstractEventLoop | None:
-    """Search the main thread's stack, because asyncio does not tell the loop of another thread."""
-    loop: asyncio.AbstractEventLoop | None = None
-    with current_stacks() as stacks:
-        for frame in stacks.get(threading.main_thread().ident or 0, ()):
-            if frame.f_code is asyncio.BaseEventLoop.run_forever.__code__:
-                loop = loop or frame.f_locals["self"]
-            elif frame.f_code is asyncio.Runner.run.__code__:  # uvloop has no frames of its own
-                loop = loop or getattr(frame.f_locals["self"], "_loop", None)
-    return loop
+        return call

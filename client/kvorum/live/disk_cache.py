@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from kvorum.formats.values import flags_of, marked
-from kvorum.live.lifecycle.process import in_background
+from kvorum.live.lifecycle.threads import in_background
 from kvorum.live.prefixes import Snapshot
 
 if sys.platform != "win32":

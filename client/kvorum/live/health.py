@@ -8,10 +8,10 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from queue import Empty, Queue
-from typing import Any
 
 from kvorum.live.errors import Invalid, description
-from kvorum.live.lifecycle import process
+from kvorum.live.lifecycle import threads
+from kvorum.live.report_fields import CheckResult
 from kvorum.live.reports import shortened
 from kvorum.live.start import Timings
 
@@ -73,7 +73,7 @@ class Health:
         self._started_at = time.monotonic()
         self._begin_at(self._started_at)
         if self._check is not None:
-            process.in_background("kvorum-health", self._keep_time)
+            threads.in_background("kvorum-health", self._keep_time)
 
     def hurry(self) -> None:
         """Run the check at once if the current settings have not been checked yet, because a
@@ -115,7 +115,7 @@ class Health:
             self._begin_at(time.monotonic())
             self._stuck_at = math.inf
 
-    def describe(self, *, is_watched: bool) -> dict[str, Any] | None:
+    def describe(self, *, is_watched: bool) -> CheckResult | None:
         """Return the health status for this process's report to the cluster. None means that there
         is no health check and no problem, which the cluster treats as healthy.
 
@@ -142,7 +142,7 @@ class Health:
     def _keep_time(self) -> None:
         calls: Queue[bool] = Queue()
         problems: Queue[str | None] = Queue()
-        process.in_background("kvorum-check", self._serve, calls, problems)
+        threads.in_background("kvorum-check", self._serve, calls, problems)
         period = self._timings.check_seconds
         due = time.monotonic() + period
         began = None
@@ -185,7 +185,7 @@ class Health:
                     self._excused_until = -math.inf
             return str(error) or "the health check failed"
         except BaseException as error:  # noqa: BLE001 - the application's code
-            process.pass_on_kill(error)
+            threads.pass_on_kill(error)
             is_early = time.monotonic() < self._started_at + _UNDEFINED_SECONDS
             if is_early and isinstance(error, NameError):
                 return None

@@ -7,8 +7,8 @@ import zlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import PurePath
-from typing import Any
 
+from kvorum.live.report_fields import Report
 from kvorum.live.reports import shortened
 
 NAME_BYTES_MAX = 256
@@ -36,7 +36,7 @@ class Identity:
     rollouts: bool = True
     restarts: bool = False
 
-    def describe(self, prefixes: Sequence[str]) -> dict[str, Any]:
+    def describe(self, prefixes: Sequence[str]) -> Report:
         """Return the identifying fields, such as name and group, that this process sends to the
         cluster in every status report.
 

@@ -6,7 +6,6 @@ import _thread
 import itertools
 import json
 import logging
-import random
 import secrets
 import threading
 from collections.abc import Callable
@@ -15,19 +14,23 @@ from typing import Any
 
 from kvorum.answers import CLUSTER_HEADER
 from kvorum.errors import ClientError
-from kvorum.live.lifecycle import process
-from kvorum.live.lifecycle.servers import Children
+from kvorum.live.lifecycle import threads
+from kvorum.live.lifecycle.celery import Children
+from kvorum.live.lifecycle.ends import STOPPED, End
 from kvorum.live.remote import HURRIED_SECONDS
+from kvorum.live.report_fields import Report
 from kvorum.live.start import Timings
 from kvorum.live.trials import Receipts
 from kvorum.text import escaped
 from kvorum.transport.connection import Connection, Request
 from kvorum.transport.endpoint import read_again
+from kvorum.transport.jitter import jitter
 
 TEXT_BYTES_MAX = 256
 UNKNOWN_KEYS_MAX = 20
 ASKED_MAX = 200
 _LAST_SEQUENCE = 2**53
+_FIRST_REPORT_SECONDS = 1.0
 
 log = logging.getLogger("kvorum")
 
@@ -41,17 +44,17 @@ class Reporter:
     """Periodically sends this process's status to the cluster. It uses its own thread, so that slow
     application callbacks can't delay the reports.
 
-    :param describe: returns the fields of a report. Its argument describes the crash of the
-        process, and is empty if there was none.
+    :param describe: returns the fields of a report. Its argument says whether the program crashed.
     :param receipts: receives the cluster's responses, if the process takes part in rollouts.
     :param watched: called after each response that shows an active rollout.
     :ivar id: a random id under which this process reports.
+    :ivar end: how the process ends, once a hook has said so.
     """
 
     def __init__(
         self,
         node: Connection,
-        describe: Callable[[str], dict[str, Any]],
+        describe: Callable[[bool], Report],
         receipts: Receipts,
         watched: Callable[[], None],
         timings: Timings,
@@ -69,13 +72,19 @@ class Reporter:
         self._news = threading.Event()
         self._may_begin = threading.Event()
         self._has_begun = self._is_closed = self._has_left = False
-        self._end: str | None = None
+        self._has_tried = threading.Event()
+        self._survived: Report | None = None
+        self.end: End | None = None
 
     def start(self, delay_seconds: float) -> None:
         """Start the thread that sends status reports. It first waits for ``delay_seconds``."""
         if not self._children.record(self.id):
-            self._end = ""
-        process.in_background("kvorum-reports", self._run, delay_seconds)
+            self.end = STOPPED
+        threads.in_background("kvorum-reports", self._run, delay_seconds)
+
+    def wait_for_first(self) -> None:
+        """Wait briefly for the first report, so that a process that dies at once is listed."""
+        self._has_tried.wait(_FIRST_REPORT_SECONDS)
 
     def wake(self, *, urgent: bool = False) -> None:
         """Make the background thread send the next status report to the cluster now.
@@ -86,25 +95,32 @@ class Reporter:
         if urgent:
             self._may_begin.set()
 
-    def leave(self, crash: str) -> None:
-        """Send the final report, which says that the process has ended normally or has crashed."""
-        if self._end is None:  # a signal and the exit can both call this, and both must wait
-            self._end = crash
-        crash = self._end
-        if not self._has_left and (self._has_begun or crash):  # even an early crash is listed
-            sent = threading.Event()
-            try:
-                # Thread.start takes a lock that the code below a signal handler may hold.
-                _thread.start_new_thread(self._send_last, (crash, sent))
-            except RuntimeError:  # Python 3.12 starts no thread while it exits
-                self._send_last(crash, sent)
-            sent.wait(self._timings.goodbye_seconds)
-        self._children.record("")
-        self._has_left = True
+    def survive(self, crash: End) -> None:
+        """Report a crash of the program, and continue as a new process."""
+        self._survived = self._last_report(crash)
+        self.wake()
 
-    def close(self, crash: str) -> None:
-        """Send the final report, and stop the reporting thread."""
-        self.leave(crash)
+    def leave(self, end: End, *, wait: bool) -> None:
+        """Send the last report. A signal and the exit can both call this; the first end counts.
+
+        :param wait: return only when the report is sent, or its time is up.
+        """
+        end = self.end = self.end or end
+        if self._has_left or not (self._has_begun or end.crash):  # even an early crash is listed
+            return
+        sent = threading.Event()
+        try:
+            # Thread.start takes a lock that the code below a signal handler may hold.
+            _thread.start_new_thread(self._send_last, (end, sent))
+        except RuntimeError:  # Python 3.12 starts no thread while it exits
+            self._send_last(end, sent)
+        if wait:
+            sent.wait(self._timings.goodbye_seconds)
+
+    def close(self, end: End) -> None:
+        """Send the last report, and stop the reporting thread."""
+        self.leave(end, wait=True)
+        self._children.record("")
         self._is_closed = True
         self.wake(urgent=True)
 
@@ -112,25 +128,29 @@ class Reporter:
         self._may_begin.wait(delay_seconds)
         self._has_begun = True
         refusal = 0
-        # The number is drawn before the checks, so a report can't be newer than the goodbye.
-        while (sequence := next(self._sequence)) and not self._is_closed:
-            share = random.uniform(0.9, 1.0)  # noqa: S311 - no secret
+        while not self._is_closed:
+            share = jitter(0.9, 1.0)
             try:
-                if self._end is None:  # a process that has left still lets its candidate lapse
-                    self._report(sequence)
+                if self.end is None:  # a process that has left still lets its candidate lapse
+                    self._report()
             except ClientError as error:
                 self._receipts.miss()
                 if not 400 <= error.status < 500:
-                    share = random.uniform(0.1, 0.5)  # noqa: S311 - no secret
+                    share = jitter(0.1, 0.5)
                 elif error.status != refusal:
                     log.warning("the cluster refuses the reports of this process: %s", error)
                 refusal = error.status
+            self._has_tried.set()
             self._receipts.expire()
             self._news.wait(min(share * self._timings.report_seconds, self._receipts.next_seconds))
             self._news.clear()
 
-    def _report(self, sequence: int) -> None:
-        report = {**self._describe(""), "Sequence": sequence}
+    def _report(self) -> None:
+        if (crash := self._survived) is not None:
+            self._send(self._node, self.id, crash, HURRIED_SECONDS)
+            self._survived = None
+            self.id = secrets.token_urlsafe(12)
+        report = self._describe(False) | {"Sequence": next(self._sequence)}
         if (token := read_again(self._node.token)) != self._node.token:
             self._change_token(token, report)
         receipt, cluster = self._send(self._node, self.id, report, HURRIED_SECONDS)
@@ -139,7 +159,7 @@ class Reporter:
         if self._receipts.is_watched:
             self._watched()
 
-    def _change_token(self, token: str, report: dict[str, Any]) -> None:
+    def _change_token(self, token: str, report: Report) -> None:
         """Continue as a new process, because a process belongs to its token. The new one reports
         before the old one leaves, so that the instance keeps its place in a rollout.
         """
@@ -151,18 +171,27 @@ class Reporter:
                 self._send(self._node, self.id, report, HURRIED_SECONDS)
             self._send(old_node, old_id, report | {"Goodbye": True}, HURRIED_SECONDS)
 
-    def _send_last(self, crash: str, sent: threading.Event) -> None:
-        end = {"Sequence": next(self._sequence), "Goodbye": not crash, "Crash": shortened(crash)}
+    def _last_report(self, end: End) -> Report:
+        return self._describe(bool(end.crash)) | {
+            "Sequence": _LAST_SEQUENCE,  # so no other report is newer, and a repetition counts once
+            "Goodbye": not end.crash,
+            "Stopped": end.is_stopped,
+            "Crash": shortened(end.crash),
+            "Unexplained": end.is_unexplained,
+        }
+
+    def _send_last(self, end: End, sent: threading.Event) -> None:
         # With its own sockets, because gevent binds a socket to the thread that has made it.
         with suppress(ClientError), closing(self._node.separate()) as node:
             seconds = self._timings.goodbye_seconds / len(node.urls)
-            self._send(node, self.id, report := self._describe(crash) | end, seconds)
-            for child in () if crash else self._children.dismiss():
-                self._send(node, child, report | {"Sequence": _LAST_SEQUENCE}, seconds)
+            self._send(node, self.id, report := self._last_report(end), seconds)
+            for child in () if end.crash else self._children.dismiss():
+                self._send(node, child, report | {"Worker": True}, seconds)
+        self._has_left = True
         sent.set()
 
     def _send(
-        self, node: Connection, id_: str, report: dict[str, Any], seconds: float
+        self, node: Connection, id_: str, report: Report, seconds: float
     ) -> tuple[dict[str, Any], str]:
         """Send one status report. Return the node's decoded response, and the cluster's id."""
         request = Request(

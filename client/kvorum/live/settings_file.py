@@ -9,11 +9,13 @@ from typing import Generic, TypeVar
 from kvorum.formats.errors import ImportInvalid
 from kvorum.formats.sources import open_source
 from kvorum.formats.values import Keys, marked
+from kvorum.live.application import Application
 from kvorum.live.errors import Invalid
-from kvorum.live.lifecycle import process
+from kvorum.live.lifecycle import process, threads
+from kvorum.live.lifecycle.ends import End
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.start import Rejected, State, judge
-from kvorum.live.switch import Application, Switch
+from kvorum.live.switch import Switch
 
 T = TypeVar("T")
 FILE_VARIABLE = "KVORUM_SETTINGS_FILE"
@@ -62,10 +64,12 @@ class SettingsFile(Prefixes):
 class FileWatcher(Generic[T]):
     """Follows the edits of the file in a background thread. Each edit is a new revision."""
 
-    def __init__(self, code: Application[T]) -> None:
+    handles_sigterm = False
+
+    def __init__(self, application: Application[T]) -> None:
         self._file = SettingsFile()
         self._content = self._file.content()
-        self._switch = Switch(self._file, code, self._file.load(code.parse), None)
+        self._switch = Switch(self._file, application, self._file.load(application.parse), None)
         self._late: list[Callable[[T, T], object]] = []
 
     @property
@@ -75,8 +79,8 @@ class FileWatcher(Generic[T]):
 
     def start(self) -> None:
         """Begin to follow."""
-        process.members.add(self)
-        process.in_background("kvorum-settings", self._follow)
+        process.add(self)
+        self._launch()
 
     def catch_up(self, callback: Callable[[T, T], object]) -> None:
         """Have the thread call a newly registered callback for changes it has missed."""
@@ -85,14 +89,17 @@ class FileWatcher(Generic[T]):
     def after_fork(self) -> None:
         """Continue in the child, which has no thread yet."""
         self._switch.verdict = self._switch.ahead
-        process.after_the_fork(self.start)
+        threads.after_the_fork(self._launch)
 
-    def leave(self, crash: str) -> None:
+    def leave(self, end: End, *, wait: bool) -> None:
         """Do nothing, because no cluster waits for a report."""
 
-    def close(self, crash: str = "") -> None:  # noqa: ARG002 - there is no report
+    def close(self, end: End) -> None:  # noqa: ARG002 - there is no report
         """Stop following."""
-        process.members.discard(self)
+        process.remove(self)
+
+    def _launch(self) -> None:
+        threads.in_background("kvorum-settings", self._follow)
 
     def _follow(self) -> None:
         content = self._content
@@ -108,4 +115,4 @@ class FileWatcher(Generic[T]):
                     self._switch.offer(snapshot, None, "file")
                 except Invalid as error:
                     log.warning("the settings stay as they are: %s", error)
-            process.pause(_POLL_SECONDS)
+            threads.pause(_POLL_SECONDS)

@@ -3,7 +3,6 @@ the cache on disk (the *copy*).
 """
 
 import logging
-import random
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,10 +13,11 @@ from typing import Generic, Literal, NamedTuple, TypeVar
 from kvorum.errors import ClientError, Unreachable
 from kvorum.live.disk_cache import DiskCache
 from kvorum.live.errors import Invalid, rejection
-from kvorum.live.lifecycle.process import in_background
+from kvorum.live.lifecycle.threads import in_background
 from kvorum.live.models.fields import Keys
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.remote import Remote
+from kvorum.transport.jitter import jitter
 
 T = TypeVar("T")
 Source = Literal["cluster", "history", "copy", "trial", "file", "fixed"]
@@ -174,7 +174,7 @@ class Start(Generic[T]):
                 error = max(failures, key=lambda failure: (failure.status == 403, failure.status))
                 error.args = ("; ".join(map(str, failures)),)
                 raise error from None
-            time.sleep(random.uniform(0.1, _NEXT_NODE_SECONDS))  # noqa: S311 - no secret
+            time.sleep(jitter(0.1, _NEXT_NODE_SECONDS))
 
     def _ask_each_node(self) -> tuple[tuple[str, Snapshot] | None, list[ClientError]]:
         urls = self._remote.node.urls

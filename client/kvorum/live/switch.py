@@ -4,12 +4,13 @@ trying on this process (the *candidate*).
 
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import replace
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from kvorum.live.application import Application
 from kvorum.live.errors import Invalid, rejection, trace
-from kvorum.live.lifecycle import process
-from kvorum.live.models.fields import Keys
+from kvorum.live.lifecycle import threads
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.reports import UNKNOWN_KEYS_MAX, shortened
 from kvorum.live.start import Rejected, Source, State, judge
@@ -18,20 +19,6 @@ from kvorum.live.trials import Candidate
 T = TypeVar("T")
 
 log = logging.getLogger("kvorum")
-
-
-@dataclass(frozen=True)
-class Application(Generic[T]):
-    """The application's callbacks that parse and apply settings.
-    :class:`kvorum.live.watcher.SettingsWatcher` describes each of them.
-    """
-
-    parse: Callable[[Keys], T]
-    apply: Callable[[T, T], object]
-    undo: Callable[[T, T], object]
-    restore: Callable[[T, T], object]
-    unknown: Callable[[Keys], list[str]]
-    hint: Callable[[str], str]
 
 
 class Trial(NamedTuple):
@@ -85,15 +72,22 @@ class Switch(Generic[T]):
     """Switches the process to new settings: validates them, and runs the application's callbacks.
     Only one thread may call :meth:`offer`.
 
+    :param changing: gives the context in which the application's callbacks run.
     :ivar state: the settings in use. While callbacks run, these are already the new settings.
     :ivar candidate: the rollout values that this process most recently tried to apply, if any.
     """
 
     def __init__(
-        self, prefixes: Prefixes, code: Application[T], first: State[T], rejected: Rejected | None
+        self,
+        prefixes: Prefixes,
+        application: Application[T],
+        first: State[T],
+        rejected: Rejected | None,
+        changing: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
         self._prefixes = prefixes
-        self._code = code
+        self._application = application
+        self._changing = changing
         self.state = first
         self._first = self._previous = first.value
         self.verdict = SettingsStatus(first, rejected, self._find_unknown(first, []))
@@ -123,7 +117,7 @@ class Switch(Generic[T]):
             return False
         if candidate is not None and self.is_trying:
             snapshot = candidate.over(snapshot)
-        found = judge(self._prefixes, self._code.parse, snapshot, "cluster")
+        found = judge(self._prefixes, self._application.parse, snapshot, "cluster")
         return isinstance(found, State) and found.value != self.state.value
 
     def offer(
@@ -141,7 +135,7 @@ class Switch(Generic[T]):
             return False
         found = before.rejected or before.stored
         if is_new:
-            found = judge(self._prefixes, self._code.parse, snapshot, source)
+            found = judge(self._prefixes, self._application.parse, snapshot, source)
         trial = self._try(snapshot, candidate) if candidate and is_wanted else None
         stored, rejected = (before.stored, found) if isinstance(found, Rejected) else (found, None)
         if trial is None:
@@ -168,7 +162,7 @@ class Switch(Generic[T]):
                 self.verdict = self.verdict._replace(rejected=Rejected(state.snapshot, problem))
 
     def _try(self, snapshot: Snapshot, candidate: Candidate) -> Trial | None:
-        found = judge(self._prefixes, self._code.parse, candidate.over(snapshot), "trial")
+        found = judge(self._prefixes, self._application.parse, candidate.over(snapshot), "trial")
         if isinstance(found, State):
             self.candidate = candidate
             found = self._switch(found)
@@ -198,7 +192,8 @@ class Switch(Generic[T]):
             refusal = found
         self.state = stored
         if trial is not None and stored.value != trial.state.value:
-            self._code.restore(trial.state.value, stored.value)
+            with self._changing():
+                self._application.restore(trial.state.value, stored.value)
         return stored, refusal
 
     def _switch(self, new: State[T]) -> State[T] | Rejected:
@@ -206,27 +201,29 @@ class Switch(Generic[T]):
         if new.keys == old.keys and new.value is not old.value:
             new = replace(new, value=old.value)
         self.state = new
-        if (problem := self._call(self._code.apply, old, new)) is None:
+        if (problem := self._call(self._application.apply, old, new)) is None:
             return new
         self.state = old
-        self._code.undo(new.value, old.value)
+        with self._changing():
+            self._application.undo(new.value, old.value)
         return Rejected(new.snapshot, problem)
 
     def _call(self, call: Callable[[T, T], object], old: State[T], new: State[T]) -> Invalid | None:
         try:
             if new.value is not old.value and new.value != old.value:
-                call(old.value, new.value)
+                with self._changing():
+                    call(old.value, new.value)
         except BaseException as error:  # noqa: BLE001 - the application's code
-            process.pass_on_kill(error)
+            threads.pass_on_kill(error)
             if not isinstance(error, Invalid):
                 log.error("a callback for %s failed\n%s", self._prefixes, trace(error))  # noqa: TRY400 - the text may show a value
             return rejection(error, [*old.keys.values(), *new.keys.values()])
         return None
 
     def _find_unknown(self, state: State[T], before: list[str]) -> list[str]:
-        found = [shortened(key) for key in self._code.unknown(state.keys)[:UNKNOWN_KEYS_MAX]]
+        found = [shortened(key) for key in self._application.unknown(state.keys)[:UNKNOWN_KEYS_MAX]]
         if found and found != before:
-            named = ", ".join(key + self._code.hint(key) for key in found)
+            named = ", ".join(key + self._application.hint(key) for key in found)
             log.warning("no field reads these keys in %s: %s", self._prefixes, named)
         return found
 

@@ -6,27 +6,76 @@ import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Generic, Self, TypeVar
+from typing import Generic, Self, TypeVar
 
 from kvorum.client import Client
-from kvorum.live.coroutines import blocking
+from kvorum.live.application import Application
+from kvorum.live.coroutines import Coroutines
 from kvorum.live.errors import Invalid, trace
 from kvorum.live.fixed import as_keys, fixed_keys
 from kvorum.live.identity import Identity, checksum
-from kvorum.live.lifecycle import exits, process, servers
+from kvorum.live.lifecycle import process, threads, uwsgi
+from kvorum.live.lifecycle.declaration import Declaration
+from kvorum.live.lifecycle.ends import end_of_error
 from kvorum.live.models import fields
 from kvorum.live.models.model import Model
-from kvorum.live.prefixes import Snapshot
+from kvorum.live.prefixes import Prefixes, Snapshot
+from kvorum.live.report_fields import Report
 from kvorum.live.settings_file import FILE_VARIABLE, FileWatcher
 from kvorum.live.start import Source, State, Timings
-from kvorum.live.switch import Application
 from kvorum.live.watcher import SettingsWatcher
 
 T = TypeVar("T")
 _Watcher = SettingsWatcher[T] | FileWatcher[T]
 _NOWHERE = Snapshot("", 0, 0, {})
+_LOOP_SECONDS = 30.0
+"""How long an ``async`` callback waits for a starting program to enter ``with settings:``."""
 
 log = logging.getLogger("kvorum")
+
+
+class _Program(Application[T]):
+    """The model, the callbacks and the health check of a Python program.
+
+    :ivar fixed: the values of a test. While they are set, changes of the keys run no callback.
+    """
+
+    def __init__(self, model: Model[T], healthy: Callable[[], object] | None) -> None:
+        self.model = model.identity
+        self.coroutines = Coroutines()
+        self.declaration = Declaration()
+        self.healthy = None if healthy is None else self.coroutines.blocking(healthy, 0)
+        self.callbacks: list[Callable[[T, T], object]] = []
+        self.has_changed = False
+        self.fixed: State[T] | None = None
+        self._parser = model
+        self._notified: list[Callable[[T, T], object]] = []
+
+    def parse(self, keys: fields.Keys) -> T:
+        return self._parser.parse(keys)
+
+    def unknown(self, keys: fields.Keys) -> list[str]:
+        return self._parser.unknown(keys)
+
+    def hint(self, key: str) -> str:
+        return self._parser.hint(key)
+
+    def apply(self, old: T, new: T) -> None:
+        self._notified = []
+        self.has_changed = True
+        for callback in list(self.callbacks) if self.fixed is None else []:
+            callback(old, new)
+            self._notified.append(callback)
+
+    def undo(self, rejected: T, old: T) -> None:
+        _call_all(reversed(self._notified), rejected, old)
+
+    def restore(self, candidate: T, stored: T) -> None:
+        _call_all(list(self.callbacks) if self.fixed is None else [], candidate, stored)
+
+    def amend(self, report: Report) -> None:
+        if report["Rollouts"] and (line := self.declaration.check()):
+            report["MissingLine"] = line
 
 
 class Settings(Generic[T]):
@@ -34,19 +83,18 @@ class Settings(Generic[T]):
     them with :func:`kvorum.settings`.
 
     Any thread may use them. They keep updating in a forked child process.
+
+    ``with settings:`` declares that the program may end by itself, and closes the settings after
+    the block. Without it, such an end is a crash for rollouts, whatever the exit code.
     """
 
-    def __init__(self, model: Model[T], follow: Callable[..., _Watcher[T]]) -> None:
-        self._model = model
-        self._callbacks: list[Callable[[T, T], object]] = []
-        self._notified: list[Callable[[T, T], object]] = []
-        self._has_changed = False
-        self._fixed: State[T] | None = None
+    def __init__(self, program: _Program[T], follow: Callable[[], _Watcher[T]]) -> None:
+        self._program = program
         self._watcher: _Watcher[T] | None = None
         if (keys := fixed_keys()) is not None:
-            self._fixed = State(model.parse(keys), keys, "fixed", _NOWHERE)
+            self._program.fixed = State(program.parse(keys), keys, "fixed", _NOWHERE)
         else:
-            self._watcher = follow(apply=self._changed, undo=self._undo, restore=self._restore)
+            self._watcher = follow()
             self._watcher.start()
 
     @property
@@ -81,11 +129,12 @@ class Settings(Generic[T]):
         the settings have already changed since the start, the new callback is called once for the
         missed changes.
 
-        An ``async`` function runs on the program's event loop, and the thread waits for it.
+        An ``async`` function runs on the event loop that is running now, or else on the one that
+        enters ``with settings:``. The thread waits for it.
         """
-        wrapped = blocking(callback)
-        self._callbacks.append(wrapped)
-        if self._has_changed and self._watcher is not None and self._fixed is None:
+        wrapped = self._program.coroutines.blocking(callback, _LOOP_SECONDS)
+        self._program.callbacks.append(wrapped)
+        if self._program.has_changed and self._watcher is not None and self._program.fixed is None:
             self._watcher.catch_up(wrapped)
         return callback
 
@@ -98,11 +147,11 @@ class Settings(Generic[T]):
 
         :raises Invalid: when a value is invalid, or belongs to no field.
         """
-        before = self._fixed
+        before = self._program.fixed
         given = as_keys({**(values or {}), **more})
         keys = fields.merge([self._state().keys, given])
-        state = State(self._model.parse(keys), keys, "fixed", _NOWHERE)
-        if unknown := [key for key in self._model.unknown(keys) if key in given]:
+        state = State(self._program.parse(keys), keys, "fixed", _NOWHERE)
+        if unknown := [key for key in self._program.unknown(keys) if key in given]:
             raise Invalid(unknown[0], "is not a field")
         try:
             self._fix(state)
@@ -111,45 +160,36 @@ class Settings(Generic[T]):
             self._fix(before)
 
     def close(self) -> None:
-        """Stop following changes, and tell the cluster that this process has ended. ``current``
-        keeps its value. If an exception is being handled, as in a ``finally`` block, the end is
-        reported as a crash.
+        """Stop following changes, remove the hooks, and tell the cluster that this process has
+        finished. ``current`` keeps its value. If an exception is being handled, as in a ``finally``
+        block, the end is reported as a crash.
         """
+        self._program.declaration.make()
         if self._watcher is not None:
-            self._watcher.close(exits.crash_of(sys.exception()))
+            self._watcher.close(end_of_error(sys.exception()))
 
     def __enter__(self) -> Self:
+        self._program.declaration.make()
+        self._program.coroutines.enter()
+        process.watch_sigterm()  # a server may have set its own handler since the start
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         if self._watcher is not None:
-            self._watcher.close(exits.crash_of(error))
+            self._watcher.close(end_of_error(error))
 
     def __repr__(self) -> str:
-        return f"<Settings {self._model.identity[0]}: revision {self.index}, source {self.source}>"
+        return f"<Settings {self._program.model[0]}: revision {self.index}, source {self.source}>"
 
     def _state(self) -> State[T]:
-        return self._fixed or self._watcher.state  # type: ignore[union-attr]  # one of them exists
+        return self._program.fixed or self._watcher.state  # type: ignore[union-attr]  # one of them exists
 
     def _fix(self, state: State[T] | None) -> None:
         old = self.current
-        self._fixed = state
+        self._program.fixed = state
         if self.current != old:
-            for callback in list(self._callbacks):
+            for callback in list(self._program.callbacks):
                 callback(old, self.current)
-
-    def _changed(self, old: T, new: T) -> None:
-        self._notified = []
-        self._has_changed = True
-        for callback in list(self._callbacks) if self._fixed is None else []:
-            callback(old, new)
-            self._notified.append(callback)
-
-    def _undo(self, rejected: T, old: T) -> None:
-        _call_all(reversed(self._notified), rejected, old)
-
-    def _restore(self, candidate: T, stored: T) -> None:
-        _call_all(list(self._callbacks) if self._fixed is None else [], candidate, stored)
 
 
 def _call_all(callbacks: Iterable[Callable[[T, T], object]], left: T, earlier: T) -> None:
@@ -157,7 +197,7 @@ def _call_all(callbacks: Iterable[Callable[[T, T], object]], left: T, earlier: T
         try:
             callback(left, earlier)
         except BaseException as error:  # noqa: BLE001 - the others must still run
-            process.pass_on_kill(error)
+            threads.pass_on_kill(error)
             log.error("a callback failed to return to the old settings\n%s", trace(error))  # noqa: TRY400 - the text may show a value
 
 
@@ -173,6 +213,7 @@ def settings(
     allow_empty: bool | Collection[str] = False,
     copy_dir: Path | str | None = None,
     timings: Timings | None = None,
+    handle_sigterm: bool = True,
 ) -> Settings[T]:
     """Read settings from the cluster, and follow their changes::
 
@@ -194,11 +235,13 @@ def settings(
     :param healthy: tells rollouts whether this process works. It is called without arguments every
         two seconds, in a background thread. It fails if it raises, hangs, or returns something
         false other than None. Three failures in a row make the process unhealthy. An ``async``
-        function runs on the program's event loop.
+        function runs on an event loop, as for :meth:`Settings.on_change`.
     :param client: by default, a new client that reads ``KVORUM_HTTP_ADDR`` and the other variables.
     :param allow_empty: the prefixes that are allowed to have no keys; True for all of them.
     :param copy_dir: the cache directory; by default ``KVORUM_COPY_DIR`` or ``~/.cache/kvorum``.
     :param timings: replaces the time limits.
+    :param handle_sigterm: False to install no signal handler. An end by SIGTERM is then a crash,
+        unless the program's own handler leads to ``close()`` or out of ``with settings:``.
     :raises Invalid: when the keys are invalid, and no earlier settings are known.
     :raises ClientError: when no node answers or the token is refused, and there is no copy.
     :raises TypeError: when the model can't be used, or ``healthy`` is no function.
@@ -208,23 +251,21 @@ def settings(
     if healthy is not None and not callable(healthy):
         raise TypeError("healthy must be a function, such as lambda: pool.ping()")
     described = Model(model)
+    program = _Program(described, healthy)
 
-    def follow(**callbacks: Any) -> _Watcher[T]:
-        servers.check_uwsgi()
-        callbacks.update(parse=described.parse, unknown=described.unknown, hint=described.hint)
+    def follow() -> _Watcher[T]:
+        uwsgi.check_options()
         if os.environ.get(FILE_VARIABLE):
-            return FileWatcher(Application(**callbacks))
+            return FileWatcher(program)
         kind = f"{model.__name__}-{checksum(sorted(set(fields.field_keys(described.schema))))}"
         return SettingsWatcher(
             client,
-            prefix,
-            identity=Identity(name, kind=kind, label=group, rollouts=rollouts),
-            healthy=None if healthy is None else blocking(healthy),
-            allow_empty=allow_empty,
+            Prefixes(prefix, allow_empty),
+            program,
+            Identity(name, kind=kind, label=group, rollouts=rollouts),
             copy_dir=copy_dir,
-            model=described.identity,
             timings=timings,
-            **callbacks,
+            handle_sigterm=handle_sigterm,
         )
 
-    return Settings(described, follow)
+    return Settings(program, follow)

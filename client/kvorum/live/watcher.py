@@ -5,33 +5,35 @@
 import logging
 import mmap
 import os
-import random
 import threading
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
 from kvorum.client import Client
 from kvorum.errors import ClientError
 from kvorum.history.watch import Watch
+from kvorum.live.application import Application
 from kvorum.live.disk_cache import DiskCache
 from kvorum.live.errors import Invalid, trace
 from kvorum.live.health import Health
 from kvorum.live.identity import Identity
-from kvorum.live.lifecycle import process, servers
-from kvorum.live.models.fields import Keys
-from kvorum.live.prefixes import Prefixes, Snapshot, UnmergedPrefixes
+from kvorum.live.lifecycle import celery, hosts, process, threads, uwsgi
+from kvorum.live.lifecycle.ends import FINISHED, End
+from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.remote import Remote
+from kvorum.live.report_fields import Rejection, Report
 from kvorum.live.reports import Reporter, shortened
 from kvorum.live.start import Rejected, Source, Start, State, Timings
-from kvorum.live.switch import Application, Switch
+from kvorum.live.switch import Switch
 from kvorum.live.trials import Candidate, Receipts
+from kvorum.transport.jitter import jitter
 
 T = TypeVar("T")
-_OLDER = {"Index": 0, "Key": "", "Rule": "the cluster has older keys than this process"}
+_OLDER: Rejection = {"Index": 0, "Key": "", "Rule": "the cluster has older keys than this process"}
 """The rejection of a cluster that has lost changes. With the index 0, it holds for any revision."""
 
 log = logging.getLogger("kvorum")
@@ -55,7 +57,7 @@ class _Run:
         self.thread_id = 0
         self.watch: Watch | None = None
         self.just_read: Snapshot | None = None
-        self.is_worker = servers.is_worker()
+        self.is_worker = hosts.is_worker()
 
     @property
     def is_over(self) -> bool:
@@ -72,26 +74,11 @@ class SettingsWatcher(Generic[T]):
     caches the keys on disk, and sends status reports to the cluster.
 
     :param client: gives the addresses and the token; None for the environment variables.
-    :param prefixes: one or several; later ones win.
+    :param application: parses the keys, and brings the values into force.
     :param identity: the name and the group in the reports.
-    :param merged: False to give ``parse`` all keys with their prefixes, even if there are none.
-    :param parse: makes the value from the merged keys, or raises :class:`Invalid`.
-    :param apply: called with the old and the new value if they differ. :attr:`current` is already
-        the new one. An exception rejects the change.
-    :param undo: called after ``apply`` has raised, with the rejected value and the old one.
-        :attr:`current` is the old one again.
-    :param restore: called to switch from a rollout's values back to the earlier settings. It can't
-        reject this switch. By default, ``apply`` is used.
-    :param healthy: the health check; see :class:`Health`.
-    :param settle: returns pauses in seconds, to turn a burst of changes into one call of ``apply``.
-        The keys are read again after each pause, until a pause has passed without a change.
-    :param unknown: given all keys, returns those that ``parse`` ignores. They are logged.
-    :param hint: returns a suggestion to log for an ignored key, such as "did you mean …?".
-    :param amend: may change each report before it is sent.
-    :param allow_empty: the prefixes that are allowed to have no keys; True for all of them.
     :param copy_dir: the directory of the disk cache; overrides ``KVORUM_COPY_DIR``.
-    :param model: the name and the version of the settings class, which select the cache file.
-    :raises ValueError: when the prefixes, the name or the group can't be used.
+    :param handle_sigterm: False to install no handler for SIGTERM.
+    :raises ValueError: when the name or the group can't be used.
     """
 
     _switch: Switch[T]
@@ -99,40 +86,27 @@ class SettingsWatcher(Generic[T]):
     def __init__(
         self,
         client: Client | None,
-        prefixes: str | Sequence[str],
+        prefixes: Prefixes,
+        application: Application[T],
+        identity: Identity,
         *,
-        identity: Identity | None = None,
-        merged: bool = True,
-        parse: Callable[[Keys], T],
-        apply: Callable[[T, T], object],
-        undo: Callable[[T, T], object] = lambda _rejected, _old: None,
-        restore: Callable[[T, T], object] | None = None,
-        healthy: Callable[[], object] | None = None,
-        settle: Callable[[], Iterable[float]] | None = None,
-        unknown: Callable[[Keys], list[str]] = lambda _keys: [],
-        hint: Callable[[str], str] = lambda _key: "",
-        amend: Callable[[dict[str, Any]], None] = lambda _report: None,
-        allow_empty: bool | Collection[str] = False,
         copy_dir: Path | str | None = None,
-        model: tuple[str, str] = ("", ""),
         timings: Timings | None = None,
+        handle_sigterm: bool = True,
     ) -> None:
-        self._prefixes = (Prefixes if merged else UnmergedPrefixes)(prefixes, allow_empty)
-        self._identity = (identity or Identity()).describe(self._prefixes.names)
-        apply, undo, restore = (partial(self._change, f) for f in (apply, undo, restore or apply))
-        self._code = Application[T](parse, apply, undo, restore, unknown, hint)
-        self._settle = settle
-        self._healthy = healthy
-        self._amend = amend
+        self.handles_sigterm = handle_sigterm
+        self._prefixes = prefixes
+        self._application = application
+        self._identity = identity.describe(prefixes.names)
         self._timings = timings or Timings()
         self._remote = Remote(client, self._prefixes)
-        self._copy = DiskCache(copy_dir, self._remote.node.urls, self._prefixes.names, model)
+        self._copy = DiskCache(copy_dir, self._remote.node.urls, prefixes.names, application.model)
         self._fatal: Rejected | None = None
         self._is_ahead = False
         self._late: list[Callable[[T, T], object]] = []
         self._follows = True
         self._streak = mmap.mmap(-1, 1)
-        self._children = servers.Children()
+        self._children = celery.Children()
         self._run = self._new_run(None)
 
     @property
@@ -190,19 +164,19 @@ class SettingsWatcher(Generic[T]):
         self._follows = follow
         self._copy.claim()
         try:
-            start = Start[T](self._remote, self._copy, self._code.parse, self._timings)
+            start = Start[T](self._remote, self._copy, self._application.parse, self._timings)
             first, rejected = start.run()
         except BaseException:
             # One report of the invalid keys, so that a program that can't start is listed.
             self._fatal = start.fatal if start else None
-            self.close(f"invalid settings: {self._fatal.problem}" if self._fatal else "")
+            self.close(End(f"invalid settings: {self._fatal.problem}") if self._fatal else FINISHED)
             raise
-        self._switch = Switch(self._prefixes, self._code, first, rejected)
+        self._switch = Switch(self._prefixes, self._application, first, rejected, self._changing)
         # A watch from stale keys would apply each of the missed changes, even the reverted ones.
         if first.source == "cluster" and not self._remote.has_read_stale:
             self._run.just_read = first.snapshot
         process.add(self)
-        self._launch(self._run, 0)
+        self._launch(self._run, 0, wait=first.source != "copy")
         return first.value
 
     def reject_trial(self, problem: Invalid) -> None:
@@ -221,19 +195,24 @@ class SettingsWatcher(Generic[T]):
         self._late.append(callback)
         self._run.interrupt()
 
-    def leave(self, crash: str) -> None:
-        """Tell the cluster that this process is exiting; ``crash`` is empty for a normal exit. The
-        settings keep updating while the program finishes its work.
+    @contextmanager
+    def restarting(self, crash: End) -> Iterator[None]:
+        """Report a crash of the program, which the ``with`` block starts again."""
+        with self._changing():
+            self._run.reporter.survive(crash)
+            yield
+
+    def leave(self, end: End, *, wait: bool) -> None:
+        """Report that this process is about to end. The settings keep updating meanwhile.
+
+        :param wait: return only when the report is sent, or its time is up.
         """
         if (run := self._run).pid == os.getpid():
-            run.reporter.leave(crash)
+            run.reporter.leave(end, wait=wait)
 
-    def close(self, crash: str = "") -> None:
-        """Stop watching the keys, and report the exit to the cluster. The current settings stay
+    def close(self, end: End = FINISHED) -> None:
+        """Stop watching the keys, and report the end to the cluster. The current settings stay
         readable, and a running change callback is not interrupted.
-
-        :param crash: a description of the program's crash, free of secrets; empty for a normal
-            exit.
         """
         if (run := self._run).is_over:
             return
@@ -241,12 +220,12 @@ class SettingsWatcher(Generic[T]):
         self._copy.close()
         run.interrupt()
         run.health.close()
-        if (signalled := process.end_by_signal()) is not None:
-            crash = signalled
-        elif run.is_worker:
+        if run.reporter.end is None and hosts.is_worker():
             run.health.hand_over(self._streak)
-        run.reporter.close(crash)
-        process.members.discard(self)  # not earlier, so that a SIGTERM waits for the last report
+        if end.is_unexplained and not self._identity["Rollouts"]:  # such a program needs no line
+            end = FINISHED
+        run.reporter.close(end)
+        process.remove(self)  # not earlier, so that a SIGTERM waits for the last report
         self._remote.node.close()
 
     def after_fork(self) -> None:
@@ -259,9 +238,12 @@ class SettingsWatcher(Generic[T]):
         # made this fork would then fork without end.
         if parent.thread_id == threading.get_ident():
             self._switch.verdict = self._switch.ahead
-        is_awaited = self._run.is_worker and (parent.receipts.is_watched or servers.is_uwsgi())
-        delay_seconds = 0 if is_awaited else self._timings.fork_seconds
-        process.after_the_fork(partial(self._launch, self._run, delay_seconds))
+        delay_seconds = hosts.first_report_seconds(
+            self._timings.fork_seconds,
+            is_watched=parent.receipts.is_watched,
+            from_worker=parent.is_worker,
+        )
+        threads.after_the_fork(partial(self._launch, self._run, delay_seconds))
 
     def _new_run(self, candidate: Candidate | None) -> _Run:
         run = _Run()
@@ -269,7 +251,7 @@ class SettingsWatcher(Generic[T]):
         timings = self._timings
         run.receipts = Receipts(candidate, timings.trial_seconds, run.interrupt)
         run.health = Health(
-            self._healthy,
+            self._application.healthy,
             timings,
             values=lambda: self.state.keys.values(),  # noqa: PLW0108 - the state changes
             changed=lambda: run.reporter.wake(),  # noqa: PLW0108 - it is made next
@@ -279,14 +261,16 @@ class SettingsWatcher(Generic[T]):
         )
         return run
 
-    def _launch(self, run: _Run, report_after_seconds: float) -> None:
+    def _launch(self, run: _Run, report_after_seconds: float, *, wait: bool = False) -> None:
         if not run.is_over:
             self._schedule_copy()
-            if not servers.is_uwsgi_master():
+            if not uwsgi.is_master():
                 run.health.start()
                 run.reporter.start(report_after_seconds)
+                if wait:
+                    run.reporter.wait_for_first()
             if self._follows:
-                process.in_background("kvorum-settings", self._follow, run)
+                threads.in_background("kvorum-settings", self._follow, run)
 
     def _follow(self, run: _Run) -> None:
         """The loop of the watcher's thread: read all keys, follow their changes, and reconnect.
@@ -306,7 +290,7 @@ class SettingsWatcher(Generic[T]):
             run.just_read = None
             try:
                 while self._late:
-                    self._switch.catch_up(partial(self._change, self._late.pop(0)))
+                    self._switch.catch_up(self._late.pop(0))
                 self._end_failed_trial(run)
                 snapshot = known or self._read(candidate.base if candidate else 0)
                 if failure is not None:
@@ -322,11 +306,11 @@ class SettingsWatcher(Generic[T]):
                     failure = error.status == 403
                     log.warning("the settings in %s stay as they are: %s", self._prefixes, error)
             except BaseException as error:  # noqa: BLE001 - this thread must never end
-                process.pass_on_kill(error)
+                threads.pass_on_kill(error)
                 log.error("following %s failed\n%s", self._prefixes, trace(error))  # noqa: TRY400 - the text may show a value
             if not run.is_over:
                 # The delay is random, so that the clients of a failed node don't return together.
-                run.news.wait(random.uniform(0, pause))  # noqa: S311 - no secret
+                run.news.wait(jitter(0, pause))
             pause = min(2 * pause, 5 * self._timings.pause_seconds)
 
     def _end_failed_trial(self, run: _Run) -> None:
@@ -373,8 +357,9 @@ class SettingsWatcher(Generic[T]):
             return
         if candidate is not None and candidate.has_lapsed:
             candidate = None
-        if self._settle and switch.is_plain_change(snapshot, candidate):
-            snapshot = self._settled(run, snapshot, self._settle())
+        pauses = self._application.pauses()
+        if pauses is not None and switch.is_plain_change(snapshot, candidate):
+            snapshot = self._settled(run, snapshot, pauses)
         if not run.is_over and switch.offer(snapshot, candidate):
             self._schedule_copy()
             run.reporter.wake(urgent=switch.verdict.rejected is not None)
@@ -389,9 +374,8 @@ class SettingsWatcher(Generic[T]):
             snapshot = newer
         return snapshot
 
-    def _change(self, callback: Callable[[T, T], object], old: T, new: T) -> None:
-        with self._run.health.changing():
-            callback(old, new)
+    def _changing(self) -> AbstractContextManager[None]:
+        return self._run.health.changing()
 
     def _schedule_copy(self) -> None:
         """Schedule a write of the accepted settings to the disk cache. Do nothing if they came from
@@ -401,21 +385,22 @@ class SettingsWatcher(Generic[T]):
         if (state := verdict.stored).source != "copy" and not (verdict.trial or self._run.is_over):
             self._copy.store_after(self._timings.copy_seconds, state.snapshot, state.value)
 
-    def _describe(self, crash: str) -> dict[str, Any]:
+    def _describe(self, has_crashed: bool) -> Report:
         run = self._run
         start_period = self._timings.start_period_seconds
-        report = {**self._identity, "Worker": run.is_worker, "StartPeriod": start_period}
+        report = self._identity | {"Worker": hosts.is_worker(), "StartPeriod": start_period}
         if self._fatal is not None:
             return {**report, "Index": 0, "Rejected": _rejection(self._fatal)}
         # The verdict is read first, so that no success of earlier settings speaks for it.
         # Callbacks that hang or crash bring no verdict, but the program already has the new value.
-        verdict = self._switch.ahead if crash or run.health.is_stuck else self._switch.verdict
+        is_unfinished = has_crashed or run.health.is_stuck
+        verdict = self._switch.ahead if is_unfinished else self._switch.verdict
         if check := run.health.describe(is_watched=run.receipts.is_watched):
             report["Check"] = check
         if (candidate := verdict.candidate) is not None:
-            problem = candidate.problem
-            report["Trial"] = {"Rollout": verdict.rollout, "Rejected": problem and _rule(problem)}
-        rejected = verdict.rejected and _rejection(verdict.rejected)
+            refusal = _rule(candidate.problem) if candidate.problem else None
+            report["Trial"] = {"Rollout": verdict.rollout, "Rejected": refusal}
+        rejected = _rejection(verdict.rejected) if verdict.rejected else None
         report |= {
             "Cluster": verdict.stored.snapshot.cluster,
             "Index": verdict.stored.snapshot.revision,
@@ -423,13 +408,13 @@ class SettingsWatcher(Generic[T]):
             "Rejected": _OLDER if self._is_ahead else rejected,
             "Unknown": verdict.unknown,
         }
-        self._amend(report)
+        self._application.amend(report)
         return report
 
 
-def _rejection(rejected: Rejected) -> dict[str, Any]:
-    return {"Index": rejected.snapshot.revision, **_rule(rejected.problem)}
+def _rejection(rejected: Rejected) -> Rejection:
+    return _rule(rejected.problem) | {"Index": rejected.snapshot.revision}
 
 
-def _rule(problem: Invalid) -> dict[str, str]:
+def _rule(problem: Invalid) -> Rejection:
     return {"Key": shortened(problem.key), "Rule": shortened(problem.rule)}

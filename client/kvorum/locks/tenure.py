@@ -2,12 +2,12 @@
 
 import math
 import os
-import random
 import threading
 from collections.abc import Callable
 
 from kvorum.errors import ClientError
 from kvorum.locks.claim import Claim, LockState, now
+from kvorum.transport.jitter import jitter
 
 RENEWALS_PER_TTL = 5
 _GLANCE_SECONDS = 0.5
@@ -16,7 +16,7 @@ _GLANCE_SECONDS = 0.5
 
 def pause_seconds() -> float:
     """A random delay before retrying a lock request, so that clients don't all retry at once."""
-    return random.uniform(0.1, 0.4)  # noqa: S311 - no secret
+    return jitter(0.1, 0.4)
 
 
 class Loss(threading.Event):

@@ -2,7 +2,6 @@
 
 import copy
 import os
-import random
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -19,6 +18,7 @@ from kvorum.once import KEY_HEADER, SINCE_HEADER, Once
 from kvorum.text import escaped
 from kvorum.transport import tls
 from kvorum.transport.endpoint import checked, find_token, find_urls
+from kvorum.transport.jitter import jitter
 from kvorum.transport.network_errors import cause, is_timeout, never_left
 from kvorum.transport.process import Closable, Process
 from kvorum.variables import Variables
@@ -237,7 +237,7 @@ class Connection:
             may_pass = any(_may_pass(failure, is_first, doubt is not None) for failure in failures)
             if time.monotonic() >= give_up_at or not may_pass:
                 raise _summary(failures, doubt)
-            time.sleep(random.uniform(pause / 2, pause))  # noqa: S311 - no secret
+            time.sleep(jitter(pause / 2, pause))
             pause = min(2 * pause, _PAUSE_SECONDS_MAX)
             is_first = False
 

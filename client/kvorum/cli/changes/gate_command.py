@@ -17,7 +17,9 @@ from kvorum import Client, ClientError
 from kvorum.cli.commands import Command
 from kvorum.cli.console import Nodes, node_options, printable, say
 from kvorum.cli.programs.child import seconds_option
-from kvorum.live.lifecycle.servers import Children
+from kvorum.live.lifecycle.celery import Children
+from kvorum.live.lifecycle.ends import FINISHED
+from kvorum.live.report_fields import GateVerdict, Report
 from kvorum.live.reports import Reporter, shortened
 from kvorum.live.start import Timings
 from kvorum.live.trials import Receipts
@@ -88,7 +90,7 @@ class _Gate:
                 reporter.wake()
                 time.sleep(self.interval)
         finally:
-            reporter.close("")
+            reporter.close(FINISHED)
 
     def _judge(self) -> None:
         # The time is taken first, so that a run with the names of one step can't pass the next.
@@ -116,12 +118,14 @@ class _Gate:
         except OSError as error:
             return NO_DATA, f"the command can't be started: {error.strerror}"
 
-    def _report(self, _crash: str) -> dict[str, Any]:
+    def _report(self, _has_crashed: bool) -> Report:
         verdicts = []
         for id_, (began_at, code, line) in self.results.items():
-            passed = {"Passed": time.monotonic() - began_at} if code == PASSED else {}
-            verdicts.append({"Rollout": id_, "Failed": code == FAILED, "Output": line, **passed})
-        identity = {"Name": self.name, "Prefixes": [as_folder(self.prefix)], "Rollouts": False}
+            verdict = GateVerdict(Rollout=id_, Failed=code == FAILED, Output=line)
+            if code == PASSED:
+                verdict["Passed"] = time.monotonic() - began_at
+            verdicts.append(verdict)
+        identity = Report(Name=self.name, Prefixes=[as_folder(self.prefix)], Rollouts=False)
         return identity | {"Gate": True, "Verdicts": verdicts}
 
 

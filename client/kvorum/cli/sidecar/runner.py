@@ -11,17 +11,20 @@ from kvorum import Client, Timings
 from kvorum.addresses import Address
 from kvorum.cli.console import say
 from kvorum.cli.programs.checks import health_check
-from kvorum.cli.programs.exec_command import RESTART_DELAY_SECONDS, restart_pauses
+from kvorum.cli.programs.restarts import RESTART_DELAY_SECONDS, restart_pauses
 from kvorum.cli.sidecar.consul_api import ConsulApi
 from kvorum.cli.sidecar.files import Directory, files_of
 from kvorum.cli.sidecar.program import Program, Version
 from kvorum.cli.sidecar.served_keys import ServedKeys
 from kvorum.cli.sidecar.shell import Shell
 from kvorum.formats.values import Keys
+from kvorum.live.application import Application
 from kvorum.live.disk_cache import default_directory
 from kvorum.live.identity import Identity
-from kvorum.live.lifecycle.process import in_background
-from kvorum.live.prefixes import Prefixes
+from kvorum.live.lifecycle.ends import STOPPED
+from kvorum.live.lifecycle.threads import in_background
+from kvorum.live.prefixes import Prefixes, UnmergedPrefixes
+from kvorum.live.report_fields import Report
 from kvorum.live.watcher import SettingsWatcher
 
 
@@ -45,7 +48,7 @@ class Options:
     group: str | None
 
 
-class Sidecar:
+class Sidecar(Application[Version]):
     """Follows the keys for one program, and reports for it.
 
     :raises ValueError: when an option can't be used.
@@ -65,20 +68,14 @@ class Sidecar:
         shell = Shell(options.timeout)
         served = ServedKeys(self._prefixes.names)
         check = None if options.check is None else health_check(options.check, shell, timings)
-        restarts = bool(options.restart and not options.reload)
+        self.healthy = check
+        self.model = (f"kvorum sidecar {options.dir or options.listen}", "")
+        self._restarts = bool(options.restart and not options.reload)
         self._watcher = SettingsWatcher(
             client,
-            options.prefixes,
-            identity=Identity(options.name, "sidecar", label=options.group, restarts=restarts),
-            merged=False,
-            parse=self._prepare,
-            apply=self._apply,
-            undo=self._go_back,
-            restore=self._go_back,
-            healthy=check,
-            settle=partial(restart_pauses, RESTART_DELAY_SECONDS) if restarts else None,
-            amend=partial(served.amend, has_files=bool(options.dir)),
-            model=(f"kvorum sidecar {options.dir or options.listen}", ""),
+            UnmergedPrefixes(options.prefixes, allow_empty=False),
+            self,
+            Identity(options.name, "sidecar", label=options.group, restarts=self._restarts),
             timings=timings,
         )
         served.on_fetch = self._watcher.report_now
@@ -114,9 +111,10 @@ class Sidecar:
 
     def _leave(self, *_signal: object) -> None:
         self._has_left = True
-        self._watcher.leave("")
+        self._watcher.leave(STOPPED, wait=True)
 
-    def _prepare(self, keys: Keys) -> Version:
+    def parse(self, keys: Keys) -> Version:
+        """Prepare and validate the files for these keys."""
         options = self._options
         program = self._program
         merged = self._prefixes.merge(keys)
@@ -127,17 +125,29 @@ class Sidecar:
                 program.directory.prepare(files, validate)
         return Version(files, keys if options.listen else {})
 
-    def _apply(self, old: Version, new: Version) -> None:
+    def apply(self, old: Version, new: Version) -> None:
+        """Make the program load a new version."""
         watcher = self._watcher
         # A withdrawal looks like a change after the write, or if other keys have changed meanwhile.
         if watcher.source != "trial" and (watcher.rollout or new == self._previous):
-            self._go_back(old, new)
+            self.restore(old, new)
             return
         with self._lock:
             self._program.change(old, new, prove=watcher.is_first_instance)
             self._previous = old
 
-    def _go_back(self, _left: Version, stored: Version) -> None:
+    def restore(self, _left: Version, stored: Version) -> None:
+        """Make the program load the stored version again."""
         with self._lock:
             self._program.go_back(stored)
             self._previous = None
+
+    undo = restore
+
+    def pauses(self) -> list[float] | None:
+        """Spread the restarts of the instances. A reload needs no pause."""
+        return restart_pauses(RESTART_DELAY_SECONDS) if self._restarts else None
+
+    def amend(self, report: Report) -> None:
+        """Report only what the program has fetched."""
+        self._program.served.amend(report, has_files=bool(self._options.dir))

@@ -4,10 +4,10 @@ import json
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from kvorum.formats.values import Keys
-from kvorum.live.lifecycle.process import in_background
+from kvorum.live.lifecycle.threads import in_background
+from kvorum.live.report_fields import Report
 from kvorum.live.reports import ASKED_MAX
 
 _ASKED_BYTES_MAX = 32 * 1024
@@ -97,7 +97,7 @@ class ServedKeys:
             names = sorted(filter(matches, keys))
             return self._index, [(key, keys[key], self._modified[key]) for key in names]
 
-    def amend(self, report: dict[str, Any], *, has_files: bool) -> None:
+    def amend(self, report: Report, *, has_files: bool) -> None:
         """Remove a change from a report until the program has fetched it. Also add what the program
         has asked for, unless it gets all keys as files.
         """

@@ -1,153 +1,112 @@
-"""Lets live settings notice the forks and the end of their process."""
+"""Installs and removes all hooks by which live settings notice forks and the end of their process.
 
-import _thread
+"What the library does to its process" in docs/reference/live-settings.md lists them for users.
+"""
+
+import atexit
 import os
 import sys
-import threading
-from collections.abc import Callable
-from contextlib import suppress
-from functools import cache
-from typing import TYPE_CHECKING, Any, Protocol
+from contextlib import ExitStack
+from functools import cache, partial
+from typing import Protocol
 
-from kvorum.live.lifecycle import exits, servers
-
-if TYPE_CHECKING:
-    from kvorum.live.lifecycle.signals import Signals
-
-_PATCH_SECONDS = 1.0
+from kvorum.live.lifecycle import celery, sigterm, threads, uwsgi
+from kvorum.live.lifecycle.ends import FINISHED, STOPPED, UNEXPLAINED, End, end_of_error
 
 
 class Member(Protocol):
-    """An object that is notified when the process forks or exits."""
+    """An object that is notified when the process forks or ends."""
+
+    handles_sigterm: bool
 
     def after_fork(self) -> None:
         """Resume the object's work in a forked child. This must not block."""
 
-    def leave(self, crash: str) -> None:
-        """Tell the cluster that the process is exiting; ``crash`` is empty for a normal exit. A
-        signal handler calls this method, so it must take no lock.
-        """
+    def leave(self, end: End, *, wait: bool) -> None:
+        """Send the last report. A signal handler calls this method, so it must take no lock."""
 
-    def close(self, crash: str = "") -> None:
-        """Shut the object down. ``crash`` describes the crash, and is empty for a normal exit."""
+    def close(self, end: End) -> None:
+        """Send the last report unless :meth:`leave` has done so, and call :func:`remove`."""
 
 
 members: set[Member] = set()
-"""All that is open. Its methods are called after each fork, and when the process ends."""
-_greenlets: set[Any] = set()
-"""Our threads, if gevent has made them greenlets. Unlike real threads, these survive a fork."""
+"""All settings that are open."""
+_exit_hooks = ExitStack()
 
 
 def add(member: Member) -> None:
-    """Register an object to be notified when the process forks or exits."""
+    """Notify an object of forks and of the end. The first object installs the hooks."""
+    is_first = not members
     members.add(member)
-    if signals := _observe_end():
-        signals.observe()
+    if is_first:
+        _install_fork_hooks()
+        _install_exit_hooks()
+    watch_sigterm()
 
 
-def end_by_signal() -> str | None:
-    """Say how a signal is ending the process: a description if it means a crash, an empty text for
-    a normal shutdown, or None if no such signal has arrived.
-    """
-    return signals.end if members and (signals := _observe_end()) else None
+def remove(member: Member) -> None:
+    """Forget an object, and remove the hooks that no other object needs."""
+    members.discard(member)
+    if not _needs_sigterm():
+        sigterm.restore()
+    if not members:
+        _exit_hooks.close()
 
 
-def in_background(name: str, function: Callable[..., None], *arguments: object) -> threading.Thread:
-    """Start a thread that neither keeps the process alive nor continues in the child of a fork."""
-    pid = os.getpid()
-
-    def run() -> None:
-        if hasattr(greenlet := _current_greenlet(), "kill"):
-            _greenlets.add(greenlet)
-        try:
-            if os.getpid() == pid:
-                function(*arguments)
-        finally:
-            _greenlets.discard(greenlet)
-            if os.getpid() != pid:
-                # Python has forgotten this thread, and would print a traceback at its end.
-                _wait_for_ever()
-
-    thread = threading.Thread(target=run, name=name, daemon=True)
-    thread.start()
-    return thread
+def watch_sigterm() -> None:
+    """Put the SIGTERM handler in front of the present one, unless it is turned off."""
+    if _needs_sigterm():
+        sigterm.install(partial(leave_all, STOPPED))
 
 
-def pause(seconds: float) -> None:
-    """Sleep in a background thread. gevent can patch ``threading`` without ``time``. The thread is
-    then a greenlet, and a loop around ``time.sleep`` would stop the whole program.
-    """
-    threading.Event().wait(seconds)
-
-
-def after_the_fork(launch: Callable[[], None]) -> None:
-    """From a fork hook, schedule ``launch`` to run in a new thread, without blocking. Under gevent,
-    blocking (as ``Thread.start`` does) would let other greenlets run before ``fork`` has returned.
-    """
-    monkey = sys.modules.get("gevent.monkey")
-    may_patch = monkey is not None and not monkey.is_module_patched("threading")
-
-    def run() -> None:
-        if may_patch:  # as gunicorn's workers do first of all; running threads would break
-            pause(_PATCH_SECONDS)
-        launch()
-        if may_patch:  # the new threads may be greenlets, which live only as long as this thread
-            _wait_for_ever()
-
-    _thread.start_new_thread(run, ())
-
-
-def pass_on_kill(error: BaseException) -> None:
-    """Re-raise ``error`` if it is the exception with which gevent kills a greenlet."""
-    if isinstance(error, getattr(sys.modules.get("greenlet"), "GreenletExit", ())):
-        raise error
-
-
-def _wait_for_ever() -> None:
-    kills = [sys.modules["greenlet"].GreenletExit] if _current_greenlet() else []
-    while True:
-        with suppress(*kills):
-            pause(3600)  # without a limit, gevent would report a deadlock
-
-
-def _current_greenlet() -> Any:
-    return sys.modules["greenlet"].getcurrent() if "gevent.monkey" in sys.modules else None
-
-
-def _after_fork() -> None:
-    for greenlet in _greenlets - {_current_greenlet()}:
-        greenlet.kill(block=False)  # or else it would take responses away from the parent
+def leave_all(end: End, *, wait: bool = False) -> None:
+    """Report that the process is about to end. The first explanation of an end counts."""
     for member in list(members):
-        member.after_fork()
+        member.leave(end, wait=wait)
+
+
+def close_all(end: End) -> None:
+    """Report the end of the process, and close all settings."""
+    for member in list(members):
+        member.close(end)
+
+
+def _needs_sigterm() -> bool:
+    return any(member.handles_sigterm for member in list(members)) and not uwsgi.is_host()
+
+
+def _install_exit_hooks() -> None:
+    atexit.register(_at_exit)
+    _exit_hooks.callback(atexit.unregister, _at_exit)
+    if uwsgi.is_host():
+        _exit_hooks.enter_context(uwsgi.hooks(close_all))
+    elif "celery" in sys.modules:
+        _exit_hooks.enter_context(celery.hooks(leave_all, close_all))
+
+
+def _at_exit() -> None:
+    """Python gives this hook no exit code, but keeps an uncaught exception."""
+    if hasattr(sys, "ps1") or uwsgi.is_master():  # neither a prompt nor this master does any work
+        close_all(FINISHED)
+    else:
+        error = getattr(sys, "last_value", None)
+        close_all(UNEXPLAINED if error is None else end_of_error(error))
 
 
 @cache
-def _observe_end() -> "Signals | None":
-    """Install the hooks that notice the end of the process. This happens at the first use of live
-    settings, so that a mere import changes nothing.
-    """
-    exits.observe(_close_all)
-    with suppress(ImportError, AttributeError):
-        from kvorum.live.lifecycle.signals import Signals  # noqa: PLC0415 - needs CPython with ctypes
-
-        if hasattr(os, "fork") and not servers.is_uwsgi():
-            return Signals(_leave_all)
-    return None
+def _install_fork_hooks() -> None:
+    """Python can't remove these hooks. They do nothing while no settings are open."""
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(
+            before=sigterm.block_for_fork,
+            after_in_parent=sigterm.unblock_after_fork,
+            after_in_child=_after_fork,
+        )
 
 
-def _leave_all(crash: str) -> None:
+def _after_fork() -> None:
+    sigterm.restore()  # or else Pool.terminate() would wait for a child's call in C
+    sigterm.unblock_after_fork()
+    threads.end_inherited()
     for member in list(members):
-        member.leave(crash)
-
-
-def _close_all(crash: str) -> None:
-    if signals := _observe_end():
-        signals.is_exiting = True
-    for member in list(members):
-        member.close(crash)
-    if signals:
-        signals.is_exiting = False
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+        member.after_fork()

@@ -1,0 +1,53 @@
+"""What a watcher needs from the program that uses the settings."""
+
+from collections.abc import Callable, Iterable
+from typing import Protocol, TypeVar
+
+from kvorum.live.models.fields import Keys
+from kvorum.live.report_fields import Report
+
+T = TypeVar("T")
+
+
+class Application(Protocol[T]):
+    """Makes values from keys, and brings them into force. Live settings, ``kvorum exec`` and the
+    sidecar each have one subclass, which must define :meth:`parse` and :meth:`apply`.
+
+    :ivar model: the name and the version of the values' type, which select the cache file.
+    :ivar healthy: the health check, if there is one; see :class:`kvorum.live.health.Health`.
+    """
+
+    model: tuple[str, str] = ("", "")
+    healthy: Callable[[], object] | None = None
+
+    def parse(self, keys: Keys, /) -> T:
+        """Make the value from the keys, or raise :class:`Invalid`."""
+
+    def apply(self, old: T, new: T, /) -> None:
+        """Switch to a different value, which is already current. An exception rejects it."""
+
+    def undo(self, _rejected: T, _old: T, /) -> None:
+        """Clean up after :meth:`apply` has raised. The old value is current again."""
+        return
+
+    def restore(self, candidate: T, stored: T, /) -> None:
+        """Return from a rollout's value to the stored one. This switch can't be rejected."""
+        self.apply(candidate, stored)
+
+    def pauses(self) -> Iterable[float] | None:
+        """Return pauses in seconds that turn a burst of changes into one; None for no waiting. The
+        keys are read again after each pause, until a pause has passed without a change.
+        """
+        return None
+
+    def unknown(self, _keys: Keys, /) -> list[str]:
+        """Return the keys that :meth:`parse` ignores."""
+        return []
+
+    def hint(self, _key: str, /) -> str:
+        """Return a suggestion to log for an ignored key, such as "did you mean …?"."""
+        return ""
+
+    def amend(self, _report: Report, /) -> None:
+        """Add to a report what only the application knows, before the report is sent."""
+        return

@@ -1,0 +1,81 @@
+"""Background threads that also work after a fork, and under gevent."""
+
+import _thread
+import os
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+_PATCH_SECONDS = 1.0
+_greenlets: set[Any] = set()
+"""Our threads, if gevent has made them greenlets. Unlike real threads, these survive a fork."""
+
+
+def in_background(name: str, function: Callable[..., None], *arguments: object) -> threading.Thread:
+    """Start a thread that neither keeps the process alive nor continues in the child of a fork."""
+    pid = os.getpid()
+
+    def run() -> None:
+        if hasattr(greenlet := _current_greenlet(), "kill"):
+            _greenlets.add(greenlet)
+        try:
+            if os.getpid() == pid:
+                function(*arguments)
+        finally:
+            _greenlets.discard(greenlet)
+            if os.getpid() != pid:
+                # Python has forgotten this thread, and would print a traceback at its end.
+                _wait_for_ever()
+
+    thread = threading.Thread(target=run, name=name, daemon=True)
+    thread.start()
+    return thread
+
+
+def pause(seconds: float) -> None:
+    """Sleep in a background thread. gevent can patch ``threading`` without ``time``. The thread is
+    then a greenlet, and a loop around ``time.sleep`` would stop the whole program.
+    """
+    threading.Event().wait(seconds)
+
+
+def after_the_fork(launch: Callable[[], None]) -> None:
+    """From a fork hook, schedule ``launch`` to run in a new thread, without blocking. Under gevent,
+    blocking (as ``Thread.start`` does) would let other greenlets run before ``fork`` has returned.
+    """
+    monkey = sys.modules.get("gevent.monkey")
+    may_patch = monkey is not None and not monkey.is_module_patched("threading")
+
+    def run() -> None:
+        if may_patch:  # as gunicorn's workers do first of all; running threads would break
+            pause(_PATCH_SECONDS)
+        launch()
+        if may_patch:  # the new threads may be greenlets, which live only as long as this thread
+            _wait_for_ever()
+
+    _thread.start_new_thread(run, ())
+
+
+def end_inherited() -> None:
+    """In a forked child, end our greenlets. They would take responses away from the parent."""
+    for greenlet in _greenlets - {_current_greenlet()}:
+        greenlet.kill(block=False)
+
+
+def pass_on_kill(error: BaseException) -> None:
+    """Re-raise ``error`` if it is the exception with which gevent kills a greenlet."""
+    if isinstance(error, getattr(sys.modules.get("greenlet"), "GreenletExit", ())):
+        raise error
+
+
+def _wait_for_ever() -> None:
+    kills = [sys.modules["greenlet"].GreenletExit] if _current_greenlet() else []
+    while True:
+        with suppress(*kills):
+            pause(3600)  # without a limit, gevent would report a deadlock
+
+
+def _current_greenlet() -> Any:
+    return sys.modules["greenlet"].getcurrent() if "gevent.monkey" in sys.modules else None

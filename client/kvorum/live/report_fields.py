@@ -1,0 +1,68 @@
+"""The fields of a process's report. docs/reference/client-protocol.md gives their meanings."""
+
+from collections.abc import Sequence
+from typing import NotRequired, TypedDict
+
+
+class CheckResult(TypedDict):
+    """The state of the health check. ``Passed`` is the age of its last success, in seconds."""
+
+    Failing: bool
+    Passed: float | None
+    Problem: str
+
+
+class Rejection(TypedDict):
+    """Why keys were rejected. Only stored keys have an ``Index``."""
+
+    Index: NotRequired[int]
+    Key: str
+    Rule: str
+
+
+class TrialResult(TypedDict):
+    """The rollout whose candidate the process runs or has rejected."""
+
+    Rollout: str
+    Rejected: Rejection | None
+
+
+class GateVerdict(TypedDict):
+    """What a gate says about a rollout. ``Passed`` is the age of its success, in seconds."""
+
+    Rollout: str
+    Failed: bool
+    Output: str
+    Passed: NotRequired[float]
+
+
+class Report(TypedDict, total=False):
+    """The body of ``PUT /v1/clients/ID``."""
+
+    Sequence: int
+    # The process
+    Name: str
+    Prefixes: Sequence[str]
+    Group: str
+    Rollouts: bool
+    Restarts: bool
+    Worker: bool
+    StartPeriod: float
+    MissingLine: str
+    # Its settings
+    Cluster: str
+    Index: int
+    Source: str
+    Rejected: Rejection | None
+    Unknown: list[str]
+    Asked: list[str]
+    Trial: TrialResult
+    Check: CheckResult
+    # Its end
+    Goodbye: bool
+    Stopped: bool
+    Crash: str
+    Unexplained: bool
+    # A gate
+    Gate: bool
+    Verdicts: list[GateVerdict]
