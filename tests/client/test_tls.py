@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives import serialization
 
 from kvorum import AddressInvalid, Client, ClientError
 from kvorum.transport.endpoint import find_token
-from kvorum.variables import Variables
+from kvorum.transport.variables import Variables
 
 FETCHED = str(Path(__file__).parents[2] / ".consul/usr/bin/consul")
 CONSUL = os.environ.get("CONSUL_BIN") or shutil.which("consul") or FETCHED

@@ -19,7 +19,7 @@ import kvorum
 from kvorum.cli.quick_start import find_quick_start
 from kvorum.text import escaped
 from kvorum.transport.endpoint import read_token
-from kvorum.variables import Variables
+from kvorum.transport.variables import Variables
 
 CLEAN = 0
 FAILED = 1

@@ -10,7 +10,7 @@ from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 
 from kvorum.addresses import API_PORT
-from kvorum.variables import Variables
+from kvorum.transport.variables import Variables
 
 PORTS = (8501, 8502, 8503)
 """The ports of the three nodes."""

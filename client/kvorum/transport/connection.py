@@ -21,7 +21,7 @@ from kvorum.transport.endpoint import checked, find_token, find_urls
 from kvorum.transport.jitter import jitter
 from kvorum.transport.network_errors import cause, is_timeout, never_left
 from kvorum.transport.process import Closable, Process
-from kvorum.variables import Variables
+from kvorum.transport.variables import Variables
 
 CONNECT_SECONDS = 3.0
 FAILOVER_SECONDS = 5.0

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from kvorum.addresses import API_PORT, parse_address
 from kvorum.errors import AddressInvalid
-from kvorum.variables import PREFIXES, Variables
+from kvorum.transport.variables import PREFIXES, Variables
 
 _PORTS = {"http": 80, "https": 443}
 _LOCAL = f"127.0.0.1:{API_PORT}"

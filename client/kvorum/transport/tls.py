@@ -10,7 +10,7 @@ import urllib3
 from requests.adapters import HTTPAdapter
 
 from kvorum.errors import AddressInvalid, TlsFailed, causes
-from kvorum.variables import Variables
+from kvorum.transport.variables import Variables
 
 OWN_CERTIFICATE = "set KVORUM_CLIENT_CERT and KVORUM_CLIENT_KEY to the files to use"
 BROKEN = f" (perhaps the server does not accept this client's certificate; {OWN_CERTIFICATE})"

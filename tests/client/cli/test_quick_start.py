@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from kvorum.cli import quick_start
-from kvorum.variables import Variables
+from kvorum.transport.variables import Variables
 
 Port = Callable[[bytes | None], int]
 

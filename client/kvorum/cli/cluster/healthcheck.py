@@ -11,7 +11,7 @@ import click
 from kvorum.addresses import API_PORT, WILDCARDS, Address, parse_address
 from kvorum.cli.commands import Command
 from kvorum.cli.console import FAILED, leave, output_option, print_result, say
-from kvorum.variables import NO
+from kvorum.transport.variables import NO
 
 _REASON_CHARACTERS_MAX = 500
 
