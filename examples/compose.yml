@@ -17,7 +17,7 @@ x-shop: &shop
   # time limit, is process 1 and passes signals on. Unlike `init: true`, this also works on Kubernetes.
   # A worker can miss the signal just after its fork, so gunicorn kills it before the engine loses patience.
   entrypoint: [timeout, --foreground, "0", gunicorn, --preload, --workers=2, --graceful-timeout=5, --no-control-socket,
-               "--bind=0.0.0.0:8000", "flask_shop:app"]
+               -c, "python:kvorum.gunicorn", "--bind=0.0.0.0:8000", "flask_shop:app"]
   volumes: ["./examples:/examples:ro", "shop-copy:/data"]
   tmpfs: ["/tmp:size=8m,mode=1777"]
   healthcheck: {test: [CMD, bash, -c, ": </dev/tcp/127.0.0.1/8000"], interval: 5s}

@@ -69,10 +69,11 @@ class Demo:
     def start_shops(self) -> str:
         """Start the instances, which share one free port. Return their URL."""
         log = self.directory / "shops.log"
-        print("$ SHOP_NAME=shop@web-1 gunicorn --chdir examples flask_shop:app &  # and so on")
+        print("$ SHOP_NAME=shop@web-1 gunicorn -c python:kvorum.gunicorn flask_shop:app &  # etc.")
         with socket.create_server(("127.0.0.1", 0)) as listener, log.open("wb") as output:
             url = f"http://127.0.0.1:{listener.getsockname()[1]}/"
             argv = [sys.executable, "-m", "gunicorn", "--chdir", str(EXAMPLES), "flask_shop:app"]
+            argv += ["-c", "python:kvorum.gunicorn"]
             argv += [f"--bind=fd://{listener.fileno()}", "--timeout=0", "--no-control-socket"]
             for number in range(1, INSTANCES + 1):
                 environ = self.environ | {"SHOP_NAME": f"shop@web-{number}"}

@@ -41,7 +41,8 @@ async def lifespan(_app: FastAPI) -> AsyncIterator[None]:
     async def resize_pool(_old: Shop, new: Shop) -> None:
         pool.total_tokens = new.pool_size
 
-    yield
+    with settings:  # runs the health check on this loop, and explains the worker's end
+        yield
 
 
 app = FastAPI(lifespan=lifespan)

@@ -1,4 +1,7 @@
-"""The shop with Flask and a dataclass: ``gunicorn --chdir examples flask_shop:app``."""
+"""The shop with Flask and a dataclass. To run it::
+
+gunicorn -c python:kvorum.gunicorn --chdir examples flask_shop:app
+"""
 
 import os
 from concurrent.futures import ThreadPoolExecutor

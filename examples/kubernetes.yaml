@@ -19,7 +19,7 @@ spec:
         - name: shop
           image: kvorum:local # it contains the client, Flask and gunicorn
           workingDir: /examples
-          command: [gunicorn, --no-control-socket, "--bind=0.0.0.0:8000", "flask_shop:app"]
+          command: [gunicorn, --no-control-socket, -c, "python:kvorum.gunicorn", "--bind=0.0.0.0:8000", "flask_shop:app"]
           env:
             - name: KVORUM_HTTP_ADDR
               value: kvorum:8500

@@ -3,7 +3,6 @@
 import logging
 import os
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from dataclasses import dataclass
 from queue import SimpleQueue
 
@@ -51,14 +50,16 @@ def main() -> None:
             offers.put(new)
 
     offer = settings.current
-    while True:
-        with ThreadPoolExecutor(settings.current.pool_size) as pool:
-            for customer in CUSTOMERS:
-                pool.submit(mail, customer, offer)
-        offer = offers.get()
+    try:
+        while True:
+            with ThreadPoolExecutor(settings.current.pool_size) as pool:
+                for customer in CUSTOMERS:
+                    pool.submit(mail, customer, offer)
+            offer = offers.get()
+    except KeyboardInterrupt:
+        settings.close()  # kvorum can't see a Ctrl-C that the program catches
 
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(name)s: %(message)s")
-    with suppress(KeyboardInterrupt):
-        main()
+    main()

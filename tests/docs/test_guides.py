@@ -58,7 +58,7 @@ def test_the_django_project_runs_from_a_file_and_then_takes_a_rollout(
     ports = dict(zip(("8001", "6390"), map(str, free_ports(2)), strict=True))
     page = re.sub("|".join(ports), lambda found: ports[found[0]], page)
     page = re.sub(r"127\.0\.0\.1:8501\S*", url, page).replace("--bake 5s", "--bake 1s")
-    page = re.sub(r"(gunicorn|celery) --", r"python -m \1 --", page)
+    page = re.sub(r"(?<= )(gunicorn|celery) -", r"python -m \1 -", page)
     terminal.type(f"export PYTHONPATH={TOP / 'client'}")
     for command, expected in COMMAND.findall(page.replace(" python ", " /usr/bin/python3 ")):
         index = 0

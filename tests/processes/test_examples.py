@@ -53,6 +53,7 @@ class Shop:
         """Start all programs, and wait until each one has its settings."""
         commands = {
             "flask": f"-m gunicorn --preload --workers {WORKERS} --timeout 0 --no-control-socket"
+            " -c python:kvorum.gunicorn"
             f" --bind 127.0.0.1:{self.ports['flask']} flask_shop:app",
             "fastapi": f"-m uvicorn --port {self.ports['fastapi']} fastapi_shop:app",
             "worker": "worker.py",

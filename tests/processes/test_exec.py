@@ -17,6 +17,10 @@ import pytest
 import requests
 
 from kvorum import Client
+from kvorum.formats.values import Keys
+from kvorum.live.application import Application
+from kvorum.live.identity import Identity
+from kvorum.live.prefixes import Prefixes
 from kvorum.live.watcher import SettingsWatcher
 from tests.support.cluster import PATIENCE_SECONDS, Node, alive, running, wait_until
 from tests.support.programs import Run, started
@@ -117,19 +121,20 @@ def test_burst_of_changes_is_applied_once(shop: Shop) -> None:
     applied = []
     is_over = threading.Event()
 
-    def pauses() -> Iterator[float]:
-        for size in () if is_over.is_set() else ("3", "4"):
-            shop.put("db-pool.size", size)
-            yield 0
-        is_over.set()
+    class Burst(Application[bytes]):
+        def parse(self, keys: Keys) -> bytes:
+            return keys["db-pool.size"]
 
-    watcher = SettingsWatcher(
-        shop.admin,
-        shop.prefix,
-        parse=lambda keys: keys["db-pool.size"],
-        apply=lambda _old, new: applied.append(new),
-        settle=pauses,
-    )
+        def apply(self, _old: bytes, new: bytes) -> None:
+            applied.append(new)
+
+        def pauses(self) -> Iterator[float]:
+            for size in () if is_over.is_set() else ("3", "4"):
+                shop.put("db-pool.size", size)
+                yield 0
+            is_over.set()
+
+    watcher = SettingsWatcher(shop.admin, Prefixes(shop.prefix, False), Burst(), Identity())
     watcher.start()
     try:
         shop.put("db-pool.size", "2")

@@ -57,7 +57,7 @@ def roll_out(shop: Shop, pool_size: int, bake: str, instances: int = 1) -> dict[
     keys = [{"Key": f"{shop.prefix}pool_size", "New": b64encode(b"%d" % pool_size).decode()}]
     request = {"Prefix": shop.prefix, "Keys": keys, "Steps": ["1"], "Bake": bake}
     path = f"/v1/rollouts/{shop.admin.call('POST', '/v1/rollouts', request)['ID']}"
-    wait_until(lambda: shop.admin.call("GET", path)["Ended"], "the rollout has ended", 120)
+    wait_until(lambda: shop.admin.call("GET", path)["Ended"], "the rollout has ended", 180)
     return dict(shop.admin.call("GET", path))
 
 
@@ -98,27 +98,49 @@ def test_a_rollout_completes_despite_the_loss_of_the_leader(tmp_path: Path) -> N
         assert shop.calls == [(1, 2)] * 40
 
 
-GUNICORN = f"{sys.executable} -m gunicorn -b fd://{{}} served_shop"
-UWSGI = (
+HOOKS = "-c python:kvorum.gunicorn"
+ADD_HOOKS = "import kvorum.gunicorn; kvorum.gunicorn.add_hooks(globals())"
+GRACEFUL = "--hook-master-start 'unix_signal:15 gracefully_kill_them_all'"
+OWN_CONFIGURATION = f"""
+max_requests = 10
+def worker_exit(server, worker):
+    open("own-hook", "w").close()
+{ADD_HOOKS}
+"""
+BARE_GUNICORN = f"{sys.executable} -m gunicorn -b fd://{{}} served_shop"
+GUNICORN = f"{BARE_GUNICORN} {HOOKS}"
+BARE_UWSGI = (
     "uwsgi_python3 --master -p2 --enable-threads --need-app --http-socket fd://{} -w served_shop"
-    " --hook-master-start 'unix_signal:15 gracefully_kill_them_all'"
 )
-UVICORN = f"{sys.executable} -m uvicorn --fd {{}} --lifespan off served_shop:asgi"
+UWSGI = f"{BARE_UWSGI} {GRACEFUL}"
+UVICORN = f"{sys.executable} -m uvicorn --fd {{}} served_shop:asgi"
+UVICORN += " --workers 2 --timeout-worker-healthcheck 60"
+POOL = f"{sys.executable} -m served_shop"
 CELERY = "/usr/bin/python3 -m celery -A served_shop worker --without-mingle --without-gossip"
 UNHEALTHY = (4, "the health check returned false")
-CRASH = (5, "exit code 5")
+CRASH = (5, "fell silent")
+ABORTED = (6, "aborted a worker")
 SERVERS = {
-    "gunicorn": (f"{GUNICORN} -w2", (6, "aborted a worker")),
+    "gunicorn": (f"{GUNICORN} -w2", ABORTED),
     "gunicorn-preload": (f"{GUNICORN} -w2 --preload --max-requests 3", UNHEALTHY),
     "gunicorn-gevent": (f"{GUNICORN} -w2 --preload -k gevent", UNHEALTHY),
     "gunicorn-recycled": (f"{GUNICORN} --max-requests 10", CRASH),
     "uwsgi-lazy": (f"{UWSGI} --lazy-apps", CRASH),
     "uwsgi-hooks": (f"{UWSGI} --py-call-uwsgi-fork-hooks", UNHEALTHY),
-    "uvicorn": (f"{UVICORN} --workers 2 --timeout-worker-healthcheck 60", UNHEALTHY),
+    "uvicorn": (UVICORN, UNHEALTHY),
     "celery": (f"{CELERY} -c1 --max-tasks-per-child 2", UNHEALTHY),
-    "pool": (f"{sys.executable} -m served_shop", CRASH),
+    "pool": (f"{POOL} --close", (7, "unknown reason")),
+    "gunicorn-own-hooks": (f"{BARE_GUNICORN} -c own.py", ABORTED),
+    "celery-exit": (f"{CELERY} -c1", (7, "exit code 7")),
 }
-ONE_OF_EACH_KIND = ["gunicorn-gevent", "uwsgi-lazy", "uvicorn", "celery"]
+ONE_OF_EACH_KIND = ["gunicorn-gevent", "gunicorn-own-hooks", "uwsgi-hooks", "uvicorn", "celery"]
+WITHOUT_LINE = {
+    "gunicorn": (f"{BARE_GUNICORN} -w2", 6, HOOKS),
+    "gunicorn-preload": (f"{BARE_GUNICORN} -w2 --preload", 6, ADD_HOOKS),
+    "uwsgi": (f"{BARE_UWSGI} --lazy-apps --die-on-term", 5, GRACEFUL),
+    "uvicorn": (f"{UVICORN} --lifespan off", 5, "with settings:"),
+    "pool": (POOL, 4, "initializer=settings.close"),
+}
 
 
 def serve(shop: Shop, command: str) -> subprocess.Popen[bytes]:
@@ -129,6 +151,7 @@ def serve(shop: Shop, command: str) -> subprocess.Popen[bytes]:
     root = Path(__file__).parents[2]
     home = str(shop.directory)
     shutil.copy(root / "tests/support/served_shop.py", home)
+    Path(home, "own.py").write_text(OWN_CONFIGURATION)
     environ = {"PREFIX": shop.prefix, "KVORUM_HTTP_ADDR": shop.node.url, "HOME": home}
     environ |= {"PYTHONPATH": str(root / "client"), "PATH": os.defpath}
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -148,6 +171,7 @@ def serve(shop: Shop, command: str) -> subprocess.Popen[bytes]:
     return server
 
 
+@pytest.mark.timeout(400)
 @pytest.mark.parametrize("name", by_form(full=list(SERVERS), short=ONE_OF_EACH_KIND))
 def test_real_app_servers_accept_a_good_rollout_and_fail_a_bad_one(shop: Shop, name: str) -> None:
     """Its workers follow the keys, and only their crash counts as one. SIGTERM leaves no trace."""
@@ -156,13 +180,29 @@ def test_real_app_servers_accept_a_good_rollout_and_fail_a_bad_one(shop: Shop, n
     wait_until((shop.directory / "used-1").exists, "the server works")
     shop.write(pool_size=2)
     wait_until((shop.directory / "used-2").exists, "a worker has followed")
-    rollout = roll_out(shop, 3, "1s")
+    if name == "gunicorn-own-hooks":
+        wait_until((shop.directory / "own-hook").exists, "the file's own hook has run")
+    rollout = roll_out(shop, 3, by_form(full="35s", short="1s"))  # silence shows after 30 s
     assert rollout["State"] == "done", rollout["Reason"]
     rollout = roll_out(shop, bad, "1h")
     assert (rollout["State"], reason in rollout["Reason"]) == ("withdrawn", True), rollout["Reason"]
     if (bad, reason) == UNHEALTHY:  # a crash stays in the list
         server.terminate()
         wait_until(lambda: not shop.clients(), "all processes have said goodbye")
+
+
+@pytest.mark.parametrize("name", by_form(full=list(WITHOUT_LINE), short=["gunicorn"]))
+def test_without_its_line_a_server_still_fails_a_bad_rollout(
+    shop: Shop, name: str, capfd: pytest.CaptureFixture[str]
+) -> None:
+    """The outcome and the server's log name the line, as the guide prints it."""
+    command, bad, line = WITHOUT_LINE[name]
+    serve(shop, command)
+    wait_until((shop.directory / "used-1").exists, "the server works")
+    rollout = roll_out(shop, bad, "1h")
+    assert (rollout["State"], line in rollout["Reason"]) == ("withdrawn", True), rollout["Reason"]
+    wait_until(lambda: line in capfd.readouterr().err, "the server has warned")
+    assert f"`{line}`" in (Path(__file__).parents[2] / "docs/guides/production.md").read_text()
 
 
 def test_uwsgi_without_fork_hooks_is_refused(shop: Shop, capfd: pytest.CaptureFixture[str]) -> None:

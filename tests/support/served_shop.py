@@ -1,7 +1,8 @@
 """An application for real servers. Each piece of work leaves a file that names its settings.
 
 The ``pool_size`` 4 fails the health check of all processes but the first, and 5 crashes them.
-With 6, a worker gets the signal that gunicorn sends after its timeout.
+With 6, a worker gets the signal that gunicorn sends after its timeout. With 7, the parent of
+a pool returns, and a child of Celery raises ``SystemExit``.
 """
 
 import multiprocessing
@@ -30,6 +31,8 @@ def work() -> None:
         os._exit(5)
     if pool_size == 6:
         signal.raise_signal(signal.SIGABRT)
+    if pool_size == 7 and celery:
+        raise SystemExit(7)
     time.sleep(0.1)
 
 
@@ -40,8 +43,15 @@ def application(_environ: object, respond: Any) -> list[bytes]:
     return []
 
 
-async def asgi(_scope: object, _receive: object, send: Any) -> None:
+async def asgi(scope: Any, receive: Any, send: Any) -> None:
     """For uvicorn."""
+    if scope["type"] == "lifespan":
+        with settings:
+            await receive()
+            await send({"type": "lifespan.startup.complete"})
+            await receive()
+        await send({"type": "lifespan.shutdown.complete"})
+        return
     work()
     await send({"type": "http.response.start", "status": 200})
     await send({"type": "http.response.body"})
@@ -57,7 +67,8 @@ if celery := sys.modules.get("celery"):
         task.delay()
 
 if __name__ == "__main__":
-    while True:
-        with multiprocessing.get_context("fork").Pool(2) as pool:
+    initializer = settings.close if "--close" in sys.argv else None
+    while settings.current.pool_size != 7:
+        with multiprocessing.get_context("fork").Pool(2, initializer=initializer) as pool:
             for _ in range(5):
                 pool.apply(work)

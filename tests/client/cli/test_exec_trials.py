@@ -59,16 +59,23 @@ def test_exec_restarts_the_program_with_the_new_values_when_a_rollout_begins(
     assert "restarting the program with rollout 8" in run.errors
 
 
-def test_exec_reports_a_crash_during_a_rollout_and_restarts_with_the_old_values(
-    node: TrialNode,
+@pytest.mark.parametrize(
+    ("size", "code", "advice"),
+    [(0, 7, ""), (9, 0, "; if that is normal, use kvorum exec --may-end")],
+)
+def test_exec_reports_one_crash_in_a_rollout_and_rejects_the_change_at_the_second(
+    node: TrialNode, size: int, code: int, advice: str
 ) -> None:
-    """The cluster learns of it, and the program starts again without waiting for the cluster."""
+    """Exit code 0 counts, too. The old values return without waiting for the cluster."""
     with running(node) as run:
         assert run.line() == "size 1"
-        node.begin(size=0)
-        assert [run.line(), run.line()] == ["size 0", "size 1"]
-        rejected = node.pass_reports()["Trial"]["Rejected"]
-        assert rejected == {"Key": "", "Rule": "the program exited with code 7"}
+        node.begin(size=size)
+        assert [run.line() for _ in range(3)] == [f"size {size}", f"size {size}", "size 1"]
+        last = node.pass_reports()
+        assert last["Trial"]["Rejected"]["Rule"] == f"the program exited with code {code}{advice}"
+        crash = next(report for report in node.reports if report.get("Crash"))
+        assert (crash["Crash"], crash["Unexplained"]) == (f"exit code {code}", code == 0)
+        assert (crash["Trial"]["Rejected"], crash["ID"] == last["ID"]) == (None, False)
         run.process.terminate()
         assert run.end() == (128 + signal.SIGTERM, "")
 
@@ -76,11 +83,13 @@ def test_exec_reports_a_crash_during_a_rollout_and_restarts_with_the_old_values(
 def test_exec_exits_if_the_program_crashes_in_a_rollout_that_changes_no_value(
     node: TrialNode,
 ) -> None:
-    """There is nothing to return to, so the command ends."""
+    """There is nothing to return to, so the command ends at the second crash."""
     with running(node) as run:
         assert run.line() == "size 1"
         node.begin(size=1)
         node.reported(lambda report: "Trial" in report)
+        run.process.send_signal(signal.SIGUSR1)
+        assert run.line() == "size 1"
         run.process.send_signal(signal.SIGUSR1)
         assert run.end() == (128 + signal.SIGUSR1, "")
     assert any(
@@ -116,9 +125,9 @@ def test_a_check_that_hangs_is_killed(node: TrialNode, tmp_path: Path) -> None:
     wait_until(lambda: not any(alive(int(pid)) for pid in pids.read_text().split()), "all are gone")
 
 
-def test_exec_does_not_rerun_a_program_that_exits_with_0_during_a_rollout(node: TrialNode) -> None:
+def test_exec_does_not_rerun_a_program_that_may_end_during_a_rollout(node: TrialNode) -> None:
     """It neither rejects the candidate nor runs again."""
-    with running(node) as run:
+    with running(node, "--may-end") as run:
         assert run.line() == "size 1"
         node.begin(size=9)
         assert run.end() == (0, "size 9\n")

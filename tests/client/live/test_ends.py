@@ -14,13 +14,26 @@ from tests.support.trial_node import PREFIX, TrialNode
 
 pytestmark = pytest.mark.processes
 Start = Callable[..., subprocess.Popen[str]]
-IMPORTS = "import asyncio, ctypes, signal, threading\nfrom signal import SIGTERM, raise_signal\n"
+IMPORTS = "import asyncio, signal, threading\nfrom signal import SIGTERM, raise_signal\n"
 GEVENT = "from gevent import monkey; monkey.patch_all()"
 CHILD = "child = multiprocessing.get_context('fork').Process(target=lambda: {}); child.start()\n"
 LOOP = "(loop := asyncio.new_event_loop())"
 HANDLER = "signal.signal(SIGTERM, lambda *_: print('draining'))"
-DEADLOCK = """mutex = ctypes.create_string_buffer(64); print()
-while True: ctypes.CDLL(None).pthread_mutex_lock(mutex)"""
+BUSY = "print(); sum(range(10**15))"
+UNEXPLAINED = "it ended for an unknown reason"
+OPTION = "import functools, kvorum; kvorum.settings = functools.partial(kvorum.settings, {})"
+HOST = """
+import _signal, logging, os, random, sys
+def host():
+    functions = sys.exit, os._exit, vars(SystemExit)["code"], _signal.signal, _signal.getsignal
+    signals = signal.set_wakeup_fd(-1), signal.pthread_sigmask(signal.SIG_BLOCK, [])
+    return functions, signals, dict(os.environ), random.getstate(), logging.root.handlers[:]
+def resources():
+    return signal.getsignal(SIGTERM), threading.active_count(), os.listdir("/proc/self/fd")
+before = host(), resources()
+import kvorum.gunicorn, kvorum.live.typed
+assert (host(), resources()) == before
+"""
 
 
 @pytest.fixture
@@ -41,7 +54,7 @@ def start(node: TrialNode, tmp_path: Path) -> Iterator[Start]:
         made = subprocess.Popen(command, env=environ, text=True, process_group=0, **pipes)
         stack.enter_context(made)
         stack.callback(kill_group, made.pid)
-        node.reported()
+        wait_until(lambda: node.reports, "the program has reported")
         node.write(pool_size=2)
         return made
 
@@ -53,25 +66,33 @@ def ends(node: TrialNode, *, worker: bool = False) -> set[str]:
     """What the last reports say."""
     reports = [report for report in node.reports if report["Worker"] == worker]
     return {
-        "goodbye" if report.get("Goodbye") else report.get("Crash", "") for report in reports
-    } - {""}
+        report["Crash"] or ("stopped" if report["Stopped"] else "finished")
+        for report in reports
+        if "Crash" in report
+    }
 
 
 @pytest.mark.parametrize(
     ("code", "exit_code", "end"),
     [
-        ("raise SystemExit(0)", 0, "goodbye"),
-        ("raise SystemExit(3)", 3, "exit code 3"),
-        ("sys.exit('hunter2')", 1, "exit code 1"),
-        ("try: sys.exit(3)\nexcept SystemExit as error: assert error.code == 3", 0, "goodbye"),
-        ("threading.Thread(target=sys.exit, args=[3]).start()", 0, "goodbye"),
-        ("threading.Thread(target=os._exit, args=[3]).start()", 3, "exit code 3"),
+        ("pass", 0, UNEXPLAINED),
+        ("raise SystemExit(3)", 3, UNEXPLAINED),
         ("int('hunter2')", 1, "uncaught ValueError"),
-        ("with settings: sys.exit(3)", 3, "exit code 3"),
+        ("raise KeyboardInterrupt", -2, "stopped"),
+        ("raise_signal(SIGTERM)", -15, "stopped"),
+        ("with settings: sys.exit()", 0, "finished"),
+        ("with settings: sys.exit('hunter2')", 1, "exit code 1"),
+        ("with settings: raise asyncio.CancelledError", 1, "uncaught CancelledError"),
+        ("with settings:\n try: raise KeyboardInterrupt\n finally: sys.exit(1)", 1, "stopped"),
         ("try: 1 / 0\nfinally: settings.close()", 1, "uncaught ZeroDivisionError"),
-        ("try: raise KeyboardInterrupt\nfinally: sys.exit(1)", 1, "goodbye"),
-        (f"{LOOP}.add_signal_handler(SIGTERM, print); loop.close()", 0, "goodbye"),
-        ("assert not signal.getsignal(SIGTERM); raise_signal(SIGTERM)", -15, "goodbye"),
+        (
+            (
+                f"{LOOP}.add_signal_handler(SIGTERM, loop.stop)\n"
+                "with settings: raise_signal(SIGTERM); loop.run_forever()"
+            ),
+            0,
+            "stopped",
+        ),
     ],
 )
 def test_the_last_report_says_how_a_program_has_ended(
@@ -79,35 +100,53 @@ def test_the_last_report_says_how_a_program_has_ended(
 ) -> None:
     """The report has no value, and the exit code is that of a program without live settings."""
     assert (start(code).wait(PATIENCE_SECONDS), ends(node)) == (exit_code, {end})
+    last = next(report for report in node.reports if "Crash" in report)
+    assert last["Unexplained"] == (end == UNEXPLAINED)
+    assert ("with settings:" in last.get("MissingLine", "")) == ("settings" not in code)
 
 
-@pytest.mark.parametrize(("before", "code"), [("", DEADLOCK), (GEVENT, "print(); time.sleep(600)")])
+def test_a_script_outside_of_rollouts_needs_no_line(node: TrialNode, start: Start) -> None:
+    """Otherwise each of its runs would be listed as lost."""
+    start("", OPTION.format("rollouts=False")).wait(PATIENCE_SECONDS)
+    assert ends(node) == {"finished"}
+    assert not any("MissingLine" in report for report in node.reports)
+
+
+def test_the_host_is_unchanged_by_the_import_and_after_close(start: Start) -> None:
+    """Open settings add only a handler, threads and descriptors."""
+    code = "assert host() == before[0]; settings.close()\n"
+    program = start(code + "while (host(), resources()) != before: time.sleep(0.01)", HOST)
+    assert program.communicate(timeout=PATIENCE_SECONDS) == ("", "")
+
+
+@pytest.mark.parametrize(
+    ("before", "code", "expected"),
+    [
+        ("", f"settings.close(); {BUSY}", {"finished"}),
+        (OPTION.format("handle_sigterm=False"), BUSY, set()),
+        (GEVENT, "print(); time.sleep(600)", {"stopped"}),
+    ],
+)
 def test_sigterm_ends_a_program_that_waits_outside_of_python(
-    node: TrialNode, start: Start, before: str, code: str
+    node: TrialNode, start: Start, before: str, code: str, expected: set[str]
 ) -> None:
-    """A plain handler would never run, or could not wait for the cluster."""
+    """A handler would never run during the call in C, and must not block gevent's loop."""
     program = start(code, before)
     program.stdout.readline()
     program.terminate()
-    assert (program.wait(PATIENCE_SECONDS), ends(node)) == (-15, {"goodbye"})
+    assert (program.wait(PATIENCE_SECONDS), ends(node)) == (-15, expected)
 
 
-@pytest.mark.parametrize(("before", "after"), [(HANDLER, ""), ("", HANDLER)])
+@pytest.mark.parametrize(("before", "after"), [(HANDLER, ""), ("", f"{HANDLER}\nwith settings: ")])
 def test_a_program_with_its_own_sigterm_handler_reports_a_clean_exit(
     node: TrialNode, start: Start, before: str, after: str
 ) -> None:
     """Its own handler runs, it still follows the keys, and its later failure is no crash."""
-    program = start(f"{after}\nraise_signal(SIGTERM); until(3); sys.exit(1)", before)
+    program = start(f"{after}raise_signal(SIGTERM); until(3); sys.exit(1)", before)
     wait_until(lambda: ends(node), "the program has left")
     node.write(pool_size=3)
     assert program.communicate(timeout=PATIENCE_SECONDS) == ("draining\n", "")
-    assert ends(node) == {"goodbye"}
-
-
-def test_the_signal_wakeup_descriptor_has_a_high_number_to_avoid_reuse(start: Start) -> None:
-    """A daemon closes all descriptors, and then opens its own files."""
-    program = start("print(signal.set_wakeup_fd(-1))")
-    assert int(program.communicate(timeout=PATIENCE_SECONDS)[0]) > 500
+    assert ends(node) == {"stopped"}
 
 
 def test_a_forked_child_reports_its_exit_separately_from_its_parent(
@@ -115,44 +154,16 @@ def test_a_forked_child_reports_its_exit_separately_from_its_parent(
 ) -> None:
     """A crash is reported even at once. A SIGTERM right after the fork ends only the child."""
     stopped = CHILD.format("until(3)") + "child.terminate(); child.join(); print(child.exitcode)"
-    program = start(CHILD.format("1 / 0") + stopped)
+    work = "def work():\n with settings: sys.exit(1)\n"
+    program = start(f"{work}{CHILD.format('work()')}{stopped}; settings.close()")
     assert program.communicate(timeout=PATIENCE_SECONDS)[0] == "-15\n"
-    assert (ends(node), ends(node, worker=True) - {"goodbye"}) == ({"goodbye"}, {"exit code 1"})
+    assert (ends(node), ends(node, worker=True)) == ({"finished"}, {"exit code 1"})
 
 
-def test_web_worker_detection_does_not_hang_or_crash_during_a_garbage_collection() -> None:
-    """Each round moves the collection by one object, so that one falls into the critical call."""
-    code = """
-import gc, threading
-from kvorum.live.lifecycle import servers
-for threshold in range(1, 30):
-    gc.collect()
-    gc.set_threshold(threshold)
-    garbage = [threading.local()]
-    garbage.append(garbage)
-    del garbage
-    servers.is_worker()
-"""
-    subprocess.run([sys.executable, "-c", code], check=True, timeout=PATIENCE_SECONDS)
-
-
-def test_looking_at_the_stacks_survives_a_thread_that_returns_meanwhile() -> None:
-    """Each garbage collection lets the other thread run, as a finalizer with I/O would."""
-    code = """
-import gc, threading, time
-from kvorum.live.lifecycle import servers
-def descend(depth):
-    return [descend(depth - 1) for _ in "x"] if depth else time.sleep(0)
-def work():
-    while True:
-        descend(300)
-        descend(1)
-threading.Thread(target=work, daemon=True).start()
-main = threading.get_ident()
-gc.callbacks.append(lambda *_: threading.get_ident() == main and time.sleep(0))
-gc.set_threshold(20, 1_000_000)
-for _ in range(100):
-    time.sleep(0)
-    servers.is_worker()
-"""
-    subprocess.run([sys.executable, "-c", code], check=True, timeout=PATIENCE_SECONDS)
+def test_a_process_that_dies_right_after_its_start_has_reported(
+    node: TrialNode, start: Start
+) -> None:
+    """The wait has no limit here, because the machine may be busy."""
+    patient = "import kvorum.live.reports as reports; reports._FIRST_REPORT_SECONDS = None"
+    assert start("", f"{patient}{PRELUDE}os._exit(3)").wait(PATIENCE_SECONDS) == 3
+    assert node.reports

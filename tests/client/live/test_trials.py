@@ -261,8 +261,8 @@ def test_a_check_that_is_no_function_is_refused(shop: Shop) -> None:
         shop.start(True)  # type: ignore[arg-type]  # wrong on purpose
 
 
-def test_an_async_check_runs_on_a_loop_that_starts_after_the_settings(shop: Shop) -> None:
-    """The report has the coroutine's own reason."""
+def test_an_async_check_runs_on_the_loop_that_enters_the_settings(shop: Shop) -> None:
+    """Until then, the report names the line. Afterwards it has the coroutine's own reason."""
     loops = set()
 
     async def check() -> None:
@@ -270,13 +270,14 @@ def test_an_async_check_runs_on_a_loop_that_starts_after_the_settings(shop: Shop
         refuse()
 
     async def main() -> None:
-        await asyncio.to_thread(
-            shop.node.reported, lambda report: "pool" in report["Check"]["Problem"]
-        )
-        assert loops == {asyncio.get_running_loop()}
-        await asyncio.to_thread(settings.close)
+        with settings:
+            await asyncio.to_thread(
+                shop.check, Problem="the health check failed: the pool is empty"
+            )
+            assert loops == {asyncio.get_running_loop()}
 
     settings = shop.start(check)
+    shop.node.reported(lambda report: "with settings:" in report["Check"]["Problem"])
     asyncio.run(main())
 
 

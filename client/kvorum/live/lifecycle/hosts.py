@@ -10,7 +10,7 @@ GUNICORN_CODE = "import kvorum.gunicorn; kvorum.gunicorn.add_hooks(globals())"
 _GUNICORN_LINE = f"{GUNICORN_OPTION}  # or end your configuration file with: {GUNICORN_CODE}"
 _LIFESPAN_LINE = "with settings:  # around the yield of the lifespan"
 _POOL_LINE = 'initializer=settings.close  # for a pool; in a Process, use "with settings:"'
-_JOB_LINE = "with settings:  # in the main thread; or pass rollouts=False in a script"
+_JOB_LINE = "with settings:  # around its work, in the main thread"
 _INITIALIZER_SECONDS = 0.2
 """The time that the child of a pool gets to close its settings before it would be listed."""
 _IMPORTER_PID = os.getpid()
