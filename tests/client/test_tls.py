@@ -246,10 +246,12 @@ def test_verification_can_be_switched_off(world: World, serve: Serve) -> None:
     """
     server = serve(world.authority.issue_cert(NAME))
     address = f"https://{server.address}"
-    assert put(HTTP_ADDR=address, HTTP_SSL_VERIFY="false")
+    with pytest.warns(match="Unverified HTTPS"):  # only the program may silence this
+        assert put(HTTP_ADDR=address, HTTP_SSL_VERIFY="false")
     assert "can't be trusted" in refused(HTTP_ADDR=address, HTTP_SSL_VERIFY="true")
     assert "CONSUL_HTTP_SSL_VERIFY is 'no'" in refused(HTTP_ADDR=address, HTTP_SSL_VERIFY="no")
-    assert put(HTTP_ADDR=address, HTTP_SSL_VERIFY="no", KVORUM_HTTP_SSL_VERIFY="0")
+    with pytest.warns(match="Unverified HTTPS"):
+        assert put(HTTP_ADDR=address, HTTP_SSL_VERIFY="no", KVORUM_HTTP_SSL_VERIFY="0")
 
 
 def test_authorities_are_loaded_from_a_directory(world: World, serve: Serve) -> None:

@@ -161,7 +161,7 @@ def test_exec_reports_the_old_revision_while_the_old_program_is_still_stopping(s
 @pytest.mark.parametrize(("script", "code"), [("exit 0", 0), ("exit 5", 5), ("kill -KILL $$", 137)])
 def test_crashed_program_stays_in_the_client_list(shop: Shop, script: str, code: int) -> None:
     """A program that has failed stays in the list, where it later counts as lost."""
-    with shop.run(f"read x; {script}") as run:
+    with shop.run(f"read x; {script}", "--may-end") as run:
         shop.listed("current", shop.first)
         assert run.end() == (code, "")
     wait_until(lambda: len(shop.clients()) == bool(code), "the list shows only failures")

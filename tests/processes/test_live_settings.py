@@ -346,10 +346,10 @@ time.sleep({pause})
 children = []
 for _ in range(3):
     if not (pid := os.fork()):
-        until(8)
+        with settings: until(8)
         sys.exit(0)
     children.append(pid)
-until(9)
+with settings: until(9)
 assert seen == list(range(2, 10)), seen
 assert [os.waitpid(pid, 0)[1] for pid in children] == [0, 0, 0]
 """
@@ -359,10 +359,12 @@ PROGRAMS = {
     "gevent, while connecting": GEVENT + "# start\n" + FORKS.format(pause=0.001),
     "gevent, while streaming": GEVENT + "# start\n" + FORKS.format(pause=0.3),
     "multiprocessing": """
-children = [multiprocessing.get_context("fork").Process(target=until, args=[8]) for _ in range(3)]
+def work():
+    with settings: until(8)
+children = [multiprocessing.get_context("fork").Process(target=work) for _ in range(3)]
 for child in children:
     child.start()
-until(9)
+with settings: until(9)
 """,
 }
 
@@ -416,7 +418,8 @@ def test_settings_work_in_a_multiprocessing_child(shop: Shop) -> None:
         "settings.close()\n"
         "def child():\n"
         "  global settings\n"
-        "  settings = kvorum.settings(App, sys.argv[1], name='child', timings=timings); until(2)\n"
+        "  settings = kvorum.settings(App, sys.argv[1], name='child', timings=timings)\n"
+        "  with settings: until(2)\n"
         "multiprocessing.get_context('fork').Process(target=child).start()"
     )
     shop.listed(Name="child")
@@ -428,7 +431,8 @@ def test_settings_work_in_a_multiprocessing_child(shop: Shop) -> None:
 def test_a_short_lived_forked_child_never_appears_in_the_client_list(shop: Shop) -> None:
     """A child that follows a change and then ends with os._exit is never listed."""
     program = shop.run(
-        "delay = 600\n# start\nif not os.fork():\n  until(2); os._exit(0)\nos.wait(); input()"
+        "delay = 600\n# start\nif not os.fork():\n  until(2); os._exit(0)\n"
+        "with settings: os.wait(); input()"
     )
     shop.listed(Processes=1)
     shop.write(pool_size=2)

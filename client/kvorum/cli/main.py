@@ -6,6 +6,7 @@ import gc
 import os
 import signal
 import sys
+import warnings
 from collections.abc import Sequence
 from importlib import import_module
 from types import FrameType
@@ -121,6 +122,8 @@ def run(arguments: Sequence[str] | None = None) -> int:
         arguments of this process are used.
     :returns: the exit code.
     """
+    # urllib3 gives this warning only if the user has turned the verification off.
+    warnings.filterwarnings("ignore", "Unverified HTTPS request")
     try:
         signal.signal(signal.SIGTERM, _terminate)
         result = cli.main(args=arguments, prog_name="kvorum", standalone_mode=False)

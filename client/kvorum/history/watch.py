@@ -7,7 +7,7 @@ import threading
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
-from typing import Self
+from typing import NamedTuple, Self
 from urllib.parse import quote
 
 import requests
@@ -40,6 +40,15 @@ class Disconnected:
     """
 
     error: ClientError
+
+
+class _Stream(NamedTuple):
+    """The socket of an open watch: a duplicate, and the descriptor of the HTTP library."""
+
+    pid: int
+    copy: socket.socket
+    original: int
+    inode: tuple[int, int] | None
 
 
 class Watch:
@@ -77,7 +86,7 @@ class Watch:
         self.cluster = cluster
         self.filtered = False
         self._closed = threading.Event()
-        self._socket: tuple[int, socket.socket, int] | None = None
+        self._socket: _Stream | None = None
         node.close_with(self)
         if since is None:
             # "Now" must be the time of this call, however much later the iteration begins.
@@ -98,18 +107,18 @@ class Watch:
         attempt in progress is not interrupted, so the loop ends only after that attempt.
         """
         self._closed.set()
-        if (held := self._socket) is not None and held[0] == os.getpid():
+        if (held := self._socket) is not None and held.pid == os.getpid():
             with suppress(OSError):
-                held[1].shutdown(socket.SHUT_RDWR)
+                held.copy.shutdown(socket.SHUT_RDWR)
 
     def leave_to_parent(self) -> None:
         """In the child of a fork, give up the stream, so that only the parent can read it."""
         if (held := self._socket) is not None:
             with suppress(OSError), socket.socket() as unconnected:
                 # Objects still hold these numbers, so they must not become free for other files.
-                if os.path.sameopenfile(held[2], held[1].fileno()):
-                    os.dup2(unconnected.fileno(), held[2], inheritable=False)
-                os.dup2(unconnected.fileno(), held[1].fileno(), inheritable=False)
+                for number in (held.original, held.copy.fileno()):
+                    if held.inode and _inode(number) == held.inode:  # a daemon reuses numbers
+                        os.dup2(unconnected.fileno(), number, inheritable=False)
 
     def events(self) -> Iterator[Change | Heartbeat | Disconnected]:
         """Iterate over the changes, and also over :class:`Heartbeat` and :class:`Disconnected`
@@ -179,7 +188,7 @@ class Watch:
         time, and another file may then get its number.
         """
         with socket.socket(fileno=socket.dup(response.raw.fileno())) as copy:
-            self._socket = os.getpid(), copy, response.raw.fileno()
+            self._socket = _Stream(os.getpid(), copy, response.raw.fileno(), _inode(copy.fileno()))
             try:
                 yield
             finally:
@@ -207,6 +216,14 @@ class Watch:
             self.position = event.index
             yield event
         raise ClientError(ended)
+
+
+def _inode(descriptor: int) -> tuple[int, int] | None:
+    """Identify an open file by its device and inode; None if it is closed."""
+    with suppress(OSError):
+        status = os.fstat(descriptor)
+        return status.st_dev, status.st_ino
+    return None
 
 
 def _pieces(response: requests.Response) -> Iterator[bytes]:

@@ -10,11 +10,11 @@ from typing import Generic, Self, TypeVar
 
 from kvorum.client import Client
 from kvorum.live.application import Application
-from kvorum.live.coroutines import Coroutines
 from kvorum.live.errors import Invalid, trace
 from kvorum.live.fixed import as_keys, fixed_keys
 from kvorum.live.identity import Identity, checksum
 from kvorum.live.lifecycle import process, threads, uwsgi
+from kvorum.live.lifecycle.coroutines import Coroutines
 from kvorum.live.lifecycle.declaration import Declaration
 from kvorum.live.lifecycle.ends import end_of_error
 from kvorum.live.models import fields

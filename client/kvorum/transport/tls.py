@@ -6,7 +6,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import urllib3
 from requests.adapters import HTTPAdapter
 
 from kvorum.errors import AddressInvalid, TlsFailed, causes
@@ -62,8 +61,6 @@ def adapters(variables: Variables) -> Callable[..., HTTPAdapter]:
     if not variables.flag("HTTP_SSL_VERIFY", default=True):
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
-        # No warning, because the user has asked for this.
-        urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
     _load_authorities(context, variables)
     _load_own_certificate(context, variables)
     name = variables.get("TLS_SERVER_NAME")

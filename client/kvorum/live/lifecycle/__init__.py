@@ -1,1 +1,1 @@
-"""Observes the application's process: its forks, its signals and its end."""
+"""Fits live settings into the application's process: its threads, event loop, forks and end."""

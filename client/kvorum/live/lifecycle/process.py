@@ -1,6 +1,6 @@
 """Installs and removes all hooks by which live settings notice forks and the end of their process.
 
-"What the library does to its process" in docs/reference/live-settings.md lists them for users.
+docs/reference/host-process.md lists them for users.
 """
 
 import atexit
