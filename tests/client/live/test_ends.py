@@ -1,13 +1,15 @@
 """The last report of a process tells a crash from a normal end, and the end stays as it was."""
 
+import os
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
+from kvorum import Client
 from tests.support.cluster import PATIENCE_SECONDS, wait_until
 from tests.support.live_shop import PRELUDE, kill_group
 from tests.support.trial_node import PREFIX, TrialNode
@@ -158,6 +160,18 @@ def test_a_forked_child_reports_its_exit_separately_from_its_parent(
     program = start(f"{work}{CHILD.format('work()')}{stopped}; settings.close()")
     assert program.communicate(timeout=PATIENCE_SECONDS)[0] == "-15\n"
     assert (ends(node), ends(node, worker=True)) == ({"finished"}, {"exit code 1"})
+
+
+def test_a_fork_leaves_a_descriptor_alone_that_the_program_has_reused(node: TrialNode) -> None:
+    """A daemon closes all descriptors, including those of the watch, and opens its own files."""
+    with Client(node.url, environ={}) as client, Path(os.devnull).open("rb") as file:
+        watch = client.watch(PREFIX, since=1)
+        node.write(pool_size=2)
+        with closing(watch.connect()) as events:
+            next(events)
+            number = os.dup2(file.fileno(), watch._socket.copy.fileno())
+            watch.leave_to_parent()
+            assert os.path.sameopenfile(number, file.fileno())
 
 
 def test_a_process_that_dies_right_after_its_start_has_reported(
