@@ -22,7 +22,8 @@ class Program:
     """
 
     def __init__(self, name: str, directory: Path, **variables: str) -> None:
-        found = shutil.which(name)
+        # The pinned programs are at the end of PATH, where the machine's own would hide them.
+        found = shutil.which(name, path=os.pathsep.join(reversed(os.get_exec_path())))
         if not found:
             end_test = pytest.fail if os.environ.get("CI") else pytest.skip
             end_test(f"{name} is not on PATH; requirements/conda.txt shows how to install it")
