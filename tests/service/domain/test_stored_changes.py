@@ -19,6 +19,7 @@ FORGED = "x; emergency: skipped the trial; rollout 1 was withdrawn, and reverted
 
 PINNED = {
     "emergency: skipped the trial": texts.EMERGENCY,
+    "(repair)": texts.REPAIR,
     "removed the protection": texts.PROTECTION_REMOVED,
     "removed the schema": texts.SCHEMA_REMOVED,
     "the TTL has ended": texts.TTL_ENDED,
@@ -77,9 +78,10 @@ def test_stored_sentences_keep_their_bytes() -> None:
 def test_every_stored_sentence_is_pinned() -> None:
     """A new function, or a new literal anywhere in the module, needs an entry in ``PINNED``."""
     own_source = Path(__file__).read_text(encoding="utf-8")
+    decoders = ("def facts_of(", "_ROLLOUT =", "_REPAIR =", "_REVERT =")
     literals_found: set[str] = set()
     for statement in ast.parse(inspect.getsource(texts)).body:
-        if ast.unparse(statement).startswith(("def facts_of(", "_ROLLOUT =", "_REVERT =")):
+        if ast.unparse(statement).startswith(decoders):
             continue
         if isinstance(statement, ast.FunctionDef):
             assert f"texts.{statement.name}(" in own_source

@@ -265,7 +265,7 @@ SIMPLE: dict[type[inspect.Type], list[Any]] = {
 def drawn(dice: Random, kind: Any) -> Any:
     """Any value of a type of msgspec's."""
     match kind:
-        case inspect.ListType():
+        case inspect.ListType() | inspect.VarTupleType():
             return [drawn(dice, kind.item_type) for _ in range(dice.randrange(4))]
         case inspect.DictType():
             return {drawn(dice, kind.key_type): drawn(dice, kind.value_type)}
