@@ -1,6 +1,7 @@
 """Fixed values for an application's own tests, and the packages that live settings need."""
 
 import asyncio
+import signal
 import subprocess
 import sys
 import threading
@@ -78,6 +79,21 @@ def test_an_override_runs_async_callbacks_with_and_without_an_event_loop() -> No
     with settings.override(pool_size=1):
         assert sizes == [1]
     asyncio.run(override_in_loop())
+
+
+def test_an_override_leaves_the_loop_and_the_sigint_handler_of_its_thread_alone() -> None:
+    """``asyncio.run`` would replace both."""
+    seen = []
+    with kvorum.fixed_settings(db=Db("a")):
+        settings = kvorum.settings(App, prefix="shop/")
+
+    @settings.on_change
+    async def record(_old: App, _new: App) -> None:
+        seen.append(signal.getsignal(signal.SIGINT))
+
+    with asyncio.Runner() as runner, settings.override(pool_size=1):
+        assert asyncio.get_event_loop() is runner.get_loop()
+        assert seen == [signal.getsignal(signal.SIGINT)]
 
 
 def test_dataclass_settings_work_without_importing_pydantic() -> None:

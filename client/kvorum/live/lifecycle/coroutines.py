@@ -59,7 +59,9 @@ class Coroutines:
             if _Place().running_loop():
                 return asyncio.create_task(coroutine)
             if find_loop() is None and threading.current_thread() is threading.main_thread():
-                return asyncio.run(coroutine)
+                # asyncio.run would replace the thread's loop and the handler of SIGINT.
+                with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+                    return runner.get_loop().run_until_complete(coroutine)
             deadline = time.monotonic() + seconds
             while (loop := find_loop()) is None:
                 if time.monotonic() >= deadline:
