@@ -247,7 +247,7 @@ class Trust(Guard):
         replaces.
 
         :param name: the leader's name, which its certificate must contain.
-        :returns: whether the leader has responded.
+        :returns: whether the leader has responded with a view that contains its own key.
         :raises StorageError: when the fetched data can't be stored.
         """
         if self._security is None:
@@ -255,13 +255,20 @@ class Trust(Guard):
         response = await self._ask(
             address, TrustView(), lambda peer: peer.names in {(name,), (ANY_NODE,)}
         )
-        if response is None or response[1].position == (0, 0):  # non-members get no records
+        if response is None:
+            return False
+        leader, view, _ = response
+        if view.position == (0, 0):  # non-members get no records
+            return False
+        # The first node of a cluster may not have recorded its own secret yet. With that view, this
+        # node would refuse the only member from which it can learn a newer one.
+        if leader and name not in view.records and not self._accepted_names(view, leader):
             return False
         try:
-            await asyncio.to_thread(self._store, _Stored(cluster_id, response[1]), sync=True)
+            await asyncio.to_thread(self._store, _Stored(cluster_id, view), sync=True)
         except OSError as error:
             raise from_os("storing the list of members", error, self._path) from error
-        self._use(response[1])
+        self._use(view)
         return True
 
     def attach(self, server: RaftServer, cluster_id: str, addresses: Mapping[NodeId, str]) -> None:

@@ -2,12 +2,14 @@
 
 from datetime import timedelta
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from raft.testing.servers import until
 from raft.transport.http_server import HttpServer
 from service.agent.membership import bootstrap, node_keys
+from service.agent.membership.trust import Trust
 from service.certificates.invitation import invite, read
 from service.ipc import membership as ask
 from tests.support.agent.agent_cluster import AgentCluster, Holder, run, settled
@@ -38,6 +40,22 @@ def test_a_used_or_expired_invitation_is_refused() -> None:
                 wanted = ask.Add(invitation.name, "x:1", id=b.server.node_id, ticket=ticket)
                 assert (await holder.ask(c, wanted))[0] == 403
         await settled(await cluster.wipe(b))
+
+    run(scenario)
+
+
+def test_a_node_joins_before_the_first_node_has_recorded_its_secret() -> None:
+    """This happens when all nodes of a new cluster start together."""
+
+    async def scenario(cluster: AgentCluster) -> None:
+        with (
+            patch.object(Trust, "_own_record", return_value=None),
+            patch.object(Trust, "begin", autospec=True, side_effect=Trust.begin) as begin,
+        ):
+            a = await settled(cluster.start(cluster.unpack(cluster.invite("a", ""))))
+            b = cluster.start(cluster.unpack(cluster.invite("b", a.address)))
+            await until(lambda: b._trust._stored or begin.call_count > 1, "b has asked the leader")
+        await settled(b)
 
     run(scenario)
 
