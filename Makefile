@@ -53,12 +53,13 @@ test: $(STAMP) ## the unit tests and a few real clusters, in a few minutes
 test-all: $(STAMP) ## `make test`, and then all other tests in their full form; about half an hour
 	@$(TOOLS) test --all
 
-verify: $(STAMP) ## linters, types, import direction, shell scripts
+verify: $(STAMP) ## linters, types, import direction, shell scripts, JavaScript
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 	shellcheck .ci/run docker/*.sh examples/*.sh tests/*/*.sh
+	bash tests/tools/check-javascript.sh
 
 up: ## three nodes in containers on 127.0.0.1:8501-8503, ready when it returns
 	@bash docker/up.sh

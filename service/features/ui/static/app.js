@@ -57,7 +57,9 @@ async function renderPage(name, visit) {
     return errorPage(error, visit.signal);
   } finally {
     // The other pages load afterwards, because they must open even if the node stops.
-    setTimeout(() => SECTIONS.forEach(({ load }) => load().catch(console.warn)), PRELOAD_MS);
+    setTimeout(() => {
+      for (const { load } of SECTIONS.values()) load().catch(console.warn);
+    }, PRELOAD_MS);
   }
 }
 

@@ -33,7 +33,7 @@ export function startFrame() {
   };
   addEventListener("keydown", (event) => {
     if (event.key === "Escape" && event.target === search) focus(find("main"));
-    const isTyping = event.target.matches("input:not([type=range]), textarea, select");
+    const isTyping = document.activeElement.matches("input:not([type=range]), textarea, select");
     if (event.key !== "/" || isTyping || event.ctrlKey || event.metaKey) return;
     event.preventDefault();
     search.focus();
@@ -48,7 +48,7 @@ export function showSection(name, query) {
   if (document.activeElement !== search) search.value = name === "search" ? query.get("q") : "";
   const current = PARENTS[name] ?? name;
   for (const link of document.querySelectorAll("[data-section]")) {
-    link.ariaCurrent = link.dataset.section === current ? "page" : null;
+    link.ariaCurrent = link.getAttribute("data-section") === current ? "page" : null;
   }
   const pages = find("#cluster-pages");
   pages.hidden = current !== "cluster";

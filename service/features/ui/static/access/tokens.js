@@ -39,6 +39,7 @@ function row(token, mayWrite) {
 export async function tokenPage(id, action, mayWrite) {
   const isNew = id === "new";
   const path = isNew ? "acl/token" : `acl/token/${id}`;
+  /** @type {[any, any[]]} */
   const [token, policies] = await Promise.all([isNew ? {} : get(path), get("acl/policies")]);
   if (action === "delete" && !isNew) {
     return deleteRecordPage(path, "token", tokenName(token),

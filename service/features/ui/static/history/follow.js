@@ -29,7 +29,7 @@ export async function followed({ signal, context }, filter, load, draw) {
       // The history is incomplete since that index, for example after a restore.
       .catch(async (error) => {
         if (![400, 410].includes(error.status)) throw error;
-        return { headers: (await request("GET", "heads?limit=1&stale")).headers };
+        return { body: null, headers: (await request("GET", "heads?limit=1&stale")).headers };
       });
     if (body?.changes.length !== 0 || Date.now() - loadedAt > RELOAD_MS) {
       const fresh = await load();

@@ -33,7 +33,7 @@ export async function revertPage(change) {
 }
 
 async function choices(change) {
-  let changedSince = null;
+  let changedSince = /** @type {string[] | null} */ (null);
   const plan = await planRevert(change.Index, false).catch((error) => {
     if (!isProblem(error, "changed-since")) throw error;
     changedSince = error.problem.keys.map(pathOfExact);

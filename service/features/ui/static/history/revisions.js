@@ -49,7 +49,9 @@ export function revisionSection({ entry, access, history }, context, choice) {
         Boolean(revision.Time) && h("span", `change ${number(revision.Index)}`))));
 
   function choose(place, byUser) {
-    buttons.forEach((button, other) => (button.ariaCurrent = other === place ? "true" : null));
+    buttons.forEach((button, other) => {
+      button.ariaCurrent = other === place ? "true" : null;
+    });
     const isCurrent = place === 0 && !start;
     fill(detail, revisionView(entry.path, revisions.slice(place), isCurrent, access.write));
     if (!byUser) return;

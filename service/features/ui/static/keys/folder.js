@@ -96,7 +96,7 @@ function listing(path, from, { entries, next }, heads) {
   const hasPages = Boolean(from || next);
   const rows = hasPages
     ? entries
-    : entries.toSorted((entry, other) => !entry.folder - !other.folder);
+    : entries.toSorted((entry, other) => Number(!entry.folder) - Number(!other.folder));
   if (next) previousPages.set(path + inside(next), from);
   const previous = previousPages.get(path + from);
   const back = previous === undefined ? "Back to the start" : "Previous";
@@ -124,6 +124,7 @@ function tree(trail, pages) {
   return element;
 }
 
+/** @type {(trail: string[], pages: any[]) => HTMLElement} */
 function branch([folder, ...trail], [page, ...pages]) {
   const link = (path, isCurrent) =>
     h("a", { href: folderHref(path), "aria-current": isCurrent && "page" },

@@ -14,8 +14,8 @@ const escaped = (prefix) => (character) => prefix + toHex(character.charCodeAt(0
 const encode = (bytes) => toLatin1(bytes).replace(/[^\w.~/-]/g, escaped("%"));
 
 function bytesOf(path) {
-  const unescape = (_, digits) => String.fromCharCode(parseInt(digits, 16));
-  return fromLatin1(toLatin1(toBytes(path)).replace(/%([\da-f]{2})/gi, unescape));
+  const toCharacter = (_, digits) => String.fromCharCode(parseInt(digits, 16));
+  return fromLatin1(toLatin1(toBytes(path)).replace(/%([\da-f]{2})/gi, toCharacter));
 }
 
 /** The path of a name that the user has typed. */

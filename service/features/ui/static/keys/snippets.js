@@ -14,7 +14,9 @@ export function snippets(path, context, isBinary) {
   const shown = h("div");
   const choices = texts.map(([label], place) => button(label, () => choose(place), "plain"));
   function choose(chosen) {
-    choices.forEach((choice, place) => choice.setAttribute("aria-pressed", place === chosen));
+    choices.forEach((choice, place) => {
+      choice.setAttribute("aria-pressed", place === chosen);
+    });
     const [label, text] = texts[chosen];
     fill(shown,
       context.acl.enabled && label !== "Link" && tokenHint(),

@@ -88,6 +88,7 @@ function parseJson(text) {
     text.replace(literals, (literal) => (isTooLarge(literal) ? `"${literal}"` : literal)));
 }
 
+/** @returns {never} */
 function noAnswer(uncertain) {
   throw new ApiError("The node did not answer.", { uncertain });
 }

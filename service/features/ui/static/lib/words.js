@@ -51,10 +51,14 @@ export const clock = (timeMs) => new Date(timeMs).toTimeString().slice(0, 8);
 export const exactClock = (timeMs) =>
   `${clock(timeMs)}.${String(Math.floor(timeMs % 1000)).padStart(3, "0")}`;
 
-/** "14:02" for a time of today, and "3 Dec 2026, 14:02" for any other day. */
+/**
+ * "14:02" for a time of today, and "3 Dec 2026, 14:02" for any other day.
+ *
+ * @param {"short" | "medium"} timeStyle "medium" adds the seconds.
+ */
 export function moment(timeMs, timeStyle = "short") {
   const date = new Date(timeMs);
   const dateStyle = date.toDateString() === new Date().toDateString() ? undefined : "medium";
   timeFormats[[dateStyle, timeStyle]] ??= new Intl.DateTimeFormat("en-GB", { dateStyle, timeStyle });
-  return isNaN(date) ? UNKNOWN : timeFormats[[dateStyle, timeStyle]].format(date);
+  return Number.isNaN(date.getTime()) ? UNKNOWN : timeFormats[[dateStyle, timeStyle]].format(date);
 }

@@ -45,7 +45,8 @@ function hasInstances(differences) {
 /**
  * Find out how a change can be released. This never fails.
  *
- * @returns `{ plan, violations, rule, isProtected, needsEmergency, obstacle, prefersTrial }`.
+ * @returns {Promise<any>}
+ *     `{ plan, violations, rule, isProtected, needsEmergency, obstacle, prefersTrial }`.
  *     `obstacle` says why no rollout can start. `prefersTrial` is still true if the obstacle may
  *     pass, or if the node has refused a rollout although the keys have instances.
  */

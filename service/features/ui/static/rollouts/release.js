@@ -16,18 +16,18 @@ const SECOND_STEP_FROM = 5;
 
 /**
  * A form that shows `content`, and releases a change. `back` is the control that leaves it.
- * The form shows what the functions of `change` return.
+ * The form shows what the functions of `change` return. `change` has these properties:
  *
- * @param change.differences What changes; empty if there are too many keys to list.
- * @param change.label Names the write at once, such as "Save 3 keys".
- * @param change.done Gets the index of a write at once.
- * @param change.conflict Is called if a key no longer has its content `before`.
- * @param change.write Optional. `write(reason)` replaces the write at once of unprotected keys.
- * @param change.needsEmergency Optional. If it is given, `write` handles protected keys, too.
- * @param change.accepted Optional. Is called when the cluster has taken the change.
- * @param change.isUndo Optional. Makes the write at once stand out while no rollout can start.
- * @param change.name Optional. The user must type it first.
- * @param change.reason Optional. The field for the reason; `purpose` stands in for an empty one.
+ * - `differences`: What changes; empty if there are too many keys to list.
+ * - `label`: Names the write at once, such as "Save 3 keys".
+ * - `done`: Gets the index of a write at once.
+ * - `conflict`: Is called if a key no longer has its content `before`.
+ * - `write`: Optional. `write(reason)` replaces the write at once of unprotected keys.
+ * - `needsEmergency`: Optional. If it is given, `write` handles protected keys, too.
+ * - `accepted`: Optional. Is called when the cluster has taken the change.
+ * - `isUndo`: Optional. Makes the write at once stand out while no rollout can start.
+ * - `name`: Optional. The user must type it first.
+ * - `reason`: Optional. The field for the reason; `purpose` stands in for an empty one.
  */
 export async function releaseForm(change, content, back) {
   const { differences, reason = reasonInput(), purpose = "" } = change;

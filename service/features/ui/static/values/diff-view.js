@@ -51,7 +51,7 @@ function changed(removed, added) {
 /** Mark the words of `line` that `other` does not have. A changed line end becomes visible. */
 export function markWords(line, other) {
   if (!line || !other) return withoutEnd(line);
-  const words = (text) => text.match(/[\p{L}\p{N}_]+|[^]/gu);
+  const words = (text) => text.match(/[\p{L}\p{N}_]+|./gsu);
   const own = words(line);
   const plain = (start, end) => withoutEnd(own.slice(start, end).join(""));
   const parts = [];

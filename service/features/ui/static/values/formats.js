@@ -5,6 +5,7 @@ import { toText } from "../lib/bytes.js";
 export const FORMATS = { text: "Text", json: "JSON", yaml: "YAML", toml: "TOML" };
 
 const EXTENSIONS = { json: "json", yaml: "yaml", yml: "yaml", toml: "toml", txt: "text" };
+// biome-ignore lint/suspicious/noControlCharactersInRegex: they mark a binary value
 const CONTROL_CHARACTER = /[\0-\x08\x0e-\x1a\x1c-\x1f]/;
 
 /** Return a value as text, or null if it is binary. */
@@ -31,7 +32,7 @@ export function indentJson(text) {
   return text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"?|\{\}|\[\]|[{}[\],:]|\s+/g, (token) => {
     const opens = token === "{" || token === "[";
     const closes = token === "}" || token === "]";
-    depth += opens - closes;
+    depth += Number(opens) - Number(closes);
     if (opens || token === ",") return token + newLine();
     if (closes) return newLine() + token;
     return token === ":" ? ": " : token.trim();

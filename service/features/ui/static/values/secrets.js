@@ -33,9 +33,12 @@ const SECRET_TEXT = anyOf([
 // The groups are numbered across all alternatives.
 const TOKEN = anyOf([
   /("{3}|'{3}|`)(?:\\[\s\S]|[^\\])*?(?:\1|\\?$)/,
+  // @ts-expect-error: the group has this number in the joined pattern
   /(?<!\w)(["'])(?:\\''|\\[\s\S]|\2\2|(?!\2)[^\\])*\2?/,
   /-----BEGIN [\s\S]*?(?:-----END |$)/,
+  // @ts-expect-error: the group has this number in the joined pattern
   /<<[-~]?["']?(\w{1,64})[\s\S]*?(?:\n[ \t]*\3(?=\n)|$)/, // a here document
+  // @ts-expect-error: the group has this number in the joined pattern
   /(?<![:=] )<([\w:.-]{1,64})(?:[ \t\n][^<>]*)?(?<!\/)>[\s\S]*?(?:<\/\4>|$)/, // XML
   /(?<![^\n])\[[^\n]*\][\s\S]*?(?=\n\[|$)/, // a section of INI or TOML
   /(?:\\|(?<=["' ])[:=])[ \t]*\n/, // the value continues in the next line
