@@ -18,7 +18,9 @@ _ENTRY_BYTES = 10
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _RESERVED = re.compile(r"PATH\Z|LD_|DYLD_|KVORUM_")
 _SEPARATORS = str.maketrans("-./ ", "____")
-_CREDENTIAL = re.compile(rb"(KVORUM|CONSUL)_(\w+_)?(HTTP_AUTH|CLIENT_KEY|(?<!LOCK_)TOKEN(_FILE)?)")
+_CREDENTIAL = re.compile(
+    rb"(KVORUM|CONSUL)_(\w+_)?(HTTP_AUTH|CLIENT_KEY|LOGIN(_\w+)?|(?<!LOCK_)TOKEN(_FILE)?)"
+)
 
 
 def without_credentials(environ: Mapping[bytes, bytes]) -> dict[bytes, bytes]:

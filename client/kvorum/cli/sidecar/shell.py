@@ -1,14 +1,11 @@
 """Runs the shell commands of the sidecar's options."""
 
 import os
-import signal
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
-from subprocess import DEVNULL, Popen, TimeoutExpired
 
-from kvorum.cli.console import INHERITED_UMASK
 from kvorum.cli.programs.environment import without_credentials
+from kvorum.cli.programs.running import Output, run_command
 from kvorum.live.errors import Invalid
 
 
@@ -29,7 +26,7 @@ class Shell:
         :raises Invalid: when the command fails or hangs.
         """
         try:
-            code = self._wait(command, self._seconds, folder, None) if command else 0
+            code = run_command(command, self._seconds, folder=folder).code if command else 0
         except OSError as error:
             raise Invalid("", f"{option} can't be started: {error.strerror}") from error
         if code is None:
@@ -39,24 +36,4 @@ class Shell:
 
     def run_beside(self, command: str, seconds: float) -> int | None:
         """Run a health check silently. Return its exit code, or None after ``seconds``."""
-        return self._wait(command, seconds, None, DEVNULL)
-
-    def _wait(self, command: str, seconds: float, cwd: Path | None, out: int | None) -> int | None:
-        with Popen(
-            ["/bin/sh", "-c", command],
-            cwd=cwd,
-            env=self.environ,
-            stdin=DEVNULL,
-            stdout=out,
-            stderr=out,
-            umask=INHERITED_UMASK,
-            start_new_session=True,  # a restarted program must outlive the sidecar
-        ) as child:
-            try:
-                return child.wait(seconds)
-            except TimeoutExpired:
-                return None
-            finally:
-                if child.returncode is None:
-                    with suppress(OSError):
-                        os.killpg(child.pid, signal.SIGKILL)
+        return run_command(command, seconds, output=Output.DISCARD).code

@@ -1,0 +1,99 @@
+"""Runs a user's command to its end, for ``kvorum gate`` and ``kvorum sidecar``."""
+
+import enum
+import os
+import selectors
+import signal
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from subprocess import DEVNULL, PIPE, STDOUT, Popen, TimeoutExpired
+from typing import NamedTuple
+
+from kvorum.cli.console import INHERITED_UMASK
+from kvorum.cli.programs.environment import without_credentials
+
+TAIL_BYTES = 4096
+_PIPE_BYTES_MAX = 1024 * 1024
+_POLL_SECONDS = 0.05
+
+
+class Output(enum.Enum):
+    """Where a command's output goes. The values are ``stdout`` and ``stderr`` of ``Popen``."""
+
+    LOG = None, None
+    DISCARD = DEVNULL, DEVNULL
+    CAPTURE = PIPE, STDOUT
+
+
+class Result(NamedTuple):
+    """How a command has ended.
+
+    :ivar code: its exit code; negative after a signal; None if it was killed at the time limit.
+    :ivar output: with ``Output.CAPTURE``, the last ``TAIL_BYTES`` of both streams.
+    """
+
+    code: int | None
+    output: str = ""
+
+
+def run_command(
+    command: str | Sequence[str],
+    seconds: float,
+    *,
+    output: Output = Output.LOG,
+    folder: Path | None = None,
+    variables: Mapping[str, str] | None = None,
+    pass_token: bool = False,
+) -> Result:
+    """Run a command in a process group of its own, without input, and wait for its end.
+
+    :param command: a line for ``/bin/sh``, or a program and its arguments.
+    :param seconds: after this time, or at an interruption, the whole group is killed.
+    :param output: with ``CAPTURE``, what the command leaves behind is killed, because nobody would
+        read its output. Otherwise it stays, so a command can start a daemon.
+    :param folder: the working folder; by default, that of this process.
+    :param variables: are added to the environment of this process.
+    :param pass_token: keep the cluster's credentials in the environment.
+    :raises OSError: when the command can't be started.
+    """
+    environ = dict(os.environb) if pass_token else without_credentials(os.environb)
+    for name, value in (variables or {}).items():
+        environ[os.fsencode(name)] = os.fsencode(value)
+    stdout, stderr = output.value
+    deadline = time.monotonic() + seconds
+    with Popen(
+        ["/bin/sh", "-c", command] if isinstance(command, str) else command,
+        cwd=folder,
+        env=environ,
+        stdin=DEVNULL,
+        stdout=stdout,
+        stderr=stderr,
+        umask=INHERITED_UMASK,
+        start_new_session=True,
+    ) as child:
+        try:
+            tail = _read_tail(child, child.stdout.fileno(), deadline) if child.stdout else b""
+            with suppress(TimeoutExpired):
+                child.wait(max(0, deadline - time.monotonic()))
+            return Result(child.returncode, tail.decode(errors="replace"))
+        finally:
+            if child.returncode is None or output is Output.CAPTURE:
+                with suppress(OSError):
+                    os.killpg(child.pid, signal.SIGKILL)
+
+
+def _read_tail(child: Popen[bytes], pipe: int, deadline: float) -> bytes:
+    """Read until the command ends. A process that it leaves behind can keep the pipe open."""
+    tail = b""
+    is_over = False
+    with selectors.DefaultSelector() as selector:
+        selector.register(pipe, selectors.EVENT_READ)
+        while not is_over:
+            is_over = child.poll() is not None or time.monotonic() >= deadline
+            if selector.select(0 if is_over else _POLL_SECONDS):
+                if not (piece := os.read(pipe, _PIPE_BYTES_MAX)):
+                    break
+                tail = (tail + piece)[-TAIL_BYTES:]
+    return tail
