@@ -13,8 +13,11 @@ import time
 from urllib.parse import urlencode
 from urllib.request import urlopen
 
-REQUESTS = "http_requests_total"
-ERRORS = 'http_requests_total{status=~"5.."}'
+COUNTER = "http_requests_total"
+STATUS = "status"
+"""The label with the HTTP status. Only requests that have it count, so a wrong name can't pass."""
+REQUESTS = f'{COUNTER}{{{STATUS}=~"[1-5].."}}'
+ERRORS = f'{COUNTER}{{{STATUS}=~"5.."}}'
 LABEL = "kvorum_instance"
 """The label with the instance's name, as "kvorum clients" shows it."""
 REQUESTS_MIN = 200
@@ -24,7 +27,7 @@ EARLIER_SECONDS = 3600
 
 PASS = 0
 FAIL = 1
-NO_DATA = 2
+NO_DATA = 75
 
 
 def count(url: str, metric: str, names: set[str], start: int, end: int) -> float:
@@ -52,7 +55,7 @@ def judge(url: str) -> tuple[int, str]:
     usual_requests = count(url, REQUESTS, *usual)
     if min(requests, usual_requests) < REQUESTS_MIN:
         found = f"{requests:.0f} requests with the change, and {usual_requests:.0f} without it"
-        return NO_DATA, f"{found}; each side needs {REQUESTS_MIN}"
+        return NO_DATA, f"{found}; each side needs {REQUESTS_MIN} with the label {STATUS}"
 
     errors = count(url, ERRORS, *changed)
     usual_rate = count(url, ERRORS, *usual) / usual_requests

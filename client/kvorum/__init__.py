@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from kvorum.once import Once
     from kvorum.operations.clients import Instance, Instances
     from kvorum.operations.protection import Protection
-    from kvorum.operations.rollouts import Plan, Rollout, RolloutCause
+    from kvorum.operations.rollouts import Drill, Plan, Rollout, RolloutCause
     from kvorum.operations.schemas import Binding
 
 __all__ = [
@@ -70,6 +70,7 @@ __all__ = [
     "Content",
     "Difference",
     "Disconnected",
+    "Drill",
     "Entry",
     "Heartbeat",
     "HistoryGone",
@@ -121,6 +122,7 @@ _LOADED_WHEN_USED = {
     "Retention": "kvorum.history.records",
     "Revision": "kvorum.history.records",
     "Rollout": "kvorum.operations.rollouts",
+    "Drill": "kvorum.operations.rollouts",
     "RolloutCause": "kvorum.operations.rollouts",
     "Settings": "kvorum.live.typed",
     "Timings": "kvorum.live.start",

@@ -67,6 +67,7 @@ COMMANDS = {
     "Remarks": 6,
     "RevertObstacle": 6,
     "StopRecord": 6,
+    "ReadyRecord": 6,
 }
 """Maps the name of a command's class, or of a class that is used in commands or results, to the
 level that added the class.
@@ -85,6 +86,8 @@ FIELDS = {
     "StartRollout.gates": 5,
     "EndRollout.confirms": 5,
     "StartRollout.repair": 6,
+    "StartRollout.drill": 6,
+    "UpdateRollout.finding": 6,
 }
 """Maps a field that was added to an existing class, as ``Class.field``, to the level that added it.
 

@@ -164,7 +164,18 @@ class StopRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=2):
         return b"stops/" + self.instance
 
 
-FleetRecord = InstanceRecord | GroupRecord | StopRecord
+class ReadyRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=3):
+    """Says that gates may judge an instance, because it has loaded its values and is healthy."""
+
+    instance: bytes
+
+    @property
+    def id(self) -> bytes:
+        """The id of this record, which differs from that of the instance's own record."""
+        return b"ready/" + self.instance
+
+
+FleetRecord = InstanceRecord | GroupRecord | StopRecord | ReadyRecord
 
 
 class Stage(enum.StrEnum):
@@ -247,6 +258,10 @@ class CauseKind(enum.StrEnum):
     SCHEMA_REFUSED = "schema-refused"  # detail
     SCHEMA_TOO_COSTLY = "schema-too-costly"
     TOO_MANY_PROCESSES = "too-many-processes"  # count, which is the limit
+    # Only drills end for these reasons.
+    RECOVERED = "recovered"  # instance
+    UNNOTICED = "unnoticed"  # instance, gates
+    CONTROL_FAILED = "control-failed"  # gates
 
 
 class RevertObstacle(enum.StrEnum):
@@ -339,6 +354,7 @@ class StartRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=7
     :param is_unused: the worker has found that the protected prefix has no instances.
     :param gates: the names of the gates that must pass each step.
     :param repair: instances other than the first count only once they are healthy with the change.
+    :param drill: only ``first`` ever gets the change, and no key is written.
     """
 
     prefix: bytes
@@ -356,6 +372,7 @@ class StartRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=7
     is_unused: bool = False
     gates: list[str] = []
     repair: bool = False
+    drill: bool = False
 
 
 class UpdateRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=84):
@@ -364,6 +381,7 @@ class UpdateRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=
 
     :param version: change nothing unless the rollout has had exactly this number of updates.
     :param removed: the ids of the records to delete.
+    :param finding: the failure that ends the trial of a drill.
     """
 
     id: Natural
@@ -371,6 +389,7 @@ class UpdateRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=
     progress: Progress
     changed: list[FleetRecord] = []
     removed: list[bytes] = []
+    finding: Cause | None = None
 
 
 class AdvanceRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=80):

@@ -142,3 +142,18 @@ def test_editor_of_a_protected_key_starts_the_rules_rollout(tab: Tab, api: Api) 
     tab.follow("Changes")
     tab.sees("flood")
     tab.sees("This was an emergency: skipped the trial.")
+
+
+def test_a_drill_is_marked_and_cannot_be_promoted(tab: Tab, api: Api) -> None:
+    """The page and the list show its verdict in place of a withdrawal."""
+    api.put({"drilled/size": b"1"})
+    tab.keep_token(MANAGEMENT)
+    with Fleet(api, "drilled/", ["a", "b"]).running(), Client(api.url, MANAGEMENT) as client:
+        drill = client.apply("drilled/", {"drilled/size": "0"}, drill=True, bake="1h")
+        tab.open(f"rollouts/{drill.id}")
+        tab.sees("Drill running", "h1")
+        expect(tab.button("Promote: write the keys now")).to_have_count(0)
+        press_when_ready(tab, "Withdraw")
+        tab.sees("Drill inconclusive", "h1")
+    tab.open("rollouts?prefix=drilled/")
+    tab.sees("Drill inconclusive in drilled/")

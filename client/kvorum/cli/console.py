@@ -30,6 +30,8 @@ UNAVAILABLE = 11
 DIFFERENT = 14
 WITHDRAWN = 15
 UNCONFIRMED = 16
+DRILL_MISSED = 17
+DRILL_INCONCLUSIVE = 18
 INTERRUPTED = 130
 TERMINATED = 143
 
@@ -48,6 +50,7 @@ Exit codes:
   14   apply --dry-run: there is a difference
   15   apply, rollout show --wait: the change was withdrawn
   16   the rollout is unconfirmed: its keys stay, without proof of health
+  17   apply --drill: nothing noticed the change, 18 it is inconclusive
   130  interrupted (Ctrl-C), 143 terminated
 """
 

@@ -34,6 +34,7 @@ class GateVerdict(TypedDict):
     Failed: bool
     Output: str
     Passed: NotRequired[float]
+    Control: NotRequired[bool]
 
 
 class Report(TypedDict, total=False):

@@ -46,6 +46,7 @@ class Plan:
     :ivar shared_names: the instances that consist of several processes, which are no workers.
     :ivar unconfirmed: with steps but no difference, the id of the unconfirmed rollout that has
         written these values, if any.
+    :ivar hurts: for a drill, the instance that it would choose now.
     """
 
     index: int
@@ -65,6 +66,7 @@ class Plan:
     missing_lines: dict[str, str] = field(default_factory=dict)
     shared_names: list[str] = field(default_factory=list)
     unconfirmed: str | None = None
+    hurts: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +89,22 @@ class RolloutCause:
     detail: str
     actor: str
     title: str
+
+
+@dataclass(frozen=True, slots=True)
+class Drill:
+    """What a drill has shown so far (docs/guides/gates.md).
+
+    :ivar verdict: ``caught``, ``missed`` or ``inconclusive``; None while the drill is active.
+    :ivar finding: the failure that the instance or a gate has reported with the change, if any.
+    :ivar seconds: the time from the start to this failure.
+    :ivar advice: the likely causes of the verdict, and what was not tested, for people.
+    """
+
+    verdict: str | None
+    finding: RolloutCause | None
+    seconds: float | None
+    advice: list[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,6 +134,7 @@ class Rollout:
     :ivar cause: ``reason`` for programs; None while the rollout is active, and if it has ended
         below feature level 6.
     :ivar repair: whether the rollout was declared as a repair.
+    :ivar drill: None unless the rollout is a drill. Each drill ends as ``withdrawn``.
     """
 
     id: str
@@ -144,6 +163,7 @@ class Rollout:
     stage: str | None = None
     cause: RolloutCause | None = None
     repair: bool = False
+    drill: Drill | None = None
 
     @property
     def is_active(self) -> bool:
@@ -166,12 +186,14 @@ class Rollouts(Base):
         confirm: str | float | None = None,
         emergency: bool = False,
         repair: bool = False,
+        drill: bool = False,
+        group: str | None = None,
         gates: Sequence[str] = (),
     ) -> Plan:
         """Return what :meth:`apply` would change, and change nothing. This call raises the same
         errors as :meth:`apply`, but needs only the right to read the prefix.
         """
-        body = _body(prefix, keys, prune, emergency, repair)
+        body = _body(prefix, keys, prune, emergency, Repair=repair, Drill=drill, Group=group)
         body |= trial_fields(steps, gates, Bake=bake, Confirm=confirm) | {"DryRun": True}
         parameters = {**EXACT, "typed": ""} if typed else EXACT
         request = with_json("POST", _ROLLOUTS, body)._replace(parameters=parameters, reads=True)
@@ -189,6 +211,8 @@ class Rollouts(Base):
         confirm: str | float | None = None,
         emergency: bool = False,
         repair: bool = False,
+        drill: bool = False,
+        group: str | None = None,
         gates: Sequence[str] = (),
         seen: int | None = None,
         once: Once | None = None,
@@ -213,6 +237,9 @@ class Rollouts(Base):
         :param emergency: change protected keys without a trial. This needs a reason.
         :param repair: the change repairs failing instances. Except for the first one, they count
             only once they have been healthy with it. This needs steps, and feature level 6.
+        :param drill: give a bad change to one instance, to see what notices it. No key is written.
+            This takes no steps, and needs feature level 6.
+        :param group: the group of the instance for a drill.
         :param gates: the names of running gates that must pass each step (docs/guides/gates.md).
         :param seen: the index of a :meth:`plan`. Nothing happens if a key below the prefix has
             changed after it.
@@ -220,7 +247,7 @@ class Rollouts(Base):
             keys, when a gate is not running, or when no instance could try the change.
         :raises SchemaViolated: when a schema refuses the result.
         """
-        body = _body(prefix, keys, prune, emergency, repair)
+        body = _body(prefix, keys, prune, emergency, Repair=repair, Drill=drill, Group=group)
         body |= trial_fields(steps, gates, Bake=bake, Confirm=confirm)
         body |= {} if seen is None else {"Seen": seen}
         headers = self._node.write_headers(once, author, reason)
@@ -283,11 +310,12 @@ def _path(id: str) -> str:
 
 
 def _body(
-    prefix: str, keys: NewValues, prune: bool, emergency: bool, repair: bool
+    prefix: str, keys: NewValues, prune: bool, emergency: bool, **later: bool | str | None
 ) -> dict[str, Any]:
     rows = [{"Key": key, **_new(value)} for key, value in keys.items()]
     body = {"Prefix": prefix, "Keys": rows, "Prune": prune} | emergency_field(emergency)
-    return body | {"Repair": True} if repair else body  # release 1.2 refuses this field
+    # Release 1.2 refuses the later fields. So it can't take a drill for a change.
+    return body | {name: value for name, value in later.items() if value not in (None, False)}
 
 
 def trial_fields(
@@ -327,7 +355,18 @@ def _plan(row: Any) -> Plan:
         missing_lines=row.get("MissingLines", {}),
         shared_names=row.get("SharedNames", []),
         unconfirmed=row.get("Unconfirmed"),
+        hurts=row.get("Hurts"),
     )
+
+
+def _cause(row: Any) -> RolloutCause | None:
+    return RolloutCause(*(row[own.name.title()] for own in fields(RolloutCause))) if row else None
+
+
+def _drill(row: Any) -> Drill | None:
+    if not row:
+        return None
+    return Drill(row["Verdict"], _cause(row["Finding"]), row["Seconds"], row["Advice"])
 
 
 def _rollout(row: Any) -> Rollout:
@@ -335,9 +374,8 @@ def _rollout(row: Any) -> Rollout:
     row = {"Confirm": row["Bake"], "Waiting": "", "Gates": [], **row}
     if row["State"] == "done" and row["Failed"]:
         row["State"] = "unconfirmed"
-    row = {"Stage": None, "Cause": None, "Repair": False, **row}  # release 1.2 lacks these
-    if cause := row["Cause"]:
-        row["Cause"] = RolloutCause(*(cause[own.name.title()] for own in fields(RolloutCause)))
+    row = {"Stage": None, "Repair": False, **row}  # release 1.2 lacks these, and the next two
+    row |= {"Cause": _cause(row.get("Cause")), "Drill": _drill(row.get("Drill"))}
     names = {own.name: own.name.title().replace("_", "") for own in fields(Rollout)} | {"id": "ID"}
     found = {own: row[name] for own, name in names.items() if own != "keys"}
     for name in ("started", "step_started", "ended"):

@@ -151,7 +151,7 @@ METRICS = {
     "rollouts_active": (GAUGE, "The rollouts that are trying or confirming a change."),
     "rollout_last_withdrawn_timestamp_seconds": (
         GAUGE,
-        "When a rollout was last withdrawn; 0 if none was.",
+        "When a rollout was last withdrawn; 0 if none was. Drills don't count.",
     ),
     "rollout_last_unconfirmed_timestamp_seconds": (
         GAUGE,

@@ -35,6 +35,11 @@ def began(id_: int, steps: Sequence[str], *, is_repair: bool = False) -> str:
     return f"{_marked(id_, is_repair)} began, with the steps {', '.join(steps)}"
 
 
+def drill_began(id_: int) -> str:
+    """Describe the start of a drill."""
+    return f"rollout {id_} began, as a drill on one instance"
+
+
 def promoted(id_: int) -> str:
     """Describe a promotion before the write."""
     return f"rollout {id_} was promoted"

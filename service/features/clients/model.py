@@ -73,12 +73,14 @@ class GateVerdict(msgspec.Struct, rename="pascal", frozen=True, gc=False):
 
     :param passed: if the run has passed, the seconds since its start.
     :param output: its last line of output.
+    :param control: repeats ``Control`` of the step that the run has judged.
     """
 
     rollout: RolloutId
     failed: bool = False
     passed: Annotated[float, msgspec.Meta(ge=0)] | None = None
     output: str = ""
+    control: bool = False
 
 
 class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):

@@ -126,7 +126,7 @@ def _skipped_by_promotion(
 ) -> list[rows.Rule]:
     """Return a rollout's rules for its first promotion, and for the write that follows it."""
     rollout = rollout_rows.find(connection, command.id)
-    if rollout is None or rollout.state != rollout_rows.TRYING:
+    if rollout is None or rollout.drill or rollout.state != rollout_rows.TRYING:
         return []
     is_skip = rollout.promoted if isinstance(command, WriteRollout) else not rollout.promoted
     return rows.covering(connection, rollout.prefix) if is_skip else []

@@ -84,7 +84,7 @@ def is_new(connection: Connection, rule: Rule) -> bool:
 
 def _follows(command: StartRollout, required: Trial) -> bool:
     return (
-        command.steps == required.steps
+        (command.drill or command.steps == required.steps)
         and command.bake_ms >= required.bake_ms
         and (command.confirm_ms or command.bake_ms) >= required.confirm_ms
         and set(command.gates) >= set(required.gates)

@@ -60,7 +60,7 @@ def complete(command: StartRollout) -> StartRollout | None:
     rules, is_new = queries.read_fresh(read)
     if not rules or command.emergency:
         return None
-    if is_new and not prefixes_of_clients(rules[0].prefix):
+    if is_new and not command.drill and not prefixes_of_clients(rules[0].prefix):
         return replace(command, steps=[], is_unused=True)
     trial = policy.strictest(rules)
     steps = command.steps or trial.steps

@@ -18,6 +18,7 @@ from service.domain.rollouts import (
     InstanceRecord,
     NewValue,
     PromoteRollout,
+    ReadyRecord,
     Remarks,
     RevertObstacle,
     Stage,
@@ -53,7 +54,7 @@ def start(transaction: Transaction, index: int, stamp_ms: int, command: StartRol
     if rollout.progress and protected and protected.cover(rollout.prefix):
         rollout = replace(rollout, progress=replace(rollout.progress, is_protected=True))
     # No instance can notice that a deadline is removed, so this needs no trial.
-    expiring = plan.expiring(connection, command.prefix, command.keys)
+    expiring = [] if command.drill else plan.expiring(connection, command.prefix, command.keys)
     withdrew = []
     for other in rows.active(connection) if command.withdraws else ():
         if other.id in command.withdraws and other.state == TRYING:
@@ -65,6 +66,8 @@ def start(transaction: Transaction, index: int, stamp_ms: int, command: StartRol
         rows.store_candidate(connection, index, keys)
         rows.store_fleet(connection, index, [command.first] if command.first else [])
         news = stored_texts.began(rollout.id, rollout.steps, is_repair=rollout.is_repair)
+        if rollout.drill:
+            news = stored_texts.drill_began(rollout.id)
         _store(transaction, index, rollout, news)
     else:
         _write(transaction, index, stamp_ms, rollout.prefix, keys)
@@ -87,6 +90,10 @@ def update(transaction: Transaction, index: int, stamp_ms: int, command: UpdateR
             for record in command.changed
             if isinstance(record, InstanceRecord) and record.role
         ]
+        if drill := rollout.drill:
+            if any(record.id != drill.instance for record in chosen):
+                raise Refused(plan.DRILL_LIMIT, index=rollout.id)
+            rollout = _drill_updated(rollout, drill, stamp_ms, command)
         others = (other for other in rows.active(connection) if other.id != rollout.id)
         if chosen and not plan.busy(connection, others).isdisjoint(record.id for record in chosen):
             return 0  # another rollout has just begun, so the leader chooses again
@@ -102,10 +109,24 @@ def update(transaction: Transaction, index: int, stamp_ms: int, command: UpdateR
     return 0
 
 
+def _drill_updated(
+    rollout: Rollout, drill: rows.Drill, stamp_ms: int, command: UpdateRollout
+) -> Rollout:
+    """Store a drill's first finding. Its step begins again when the instance has recovered, so
+    that gates don't count the errors of the trial.
+    """
+    if drill.finding and ReadyRecord(drill.instance) in command.changed:
+        return replace(rollout, step_ms=stamp_ms)
+    if command.finding and not drill.finding:
+        trial_ms = max(0, stamp_ms - rollout.started_ms)
+        return replace(rollout, drill=replace(drill, finding=command.finding, trial_ms=trial_ms))
+    return rollout
+
+
 @refusable
 def advance(transaction: Transaction, index: int, stamp_ms: int, command: AdvanceRollout) -> int:
     """Begin the next step of a rollout. Only feature level 4 uses this command."""
-    rollout = _active(transaction, command.id, (TRYING, command.step))
+    rollout = _spreading(transaction, command.id, (TRYING, command.step))
     if rollout.step < len(rollout.steps) and not _gives_way(transaction, index, stamp_ms, rollout):
         others = (other for other in rows.active(transaction.open()) if other.id != rollout.id)
         busy = plan.busy_names(others)
@@ -119,7 +140,7 @@ def advance(transaction: Transaction, index: int, stamp_ms: int, command: Advanc
 @refusable
 def write(transaction: Transaction, index: int, stamp_ms: int, command: WriteRollout) -> int:
     """Write a rollout's keys after its trial, and start watching all instances (``confirming``)."""
-    rollout = _active(transaction, command.id, (TRYING, command.step))
+    rollout = _spreading(transaction, command.id, (TRYING, command.step))
     is_checked = transaction.checks.is_current(command.checks_version, [rollout.prefix])
     if command.acl_index != transaction.acl_index() or not is_checked:
         return 0  # the leader checks again
@@ -145,7 +166,7 @@ def write(transaction: Transaction, index: int, stamp_ms: int, command: WriteRol
 @refusable
 def promote(transaction: Transaction, index: int, stamp_ms: int, command: PromoteRollout) -> int:
     """Let a rollout skip its remaining steps. If its keys are already written, end it as done."""
-    rollout = _active(transaction, command.id)
+    rollout = _spreading(transaction, command.id)
     if rollout.state == CONFIRMING:
         _end(transaction, index, rollout.ended(DONE, Cause(CauseKind.PROMOTED), stamp_ms))
     elif not rollout.promoted:
@@ -200,6 +221,16 @@ def _active(transaction: Transaction, id_: int, expected: tuple[str, int] | None
         raise Refused(plan.NO_SUCH_ROLLOUT, index=id_)
     if not rollout.is_active or expected not in (None, (rollout.state, rollout.step)):
         raise Refused(plan.ROLLOUT_ENDED, index=id_)
+    return rollout
+
+
+def _spreading(
+    transaction: Transaction, id_: int, expected: tuple[str, int] | None = None
+) -> Rollout:
+    """Return an active rollout whose change may reach more instances, and the keys."""
+    rollout = _active(transaction, id_, expected)
+    if rollout.drill:
+        raise Refused(plan.DRILL_LIMIT, index=id_)
     return rollout
 
 

@@ -1,5 +1,6 @@
 """The JSON of a rollout."""
 
+import math
 from collections.abc import Iterable
 from sqlite3 import Connection
 from typing import Annotated, NotRequired, TypedDict
@@ -10,16 +11,27 @@ from service.api.go.numbers import format_duration
 from service.api.native.paging import page
 from service.api.openapi.annotations import note, one_of
 from service.domain.acl.authorizer import Range
-from service.domain.rollouts import Cause, CauseKind, FailureKind, InstanceRecord, Progress, Stage
+from service.domain.levels import FACTS_LEVEL
+from service.domain.rollouts import (
+    Cause,
+    CauseKind,
+    FailureKind,
+    InstanceRecord,
+    Progress,
+    ReadyRecord,
+    Stage,
+)
 from service.features.history import changes, past
 from service.features.history.past import Content, Difference
 from service.features.history.rows import has_shares
 from service.features.history.web.documents import KeyDifference, difference, key_text, time_text
 from service.features.rollouts import rows, wording
-from service.features.rollouts.rows import DONE, STATES, UNCONFIRMED, Rollout
+from service.features.rollouts.rows import DONE, STATES, UNCONFIRMED, VERDICTS, Rollout
+from service.store.disk import engine
 
 KEYS_MAX = 10_000
 _StageName = Annotated[str, one_of(*(stage.value for stage in Stage))]
+_Verdict = Annotated[str, one_of(*VERDICTS)]
 
 
 class RolloutCause(TypedDict):
@@ -33,6 +45,15 @@ class RolloutCause(TypedDict):
     Actor: Annotated[str, note("The accessor of the token of that instance, gate or person.")]
     Title: Annotated[str, note("The cause in a few words, for people.")]
     Advice: Annotated[str, note("What to do if the change is not to blame, for people.")]
+
+
+class DrillDocument(TypedDict):
+    """What a drill has shown so far."""
+
+    Verdict: Annotated[_Verdict | None, note("Null while the drill is active.")]
+    Finding: Annotated[RolloutCause | None, note("The failure that was reported with the change.")]
+    Seconds: Annotated[float | None, note("The time from the start to this failure.")]
+    Advice: Annotated[list[str], note("Likely causes, and what was not tested, for people.")]
 
 
 class RolloutDocument(TypedDict):
@@ -53,6 +74,7 @@ class RolloutDocument(TypedDict):
     Confirm: str
     Gates: list[str]
     Repair: Annotated[bool, note("Whether it was declared as a repair.")]
+    Drill: Annotated[DrillDocument | None, note("Null unless it is a drill.")]
     Promoted: Annotated[bool, note("Whether someone has cut the steps short.")]
     Total: Annotated[int, note("The number of instances that use the keys.")]
     Failed: Annotated[list[str], note("The instances that have caused the outcome.")]
@@ -90,6 +112,7 @@ def describe(rollout: Rollout) -> RolloutDocument:
         Confirm=format_duration(progress.confirm_ms * 1_000_000),
         Gates=rollout.gates,
         Repair=rollout.is_repair,
+        Drill=_drill(rollout, rollout.drill) if rollout.drill else None,
         Promoted=rollout.promoted,
         Total=rollout.total,
         Failed=rollout.failed,
@@ -104,10 +127,20 @@ def describe(rollout: Rollout) -> RolloutDocument:
     )
 
 
+def _drill(rollout: Rollout, drill: rows.Drill) -> DrillDocument:
+    return DrillDocument(
+        Verdict=rollout.verdict,
+        Finding=_cause(drill.finding) if drill.finding else None,
+        Seconds=drill.trial_ms / 1000 if drill.finding else None,
+        Advice=list(wording.drill_advice(rollout)),
+    )
+
+
 def _cause(cause: Cause) -> RolloutCause:
     instance = cause.instance
     failure = cause.failure
-    gate = cause.gates[0] if cause.gates and cause.kind is CauseKind.GATE_FAILED else None
+    blames_gate = cause.kind in (CauseKind.GATE_FAILED, CauseKind.CONTROL_FAILED)
+    gate = cause.gates[0] if cause.gates and blames_gate else None
     if wait := cause.wait:
         instance = wait.failing or next(iter(wait.instances.first), "")
         failure = wait.failure
@@ -134,21 +167,27 @@ class GateStep(TypedDict):
     """The present step of a rollout, with the names of its instances."""
 
     Rollout: str
-    Trying: Annotated[list[str], note("With the change. If empty, there is nothing to judge.")]
+    Trying: Annotated[list[str], note("Ready with the change. If empty, don't judge.")]
     Others: Annotated[list[str], note("Without the change.")]
     StepStarted: Annotated[int, note("In Unix seconds.")]
+    Control: Annotated[bool, note("Whether a drill has taken the change away from Trying again.")]
 
 
 def gate_step(connection: Connection, rollout: Rollout) -> GateStep:
     """Describe the present step of an active rollout for its gates."""
-    records = rows.fleet(connection, rollout).values()
-    instances = [record for record in records if isinstance(record, InstanceRecord)]
-    trying = {instance.name for instance in instances if instance.role or rollout.written}
+    records = rows.fleet(connection, rollout)
+    instances = [record for record in records.values() if isinstance(record, InstanceRecord)]
+    exposed = {instance.name for instance in instances if instance.role or rollout.written}
+    ready = {instance.name for instance in instances if ReadyRecord(instance.id).id in records}
+    is_control = rollout.finding is not None
+    # A control must not include the last errors of the trial.
+    rounded = math.ceil if is_control else math.floor
     return GateStep(
         Rollout=str(rollout.id),
-        Trying=sorted(trying),
-        Others=sorted({instance.name for instance in instances} - trying),
-        StepStarted=rollout.step_ms // 1000,
+        Trying=sorted(ready if engine.level(connection) >= FACTS_LEVEL else exposed),
+        Others=sorted({instance.name for instance in instances} - exposed - ready),
+        StepStarted=rounded(rollout.step_ms / 1000),
+        Control=is_control,
     )
 
 

@@ -30,6 +30,7 @@ from service.features.ttl import rows as ttl_rows
 from service.store.disk import engine
 
 ACTIVE_MAX = 100
+DRILL_STEPS = ["1"]
 CONTRADICTED_BYTES_MAX = 8 * 1024 * 1024
 
 # The kinds of refusals. Their number is the id of a rollout.
@@ -40,6 +41,8 @@ NO_INSTANCES = "no-instances"
 VALUES_NOT_KEPT = "values-not-kept"
 NO_SUCH_ROLLOUT = "no-such-rollout"
 ROLLOUT_ENDED = "rollout-ended"
+EMPTY_DRILL = "empty-drill"
+DRILL_LIMIT = "drill-limit"
 
 
 def stored(connection: Connection, key: bytes) -> Content | None:
@@ -112,6 +115,8 @@ def check_start(connection: Connection, command: StartRollout, keys: Sequence[Ne
     prefix = command.prefix
     if command.seen is not None:
         undo.refuse_later_changes(connection, prefix, Range.below(prefix), command.seen)
+    if command.drill:
+        _check_drill(command, keys)
     if not (command.steps and keys):
         return
     others = [other for other in rows.active(connection) if other.id not in command.withdraws]
@@ -126,8 +131,15 @@ def check_start(connection: Connection, command: StartRollout, keys: Sequence[Ne
         is_free = command.first.id not in busy(connection, others)
     else:
         is_free = busy_names(others).isdisjoint(canary.name for canary in command.chosen)
-    if not (command.chosen and is_free):
+    if not (command.chosen and is_free) or (command.drill and command.first is None):
         raise Refused(NO_INSTANCES)
+
+
+def _check_drill(command: StartRollout, keys: Sequence[NewValue]) -> None:
+    if command.steps != DRILL_STEPS or command.emergency or command.withdraws:
+        raise Refused(DRILL_LIMIT)
+    if not keys:
+        raise Refused(EMPTY_DRILL)
 
 
 def busy(connection: Connection, rollouts: Iterable[Rollout]) -> set[bytes]:
@@ -187,5 +199,6 @@ def started(command: StartRollout, index: int, stamp_ms: int, count: int) -> Rol
         progress=replace(progress, gates=command.gates) if steps and command.first else None,
         written=index if count and not steps else 0,
         is_repair=command.repair and bool(steps),
+        drill=rows.Drill(command.first.id) if command.drill and command.first else None,
     )
     return rollout if steps else rollout.ended(rows.DONE, Cause(CauseKind.NO_TRIAL), stamp_ms)

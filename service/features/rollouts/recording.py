@@ -70,8 +70,9 @@ class Recorder:
             removed = [item for item in part if isinstance(item, bytes)]
             # If the last part is lost, the next leader must not believe that it knows everything.
             reached = progress if part is parts[-1] else rollout.progress or progress
+            finding = self.evaluator.finding if part is parts[-1] else None
             self.version += 1
-            yield UpdateRollout(rollout.id, self.version - 1, reached, changed, removed)
+            yield UpdateRollout(rollout.id, self.version - 1, reached, changed, removed, finding)
 
     def chosen(self) -> list[TrackedInstance]:
         """The instances that were chosen to try the change."""

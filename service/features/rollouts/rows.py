@@ -17,12 +17,14 @@ from service.domain.origin import Origin
 from service.domain.redaction import Redacted
 from service.domain.rollouts import (
     Cause,
+    CauseKind,
     Failure,
     FleetRecord,
     Instance,
     InstanceRecord,
     NewValue,
     Progress,
+    ReadyRecord,
     Stage,
     StopRecord,
     TrialRole,
@@ -38,12 +40,27 @@ EVIDENCE_LEVEL = 5
 """The feature level from which the state has the instances and the groups of a rollout."""
 STATES = "trying", "confirming", "done", "withdrawn", "unconfirmed"
 TRYING, CONFIRMING, DONE, WITHDRAWN, UNCONFIRMED = STATES
+VERDICTS = "caught", "missed", "inconclusive"
+CAUGHT, MISSED, INCONCLUSIVE = VERDICTS
 ENDED_MAX = 1_000
 """The number of rollouts without steps that are kept. Level 4 keeps as many with steps."""
 CANDIDATES_MAX = 32
 """The number of ended rollouts whose candidates are kept at level 4."""
 OVERHEAD_BYTES = 4_096
 """What an ended rollout counts in the history beside its record. This bounds their number."""
+
+
+class Drill(Redacted, msgspec.Struct, array_like=True, frozen=True):
+    """What a drill stores beyond other rollouts.
+
+    :param instance: the id of the only instance that may get the change.
+    :param finding: the failure that has ended the trial. From then on, nobody gets the change.
+    :param trial_ms: the time from the start to this failure.
+    """
+
+    instance: bytes
+    finding: Cause | None = None
+    trial_ms: int = 0
 
 
 class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
@@ -62,6 +79,7 @@ class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
     :param progress: what a new leader needs to continue the rollout; None at feature level 4.
     :param version: the number of ``UpdateRollout`` commands that were applied to the rollout.
     :param is_repair: whether it was declared as a repair, which needs feature level 6.
+    :param drill: None unless it is a drill, which also needs that level.
     """
 
     id: int
@@ -85,11 +103,35 @@ class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
     progress: Progress | None = None
     version: int = 0
     is_repair: bool = False
+    drill: Drill | None = None
 
     @property
     def is_active(self) -> bool:
         """Whether the rollout has not ended."""
         return self.state in (TRYING, CONFIRMING)
+
+    @property
+    def finding(self) -> Cause | None:
+        """The failure that has ended the trial of a drill, if any."""
+        return self.drill.finding if self.drill else None
+
+    @property
+    def verdict(self) -> str | None:
+        """What an ended drill has shown: one of ``VERDICTS``. None for all other rollouts."""
+        if self.is_active or not self.drill:
+            return None
+        kind = self.reason.kind if isinstance(self.reason, Cause) else None
+        if kind is CauseKind.RECOVERED and self.finding:
+            return CAUGHT
+        return MISSED if kind is CauseKind.UNNOTICED else INCONCLUSIVE
+
+    @property
+    def columns(self) -> tuple[int, bytes, str, bool, int]:
+        """The columns by which queries find this record. An ended drill has its own state there,
+        so that the metric of withdrawals skips it.
+        """
+        state = "drilled" if self.drill and not self.is_active else self.state
+        return self.id, self.prefix, state, bool(self.steps), self.ended_ms
 
     @property
     def gates(self) -> list[str]:
@@ -131,7 +173,7 @@ def records_at(level: int, records: dict[bytes, FleetRecord]) -> dict[bytes, Fle
     return {
         id_: _with_sentence(record)
         for id_, record in records.items()
-        if not isinstance(record, StopRecord)
+        if not isinstance(record, StopRecord | ReadyRecord)
     }
 
 
@@ -182,8 +224,7 @@ def is_rollout(row: Any) -> bool:
     except ValueError:
         return False
     return (
-        row[:-1]
-        == (rollout.id, rollout.prefix, rollout.state, bool(rollout.steps), rollout.ended_ms)
+        row[:-1] == rollout.columns
         and rollout.state in STATES
         and 0 <= rollout.written < 1 << 63
         and all(
@@ -322,13 +363,12 @@ def store(connection: Connection, index: int, rollout: Rollout) -> None:
     progress = rollout.progress and progress_at(level, rollout.progress)
     rollout = replace(rollout, reason=reason_at(level, rollout.reason), progress=progress)
     fields = msgspec.structs.astuple(rollout)
-    if not rollout.is_repair:  # levels 5 and 4 don't have the last fields
-        fields = fields[:-1] if rollout.progress else fields[:-3]
+    if not (rollout.is_repair or rollout.drill):  # levels 5 and 4 don't have the last fields
+        fields = fields[:-2] if rollout.progress else fields[:-4]
     record = msgspec.msgpack.encode(fields)
     has_steps = bool(rollout.steps)
     connection.execute(
-        "REPLACE INTO rollouts VALUES (?, ?, ?, ?, ?, ?)",
-        (rollout.id, rollout.prefix, rollout.state, has_steps, rollout.ended_ms, record),
+        "REPLACE INTO rollouts VALUES (?, ?, ?, ?, ?, ?)", (*rollout.columns, record)
     )
     connection.execute("REPLACE INTO table_indexes VALUES ('rollouts', ?)", (index,))
     if rollout.is_active:

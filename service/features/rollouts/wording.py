@@ -8,9 +8,17 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from service.domain.rollouts import Cause, CauseKind, Failure, FailureKind, Wait
+from service.domain.rollouts import Cause, CauseKind, Failure, FailureKind, Wait, WaitKind
 from service.domain.stored_texts import rollouts as stored_texts
-from service.features.rollouts.rows import CONFIRMING, DONE, TRYING, UNCONFIRMED, Rollout
+from service.features.rollouts.rows import (
+    CAUGHT,
+    CONFIRMING,
+    DONE,
+    MISSED,
+    TRYING,
+    UNCONFIRMED,
+    Rollout,
+)
 
 _FAILURES = {
     FailureKind.REJECTED: "{} rejected the change",
@@ -25,6 +33,11 @@ _TITLES = {
     CauseKind.CONFIRMED: "the instances are healthy",
     CauseKind.OVERDUE: "it has waited too long",
     CauseKind.SCHEMA_REFUSED: "the schema now refuses the result",
+}
+_DRILL_ENDS = {
+    CauseKind.RECOVERED: "the instance is healthy again",
+    CauseKind.UNNOTICED: "nothing noticed the change",
+    CauseKind.CONTROL_FAILED: "the gate also fails without the change",
 }
 
 
@@ -42,6 +55,8 @@ def reason(cause: str | Cause) -> str:
     """Say why a rollout has ended, and what it could not try. A stored sentence stays as it is."""
     if isinstance(cause, str):
         return cause
+    if cause.kind in _DRILL_ENDS:
+        return _DRILL_ENDS[cause.kind]
     wait = cause.wait and _worded_wait(cause.wait)
     parts = [stored_texts.reason(replace(cause, failure=_worded(cause.failure), wait=wait))]
     if more := cause.remarks.more_skipped:
@@ -58,6 +73,9 @@ def _worded(failure: Failure | None) -> Failure | None:
 
 
 def _worded_wait(wait: Wait) -> Wait:
+    if wait.kind is WaitKind.RECOVERY and wait.failure is None:  # in a drill
+        text = "must be healthy without the change"
+        return replace(wait, failure=Failure(FailureKind.UNKNOWN, text))
     return replace(wait, failure=_worded(wait.failure))
 
 
@@ -91,6 +109,8 @@ def title(cause: Cause) -> str:
 
 def summary(rollout: Rollout) -> str:
     """The state or the outcome of a rollout in a sentence or two."""
+    if rollout.drill:
+        return _drill_summary(rollout, rollout.drill.trial_ms)
     if rollout.state == TRYING:
         count = len(rollout.chosen)
         total = max(count, rollout.total)  # the canaries include instances that have left
@@ -98,12 +118,53 @@ def summary(rollout: Rollout) -> str:
         return f"Step {rollout.step} of {len(rollout.steps)}: trying on {who}."
     if rollout.state == CONFIRMING:
         return "The keys are written. They are reverted if a tenth of a group fails."
-    why = reason(rollout.reason).removesuffix(".")
-    if why.startswith(("a ", "it ", "its ", "no ", "someone ", "the ")):  # a name stays as it is
-        why = why[:1].upper() + why[1:]
-    if not why:
+    if not (why := _sentence(rollout.reason)):
         return _effect(rollout) if rollout.count else "No key differed."
     return f"{why}. {_effect(rollout)}"
+
+
+def _sentence(cause: str | Cause) -> str:
+    why = reason(cause).removesuffix(".")
+    # A name stays as it is.
+    if why.startswith(("a ", "it ", "its ", "no ", "nothing ", "someone ", "the ")):
+        return why[:1].upper() + why[1:]
+    return why
+
+
+def _drill_summary(rollout: Rollout, trial_ms: int) -> str:
+    name = ", ".join(canary.name for canary in rollout.chosen)
+    parts = [f"The drill {'has given' if rollout.is_active else 'gave'} the change to {name}"]
+    if rollout.finding:
+        parts += [_sentence(rollout.finding), f"That took {trial_ms / 1000:.1f} s from the start"]
+    if not rollout.is_active:
+        parts += [_sentence(rollout.reason), "No key was written"]
+    return ". ".join(parts) + "."
+
+
+def drill_advice(rollout: Rollout) -> Iterator[str]:
+    """Name the likely causes of a drill's verdict, and what it has not tested."""
+    failure = rollout.finding.failure if rollout.finding else None
+    if rollout.verdict == CAUGHT and failure:
+        if failure.kind is FailureKind.REJECTED:
+            yield (
+                "The change was rejected, so the reload and the check were not tested. To test"
+                " them, use a value that is valid but harmful."
+            )
+        if rollout.gates:
+            yield "The instance failed first, so the gates were not tested."
+    elif rollout.verdict == MISSED:
+        yield "The program may not have loaded the change: does the reload work?"
+        yield "The health check may be missing, or may pass although the program is broken."
+        for name in rollout.gates:
+            yield f"The gate {name} may read the wrong metric, or the wrong instance."
+        yield "The harm may need more traffic, or more than the bake time."
+    elif isinstance(cause := rollout.reason, Cause):
+        if cause.kind is CauseKind.CONTROL_FAILED:
+            yield "The gate may be broken, or may count errors from before KVORUM_STEP_STARTED."
+        elif cause.kind is CauseKind.INSTANCE_FAILED:
+            yield "Only a failure that the chosen instance reports with the change is proof."
+        elif cause.wait and cause.wait.gate:
+            yield "The gate may read the wrong metric, lack traffic, or run release 1.2."
 
 
 def unconfirmed(text: str) -> str:

@@ -1,5 +1,6 @@
 """How ``kvorum gate`` turns the runs of its command into verdicts."""
 
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -9,9 +10,9 @@ from kvorum.cli.changes.gate_command import _Gate
 STEP = {"Rollout": "8", "Trying": ["a b", "c"], "Others": [], "StepStarted": 17}
 
 
-def verdict(*scripts: str, timeout: float = 60) -> tuple[bool, bool, str]:
+def verdict(*scripts: str, timeout: float = 60, **options: Any) -> tuple[bool, bool, str]:
     """Judge once with each script. Return whether the gate passes or fails, and its line."""
-    gate = _Gate(Mock(call=Mock(return_value=[STEP])), "errors", "app", (), 1, timeout)
+    gate = _Gate(Mock(call=Mock(return_value=[STEP])), "errors", "app", (), 1, timeout, **options)
     for script in scripts:
         gate.command = "sh", "-c", script
         gate._judge()
@@ -24,15 +25,30 @@ def verdict(*scripts: str, timeout: float = 60) -> tuple[bool, bool, str]:
     [
         (['echo "$KVORUM_TRYING,$KVORUM_OTHERS,$KVORUM_STEP_STARTED"'], (True, False, "c,,17")),
         (["seq 9999; echo bad >&2; exit 1", "true"], (False, True, "bad")),
-        (["true", "exit 2"], (False, False, "")),
-        (["kill -HUP $$; exit 2"], (False, False, "")),
+        (["true", "exit 75"], (False, False, "")),
+        (["kill -HUP $$; exit 75"], (False, True, "exit code -1")),
+        (["exit 7", "true"], (False, True, "exit code 7")),
     ],
 )
 def test_the_last_run_decides_unless_one_has_failed(scripts: list[str], expected: object) -> None:
-    """Only the exit codes 0 and 1 pass or fail."""
+    """Every exit code fails, except for 0 and 75."""
     assert verdict(*scripts) == expected
 
 
 def test_a_command_that_hangs_neither_passes_nor_fails() -> None:
     """The command is killed."""
     assert verdict("sleep 600", timeout=0.1) == (False, False, "the command was killed after 0.1 s")
+
+
+def test_exit_code_2_fails_and_names_the_option_for_older_gates() -> None:
+    """``make`` fails with this code. A long line does not push the advice out."""
+    _, has_failed, line = verdict("seq -s, 999; exit 2")
+    assert (has_failed, line.endswith("--no-data-code 2)")) == (True, True)
+    assert verdict("exit 2", "exit 75", no_data_code=2) == (False, False, "")
+
+
+def test_the_command_gets_the_token_only_on_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The token of a gate may write the prefix."""
+    monkeypatch.setenv("KVORUM_HTTP_TOKEN", "secret")
+    assert verdict("echo $KVORUM_HTTP_TOKEN")[2] == ""
+    assert verdict("echo $KVORUM_HTTP_TOKEN", pass_token=True)[2] == "secret"

@@ -37,7 +37,7 @@ def test_a_command_is_killed_at_the_time_limit(script: str) -> None:
 def test_a_captured_command_leaves_nothing_behind(tmp_path: Path) -> None:
     """The named pipe ends only when the process in the background has gone."""
     os.mkfifo(tmp_path / "pipe")
-    with open(os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK), "rb") as pipe:
+    with os.fdopen(os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK), "rb") as pipe:
         script = "exec 3>pipe; sleep 6000 &"
         assert run_command(script, 6000, output=Output.CAPTURE, folder=tmp_path).code == 0
         os.set_blocking(pipe.fileno(), True)

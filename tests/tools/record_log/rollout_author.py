@@ -140,7 +140,7 @@ class RolloutAuthor:
             start = replace(start, steps=trial.steps, bake_ms=trial.bake_ms, chosen=chosen, total=3)
             if self._chance(0.8):  # otherwise it begins as at level 4
                 start = replace(start, first=first, confirm_ms=trial.confirm_ms, gates=trial.gates)
-                start = replace(start, repair=self._chance(0.2))
+                start = replace(start, repair=self._chance(0.2), drill=self._chance(0.15))
         return Checked(self.checks_version(prefix), replace(start, withdraws=withdraws))
 
     def _instance(self, role: TrialRole) -> InstanceRecord:
@@ -160,6 +160,9 @@ class RolloutAuthor:
         changed: list[rollouts.FleetRecord] = [group, instance]
         if self._chance(0.2):
             changed.append(rollouts.StopRecord(instance.id, group.id, self._choose([1, 3])))
+        if self._chance(0.2):
+            changed.append(rollouts.ReadyRecord(instance.id))
+        finding = self._choose([None, self._choose(CAUSES)]) if rollout.drill else None
         removed = [name.encode() for name in NAMES if self._chance(0.1)]
         version = rollout.version + self._chance(0.1)
-        return rollouts.UpdateRollout(rollout.id, version, progress, changed, removed)
+        return rollouts.UpdateRollout(rollout.id, version, progress, changed, removed, finding)

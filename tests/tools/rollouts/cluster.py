@@ -101,6 +101,7 @@ class Cluster:
         command = replace(
             command, gates=["gate"] if scenario.gate else [], repair="repair" in scenario.events
         )
+        command = replace(command, drill=scenario.is_drill)
         self._stored = {first.id: first.record}
         self.rollout = plan.started(command, id_, 0, 1)
         self.evaluator = None
@@ -116,6 +117,9 @@ class Cluster:
         snapshot = self._snapshot()._replace(gates=[self._gate()] if self.scenario.gate else [])
         decision = self.evaluator.evaluate(self.rollout, snapshot)
         self.rollout = replace(self.rollout, progress=self.evaluator.progress)
+        if drill := self.rollout.drill:
+            drill = replace(drill, finding=self.evaluator.finding)
+            self.rollout = replace(self.rollout, drill=drill)
         if decision and decision.state == CONFIRMING:
             self.revision = next(self.numbers)
             self.written_at = self.now
@@ -124,7 +128,8 @@ class Cluster:
         elif decision and decision.state == WITHDRAWN:
             self.revision = next(self.numbers)
             self.written_at = math.inf
-        instances = {} if decision or self.rollout.written else self.evaluator.fleet.instances
+        is_over = decision or self.rollout.written or self.rollout.finding
+        instances = {} if is_over else self.evaluator.fleet.instances
         self.chosen = {id_ for id_, instance in instances.items() if instance.role}
         return decision
 
@@ -133,7 +138,8 @@ class Cluster:
         since = self.written_at if self.scenario.needs_write else self._background.started_at
         state = self.scenario.gate if self.now > since else "passes"
         passed = None if state in ("fails", "lacks data") else self.now % 3
-        verdicts = (GateVerdict(str(self.rollout.id), state == "fails", passed),)
+        control = self.rollout.finding is not None
+        verdicts = (GateVerdict(str(self.rollout.id), state == "fails", passed, control=control),)
         report = Report("gate", ("app/",), 0, goodbye=state == "leaves", verdicts=verdicts)
         age = self.now - since if state in ("dies", "leaves") else 0
         return LatestReport(Process("", "", "", 0, 0, report), "", age, age)

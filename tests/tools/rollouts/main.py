@@ -13,6 +13,7 @@ from service.domain.rollouts import GroupRecord, GroupState
 from service.features.rollouts import wording
 from service.features.rollouts.judge.evaluator import Decision
 from service.features.rollouts.rows import DONE, WITHDRAWN
+from tests.tools.rollouts.drills import drills
 from tests.tools.rollouts.kinds import KINDS, outcomes
 from tests.tools.rollouts.scenario import BREAKS, CHURN, CLEAN_ENDS, GATE_TROUBLES, Scenario, draw
 from tests.tools.rollouts.world import ENDLESS, REFUSED, World
@@ -100,6 +101,20 @@ def measure(name: str, start: int, count: int) -> bool:
     return 100 * wrong <= limit * count
 
 
+def check_drills(start: int, count: int) -> bool:
+    """Print the verdicts of drills, and return whether all of them have kept their rules."""
+    verdicts = Counter[str | None]()
+    wrong = 0
+    scenarios = map(draw, itertools.count(start))
+    for scenario, verdict, broken in itertools.islice(drills(scenarios), count):
+        verdicts[verdict] += 1
+        if broken:
+            wrong += 1
+            print(f"exception to {broken}: {scenario}")
+    print(f"{wrong} of {count} drills broke a rule; verdicts: {dict(verdicts)}")
+    return not wrong
+
+
 def main() -> int:
     """Print each exception and a summary. Return 1 if a promise was kept too seldom."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -108,7 +123,10 @@ def main() -> int:
     parser.add_argument(
         "--kinds", nargs="*", choices=KINDS, help="run COUNT fleets of these kinds, or of all"
     )
+    parser.add_argument("--drills", action="store_true", help="run each change as a drill")
     options = parser.parse_args()
+    if options.drills:
+        return int(not check_drills(options.start, options.count))
     if options.kinds is not None:
         passed = [measure(name, options.start, options.count) for name in options.kinds or KINDS]
         return int(not all(passed))

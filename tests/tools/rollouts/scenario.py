@@ -45,6 +45,7 @@ class Scenario(NamedTuple):
     retry: float = 0
     gate: str = ""
     seed: int = 0
+    is_drill: bool = False
 
 
 def draw(seed: int) -> Scenario:

@@ -22,6 +22,7 @@ class World:
     :ivar harmed: for each machine, since when the change has lastingly harmed it.
     :ivar reached: the instances of the last group that have got the change.
     :ivar spread: the most of these at one time, without those that had left.
+    :ivar exposed: all instances that have ever had the change, in any attempt.
     :ivar restarts: for each group, the most instances that have restarted together.
     :ivar smallest: the lowest number of instances.
     """
@@ -35,6 +36,7 @@ class World:
         self.harmed: dict[tuple[int, int], float] = {}
         self.reached: set[Instance] = set()
         self.spread = 0
+        self.exposed: set[Instance] = set()
         self.restarts = Counter[int]()
         self.smallest = sum(scenario.groups)
         self._doomed: dict[Instance, int] = {}
@@ -291,6 +293,7 @@ class World:
                 self._doomed.pop(instance, None)
                 instance.recover("change")
             return
+        self.exposed.add(instance)
         instance.recover("old values")
         is_offered = instance.id in self.cluster.chosen or self.cluster.written_at < math.inf
         if scenario.harm and is_offered and self._is_victim(instance):

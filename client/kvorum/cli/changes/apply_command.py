@@ -52,6 +52,7 @@ _BYTES_FOR_EACH_KEY = 64
         "prod.yaml --prefix shop/prod/ --steps 1,25% --confirm 10m --reason 'Save connections'",
         "--prefix shop/prod/ --set pool_size=10 --set db/port=6432 --delete old",
         "--prefix shop/prod/ --from shop/staging/ --change 66",
+        "--drill --prefix shop/prod/ --set pool_size=0",
     ],
 )
 @click.option("--prefix", required=True, metavar="PREFIX", help="The folder of all keys.")
@@ -80,6 +81,13 @@ _BYTES_FOR_EACH_KEY = 64
     help="The change repairs failing instances. They count once they were healthy with it.",
 )
 @click.option(
+    "--drill",
+    is_flag=True,
+    help="Give a bad change to one instance, and write nothing. The exit code is 0 if a failure is"
+    " reported, and the instance recovers.",
+)
+@click.option("--group", metavar="NAME", help="The group of the instance for --drill.")
+@click.option(
     "--dry-run",
     is_flag=True,
     help=f"Only show the difference. The exit code is {DIFFERENT} if there is one.",
@@ -99,6 +107,8 @@ def apply(
     emergency: bool,
     gates: tuple[str, ...],
     repair: bool,
+    drill: bool,
+    group: str | None,
     dry_run: bool,
     yes: bool,
     output: str,
@@ -116,17 +126,18 @@ def apply(
     exit code is 15 if the change was withdrawn. It is 16 if the keys stay, but the instances have
     not confirmed their health. A protected prefix has its own default steps and times.
     """
-    _check_usage(prefix, steps)
+    _check_usage(prefix, steps, group, drill=drill)
     folder = as_folder(prefix)
     totals = [step.strip() for step in steps.split(",")] if steps else []
     how: dict[str, Any] = {"prune": prune, "steps": totals, "bake": bake, "confirm": confirm_time}
     how |= {"emergency": emergency, "gates": gates, "repair": repair}
+    how |= {"drill": drill, "group": group}
     with nodes.writer() as client, advised(folder):
         keys, plan = _plan_input(client, folder, how, given)
-        if bake is not None and not steps and plan.steps is None:
+        if bake is not None and not (steps or drill) and plan.steps is None:
             raise click.UsageError("--bake needs --steps")
         _show(plan, folder, FULL if dry_run else BRIEF, output, asks=not (yes or dry_run))
-        _show_concerns(plan, repair=repair)
+        _show_concerns(plan, suggests_repair=not (repair or drill))
         unproven = list(_show_active(client, plan, keys, prune=prune))
         if unproven and steps and not (dry_run or plan.count):
             # A repeated job must not succeed with a change that is then reverted.
@@ -143,23 +154,26 @@ def apply(
             return
         if not yes:
             verb = "roll out a change of" if steps or plan.steps else "change"
+            verb = "hurt one instance with" if drill else verb
             confirm(f"{verb} {counted(plan.count, 'key')} below {printable(folder)}")
-        with _unknown_outcome_explained(folder):
+        with _unknown_outcome_explained(folder, drill=drill):
             started: Rollout = client.apply(folder, keys, seen=plan.index, **how)
         if started.steps:
             say(f"rollout {word(started.id)} has started")
         finish(follow(client, started), output)
 
 
-def _check_usage(prefix: str, steps: str | None) -> None:
-    """Refuse an empty ``--prefix`` or ``--steps``.
+def _check_usage(prefix: str, steps: str | None, group: str | None, *, drill: bool) -> None:
+    """Refuse an empty ``--prefix`` or ``--steps``, and ``--group`` without a drill.
 
-    Otherwise an unset shell variable could apply the file to all keys, or to all instances at once.
+    Otherwise a slip in a script could apply the file to all keys, or to all instances at once.
     """
     if not prefix:
         raise click.UsageError("--prefix is empty; name a folder, such as shop/prod/")
     if steps is not None and not steps.strip():
         raise click.UsageError("--steps is empty; give numbers or percentages, such as 1,25%")
+    if group is not None and not (drill and group):
+        raise click.UsageError("--group needs a name, and --drill")
 
 
 def _plan_input(
@@ -263,7 +277,11 @@ def _show(plan: Plan, folder: str, detail: str, output: str, *, asks: bool) -> N
             say(display.effect(plan.keys, plan.count))
     for id_ in plan.withdraws:
         say(f"note: rollout {word(id_)} is trying other values, so the plan withdraws it")
-    if plan.groups > 1:
+    if plan.hurts:
+        say(printable(f"warning: the drill will hurt one instance, such as {plan.hurts}"))
+        if plan.instances == 1:
+            say("warning: this is the only instance, so no other one can take over its work")
+    elif plan.groups > 1:
         say(f"note: one instance in each of {plan.groups:,} groups tries the change first")
     if plan.untried:
         say(f"warning: the change will reach {counted(plan.untried, 'client')} without a trial")
@@ -277,12 +295,12 @@ def _show(plan: Plan, folder: str, detail: str, output: str, *, asks: bool) -> N
         )
 
 
-def _show_concerns(plan: Plan, *, repair: bool) -> None:
+def _show_concerns(plan: Plan, *, suggests_repair: bool) -> None:
     """Name the instances that could end the rollout without the change's fault, or spoil it."""
     if plan.unconfirmed:
         still = f"; still failing: {names(plan.failing)}" if plan.failing else ""
         say(f"note: rollout {word(plan.unconfirmed)} wrote these values, and is unconfirmed{still}")
-    elif plan.failing and not repair:
+    elif plan.failing and suggests_repair:
         say(
             f"note: {names(plan.failing)} failed within the last minute; if the present values"
             " cause this, and the change fixes it, add --repair"
@@ -319,8 +337,10 @@ def _show_active(client: Client, plan: Plan, keys: NewValues, *, prune: bool) ->
 
 
 @contextmanager
-def _unknown_outcome_explained(folder: str) -> Iterator[None]:
+def _unknown_outcome_explained(folder: str, *, drill: bool) -> Iterator[None]:
     advice = f"the change may have been made; to find out, run: kvorum log {word(folder)}"
+    if drill:
+        advice = f"the drill may have begun; to find out, run: kvorum rollout list {word(folder)}"
     try:
         yield
     except (KeyboardInterrupt, Terminated, ClientError) as error:

@@ -9,7 +9,16 @@ from contextlib import contextmanager
 import click
 
 from kvorum import Client, ClientError, Rollout
-from kvorum.cli.console import UNCONFIRMED, WITHDRAWN, Terminated, leave, printable, say
+from kvorum.cli.console import (
+    DRILL_INCONCLUSIVE,
+    DRILL_MISSED,
+    UNCONFIRMED,
+    WITHDRAWN,
+    Terminated,
+    leave,
+    printable,
+    say,
+)
 from kvorum.cli.history.common import as_json, word
 from kvorum.errors import UNKNOWN
 
@@ -83,13 +92,21 @@ def _pause() -> None:
 def _progress(rollout: Rollout) -> list[str]:
     """Say where a rollout is and what it waits for, or how it has ended."""
     if not rollout.is_active:
-        return [printable(f"{rollout.state}: {rollout.summary}")]
+        advice = [f"  {line}" for line in rollout.drill.advice] if rollout.drill else []
+        return list(map(printable, [f"{state_of(rollout)}: {rollout.summary}", *advice]))
     waiting = [printable(f"  waiting for {rollout.waiting}")] if rollout.waiting else []
+    if rollout.drill:
+        return [printable(rollout.summary), *waiting]
     if rollout.state == "confirming":
         watching = f"watching all instances for {printable(rollout.confirm)}"
         return [f"confirming: change {rollout.index} wrote the keys; {watching}", *waiting]
     doing = f"trying on {names(rollout.instances)}" if rollout.instances else "choosing instances"
     return [f"step {max(rollout.step, 1)} of {len(rollout.steps)}: {doing}", *waiting]
+
+
+def state_of(rollout: Rollout) -> str:
+    """Return the state of a rollout. A drill is marked, and shows its verdict."""
+    return f"drill {rollout.drill.verdict or 'running'}" if rollout.drill else rollout.state
 
 
 def names(instances: Sequence[str]) -> str:
@@ -107,10 +124,14 @@ def report(rollout: Rollout, output: str) -> None:
 
 def finish(rollout: Rollout, output: str) -> None:
     """Print the state of a rollout. Exit with an error code if the rollout was withdrawn, or ended
-    without proof that the applications are healthy (``unconfirmed``).
+    without proof that the applications are healthy (``unconfirmed``). A drill has its own codes.
     """
     report(rollout, output)
-    leave({"withdrawn": WITHDRAWN, "unconfirmed": UNCONFIRMED}.get(rollout.state, 0))
+    if rollout.drill:
+        codes = {"caught": 0, "missed": DRILL_MISSED}
+        leave(codes.get(rollout.drill.verdict or "", DRILL_INCONCLUSIVE))
+    else:
+        leave({"withdrawn": WITHDRAWN, "unconfirmed": UNCONFIRMED}.get(rollout.state, 0))
 
 
 @contextmanager

@@ -2,13 +2,9 @@
 
 import os
 import shutil
-import signal
 import time
-from contextlib import suppress
 from dataclasses import dataclass, field
-from subprocess import Popen, TimeoutExpired
-from tempfile import TemporaryFile
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import click
@@ -17,18 +13,18 @@ from kvorum import Client, ClientError
 from kvorum.cli.commands import Command
 from kvorum.cli.console import Nodes, node_options, printable, say
 from kvorum.cli.programs.child import seconds_option
+from kvorum.cli.programs.running import Output, run_command
 from kvorum.live.lifecycle.celery import Children
 from kvorum.live.lifecycle.ends import FINISHED
 from kvorum.live.report_fields import GateVerdict, Report
-from kvorum.live.reports import Reporter, shortened
+from kvorum.live.reports import TEXT_BYTES_MAX, Reporter, shortened
 from kvorum.live.start import Timings
 from kvorum.live.trials import Receipts
 from kvorum.paths import as_folder
 
-PASSED = 0
-FAILED = 1
-NO_DATA = 2
-_TAIL_BYTES = 4096
+NO_DATA_CODE = 75
+"""``EX_TEMPFAIL``. Unlike 1 and 2, ordinary tools don't use it for a failure."""
+_NO_DATA_CODE_OF_1_2 = 2
 
 
 @click.command(
@@ -43,14 +39,23 @@ _TAIL_BYTES = 4096
 @click.option("--prefix", required=True, metavar="PREFIX", help="Judge rollouts below this folder.")
 @seconds_option("--interval", (0.1, 3600), default=2, about="The pause between two runs.")
 @seconds_option("--timeout", (0.1, 3600), default=30, about="A run is killed after this time.")
+@click.option(
+    "--no-data-code",
+    type=click.IntRange(1, 255),
+    default=NO_DATA_CODE,
+    metavar="CODE",
+    help=f"An exit code that means too little data, besides {NO_DATA_CODE}.",
+)
+@click.option("--pass-token", is_flag=True, help="Let COMMAND inherit the token's variables.")
 @node_options
 def gate(*, nodes: Nodes, **options: Any) -> None:
     """Keep running, and let COMMAND judge each step of the rollouts that name this gate.
 
-    COMMAND gets the instances with and without the change in KVORUM_TRYING and KVORUM_OTHERS, one
-    name on each line, and KVORUM_STEP_STARTED in Unix seconds. Exit code 0 passes the step after
-    its bake time, and 1 withdraws the rollout. Any other code, or a timeout, means too little data.
-    The outcome quotes the last line of output. The token must be allowed to write PREFIX.
+    COMMAND gets the instances that are ready with the change in KVORUM_TRYING, and those without it
+    in KVORUM_OTHERS, one name on each line. KVORUM_STEP_STARTED is in Unix seconds. Exit code 0
+    passes the step after its bake time. 75, or a timeout, means too little data. Every other code
+    withdraws the rollout. The outcome quotes the last line of output. The token must be allowed to
+    write PREFIX.
     """
     if not shutil.which(program := options["command"][0]):
         raise click.UsageError(f"{printable(program)} was not found, or is not executable")
@@ -58,11 +63,23 @@ def gate(*, nodes: Nodes, **options: Any) -> None:
         _Gate(client, **options).serve()
 
 
+class _Run(NamedTuple):
+    """The result of one run. With too little data, it has neither passed nor failed."""
+
+    line: str
+    has_passed: bool = False
+    has_failed: bool = False
+
+
+_NOT_READY = _Run("no instance is ready")
+
+
 @dataclass
 class _Gate:
     """The options of the command, and its results.
 
-    :ivar results: for each rollout's id, the last run's monotonic start, exit code and last line.
+    :ivar results: the last run and its monotonic start. The key is a rollout's id, and whether the
+        run was the control of a drill.
     """
 
     client: Client
@@ -71,7 +88,9 @@ class _Gate:
     command: tuple[str, ...]
     interval: float
     timeout: float
-    results: dict[str, tuple[float, int, str]] = field(default_factory=dict)
+    no_data_code: int = NO_DATA_CODE
+    pass_token: bool = False
+    results: dict[tuple[str, bool], tuple[float, _Run]] = field(default_factory=dict)
 
     def serve(self) -> None:
         """Judge rollouts until a signal arrives, or until the cluster refuses this gate."""
@@ -98,47 +117,53 @@ class _Gate:
         results = {}
         name, prefix = (quote(os.fsencode(text), safe="") for text in (self.name, self.prefix))
         for step in self.client.call("GET", f"/v1/gates/{name}?prefix={prefix}"):
-            _, code, line = self.results.get(step["Rollout"], (0, NO_DATA, ""))
-            if code != FAILED:  # a failure stays, so that a new leader sees it too
-                code, line = self._run(step) if step["Trying"] else (NO_DATA, "no instance")
-                say(f"rollout {step['Rollout']}: exit code {code}: {line}")
-            results[step["Rollout"]] = began_at, code, line
+            key = step["Rollout"], step.get("Control", False)
+            _, run = self.results.get(key, (0, _NOT_READY))
+            if not run.has_failed:  # a failure stays, so that a new leader sees it too
+                run = self._run(step) if step["Trying"] else _NOT_READY
+            results[key] = began_at, run
         self.results = results
 
-    def _run(self, step: dict[str, Any]) -> tuple[int, str]:
-        environ = os.environ | {
+    def _run(self, step: dict[str, Any]) -> _Run:
+        code, line = self._execute(step)
+        if code == _NO_DATA_CODE_OF_1_2 != self.no_data_code:
+            advice = f" (if exit code {code} means too little data, add --no-data-code {code})"
+            line = (shortened(line, TEXT_BYTES_MAX - len(advice)) + advice).lstrip()
+        say(f"rollout {step['Rollout']}: exit code {code}: {line}")
+        has_failed = code not in (0, NO_DATA_CODE, self.no_data_code)
+        if has_failed and not line:
+            line = f"exit code {code}"
+        return _Run(line, has_passed=code == 0, has_failed=has_failed)
+
+    def _execute(self, step: dict[str, Any]) -> tuple[int, str]:
+        """Run the command once. Return its exit code and its last line."""
+        variables = {
             "KVORUM_TRYING": "\n".join(step["Trying"]),
             "KVORUM_OTHERS": "\n".join(step["Others"]),
             "KVORUM_STEP_STARTED": str(step["StepStarted"]),
         }
         try:
-            return _execute(self.command, environ, self.timeout)
-        except TimeoutExpired:
-            return NO_DATA, f"the command was killed after {self.timeout:g} s"
+            code, output = run_command(
+                self.command,
+                self.timeout,
+                output=Output.CAPTURE,
+                variables=variables,
+                pass_token=self.pass_token,
+            )
         except OSError as error:
-            return NO_DATA, f"the command can't be started: {error.strerror}"
+            return NO_DATA_CODE, f"the command can't be started: {error.strerror}"
+        if code is None:
+            return NO_DATA_CODE, f"the command was killed after {self.timeout:g} s"
+        return code, shortened(output.strip().rpartition("\n")[2])
 
     def _report(self, _has_crashed: bool) -> Report:
         verdicts = []
-        for id_, (began_at, code, line) in self.results.items():
-            verdict = GateVerdict(Rollout=id_, Failed=code == FAILED, Output=line)
-            if code == PASSED:
+        for (id_, is_control), (began_at, run) in self.results.items():
+            verdict = GateVerdict(Rollout=id_, Failed=run.has_failed, Output=run.line)
+            if run.has_passed:
                 verdict["Passed"] = time.monotonic() - began_at
+            if is_control:
+                verdict["Control"] = True
             verdicts.append(verdict)
         identity = Report(Name=self.name, Prefixes=[as_folder(self.prefix)], Rollouts=False)
         return identity | {"Gate": True, "Verdicts": verdicts}
-
-
-def _execute(command: tuple[str, ...], environ: dict[str, str], seconds: float) -> tuple[int, str]:
-    """Run a command, and kill what it leaves behind. Return its exit code and its last line."""
-    with (
-        TemporaryFile() as out,
-        Popen(command, env=environ, stdout=out, stderr=out, process_group=0) as child,
-    ):
-        try:
-            code = child.wait(seconds)
-        finally:
-            with suppress(OSError):
-                os.killpg(child.pid, signal.SIGKILL)
-        out.seek(max(0, out.seek(0, os.SEEK_END) - _TAIL_BYTES))
-        return code, shortened(out.read().decode(errors="replace").strip().rpartition("\n")[2])

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import click
 
 from kvorum import Rollout
-from kvorum.cli.changes.following import advised, finish, follow, report
+from kvorum.cli.changes.following import advised, finish, follow, report, state_of
 from kvorum.cli.commands import Group
 from kvorum.cli.console import (
     UNCONFIRMED,
@@ -98,7 +98,8 @@ def promote(*, number: int, output: str, nodes: Nodes) -> None:
 def _row(found: Rollout) -> list[str]:
     started = f"{found.started.astimezone():%Y-%m-%d %H:%M:%S}" if found.started else ""
     return [
-        printable(text) for text in (found.id, found.state, found.prefix, started, found.summary)
+        printable(text)
+        for text in (found.id, state_of(found), found.prefix, started, found.summary)
     ]
 
 
@@ -112,7 +113,7 @@ def _details(found: Rollout) -> Iterator[str]:
         ),
         "Reason:": found.purpose,
         "Steps:": found.steps and f"{', '.join(found.steps)}; each for {found.bake}",
-        "Confirm:": found.steps and found.confirm,
+        "Confirm:": found.steps and not found.drill and found.confirm,
         "Gates:": ", ".join(found.gates),
         "Repair:": found.repair and "yes",
         "Chosen:": ", ".join(found.instances),

@@ -15,14 +15,16 @@ from service.domain.rollouts import (
     FleetRecord,
     GroupRecord,
     Progress,
+    ReadyRecord,
     Remarks,
 )
 from service.features.rollouts.judge import failures
+from service.features.rollouts.judge.drill import DrillJudge
 from service.features.rollouts.judge.fleet import Background, Fleet, FleetSnapshot
-from service.features.rollouts.judge.gates import Gate
+from service.features.rollouts.judge.gates import Gate, gate_failure
 from service.features.rollouts.judge.groups import Groups
 from service.features.rollouts.judge.instance import NEVER, names_of
-from service.features.rollouts.judge.stages import Pending, Stages
+from service.features.rollouts.judge.stages import Pending, Stages, patience
 from service.features.rollouts.rows import CONFIRMING, DONE, UNCONFIRMED, WITHDRAWN, Rollout
 
 
@@ -59,28 +61,44 @@ class Evaluator:
         self.fleet = Fleet(background, stored.values(), now)
         self._groups = Groups(self.fleet, groups)
         self._stages = Stages(rollout, self.fleet, self._groups, now)
+        drill = rollout.drill
+        self._drill = DrillJudge(rollout, drill, self.fleet, now) if drill else None
 
     @property
     def progress(self) -> Progress:
         """How far the rollout has come. It is replicated, so a new leader can continue."""
-        return self._stages.progress
+        return (self._drill or self._stages).progress
+
+    @property
+    def finding(self) -> Cause | None:
+        """The failure that has ended the trial of a drill, if any. It is replicated too."""
+        return self._drill.finding if self._drill else None
 
     def records(self) -> dict[bytes, FleetRecord]:
         """Return the records of all groups and instances by their ids, for replication."""
         instances = {id_: instance.record for id_, instance in self.fleet.instances.items()}
         stops = {record.id: record for record in self.fleet.stops.values()}
-        return {**self._groups.records, **instances, **stops}
+        ready = {record.id: record for record in map(ReadyRecord, self._ready())}
+        return {**self._groups.records, **instances, **stops, **ready}
 
     def evaluate(self, rollout: Rollout, snapshot: FleetSnapshot) -> Decision | None:
         """Process the latest reports, and return the rollout's next state; None if it stays."""
-        gates = [Gate(name, rollout.prefix, snapshot.gates, rollout.id) for name in rollout.gates]
         self.fleet.observe(rollout, snapshot)
+        if not self._drill:
+            return self._advance(rollout, snapshot)
+        if (cause := self._drill.evaluate(snapshot)) is None:
+            return None
+        first = self.finding or cause
+        return Decision(WITHDRAWN, cause, [first.instance] if first.failure else [])
+
+    def _advance(self, rollout: Rollout, snapshot: FleetSnapshot) -> Decision | None:
+        gates = [Gate(name, rollout.prefix, snapshot.gates, rollout.id) for name in rollout.gates]
         self._stages.observe(rollout, snapshot, gates)
 
-        if failed_gates := tuple(gate.failure for gate in gates if gate.failure):
-            return Decision(WITHDRAWN, Cause(CauseKind.GATE_FAILED, gates=failed_gates))
+        if cause := gate_failure(gates):
+            return Decision(WITHDRAWN, cause)
         failing = failures.significant(self.fleet)
-        paused_since = snapshot.now - self._stages.patience()
+        paused_since = snapshot.now - patience(self.fleet, rollout.bake_ms / 1000)
         if failing and not failures.may_be_chance(failing, self.fleet, self._groups, paused_since):
             cause = failures.cause(failing, self.fleet, is_written=bool(rollout.written))
             return Decision(WITHDRAWN, cause, [instance.name for instance in failing])
@@ -93,6 +111,15 @@ class Evaluator:
             return Decision(CONFIRMING)
         passed = tuple(gate.status for gate in gates)
         return Decision(DONE, Cause(CauseKind.CONFIRMED, gates=passed, remarks=self._remarks()))
+
+    def _ready(self) -> list[bytes]:
+        """Return the ids of the instances that gates may judge."""
+        if not self.progress.gates:
+            return []
+        if self._drill and self.finding:
+            return self._drill.recovered()
+        present = filter(self.fleet.is_exposed, self.fleet.present())
+        return [instance.id for instance in present if instance.is_ready]
 
     def _overdue(self, rollout: Rollout, pending: Pending) -> Decision:
         cause = Cause(CauseKind.OVERDUE, wait=pending.wait)

@@ -124,8 +124,9 @@ class Fleet:
         for instance in self.instances.values():
             instance.assess(snapshot.now, is_exposed=self.is_exposed(instance))
             self.groups[instance.group].append(instance)
-        for members in self.groups.values():
-            self._replace_the_dead(members)
+        if not rollout.drill:  # a replacement would be its second instance
+            for members in self.groups.values():
+                self._replace_the_dead(members)
 
     def size_with(self, processes: int) -> int:
         """Estimate this object's memory if it tracks ``processes`` running processes.

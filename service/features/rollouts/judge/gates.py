@@ -6,7 +6,7 @@ otherwise one pass is enough.
 
 from collections.abc import Iterable
 
-from service.domain.rollouts import GateStatus
+from service.domain.rollouts import Cause, CauseKind, GateStatus, Wait, WaitKind
 from service.features.clients.model import GateVerdict
 from service.features.clients.states import LatestReport
 from service.features.rollouts.judge.instance import FRESH_SECONDS
@@ -19,11 +19,18 @@ class Gate:
         because only then is its token known to be allowed to write the rollout's keys.
     :param reports: the last reports of all gates' processes.
     :param rollout: the rollout's id; 0 before its start.
+    :param is_control: read the verdicts on a drill's instance after it has lost the change.
     :ivar failure: the verdict with which the gate has failed the rollout; None if it has not.
     """
 
     def __init__(
-        self, name: str, prefix: bytes, reports: Iterable[LatestReport], rollout: int = 0
+        self,
+        name: str,
+        prefix: bytes,
+        reports: Iterable[LatestReport],
+        rollout: int = 0,
+        *,
+        is_control: bool = False,
     ) -> None:
         self.name = name
         self.failure: GateStatus | None = None
@@ -37,7 +44,7 @@ class Gate:
             is_running = seen.is_running(FRESH_SECONDS)
             self.is_running |= is_running
             for verdict in report.verdicts:
-                if int(verdict.rollout) != rollout:
+                if int(verdict.rollout) != rollout or verdict.control != is_control:
                     continue
                 if verdict.failed:
                     self.failure = GateStatus(
@@ -60,3 +67,15 @@ class Gate:
             return GateStatus(self.name, self.is_running)
         verdict, seen = self._verdicts[0]
         return GateStatus(self.name, self.is_running, verdict.output, seen.process.accessor)
+
+
+def gate_failure(gates: Iterable[Gate]) -> Cause | None:
+    """Return a cause that names the gates that have failed; None if none has."""
+    failed = tuple(gate.failure for gate in gates if gate.failure)
+    return Cause(CauseKind.GATE_FAILED, gates=failed) if failed else None
+
+
+def first_closed(gates: Iterable[Gate], seconds: float) -> Wait | None:
+    """Return a reason to wait, unless each gate has passed a run begun in the last ``seconds``."""
+    closed = (gate for gate in gates if not gate.has_passed_within(seconds))
+    return next((Wait(WaitKind.GATE, gate=gate.status) for gate in closed), None)

@@ -138,6 +138,13 @@ class TrackedInstance:
         return any(process.has_change for process in self.processes.values())
 
     @property
+    def is_ready(self) -> bool:
+        """Whether it has loaded the change, and its last health check with it has passed."""
+        return self.changed_at < math.inf and any(
+            process.has_change and process.passed_at > NEVER for process in self.processes.values()
+        )
+
+    @property
     def has_reported(self) -> bool:
         """Whether this leader has seen a report of each of its processes."""
         return all(process.seen for process in self.processes.values())
@@ -195,6 +202,15 @@ class TrackedInstance:
             elif process.joined_at <= moment or process.problem:
                 return False
         return has_evidence
+
+    def has_returned_after(self, moment: float) -> bool:
+        """Whether all its processes run the stored values, and were healthy after ``moment``."""
+        rejects = any(
+            process.seen and process.seen.process.report.rejected
+            for process in self.processes.values()
+        )
+        is_healthy = self.was_healthy_after(moment, with_change=False)
+        return is_healthy and not (self.has_change or rejects)
 
     def has_lasted(self, seconds: float) -> bool:
         """Whether the instance has been healthy for ``seconds``.

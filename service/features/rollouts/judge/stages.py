@@ -26,7 +26,7 @@ from service.domain.rollouts import (
     WaitKind,
 )
 from service.features.rollouts.judge.fleet import Fleet, FleetSnapshot
-from service.features.rollouts.judge.gates import Gate
+from service.features.rollouts.judge.gates import Gate, first_closed
 from service.features.rollouts.judge.groups import Groups, share
 from service.features.rollouts.judge.instance import NEVER, TrackedInstance, names_of
 from service.features.rollouts.rows import Rollout
@@ -107,17 +107,11 @@ class Stages:
 
     def is_overdue(self) -> bool:
         """Whether the current stage has waited too long."""
-        patience = self.patience()
-        deadline = min(self._timed_from + patience, self._began_at + EXTENSIONS_MAX * patience)
+        seconds = patience(self._fleet, self._bake_seconds)
+        deadline = min(self._timed_from + seconds, self._began_at + EXTENSIONS_MAX * seconds)
         if self._rollout.written:
             deadline += self.progress.confirm_ms / 1000 - self._bake_seconds
         return self._now >= deadline
-
-    def patience(self) -> float:
-        """Return how many seconds a rollout's stage may wait for instances before it times out."""
-        instances = self._fleet.instances.values()
-        start_period = max((instance.start_period for instance in instances), default=0)
-        return max(OVERDUE_BAKES * self._bake_seconds, OVERDUE_SECONDS_MIN) + start_period
 
     def _take_baseline(self) -> None:
         """On the first evaluation, record the instance groups and count healthy instances."""
@@ -291,7 +285,7 @@ class Stages:
             for member in self._fleet.present()
             if member.restarts and member.group not in short_lived
         ]
-        joined_until = self._began_at + self.patience()
+        joined_until = self._began_at + patience(self._fleet, self._bake_seconds)
         wanted = [
             member
             for member in members
@@ -370,8 +364,8 @@ class Stages:
 
     def _closed_gate(self, moment: float) -> Pending | None:
         """Return a reason to wait, unless each gate has passed a run begun after ``moment``."""
-        closed = (gate for gate in self._gates if not gate.has_passed_within(self._now - moment))
-        return next((Pending(Wait(WaitKind.GATE, gate=gate.status)) for gate in closed), None)
+        wait = first_closed(self._gates, self._now - moment)
+        return Pending(wait) if wait else None
 
     def _choose(self, instances: Iterable[TrackedInstance], role: TrialRole) -> None:
         for instance in instances:
@@ -388,6 +382,12 @@ class Stages:
         self._sizes: dict[bytes, int] = {}  # a step shrinks with its groups, but does not grow
         self._baked: set[TrackedInstance] = set()
         self._baked_at = math.inf  # when half of the step's canaries had baked
+
+
+def patience(fleet: Fleet, bake_seconds: float) -> float:
+    """Return how many seconds a rollout's stage may wait for instances before it times out."""
+    start_period = max((instance.start_period for instance in fleet.instances.values()), default=0)
+    return max(OVERDUE_BAKES * bake_seconds, OVERDUE_SECONDS_MIN) + start_period
 
 
 def _waiting(kind: WaitKind, lacking: Sequence[TrackedInstance]) -> Pending:

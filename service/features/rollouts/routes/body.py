@@ -11,6 +11,7 @@ from service.domain.rollouts import GateNames, NewValue, StartRollout
 from service.features.history.undo import NAME_BYTES
 from service.features.rollouts.documents import KEYS_MAX
 from service.features.rollouts.options import duration_ms, steps_of
+from service.features.rollouts.plan import DRILL_STEPS
 
 BYTES_MAX = 8 * 1024 * 1024
 
@@ -39,6 +40,8 @@ class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, re
     :param Prune: also delete the keys below the prefix that Keys lacks.
     :param Emergency: change protected keys without a trial. This needs X-Change-Reason.
     :param Repair: instances other than the first count only once they are healthy with the change.
+    :param Drill: give a bad change to one instance, to see what notices it. No key is written.
+    :param Group: the group of the instance for a drill.
     """
 
     prefix: str
@@ -52,6 +55,8 @@ class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, re
     dry_run: bool = False
     emergency: bool = False
     repair: bool = False
+    drill: bool = False
+    group: Annotated[str, msgspec.Meta(min_length=1, max_length=1024)] | None = None
 
 
 def command_of(asked: RolloutRequest, value_bytes_max: int) -> StartRollout:
@@ -69,15 +74,32 @@ def command_of(asked: RolloutRequest, value_bytes_max: int) -> StartRollout:
         new = _new_value(given, prefix, value_bytes_max)
         if keys.setdefault(new.name, new) is not new:
             raise Problem(400, f"Keys contains {quote_start(given.key)} twice")
-    if (steps := steps_of(asked.steps or [])) and asked.emergency:
-        raise Problem(400, "an emergency writes the keys at once, so it can't have steps")
+    steps = _steps(asked)
     bake_ms = duration_ms("Bake", asked.bake)
     confirm_ms = duration_ms("Confirm", asked.confirm)
     values = [keys[name] for name in sorted(keys)]
     command = StartRollout(prefix, values, steps, bake_ms, asked.seen, confirm_ms=confirm_ms)
     return msgspec.structs.replace(
-        command, emergency=asked.emergency, gates=asked.gates or [], repair=asked.repair
+        command,
+        emergency=asked.emergency,
+        gates=asked.gates or [],
+        repair=asked.repair,
+        drill=asked.drill,
     )
+
+
+def _steps(asked: RolloutRequest) -> list[str]:
+    """Return the steps of a request, unless its options contradict each other."""
+    if asked.drill:
+        for field in ("Steps", "Confirm", "Emergency", "Repair"):
+            if getattr(asked, field.lower()):
+                raise Problem(400, f"a drill has one instance and no write; leave out {field}")
+        return DRILL_STEPS
+    if asked.group:
+        raise Problem(400, "Group needs Drill; other rollouts try a change in every group")
+    if (steps := steps_of(asked.steps or [])) and asked.emergency:
+        raise Problem(400, "an emergency writes the keys at once, so it can't have steps")
+    return steps
 
 
 def check_count(count: int, what: str = "Keys has") -> None:

@@ -207,6 +207,8 @@ def _propose(id_: int, command: Callable[[str, int], EndRollout | PromoteRollout
     if not found.is_active:
         return found
     if isinstance(made := command(actor, level), PromoteRollout):
+        if found.drill:
+            raise problem_of(Refused(plan.DRILL_LIMIT, index=id_))
         # Without its idempotency key, a repeated promotion would also skip the time for confirming.
         services().access.writes.propose(made, request.environ)
     else:

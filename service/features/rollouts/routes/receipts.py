@@ -79,7 +79,7 @@ class _Active:
         id_ = str(rollout.id)
         prefix = rollout.prefix.decode()
         seconds = min(max(NEXT_SECONDS_MIN, rollout.total / INSTANCES_PER_SECOND), NEXT_SECONDS_MAX)
-        if rollout.state != TRYING:
+        if rollout.state != TRYING or rollout.finding:
             return _Offer(id_, prefix, seconds, frozenset())
         names = [] if rollout.progress else [canary.name for canary in rollout.chosen]
         chosen = frozenset[bytes | str]([*names, *rows.trying(connection, rollout)])

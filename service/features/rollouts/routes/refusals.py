@@ -32,6 +32,16 @@ _KINDS = {
     ),
     plan.NO_SUCH_ROLLOUT: (404, "The rollout does not exist", "no rollout has the id {id}"),
     plan.ROLLOUT_ENDED: (409, "The rollout has ended", "rollout {id} has already ended"),
+    plan.EMPTY_DRILL: (
+        409,
+        "The drill changes nothing",
+        "the keys already have these values; a drill needs a value that does harm",
+    ),
+    plan.DRILL_LIMIT: (
+        409,
+        "A drill stays on one instance",
+        "a drill never takes a second instance, and never writes; it can only be withdrawn",
+    ),
 }
 
 

@@ -24,12 +24,14 @@ from service.api.openapi.annotations import note
 from service.api.reads.consistency import Freshness
 from service.api.services import request_origin, services
 from service.api.writes import IDEMPOTENCY_KEY, Passed, Write
+from service.domain import levels
 from service.domain.acl.authorizer import EVERYTHING, Authorizer, Range
 from service.domain.acl.rules import READ, WRITE
 from service.domain.codec import encode
 from service.domain.effects import Checks
+from service.domain.quoting import quote_start
 from service.domain.rollouts import Instance, NewValue, StartRollout, TrialRole
-from service.errors import BackendError
+from service.errors import BackendError, LevelTooLow
 from service.features.clients.queries import current_view
 from service.features.clients.states import ClusterReports
 from service.features.history import past
@@ -41,7 +43,7 @@ from service.features.rollouts import audience, documents, plan, preview, rows
 from service.features.rollouts.documents import KEYS_MAX, RolloutDocument
 from service.features.rollouts.judge.fleet import Background, Fleet, FleetSnapshot
 from service.features.rollouts.judge.gates import Gate
-from service.features.rollouts.judge.instance import TrackedInstance
+from service.features.rollouts.judge.instance import NAMES_MAX, TrackedInstance
 from service.features.rollouts.routes import refusals
 from service.features.rollouts.routes.body import (
     BYTES_MAX,
@@ -82,6 +84,7 @@ class RolloutPlan(preview.Concerns):
     Unchecked: NotRequired[Annotated[int, note("How many of these have no health check.")]]
     Groups: NotRequired[Annotated[int, note("How many groups they form.")]]
     Untried: NotRequired[Annotated[int, note("Clients that don't report, or have opted out.")]]
+    Hurts: NotRequired[Annotated[str, note("For a drill: the instance that it would choose now.")]]
 
 
 def _check_reader() -> None:
@@ -104,7 +107,7 @@ def start_rollout(
     shared = services()
     environ = request.environ
     requested = command_of(body, shared.settings.kv_value_bytes_max)
-    planner = _Planner(requested, prune=body.prune, dry_run=body.dry_run, typed=typed)
+    planner = _Planner(requested, body, typed=typed)
     if body.dry_run:
         planner.check_permission(shared.permissions.local(environ))
         return JsonResponse(planner.read(planner.describe))
@@ -123,6 +126,8 @@ def _execute(
     command = planner.command = replace(planner.command, origin=request_origin(who.accessor))
     # The digest of a repeated request must include everything that the client has asked for.
     requested = replace(command, total=int(planner.prune))
+    if planner.group:
+        requested = replace(requested, chosen=[Instance(planner.group, [])])
     # Without Seen, a conflict only outdates the worker's plan. An idempotency key keeps its result.
     may_repeat = command.seen is None and IDEMPOTENCY_KEY not in environ
     for left in reversed(range(ATTEMPTS if may_repeat else 1)):
@@ -168,10 +173,11 @@ class _Planner:
     :ivar last: the command with its defaults; after :meth:`check`, also with its plan.
     """
 
-    def __init__(self, command: StartRollout, *, prune: bool, dry_run: bool, typed: bool) -> None:
+    def __init__(self, command: StartRollout, body: RolloutRequest, *, typed: bool) -> None:
         self.command = self.last = command
-        self.prune = prune
-        self._dry_run = dry_run
+        self.prune = body.prune
+        self.group = body.group
+        self._dry_run = body.dry_run
         self._typed = typed
         self._writes = services().access.writes
         self._who = EVERYTHING
@@ -215,7 +221,9 @@ class _Planner:
             except Refused as error:
                 is_stuck = self._is_protected and error.kind == plan.NO_INSTANCES
                 advice = "The prefix is protected; only --emergency writes without a trial"
-                raise refusals.problem_of(error, advice if is_stuck else "") from None
+                raise refusals.problem_of(
+                    error, advice if is_stuck and not self.command.drill else ""
+                ) from None
 
         completed = self._writes.complete(self.command)
         command = completed or self.command
@@ -254,12 +262,14 @@ class _Planner:
                 if other.id not in command.withdraws and is_listed(other)
             ],
         )
+        if command.drill:
+            found["Hurts"] = command.chosen[0].name
         if self._is_protected:
             found["Steps"] = command.steps
             found["Bake"] = format_duration(command.bake_ms * 10**6)
         if command.steps:
             found["Instances"] = len(members)
-            found["Untried"] = users.count_untried(self._view) if users else 0
+            found["Untried"] = users.count_untried(self._view) if users and not command.drill else 0
             found["Unchecked"] = sum(not instance.is_checked for instance in members)
             found["Groups"] = len({instance.group for instance in members})
             found = {**found, **self._concerns(connection, users)}
@@ -278,6 +288,8 @@ class _Planner:
 
     def _plan(self, connection: Connection) -> _Planned:
         command = self.last
+        if command.drill and (level := engine.level(connection)) < levels.needed(command):
+            raise LevelTooLow(levels.needed(command), level)  # before someone confirms the plan
         checks = schema_rows.checks(connection)
         now = past.now(connection)
         prefix = command.prefix
@@ -289,8 +301,8 @@ class _Planner:
         wanted = [*command.keys, *self._pruned(connection)]
         keys = plan.changing(connection, prefix, sorted(wanted, key=lambda new: new.name))
         check_count(len(keys), "the change has")
-        expiring = plan.expiring(connection, prefix, command.keys)
-        contradicted = self._contradicted(connection, keys)
+        expiring = [] if command.drill else plan.expiring(connection, prefix, command.keys)
+        contradicted = {} if command.drill else self._contradicted(connection, keys)
         # What was decided from the stored keys holds only while they stay as they are.
         has_schema = any(rows.overlap(folder, prefix) for folder in checks.prefixes)
         if command.seen is not None or self.prune or has_schema or command.steps or contradicted:
@@ -309,7 +321,8 @@ class _Planner:
                     raise Refused(plan.NO_GATE, [name.encode()])
             users = audience.Audience(connection, audience.by_prefixes(self._view), prefix, keys)
             members = self._members(connection, users)
-            command = _with_first_instance(connection, command, members)
+            eligible = _of_group(self.group, members, users) if self.group else members
+            command = _with_first_instance(connection, command, eligible, len(members))
         plan.check_start(connection, command, keys)
         pending = expiring, list(chain(*contradicted.values()))
         return _Planned(command, keys, checks, verdict.warnings, *pending, members, users)
@@ -389,8 +402,23 @@ def _check_share(who: Authorizer, connection: Connection, prefix: bytes) -> None
         raise Refused(plan.TOO_MANY_ROLLOUTS)
 
 
+def _of_group(
+    name: str, members: list[TrackedInstance], users: audience.Audience
+) -> list[TrackedInstance]:
+    """Return the instances of the groups with a name, such as ``shop/west``, or with this
+    label, such as ``west``. Raise a ``Problem`` if there are none.
+    """
+    reports = [seen.process.report for seen in users.processes.values()]
+    ids = {report.group_id for report in reports if f"/{report.group_name}".endswith(f"/{name}")}
+    if reports and not ids:
+        known = sorted({quote_start(report.group_name) for report in reports})[:NAMES_MAX]
+        advice = f"None is in the group {quote_start(name)}; try {', '.join(known)}"
+        raise refusals.problem_of(Refused(plan.NO_INSTANCES), advice)
+    return [instance for instance in members if instance.group in ids]
+
+
 def _with_first_instance(
-    connection: Connection, command: StartRollout, members: list[TrackedInstance]
+    connection: Connection, command: StartRollout, members: list[TrackedInstance], total: int
 ) -> StartRollout:
     """Return ``command`` with the application instance that will try the change first.
 
@@ -408,4 +436,4 @@ def _with_first_instance(
     first.choose(TrialRole.FIRST, 0)
     record = first.record if engine.level(connection) >= rows.EVIDENCE_LEVEL else None
     chosen = Instance(first.name, [] if record else sorted(first.processes))
-    return replace(command, chosen=[chosen], total=len(members), first=record)
+    return replace(command, chosen=[chosen], total=total, first=record)

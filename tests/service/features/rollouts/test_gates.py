@@ -39,6 +39,8 @@ def test_a_passing_gate_is_quoted_and_is_not_counted_as_an_instance(fleet: Fleet
 def test_a_failing_gate_withdraws_at_once_in_each_stage(fleet: Fleet, stage: int) -> None:
     """The gate gets the names of this stage. Neither a passing twin nor a new leader hides it."""
     id_, gate = gated(fleet, stage)
+    says(gate, id_)
+    fleet.live(2)  # the instances load the change
     (step,) = fleet.call("GET", STEPS)[1]
     assert (step["Trying"], step["Others"]) == (list("abc"[:stage]), list("abc"[stage:]))
     assert fleet.call("GET", "/v1/gates/errors?prefix=app/db/") == (200, [])
@@ -66,6 +68,18 @@ def test_a_stage_waits_for_a_pass_after_its_bake_time(fleet: Fleet, stage: int, 
     assert found["Waiting"].startswith("the gate errors, which ")
     fleet.start("errors", fields=passing)
     assert fleet.until(id_)["State"] == "done"
+
+
+@pytest.mark.parametrize("stage", [1, 2, 3])
+def test_a_gate_does_not_judge_an_instance_that_is_starting(fleet: Fleet, stage: int) -> None:
+    """The instance is on neither side until its check has passed with the change."""
+    id_, gate = gated(fleet, stage)
+    says(gate, id_)
+    for passed, ready in ((None, stage - 1), (0, stage)):
+        fleet.processes[stage - 1].fields["Check"] = {"Failing": False, "Passed": passed}
+        fleet.live(2)
+        (step,) = fleet.call("GET", STEPS)[1]
+        assert (step["Trying"], step["Others"]) == (list("abc"[:ready]), list("abc"[stage:]))
 
 
 def test_a_rollout_is_refused_unless_its_gate_runs_for_the_whole_prefix(fleet: Fleet) -> None:

@@ -12,6 +12,7 @@ from service.features.rollouts.judge.groups import Groups, share
 from service.features.rollouts.judge.instance import TrackedInstance
 from service.features.rollouts.judge.stages import Stages
 from tests.support.form import by_form
+from tests.tools.rollouts.drills import drills
 from tests.tools.rollouts.instances import JOB, Instance
 from tests.tools.rollouts.kinds import KINDS, outcomes
 from tests.tools.rollouts.main import CONTAINED, PASSES, STOPPED, Promise, play
@@ -40,6 +41,14 @@ def test_few_fleets_of_each_kind_end_wrongly(name: str) -> None:
     """The sample is small, so the limit is rounded up. ``--kinds`` measures the rates."""
     wrong = [is_wrong for is_wrong, *_ in outcomes(name, range(by_form(full=40, short=12)))]
     assert sum(wrong) <= share(len(wrong), KINDS[name].wrong_percent_max) < len(wrong)
+
+
+@pytest.mark.slow
+def test_no_drill_writes_or_reaches_a_second_instance() -> None:
+    """All verdicts occur. ``--drills`` runs more fleets, and larger ones."""
+    results = list(drills(SMALL))
+    assert [(scenario, broken) for scenario, _, broken in results if broken] == []
+    assert {verdict for _, verdict, _ in results} == {"caught", "missed", "inconclusive"}
 
 
 def no_first_instance(self: Stages, group: Any) -> None:

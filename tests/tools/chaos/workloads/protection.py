@@ -35,8 +35,8 @@ PLAIN_WRITES: list[tuple[str, str, bytes | None]] = [
     ("POST", "/v1/rollouts", json.dumps(_APPLY).encode()),
     transaction(PREFIX, FORBIDDEN)[:3],
 ]
-GATE_COMMAND = "sh", "-c", 'read -r code <verdict; exit "${code:-2}"'
-EXIT_CODES = {Kind.VETOED: 1, Kind.UNDECIDED: 2}
+GATE_COMMAND = "sh", "-c", 'read -r code <verdict; exit "${code:-75}"'
+EXIT_CODES = {Kind.VETOED: 1, Kind.UNDECIDED: 75}
 REFUSED = "plain writes refused"
 STOPPED = "stopped by the gate"
 

@@ -12,7 +12,7 @@ import { reload } from "../lib/router.js";
 import { linkButton } from "../parts/form.js";
 import { pageHead } from "../parts/layout.js";
 import { mark } from "../parts/notice.js";
-import { STATES, prefixLink, rolloutLink } from "./parts.js";
+import { labelOf, prefixLink, rolloutLink } from "./parts.js";
 import { newestHref, readRollout, readRollouts } from "./record.js";
 import { rolloutPage } from "./rollout.js";
 
@@ -62,12 +62,13 @@ async function listPage(path, visit) {
 }
 
 function row(rollout) {
-  const { ID, State, Started, Purpose, Summary } = rollout;
+  const { ID, Started, Purpose, Summary } = rollout;
+  const { word, tone } = labelOf(rollout);
   return h("li",
     h("time", when({ Time: Started })),
     h("div",
-      h("p.marked", mark(STATES[State].tone), h("span",
-        h("strong", STATES[State].word), " in ", prefixLink(rollout),
+      h("p.marked", mark(tone), h("span",
+        h("strong", word), " in ", prefixLink(rollout),
         Boolean(Purpose) && [": “", untrusted(Purpose), "”"])),
       h("p.reason", untrusted(withPublicIds(Summary)))),
     h("div.actions", rolloutLink(ID, "Rollout")));

@@ -8,13 +8,24 @@ import { isActive, readRollouts, rolloutHref } from "./record.js";
 
 const SEARCHED_MAX = 20;
 
-export const STATES = {
+const STATES = {
   trying: { word: "Trying", tone: "unknown" },
   confirming: { word: "Confirming", tone: "unknown" },
   done: { word: "Done", tone: "good" },
   withdrawn: { word: "Withdrawn", tone: "bad" },
   unconfirmed: { word: "Unconfirmed", tone: "warning" },
 };
+
+const DRILLS = {
+  running: { word: "Drill running", tone: "unknown" },
+  caught: { word: "Drill caught", tone: "good" },
+  missed: { word: "Drill missed", tone: "bad" },
+  inconclusive: { word: "Drill inconclusive", tone: "warning" },
+};
+
+/** The word and the tone for a rollout's state, or for a drill's verdict. */
+export const labelOf = ({ State, Drill }) =>
+  (Drill ? DRILLS[Drill.Verdict ?? "running"] : STATES[State]);
 
 export const rolloutLink = (id, word = "rollout") =>
   h("a", { href: rolloutHref(id) }, `${word} ${id}`);
@@ -28,7 +39,8 @@ export function prefixLink({ Prefix }) {
 export const activeRollouts = (path) =>
   readRollouts(path, SEARCHED_MAX).then((found) => found.filter(isActive), () => []);
 
-export const rolloutNotice = ({ ID, Prefix, Purpose }) =>
-  notice("warning", ["A change of ", nameOf(pathOfExact(Prefix)), " is being rolled out"],
+export const rolloutNotice = ({ ID, Prefix, Purpose, Drill }) =>
+  notice("warning", ["A change of ", nameOf(pathOfExact(Prefix)),
+    Drill ? " is being tried in a drill" : " is being rolled out"],
     Boolean(Purpose) && ["“", untrusted(Purpose), "”"],
     h("p", "A write of one of its keys ends the rollout. ", rolloutLink(ID, "Follow rollout")));

@@ -15,7 +15,7 @@ import { counted, listed, period } from "../lib/words.js";
 import { actions, button, field, form, linkButton, submitButton } from "../parts/form.js";
 import { facts, pageHead } from "../parts/layout.js";
 import { failure, notice } from "../parts/notice.js";
-import { STATES, prefixLink } from "./parts.js";
+import { labelOf, prefixLink } from "./parts.js";
 import { culpritOf, endRollout, isActive, readRollout, rolloutsHref, toMs } from "./record.js";
 import { track } from "./track.js";
 
@@ -79,12 +79,12 @@ class LiveRollout {
     const hadFocus = this.#head.contains(document.activeElement);
     const isLive = isActive(rollout);
     if (rollout.State !== "trying") this.#outcome.querySelector("form")?.remove();
-    setTitle(`${STATES[rollout.State].word}: rollout ${rollout.ID}`);
+    setTitle(`${labelOf(rollout).word}: rollout ${rollout.ID}`);
     patch(this.#head, head(rollout, this.#mayWrite && isLive ? this.#buttons() : []),
       isLive && this.#isOld && notice("warning", "This may be out of date",
         "The node sends no news. The cluster drives the rollout, so it does not need this page."));
     const missing = isLive ? this.#list?.Unreachable : null;
-    patch(this.#track, rollout.Steps.length > 0 && track(rollout, this.#list),
+    patch(this.#track, rollout.Steps.length > 0 && !rollout.Drill && track(rollout, this.#list),
       missing?.length > 0
         && h("p.hint", `${listed(missing)} could not be asked, so instances may be missing.`));
     this.#track.classList.toggle("outdated", isLive && this.#isOld);
@@ -99,8 +99,9 @@ class LiveRollout {
     const run = (verb) => ({ detail }) => detail > 1 || this.#isBusy || this.#end(verb);
     const buttons = [
       button(isWritten ? "Withdraw and revert" : "Withdraw", run("withdraw"), "button bad"),
-      button(isWritten ? "Promote: finish now" : "Promote: write the keys now", run("promote")),
     ];
+    const promotion = isWritten ? "Promote: finish now" : "Promote: write the keys now";
+    if (!this.#rollout.Drill) buttons.push(button(promotion, run("promote")));
     for (const control of buttons) control.ariaDisabled = this.#isBusy ? "true" : null;
     return buttons;
   }
@@ -132,7 +133,12 @@ class LiveRollout {
 
 /** The largest line, what it means, and details. */
 function wordsOf(rollout) {
-  const { State, Summary, Reason, Cause, Promoted, Steps } = rollout;
+  const { State, Summary, Reason, Cause, Promoted, Steps, Drill } = rollout;
+  const { word, tone } = labelOf(rollout);
+  if (Drill) {
+    const lead = untrusted(withPublicIds(Summary));
+    return { title: h(`span.${tone}`, word), lead, detail: Drill.Advice.join(" ") };
+  }
   if (State === "trying") {
     return { title: untrusted(Summary), lead: "A change that fails is withdrawn by itself." };
   }
@@ -140,7 +146,6 @@ function wordsOf(rollout) {
     const lead = "They are reverted if a tenth of a group fails.";
     return { title: "The keys are written.", lead };
   }
-  const { word, tone } = STATES[State];
   // A rollout that has ended below feature level 6 has only sentences.
   if (!Cause) return { title: h(`span.${tone}`, word), lead: untrusted(withPublicIds(Summary)) };
   const state = h(`span.${tone}`, `${word}: `);
@@ -189,7 +194,7 @@ function difference({ Keys, Count, Purpose }) {
 }
 
 function factsOf(rollout) {
-  const { State, Index, Started, Ended, Author, Actor } = rollout;
+  const { State, Index, Started, Ended, Author, Actor, Drill } = rollout;
   const token = (accessor) => accessor
     && [h("br"), h("small", { title: accessor }, `token with the public id ${accessor.slice(0, 8)}…`)];
   const written = [changeLink(Index), State === "withdrawn" && ", then reverted"];
@@ -199,7 +204,7 @@ function factsOf(rollout) {
     ],
     ...(Ended && { Ended: [when({ Time: Ended }, "medium"), token(rollout.Cause?.Actor)] }),
     "Bake time": period(toMs(rollout.Bake) / 1000),
-    "Confirm time": period(toMs(rollout.Confirm ?? rollout.Bake) / 1000),
-    Keys: Index > 0 ? ["written in ", written] : `${Ended ? "never" : "not yet"} written`,
+    ...(!Drill && { "Confirm time": period(toMs(rollout.Confirm ?? rollout.Bake) / 1000) }),
+    Keys: Index > 0 ? ["written in ", written] : `${Ended || Drill ? "never" : "not yet"} written`,
   });
 }

@@ -1,0 +1,110 @@
+"""Judges a drill: a change that is known to be bad, and that only one instance gets.
+
+1. *Trial:* the instance has the change, until it or a gate reports a failure: the *finding*.
+2. *Recovery:* the instance must be healthy without the change. A gate that has failed must now pass
+   a whole bake time on the same instance. These runs are the *control*.
+"""
+
+import math
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from service.domain.rollouts import Cause, CauseKind, Names, Progress, TrialRole, Wait, WaitKind
+from service.features.rollouts.judge import failures
+from service.features.rollouts.judge.fleet import Fleet, FleetSnapshot
+from service.features.rollouts.judge.gates import Gate, first_closed, gate_failure
+from service.features.rollouts.judge.instance import TrackedInstance
+from service.features.rollouts.judge.stages import patience
+from service.features.rollouts.rows import Drill, Rollout
+
+
+class DrillJudge:
+    """The position of one drill. A new leader begins the time of the present part again.
+
+    :ivar progress: is replicated, like ``finding``.
+    :ivar finding: the failure that has ended the trial; None during the trial.
+    """
+
+    def __init__(self, rollout: Rollout, drill: Drill, fleet: Fleet, now: float) -> None:
+        self.progress = rollout.progress or Progress(rollout.bake_ms)
+        self.finding = drill.finding
+        self._rollout = rollout
+        self._id = drill.instance
+        self._names = Names(tuple(canary.name for canary in rollout.chosen))
+        self._fleet = fleet
+        self._bake_seconds = rollout.bake_ms / 1000
+        self._began_at = now
+        self._recovered_at = math.inf
+
+    def evaluate(self, snapshot: FleetSnapshot) -> Cause | None:
+        """Return why the drill ends; None if it continues. The fleet has observed the snapshot."""
+        result = self._recovery(snapshot, self.finding) if self.finding else self._trial(snapshot)
+        if isinstance(result, Cause):
+            return result
+        total = len(self._fleet.present())
+        self.progress = replace(self.progress, baseline=1, total=total, waiting=result)
+        if snapshot.now >= self._began_at + patience(self._fleet, self._bake_seconds):
+            return Cause(CauseKind.OVERDUE, wait=result)
+        return None
+
+    def recovered(self) -> list[bytes]:
+        """Return the id of the instance, if it is healthy again without the change."""
+        return [self._id] if self._recovered_at < math.inf else []
+
+    def _trial(self, snapshot: FleetSnapshot) -> Cause | Wait:
+        fleet = self._fleet
+        instance = fleet.instances.get(self._id)
+        gates = self._gates(self._rollout.gates, snapshot)
+        if instance and instance.failure and self._has_reported_harm(instance, snapshot):
+            self.finding = failures.cause([instance], fleet, is_written=False)
+        else:
+            self.finding = gate_failure(gates)
+        if self.finding:
+            self._began_at = snapshot.now
+            return Wait(WaitKind.RECOVERY, self._names)
+        if failing := failures.significant(fleet):
+            # The advice to declare a repair does not apply to a drill.
+            return replace(failures.cause(failing, fleet, is_written=False), lacks_change=False)
+        if instance is None:
+            return Wait(WaitKind.REPORT, self._names)
+        if fleet.free([instance]):  # it was stopped, and is back
+            instance.choose(TrialRole.FIRST, snapshot.now)
+        baked_at = instance.changed_at + self._bake_seconds
+        if not instance.was_healthy_after(baked_at):
+            return Wait(WaitKind.BAKE if instance.has_change else WaitKind.APPLY, self._names)
+        passed = tuple(gate.status for gate in gates)
+        unnoticed = Cause(CauseKind.UNNOTICED, instance.name, gates=passed)
+        return first_closed(gates, snapshot.now - baked_at) or unnoticed
+
+    def _has_reported_harm(self, instance: TrackedInstance, snapshot: FleetSnapshot) -> bool:
+        """Silence is no report, and a failure without the change says nothing about the change."""
+        if instance.failure and instance.failure.stops:  # only stops with the change are counted
+            return True
+        reports = (seen.process.report for seen in snapshot.processes.values())
+        return any(
+            report.trial.rejected or report.is_failing or report.crash
+            for report in reports
+            if report.trial and int(report.trial.rollout) == self._rollout.id
+            if report.instance_id == instance.id
+        )
+
+    def _recovery(self, snapshot: FleetSnapshot, finding: Cause) -> Cause | Wait:
+        gates = self._gates([gate.name for gate in finding.gates], snapshot)
+        if failure := gate_failure(gates):
+            return replace(failure, kind=CauseKind.CONTROL_FAILED)
+        instance = self._fleet.instances.get(self._id)
+        if instance is None or not instance.has_returned_after(self._began_at):
+            self._recovered_at = math.inf
+            return Wait(WaitKind.RECOVERY, self._names)
+        self._recovered_at = min(self._recovered_at, snapshot.now)
+        baked_at = self._recovered_at + self._bake_seconds
+        recovered = Cause(CauseKind.RECOVERED, instance.name)
+        return first_closed(gates, snapshot.now - baked_at) or recovered
+
+    def _gates(self, names: Sequence[str], snapshot: FleetSnapshot) -> list[Gate]:
+        rollout = self._rollout
+        return [
+            Gate(name, rollout.prefix, snapshot.gates, rollout.id, is_control=bool(self.finding))
+            for name in names
+        ]

@@ -1,0 +1,193 @@
+"""Drills. The worker, the state and the leader's driver are real."""
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from service.domain import levels
+from service.domain.commands import KvExpiring, KvPut
+from service.domain.origin import Origin
+from service.domain.rollouts import (
+    AdvanceRollout,
+    Blame,
+    Instance,
+    InstanceRecord,
+    NewValue,
+    Progress,
+    PromoteRollout,
+    StartRollout,
+    TrialRole,
+    UpdateRollout,
+    WriteRollout,
+)
+from service.features.rollouts import rows
+from service.features.schemas import rows as schema_rows
+from service.features.ttl import rows as ttl_rows
+from tests.support.api_worker import Worker
+from tests.support.simulated_fleet import BAKE_SECONDS, Fleet, Process
+
+ILL = {"Check": {"Failing": True, "Problem": "no pool"}}
+RECORD = InstanceRecord(b"other", "b", b"group", b"process", TrialRole.FIRST, Blame.COUNTS)
+
+
+def begin(fleet: Fleet, **more: Any) -> str:
+    """Begin a drill, and return its id."""
+    status, found = fleet.request(Drill=True, **more)
+    assert (status, found.get("State")) == (200, "trying"), found
+    return str(found["ID"])
+
+
+def outcome(fleet: Fleet, id_: str) -> tuple[str, str]:
+    """Wait for the end, and check the limits of every drill. Return its verdict and its cause."""
+    found = fleet.until(id_)
+    assert (found["State"], fleet.value(), len(fleet.testers()) <= 1) == ("withdrawn", b"20", True)
+    assert fleet.read(rows.numbers) == (0, 0, 0, 0), "an alert would fire"
+    return found["Drill"]["Verdict"], found["Cause"]["Kind"]
+
+
+@pytest.mark.parametrize("failure", ["unhealthy", "rejected"])
+def test_a_reported_failure_and_a_recovery_are_a_catch(fleet: Fleet, failure: str) -> None:
+    """New leaders continue both parts. A rejection says what it has not tested."""
+    harm = ILL if failure == "unhealthy" else {"Rejects": {"Key": "size", "Rule": "is small"}}
+    fleet.start("a", "b", on_candidate=harm)
+    assert fleet.request(Drill=True, DryRun=True)[1]["Hurts"] == "a"
+    id_ = begin(fleet)
+    for _ in range(3):
+        fleet.term += 1
+        fleet.live(1)
+    assert outcome(fleet, id_) == ("caught", "recovered")
+    drill = fleet.shown(id_)["Drill"]
+    assert (drill["Finding"]["Instance"], drill["Finding"]["Failure"]) == ("a", failure)
+    assert drill["Seconds"] is not None
+    assert ("were not tested" in str(drill["Advice"])) == (failure == "rejected")
+    stored = fleet.read(lambda connection: connection.execute("SELECT * FROM rollouts").fetchone())
+    assert rows.is_rollout(stored), "a restore would refuse the backup"
+
+
+@pytest.mark.parametrize("case", ["silence", "ill without the change", "another instance"])
+def test_other_failures_prove_nothing(fleet: Fleet, case: str) -> None:
+    """They end the drill all the same."""
+    chosen = fleet.start("a", takes_candidates=case != "ill without the change")
+    other = fleet.start("b")
+    id_ = begin(fleet)
+    fleet.live(2)
+    chosen.is_silent = case == "silence"
+    (other if case == "another instance" else chosen).fields = ILL
+    assert outcome(fleet, id_) == ("inconclusive", "instance-failed")
+
+
+@pytest.mark.parametrize("end", [ILL, {"Crash": "exit code 1"}, {"Goodbye": True}])
+def test_no_replacement_stands_in_for_the_instance(fleet: Fleet, end: dict[str, Any]) -> None:
+    """It neither gets the change, nor proves the recovery."""
+    chosen = fleet.start("a")
+    id_ = begin(fleet)
+    fleet.live(2)
+    chosen.fields = end
+    fleet.report_of(chosen)
+    chosen.is_silent = end != ILL
+    fleet.start("b")
+    assert outcome(fleet, id_) == ("inconclusive", "overdue")
+
+
+def judge(fleet: Fleet, gate: Process, trial: dict[str, Any], control: dict[str, Any]) -> bool:
+    """Let a gate answer its steps. Return whether it has none."""
+    steps = fleet.call("GET", "/v1/gates/errors?prefix=app/")[1]
+    gate.fields["Verdicts"] = [
+        {"Rollout": step["Rollout"], **(control if step["Control"] else trial)}
+        for step in steps
+        if step["Trying"] == ["a"]
+    ]
+    return not steps
+
+
+@pytest.mark.parametrize(
+    ("trial", "control", "expected"),
+    [
+        ({"Failed": True}, {"Passed": 0, "Control": True}, ("caught", "recovered")),
+        ({"Failed": True}, {"Failed": True, "Control": True}, ("inconclusive", "control-failed")),
+        ({"Failed": True}, {"Passed": 0}, ("inconclusive", "overdue")),  # of release 1.2
+        ({"Passed": 0}, {}, ("missed", "unnoticed")),
+        ({}, {}, ("inconclusive", "overdue")),
+    ],
+)
+def test_a_gate_must_fail_with_the_change_and_pass_without_it(
+    fleet: Fleet, trial: dict[str, Any], control: dict[str, Any], expected: tuple[str, str]
+) -> None:
+    """The protected prefix gives the drill its gate and its bake time, but not its steps."""
+    rule = {"Steps": ["2", "100%"], "Bake": f"{BAKE_SECONDS}s", "Gates": ["errors"]}
+    assert fleet.call("PUT", "/v1/protection/app/", rule)[0] == 200
+    fleet.start("a", "b")
+    gate = fleet.start("errors", fields={"Gate": True})
+    id_ = begin(fleet, Bake=None)
+    fleet.apply(PromoteRollout(int(id_), Origin(reason="this is no emergency")))
+    seconds = fleet.live(200, lambda: judge(fleet, gate, trial, control))
+    assert outcome(fleet, id_) == expected
+    assert (seconds > BAKE_SECONDS) == (expected[1] != "control-failed")
+
+
+def test_the_nodes_refuse_each_command_that_would_spread_a_drill(fleet: Fleet) -> None:
+    """So the limits hold whatever a leader decides. Not even a deadline is removed."""
+    fleet.start("a", "b")
+    fleet.apply(KvExpiring(KvPut(b"app/dated", b"1"), 3_600_000))
+    id_ = begin(fleet, keys={"app/size": b"2", "app/dated": b"1"})
+    before = fleet.shown(id_)
+    assert fleet.call("POST", f"/v1/rollouts/{id_}/promote")[1]["type"].endswith("drill-limit")
+    for command in (
+        PromoteRollout(int(id_)),
+        WriteRollout(int(id_), 1, [], 0, fleet.read(schema_rows.checks).version),
+        AdvanceRollout(int(id_), 1, [Instance("b", [])], 2),
+        UpdateRollout(int(id_), 0, Progress(1000), [RECORD]),
+    ):
+        assert b"drill-limit" in fleet.apply(command)
+        assert fleet.shown(id_) == before
+    assert outcome(fleet, id_) == ("missed", "unnoticed")
+
+    keys = [NewValue(b"dated", b"1"), NewValue(b"size", b"2")]
+    start = StartRollout(b"app/", keys, ["1"], chosen=[Instance("b", [])], first=RECORD, drill=True)
+    assert levels.needed(start) == 6
+    for malformed in (replace(start, steps=[]), replace(start, first=None)):
+        fleet.apply(malformed)
+        assert (fleet.value(), fleet.read(rows.active)) == (b"20", [])
+    fleet.apply(start)
+    assert fleet.read(lambda connection: ttl_rows.has_deadline(connection, b"app/dated"))
+
+
+def test_a_withdrawal_after_the_finding_is_inconclusive(fleet: Fleet) -> None:
+    """The recovery is a part of the proof."""
+    fleet.start("a", on_candidate=ILL)
+    id_ = begin(fleet)
+    fleet.live(9, lambda: fleet.shown(id_)["Drill"]["Finding"])
+    assert fleet.call("POST", f"/v1/rollouts/{id_}/withdraw")[0] == 200
+    assert outcome(fleet, id_) == ("inconclusive", "requested")
+
+
+@pytest.mark.parametrize("name", ["shop/west", "west"])
+def test_a_group_is_chosen_by_its_name_or_its_label(fleet: Fleet, name: str) -> None:
+    """The error for an unknown group names the known ones."""
+    fleet.start("a", fields={"Group": "shop/east"})
+    fleet.start("b", fields={"Group": "shop/west"})
+    assert "shop/east" in fleet.request(Drill=True, Group="est")[1]["detail"]
+    assert fleet.shown(begin(fleet, Group=name))["Instances"] == ["b"]
+
+
+def test_a_request_that_is_no_proper_drill_changes_nothing(fleet: Fleet) -> None:
+    """A drill also never withdraws a real rollout."""
+    fleet.start("a", "b")
+    options: dict[str, Any] = {"Steps": ["2"], "Confirm": "1s", "Emergency": True, "Repair": True}
+    for field, value in options.items():
+        assert fleet.request(Drill=True, **{field: value})[0] == 400
+    assert fleet.request(Group="app/")[0] == 400
+    assert fleet.request({"app/size": b"20"}, Drill=True)[1]["type"].endswith("empty-drill")
+    id_ = fleet.begin()
+    assert fleet.request({"app/size": b"20", "app/new": b""}, Drill=True)[0] == 409
+    assert (fleet.shown(id_)["State"], fleet.value()) == ("trying", b"20")
+
+
+@pytest.mark.parametrize("level", [4, 5])
+def test_a_cluster_below_level_6_refuses_a_drill(worker: Worker, level: int) -> None:
+    """Already the plan says so."""
+    fleet = Fleet(worker, level=level)
+    fleet.start("a")
+    assert fleet.request(Drill=True)[0] == fleet.request(Drill=True, DryRun=True)[0] == 501
+    assert (fleet.value(), fleet.read(rows.active)) == (b"20", [])
