@@ -57,7 +57,8 @@ def test_a_failing_gate_withdraws_at_once_in_each_stage(fleet: Fleet, stage: int
 def test_a_stage_waits_for_a_pass_after_its_bake_time(fleet: Fleet, stage: int, lack: str) -> None:
     """The gate's earlier pass does not count. A second process of the gate ends the wait."""
     id_, gate = gated(fleet, stage)
-    passing, before = dict(gate.fields), fleet.shown(id_)
+    passing = dict(gate.fields)
+    before = fleet.shown(id_)
     gate.is_silent = lack == "silence"
     if lack == "goodbye":
         fleet.stop(gate)
@@ -99,7 +100,8 @@ def test_a_protected_prefix_adds_its_gates_to_each_rollout(fleet: Fleet) -> None
     assert fleet.call("PUT", "/v1/protection/app/", rule)[0] == 200
     fleet.start("a")
     assert fleet.request(Gates=[])[1]["type"].endswith("no-gate")
-    keys, chosen = [NewValue(b"size", b"2")], [Instance("a", [])]
+    keys = [NewValue(b"size", b"2")]
+    chosen = [Instance("a", [])]
     fleet.apply(StartRollout(b"app/", keys, ["1"], 1000, chosen=chosen))
     assert fleet.call("GET", "/v1/rollouts")[1] == {"Rollouts": []}
     fleet.start("errors", "orders", fields={"Gate": True})

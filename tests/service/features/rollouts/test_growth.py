@@ -16,11 +16,15 @@ from tests.support.simulated_fleet import BAKE_SECONDS, Fleet
 def calls_of_trial(rollout: rows.Rollout, count: int, group_size: int) -> int:
     """Count the leader's function calls until all steps and batches have passed."""
     recorder = Recorder(Evaluator(rollout, {}, Background("c1", 0), 0), {}, 0)
-    profile, decision, now = cProfile.Profile(), None, 0
+    profile = cProfile.Profile()
+    decision = None
+    now = 0
     while decision is None:
-        chosen, seen = {one.name for one in recorder.chosen()}, {}
+        chosen = {canary.name for canary in recorder.chosen()}
+        seen = {}
         for number in range(count):
-            name, group = f"web-{number}", str(number // group_size)
+            name = f"web-{number}"
+            group = str(number // group_size)
             trial = Trial(str(rollout.id)) if name in chosen else None
             report = Report(name, ("app/",), now, trial=trial, group=group, restarts=True)
             seen[name.encode()] = LatestReport(Process("", name, "", now, now, report), "n1", 0, 0)
@@ -29,7 +33,7 @@ def calls_of_trial(rollout: rows.Rollout, count: int, group_size: int) -> int:
             list(recorder.updates(rollout, rows.EVIDENCE_LEVEL, 100_000))
         now += BAKE_SECONDS
     assert decision.state == rows.CONFIRMING
-    return sum(one.callcount for one in profile.getstats())
+    return sum(entry.callcount for entry in profile.getstats())
 
 
 @pytest.mark.parametrize("group_size", [1, 4, 1_000])

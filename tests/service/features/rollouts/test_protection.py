@@ -24,7 +24,8 @@ from tests.support.api_worker import Worker
 from tests.support.simulated_fleet import Fleet
 
 MARK = "emergency: skipped the trial"
-KEY, SESSION = "/v1/kv/app/size", "11111111-2222-3333-4444-555555555555"
+KEY = "/v1/kv/app/size"
+SESSION = "11111111-2222-3333-4444-555555555555"
 COMMANDS = {
     "refused": "KvPut KvDelete KvDeleteTree KvLock KvConditional KvExpiring Txn BoundedTxn",
     "judged by the rule": "StartRollout PromoteRollout WriteRollout Revert Rollback",
@@ -99,7 +100,7 @@ def test_every_direct_write_is_refused(guarded: Fleet, variant: str) -> None:
         for verb, key in [*((verb, "app/size") for verb in WRITING), ("delete-tree", "a")]:
             for other in ("set", "get-tree"):
                 operations = {"Verb": other, "Key": "b"}, {"Verb": verb, "Key": key}
-                writes.append(("PUT", "/v1/txn", [{"KV": one} for one in operations]))
+                writes.append(("PUT", "/v1/txn", [{"KV": operation} for operation in operations]))
     for number, write in enumerate(writes):
         options: dict[str, dict[str, Any]] = {
             "idempotent": {"Idempotency_Key": str(number)},
@@ -228,7 +229,8 @@ def test_active_rollout_blocks_other_subfolders_but_no_emergency(fleet: Fleet, s
     assert protect(fleet) == protect(fleet, "app/y/") == 200
     fleet.until(fleet.begin(keys={"app/x/a": b"1"}, Prefix="app/x/"), state)
     assert is_refused(fleet.request({"app/y/a": b"1"}, Prefix="app/y/", DryRun=True))
-    keys, chosen = [NewValue(b"a", b"1")], [Instance("c", [])]
+    keys = [NewValue(b"a", b"1")]
+    chosen = [Instance("c", [])]
     fleet.apply(StartRollout(b"app/y/", keys, ["1"], 3000, chosen=chosen))
     assert len(fleet.read(rows.active)) == 1
     fleet.request({"app/y/a": b"1"}, Prefix="app/y/", Emergency=True, X_Change_Reason="fire")
@@ -267,7 +269,8 @@ def test_rule_keeps_the_last_emergency_of_ten_tokens(fleet: Fleet) -> None:
     """They outlast a flood of emergencies, the history, a change of the rule, and a restore."""
     protect(fleet)
     for number, token in enumerate("abcdefghij" + "z" * 11):
-        keys, origin = [NewValue(b"a", b"%d" % number)], Origin(token, reason=str(number))
+        keys = [NewValue(b"a", b"%d" % number)]
+        origin = Origin(token, reason=str(number))
         fleet.apply(StartRollout(b"app/", keys, origin=origin, emergency=True))
     assert protect(fleet, Bake="9s") == 200
     archive = fleet.worker.call("GET", "/v1/snapshot?format=kvorum").body
@@ -276,7 +279,7 @@ def test_rule_keeps_the_last_emergency_of_ten_tokens(fleet: Fleet) -> None:
         fleet.worker.agent.apply(codec.stamp(codec.encode(TrimHistory(2**42)), 2**42))
     assert str(fleet.call("GET", "/v1/changes")).count(MARK) == 1  # the present value
     kept = fleet.call("GET", "/v1/protection/app/")[1]["Emergencies"]
-    assert "".join(one["Actor"]["Accessor"] for one in kept) == "zjihgfedcb"
+    assert "".join(emergency["Actor"]["Accessor"] for emergency in kept) == "zjihgfedcb"
     assert kept[0]["Reason"] == "20"
 
 

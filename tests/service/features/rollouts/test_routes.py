@@ -29,7 +29,7 @@ def test_without_steps_the_keys_are_written_as_one_change(fleet: Fleet) -> None:
     assert (done["State"], done["Step"], done["Instances"]) == ("done", 0, [])
     change = fleet.call("GET", "/v1/changes")[1]["changes"][0]
     assert (change["Index"], change["Keys"]) == (done["Index"], plan["Keys"])
-    assert [(one["Key"], one["NewFlags"]) for one in plan["Keys"]] == [
+    assert [(difference["Key"], difference["NewFlags"]) for difference in plan["Keys"]] == [
         ("app/size", 7),
         ("app/stale", 0),
     ]
@@ -43,7 +43,8 @@ def test_rollout_is_refused_if_its_prefix_changed_since_the_dry_run(fleet: Fleet
     seen = fleet.request(DryRun=True)[1]["Index"]
     fleet.put("app/other")
     assert kind(fleet.request(Seen=seen)) == (409, "changed-since")
-    seen, agent = fleet.request(DryRun=True)[1]["Index"], fleet.worker.agent
+    seen = fleet.request(DryRun=True)[1]["Index"]
+    agent = fleet.worker.agent
 
     def write_first(_: object) -> None:
         fleet.apply(KvDelete(b"app/other"))
@@ -138,7 +139,7 @@ def test_manual_withdrawal_reverts_written_keys(fleet: Fleet) -> None:
     fleet.until(id_ := fleet.begin())
     assert kind(fleet.call("POST", f"/v1/rollouts/{id_}/withdraw")) == (409, "rollout-ended")
     listed = fleet.call("GET", "/v1/rollouts?prefix=app/size&limit=2")[1]["Rollouts"]
-    assert [one["State"] for one in listed] == ["done", "withdrawn"]
+    assert [rollout["State"] for rollout in listed] == ["done", "withdrawn"]
 
 
 def test_promoting_writes_the_keys_now(fleet: Fleet) -> None:
@@ -175,13 +176,15 @@ def test_values_of_an_ended_rollout_survive_later_rollouts_and_a_restore(
         fleet.call("POST", "/v1/rollouts/withdraw?prefix=app/")
         ids.append(fleet.begin())
     plain = [fleet.request({"app/other": value})[1]["ID"] for value in (b"1", b"2")]
-    assert [fleet.call("GET", f"/v1/rollouts/{one}")[0] for one in plain] == [404, 200]
+    assert [fleet.call("GET", f"/v1/rollouts/{id_}")[0] for id_ in plain] == [404, 200]
     fleet.call("DELETE", "/v1/history/app/other")
     archive = fleet.worker.call("GET", "/v1/snapshot?format=kvorum").body
     fleet.call("DELETE", "/v1/history/app/size")
     assert fleet.worker.call("PUT", "/v1/snapshot", archive).status == 200
-    shown = [fleet.shown(one, "?keys") for one in ids]
-    assert {(one["State"], one["Keys"][0]["New"]) for one in shown} == {("withdrawn", "Mg==")}
+    shown = [fleet.shown(id_, "?keys") for id_ in ids]
+    assert {(rollout["State"], rollout["Keys"][0]["New"]) for rollout in shown} == {
+        ("withdrawn", "Mg==")
+    }
 
 
 @pytest.mark.parametrize(
@@ -205,7 +208,9 @@ def test_rollout_is_hidden_without_access_to_its_whole_prefix(
     assert len(guarded.call("GET", "/v1/rollouts")[1]["Rollouts"]) == reads
     for prefix in ("", "ap", "app/", "app/db/"):
         found = guarded.call("GET", f"/v1/changes?prefix={prefix}")[1]["changes"]
-        assert [one["Prefix"] for one in found if one["Kind"] == "rollout"] == ["app/"] * reads
+        assert [change["Prefix"] for change in found if change["Kind"] == "rollout"] == [
+            "app/"
+        ] * reads
     assert guarded.request(DryRun=True)[0] == (200 if reads else 403)
     refused = 403 if reads else 404
     assert guarded.call("POST", f"/v1/rollouts/{id_}/withdraw")[0] == (200 if writes else refused)
@@ -222,7 +227,9 @@ def test_the_list_of_clients_shows_health_and_rollout(fleet: Fleet) -> None:
     id_ = fleet.begin()
     fleet.live(2)
     listed = fleet.listed()
-    assert [(one["Healthy"], one["Rollout"], one["Reason"]) for one in listed["Clients"]] == [
+    assert [
+        (client["Healthy"], client["Rollout"], client["Reason"]) for client in listed["Clients"]
+    ] == [
         (False, "", "no pool"),
         (True, id_, ""),
     ]

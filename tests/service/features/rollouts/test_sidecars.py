@@ -10,7 +10,10 @@ def test_only_the_receipt_of_a_first_instance_says_first(fleet: Fleet) -> None:
     fleet.start("web-1", "web-2")
     fleet.begin("1", "2")
     fleet.live(100, lambda: len(fleet.testers()) == 2)
-    assert [fleet.report_of(one)["Trial"].get("First") for one in fleet.processes] == [True, None]
+    assert [fleet.report_of(process)["Trial"].get("First") for process in fleet.processes] == [
+        True,
+        None,
+    ]
 
 
 @pytest.mark.parametrize(

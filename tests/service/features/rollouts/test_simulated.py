@@ -19,20 +19,21 @@ from tests.tools.rollouts.main import CONTAINED, PASSES, STOPPED, Promise, play
 from tests.tools.rollouts.scenario import BREAKS, FAULTS, GATE_TROUBLES, Scenario, draw
 from tests.tools.rollouts.world import World
 
-SMALL = [one for one in map(draw, range(1, 501)) if sum(one.groups) <= 25]
-FAIL, CHECK_PRESENCE = TrackedInstance.fail, Fleet._check_presence
+SMALL = [scenario for scenario in map(draw, range(1, 501)) if sum(scenario.groups) <= 25]
+FAIL = TrackedInstance.fail
+CHECK_PRESENCE = Fleet._check_presence
 
 
 def chosen(world: World) -> Instance:
     """An instance that has the candidate."""
-    return next(one for one in world.instances if one.id in world.cluster.chosen)
+    return next(instance for instance in world.instances if instance.id in world.cluster.chosen)
 
 
 @pytest.mark.slow
 def test_rollout_invariants_hold_for_random_fleets() -> None:
     """Only noise and the known limits cause exceptions."""
-    broken = [(one, *rest) for one, is_kept, *rest in play(SMALL) if not is_kept]
-    assert [one for one in broken if one[0].percent >= PASSES.percent] == []
+    broken = [(promise, *rest) for promise, is_kept, *rest in play(SMALL) if not is_kept]
+    assert [result for result in broken if result[0].percent >= PASSES.percent] == []
 
 
 @pytest.mark.slow
@@ -85,7 +86,7 @@ def test_simulation_fails_if_a_safety_rule_is_removed(
 ) -> None:
     """The same fleets break a promise without any one of the four main rules."""
     monkeypatch.setattr(*patch)
-    assert any(one == promise and not is_kept for one, is_kept, *_ in play(SMALL))
+    assert any(judged == promise and not is_kept for judged, is_kept, *_ in play(SMALL))
 
 
 @pytest.mark.parametrize("harm", BREAKS)
@@ -102,7 +103,7 @@ def test_rollout_is_reverted_if_instances_deployed_after_it_are_unhealthy() -> N
     """A deployment after the write brings instances that are never healthy."""
     world = World(Scenario(steps="1", confirm=300))
     world.after(100, world.deploy, 0)
-    world.after(100.001, lambda: [one.fall_ill("start") for one in world.instances])
+    world.after(100.001, lambda: [instance.fall_ill("start") for instance in world.instances])
     assert (world.roll_out().state, bool(world.cluster.rollout.written)) == ("withdrawn", True)
 
 
@@ -150,7 +151,8 @@ def test_restart_of_another_instance_does_not_mask_a_dead_instance() -> None:
 
 def test_trial_instance_stays_chosen_across_a_worker_restart_and_an_election() -> None:
     """The instance has not left, so it keeps the candidate."""
-    world, held = World(Scenario(workers=1)), []
+    world = World(Scenario(workers=1))
+    held = []
     world.after(5, lambda: world.restart(chosen(world), "goodbye", 9))
     world.after(9, world.cluster.lose_leader, 1)
     for seconds in (4, 14):
@@ -167,10 +169,11 @@ def test_rollout_finishes_during_a_slow_rolling_restart_of_the_fleet() -> None:
 
 def test_an_instance_whose_last_check_has_failed_is_not_chosen() -> None:
     """As a first instance, it would end the rollout with a failure from before the change."""
-    world, counts = World(Scenario((1, 1), bake=10)), []
+    world = World(Scenario((1, 1), bake=10))
+    counts = []
 
     def stumble() -> None:
-        other = next(one for one in world.instances if one is not chosen(world))
+        other = next(instance for instance in world.instances if instance is not chosen(world))
         other.fall_ill("chance", 15)
         world.after(3, other.stall, 12)
         world.after(13, lambda: counts.append(len(world.cluster.chosen)))
@@ -258,9 +261,9 @@ def test_bad_change_is_withdrawn_again_when_it_is_rolled_out_a_second_time(
 def test_an_old_failure_does_not_excuse_the_rejection_of_a_change(steps: str) -> None:
     """The first instance accepts the change. The others reject it, in a step or after the write."""
     world = World(Scenario(steps=steps))
-    for one in world.instances[1:]:
-        one.fall_ill("outage", 20)
-        one.rejects = True
+    for instance in world.instances[1:]:
+        instance.fall_ill("outage", 20)
+        instance.rejects = True
     world.cluster.advance(world.cluster.now + 100)
     assert world.roll_out().state == "withdrawn"
 
@@ -268,10 +271,12 @@ def test_an_old_failure_does_not_excuse_the_rejection_of_a_change(steps: str) ->
 @pytest.mark.slow
 def test_skipping_many_groups_takes_linear_work(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each host is a group, and all leave before one has baked."""
-    world, scans, scan = World(Scenario((1,) * 500)), [], Groups.in_state
+    world = World(Scenario((1,) * 500))
+    scans = []
+    scan = Groups.in_state
     monkeypatch.setattr(Groups, "in_state", lambda *given: (scans.append(1), scan(*given))[1])
-    for one in world.instances:
-        world.after(10, world.remove, one)
+    for instance in world.instances:
+        world.after(10, world.remove, instance)
     assert world.roll_out().state == "withdrawn"
     assert len(scans) < 500
 

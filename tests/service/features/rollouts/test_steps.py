@@ -36,9 +36,9 @@ def test_healthy_rollout_completes_all_steps_and_then_writes_its_keys(fleet: Fle
     assert (done["State"], done["Summary"]) == ("done", "2 keys were written.")
     assert done["Seconds"] >= BAKE_SECONDS
     assert fleet.processes[0].tried == [keys]
-    assert not any(one.trial for one in fleet.processes)
+    assert not any(process.trial for process in fleet.processes)
     ended, wrote, began, _ = fleet.call("GET", "/v1/changes?prefix=app/")[1]["changes"]
-    assert [(one["Kind"], one["Summary"]) for one in (began, wrote, ended)] == [
+    assert [(change["Kind"], change["Summary"]) for change in (began, wrote, ended)] == [
         ("rollout", f"rollout {id_} began, with the steps 1, 30%"),
         ("keys", f"rollout {id_} wrote its keys"),
         ("rollout", f"rollout {id_} is done"),
@@ -193,7 +193,8 @@ def test_applying_the_stored_values_again_withdraws_the_active_rollout(
 ) -> None:
     """The plan shows the way back from the candidate as a difference."""
     fleet.start("web-1")
-    id_, keys = fleet.begin(), {"app/size": b"20", **other}
+    id_ = fleet.begin()
+    keys = {"app/size": b"20", **other}
     plan = fleet.request(keys, DryRun=True)[1]
     assert (plan["Count"], plan["Withdraws"]) == (len(keys), [id_])
     assert (plan["Keys"][-1]["Old"], plan["Keys"][-1]["New"]) == ("Mg==", "MjA=")
@@ -283,7 +284,8 @@ def test_trial_survives_the_death_of_its_instances_node(fleet: Fleet) -> None:
     fleet.live(9)
     fleet.nodes[1].condition = "paused"
     fleet.live(28)
-    process.node, process.is_silent = 2, False
+    process.node = 2
+    process.is_silent = False
     assert fleet.until(id_)["State"] == "done"
 
 

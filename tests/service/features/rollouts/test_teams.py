@@ -28,8 +28,10 @@ LISTS = {"additionalProperties": {"type": "array"}}
 @pytest.fixture
 def tokens(acl: Keeper, guarded: Fleet) -> Tokens:
     """The secrets of two teams by their folders, and that of the operator."""
-    rules = {one: f'key_prefix "{one}/" {{ policy = "write" }}' for one in ("app", "blog")}
-    return {one: acl.token(rules[one], one)["SecretID"] for one in rules} | {"all": guarded.token}
+    rules = {team: f'key_prefix "{team}/" {{ policy = "write" }}' for team in ("app", "blog")}
+    return {team: acl.token(rules[team], team)["SecretID"] for team in rules} | {
+        "all": guarded.token
+    }
 
 
 def bind(fleet: Fleet, token: str, folder: str) -> int:
@@ -84,7 +86,10 @@ def transact(fleet: Fleet, token: str, folder: str) -> int:
 
 def states(fleet: Fleet) -> dict[str, str]:
     """The states of the rollouts, by their prefixes."""
-    return {one["Prefix"]: one["State"] for one in fleet.call("GET", "/v1/rollouts")[1]["Rollouts"]}
+    return {
+        rollout["Prefix"]: rollout["State"]
+        for rollout in fleet.call("GET", "/v1/rollouts")[1]["Rollouts"]
+    }
 
 
 @pytest.mark.parametrize("take", [bind, roll])
@@ -144,7 +149,8 @@ def test_undoing_many_keys_requires_a_token_with_access_to_all_keys(
 
 def checked_requests(fleet: Fleet, folder: str, value: bytes) -> list[tuple[str, str, object]]:
     """A request to each route that checks a value against a schema."""
-    key, text = f"{folder}a", b64encode(value).decode()
+    key = f"{folder}a"
+    text = b64encode(value).decode()
     fleet.put(f"{folder}old", value)
     change = fleet.put(f"{folder}old", b"[1]")
     fleet.put(f"{folder}stored", value)
@@ -162,7 +168,8 @@ def test_expensive_schema_checks_of_one_token_do_not_block_requests_of_another(
     guarded: Fleet, tokens: Tokens, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On each route, the other team is served while five checks hang."""
-    begun, released = Event(), Event()
+    begun = Event()
+    released = Event()
 
     def child(*_: object) -> list[object]:
         begun.set()
@@ -183,7 +190,7 @@ def test_expensive_schema_checks_of_one_token_do_not_block_requests_of_another(
         assert guarded.call(*usual, X_Consul_Token=tokens["app"])[0] == 200
         assert begun.is_set(), hostile[1]
         released.set()
-        assert {one.get()[0] for one in flood} == {200}
+        assert {request.get()[0] for request in flood} == {200}
 
 
 @pytest.mark.parametrize(("changed", "passes"), [(b"blog/", True), (b"app/", False)])
@@ -193,7 +200,9 @@ def test_check_is_repeated_only_if_a_relevant_schema_changed(
     """A schema changes just before each command: of a put, a rollout, and the leader's write."""
     bind(fleet, "", "app/")
     fleet.start("web")
-    id_, numbers, propose = fleet.begin(), itertools.count(), fleet.worker.client.propose
+    id_ = fleet.begin()
+    numbers = itertools.count()
+    propose = fleet.worker.client.propose
 
     def change() -> None:
         fleet.apply(SetSchema(changed, b'{"title": "%d"}' % next(numbers)))
@@ -218,7 +227,7 @@ def test_pending_schema_check_of_one_rollout_does_not_delay_other_rollouts(
 ) -> None:
     """The other team's rollout ends while the check can't begin."""
     bind(guarded, tokens["blog"], "blog/")
-    assert [roll(guarded, tokens[one], f"{one}/") for one in ("blog", "app")] == [200, 200]
+    assert [roll(guarded, tokens[team], f"{team}/") for team in ("blog", "app")] == [200, 200]
     monkeypatch.delattr(checking, "check_result")
     monkeypatch.setattr(last_check, "WAIT_SECONDS", 0)
     with isolation.SMALL.taken():
@@ -253,7 +262,7 @@ def test_largest_rollout_is_withdrawn_if_the_leader_tracks_too_many_client_proce
 ) -> None:
     """The leader does not write them into the log."""
     monkeypatch.setattr(tasks, "FOLLOWED_MAX", 5)
-    assert [roll(guarded, tokens[one], f"{one}/") for one in ("blog", "app")] == [200, 200]
+    assert [roll(guarded, tokens[team], f"{team}/") for team in ("blog", "app")] == [200, 200]
     guarded.start(*"abcde", prefixes=("blog/",), token=tokens["blog"])
     guarded.live(2)
     assert states(guarded) == {"app/": "trying", "blog/": "withdrawn"}

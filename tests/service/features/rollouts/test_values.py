@@ -45,24 +45,26 @@ def cli(worker: Worker, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Comm
 
 def exact(data: Any) -> str:
     """A text in which 1, 1.0, True and "1" differ."""
-    return json.dumps(data, sort_keys=True, default=lambda one: [type(one).__name__, str(one)])
+    return json.dumps(
+        data, sort_keys=True, default=lambda value: [type(value).__name__, str(value)]
+    )
 
 
 def toml(data: Any) -> str:
     """An inline value of TOML."""
     if isinstance(data, dict):
-        return "{" + ",".join(f"{toml(name)}={toml(one)}" for name, one in data.items()) + "}"
+        return "{" + ",".join(f"{toml(name)}={toml(value)}" for name, value in data.items()) + "}"
     if isinstance(data, list):
         return "[" + ",".join(map(toml, data)) + "]"
     if isinstance(data, str):
-        return '"' + "".join(f"\\U{ord(one):08x}" for one in data) + '"'
+        return '"' + "".join(f"\\U{ord(character):08x}" for character in data) + '"'
     return str(data) if isinstance(data, float | date | time) else json.dumps(data)
 
 
 def written(document: dict[str, Any], form: str) -> str:
     """A file with these data, written without the product's code."""
     if form == "toml":
-        return "\n".join(f"{toml(name)}={toml(one)}" for name, one in document.items())
+        return "\n".join(f"{toml(name)}={toml(value)}" for name, value in document.items())
     return json.dumps(document) if form == "json" else yaml.safe_dump(document, default_style='"')
 
 
@@ -86,7 +88,8 @@ def test_random_documents_are_unchanged_after_apply_and_export(cli: CommandLine,
     @settings(max_examples=EXAMPLES, derandomize=True, phases=[Phase.generate])
     @given(st.dictionaries(TEXTS.filter(lambda name: "/" not in name), data, max_size=3), data)
     def check(others: dict[str, Any], value: Any) -> None:
-        document, prefix = {**others, "v": value}, f"app/{next(numbers)}/"
+        document = {**others, "v": value}
+        prefix = f"app/{next(numbers)}/"
         if form == "json":
             bind({"additionalProperties": {"const": document}})
         assert not cli.apply(written(document, form), prefix, form)
@@ -173,5 +176,5 @@ def test_value_type_is_preserved_in_change_events_rollout_trials_and_the_disk_ca
     receipts = Receipts(None, 60, lambda: None)
     key = _new_key("app/", NewValue(b"v", b"5", TEXT)) | {"New": b64encode(b"5")}
     receipts.receive({"Trial": {"Rollout": "1", "Keys": [key]}}, "")
-    for one in (after, copy.load()[0], receipts.candidate):
-        assert data_of(one.keys["app/v"]) == "5"
+    for version in (after, copy.load()[0], receipts.candidate):
+        assert data_of(version.keys["app/v"]) == "5"
