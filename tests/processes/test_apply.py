@@ -1,6 +1,7 @@
 """``kvorum apply`` and ``kvorum rollout`` against a real node."""
 
 import json
+import os
 import shlex
 import signal
 import subprocess
@@ -346,15 +347,18 @@ def test_apply_refuses_unclear_input(kvorum: Run, options: str, error: str) -> N
 def test_the_example_gate_withdraws_a_change_that_raises_the_errors(
     client: Client, kvorum: Run, apply: Run, tmp_path: Path
 ) -> None:
-    """The command and Prometheus are real. Recording rules stand in for the traffic."""
+    """The command and Prometheus are real. Recording rules stand in for the traffic. With another
+    name for the label of the status, the same traffic is too little data.
+    """
     rates = ("a", "200", 900), ("a", "500", 100), ("b", "200", 990), ("b", "500", 10)
     traffic = [
         {
             "record": "http_requests_total",
             "expr": f"vector(time() * {rate})",
-            "labels": {"kvorum_instance": name, "status": status},
+            "labels": {"kvorum_instance": name + suffix, label: status},
         }
         for name, status, rate in rates
+        for label, suffix in (("code", "2"), ("status", ""))
     ]
     options = "--steps", "1", "--bake", "40s", "--gate", "errors"
     assert "is not running" in apply("pool_size: 8", "gated", *options).err
@@ -374,6 +378,8 @@ def test_the_example_gate_withdraws_a_change_that_raises_the_errors(
             ran = apply("pool_size: 8", "gated", *options)
         finally:
             gate.terminate()
+        step = {"KVORUM_TRYING": "a2", "KVORUM_OTHERS": "b2", "KVORUM_STEP_STARTED": "0"}
+        assert subprocess.call([*command[-2:], metrics.url], env=os.environ | step) == 75
     assert (ran.code, values(client, "gated/")) == (15, {"pool_size": b"20"})
     assert 'withdrawn: The gate errors failed: "' in ran.out
     assert "errors with the change, and " in ran.out
