@@ -61,8 +61,6 @@ def test_a_reported_failure_and_a_recovery_are_a_catch(fleet: Fleet, failure: st
     assert (drill["Finding"]["Instance"], drill["Finding"]["Failure"]) == ("a", failure)
     assert drill["Seconds"] is not None
     assert ("were not tested" in str(drill["Advice"])) == (failure == "rejected")
-    stored = fleet.read(lambda connection: connection.execute("SELECT * FROM rollouts").fetchone())
-    assert rows.is_rollout(stored), "a restore would refuse the backup"
 
 
 @pytest.mark.parametrize("case", ["silence", "ill without the change", "another instance"])
@@ -191,3 +189,14 @@ def test_a_cluster_below_level_6_refuses_a_drill(worker: Worker, level: int) -> 
     fleet.start("a")
     assert fleet.request(Drill=True)[0] == fleet.request(Drill=True, DryRun=True)[0] == 501
     assert (fleet.value(), fleet.read(rows.active)) == (b"20", [])
+
+
+def test_a_backup_keeps_verdicts_and_a_restore_ends_a_drill(fleet: Fleet) -> None:
+    """The active drill in the archive does not come back, neither as a drill nor as a rollout."""
+    fleet.start("a", on_candidate=ILL)
+    ended = fleet.until(begin(fleet))["ID"]
+    active = begin(fleet)
+    archive = fleet.worker.call("GET", "/v1/snapshot?format=kvorum").body
+    assert fleet.worker.call("PUT", "/v1/snapshot", archive).status == 200
+    assert outcome(fleet, ended) == ("caught", "recovered")
+    assert outcome(fleet, active) == ("inconclusive", "restored")
