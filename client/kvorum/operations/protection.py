@@ -47,7 +47,7 @@ class Protections(Base):
     ) -> Protection:
         """Set or replace the rule of a prefix. The parameters are those of :meth:`apply`.
 
-        :raises PermissionDenied: unless the token has ``operator:write``.
+        :raises PermissionDenied: unless the token has ``operator:write``, and may write the prefix.
         :raises Conflict: while a key of the prefix is locked, has a TTL, or is on trial.
         """
         body = trial_fields(steps, gates, Bake=bake, Confirm=confirm)
@@ -56,7 +56,7 @@ class Protections(Base):
         return self._ask(with_json("PUT", path, body, headers), _protection, _SUBJECT, "1.2")
 
     def unprotect(self, prefix: str, *, reason: str = "") -> None:
-        """Remove the rule of a prefix. This needs ``operator:write``.
+        """Remove the rule of a prefix. This needs the same rights as setting it.
 
         :raises ClientError: with the status 404 when the prefix has no rule.
         """

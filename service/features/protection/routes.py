@@ -27,6 +27,7 @@ from service.features.rollouts.options import duration_ms, steps_of
 
 _PATH = "/v1/protection/<bytes:prefix>"
 _MAY_SEE = view_checks("A rule needs operator:read, or the right to read its whole prefix.")
+_WRITES_PREFIX = view_checks("Needs the right to write the whole prefix.")
 
 blueprint = NativeBlueprint(__name__)
 
@@ -100,7 +101,7 @@ def show_protection(prefix: bytes, params: Params) -> JsonResponse[Protection]:
 
 
 @blueprint.put(_PATH)
-@permission(may_write("operator"))
+@permission(may_write("operator"), _WRITES_PREFIX)
 def protect(prefix: bytes, body: ProtectionRequest) -> Protection:
     """Let only rollouts with these steps change the keys of a prefix."""
     folder = folder_of("the prefix", prefix)
@@ -120,7 +121,7 @@ def protect(prefix: bytes, body: ProtectionRequest) -> Protection:
 
 
 @blueprint.delete(_PATH)
-@permission(may_write("operator"))
+@permission(may_write("operator"), _WRITES_PREFIX)
 def remove_protection(prefix: bytes) -> documents.Removal:
     """Remove the rule of a prefix."""
     folder = folder_of("the prefix", prefix)
@@ -131,6 +132,8 @@ def remove_protection(prefix: bytes) -> documents.Removal:
 
 def _propose(prefix: bytes, trial: Trial | None) -> HistoryResult:
     who = services().permissions.require(request.environ, WRITE, "operator")
+    if not who.may_on_all(WRITE, prefix):
+        raise denied(WRITE, "key_prefix", prefix)
     command = SetProtection(prefix, trial, request_origin(who.accessor))
     return queries.outcome(services().access.writes.propose(command, request.environ).result)
 

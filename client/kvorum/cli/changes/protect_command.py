@@ -30,7 +30,8 @@ from kvorum.cli.history.display import heading
 @write_options
 def protect(*, prefix: str, remove: bool, output: str, nodes: Nodes, **rule: Any) -> None:
     """Let only rollouts with these steps change the keys below PREFIX. This replaces the whole rule
-    of PREFIX, and needs operator:write. Without options, list the rules.
+    of PREFIX, and needs operator:write and the right to write PREFIX. Without options, list the
+    rules.
     """
     if any(setting not in (None, ()) for setting in rule.values()) and (
         remove or not rule["steps"]
