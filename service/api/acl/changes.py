@@ -1,13 +1,18 @@
 """Changes the ACL. The worker checks whether a change is valid for the current ACL, and then
 proposes the change. If another request has changed the ACL in the meantime, the proposed change has
 no effect. The worker then checks and proposes the change again.
+
+At each worker, the changes of a token wait for each other. So only a few changes compete at a time.
 """
 
+import random
 from collections.abc import Callable
 from typing import NamedTuple
 
+import gevent
 from flask import request
 
+from service.api import shares
 from service.api.acl.recheck import check_again
 from service.api.acl.resolver import denied
 from service.api.http.errors import RequestRefused
@@ -29,7 +34,9 @@ from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
 from service.store.rows.acl import Everything
 
-ATTEMPTS = 10
+ATTEMPTS = 100
+BACKOFF_SECONDS = 0.005
+"""The longest pause between two attempts grows by this time with each attempt."""
 
 
 class Draft(NamedTuple):
@@ -69,8 +76,15 @@ def change_acl(
         the ACL during every attempt.
     :raises BackendError: when the change could not be made, or its outcome is unknown.
     """
+    with shares.turn(actor, "changes of the ACL"):
+        return _change(actor, build)
+
+
+def _change(
+    actor: str, build: Callable[[Everything], Draft | None]
+) -> tuple[Everything, AclResult | None]:
     who = request_origin(actor)
-    for _ in range(ATTEMPTS):
+    for attempt in range(ATTEMPTS):
         found: Everything = services().access.reads.read(Query(ACL), fresh=True).found
         check_again(request.environ)  # the other request may have removed the permission
         builtin = _missing(found)
@@ -87,6 +101,7 @@ def change_acl(
         )
         if result.ok:
             return found, result
+        gevent.sleep(random.uniform(0, attempt * BACKOFF_SECONDS))  # noqa: S311 - only a pause
     raise RequestRefused(
         500, f"the ACL was changed by others {ATTEMPTS} times during this request; try again"
     )
