@@ -201,14 +201,22 @@ def purge(connection: Connection, name: bytes, tree: bool) -> None:
     found = connection.execute(
         f"SELECT id, prefix FROM candidates CROSS JOIN rollouts USING (id) WHERE NOT {_ACTIVE}"
     )
-
-    def has_key(id_: int, prefix: bytes) -> bool:
-        keys = (prefix + new.name for new in candidate(connection, id_) or ())
-        return any(key.startswith(name) if tree else key == name for key in keys)
-
-    near = [row for row in found if overlap(row[1], name)]
-    purged = [row[:1] for row in near if not has_shares(connection) or has_key(*row)]
+    purged = [
+        (id_,)
+        for id_, prefix in found.fetchall()
+        if overlap(prefix, name)
+        and (not has_shares(connection) or has_key(connection, id_, prefix, name, tree=tree))
+    ]
     connection.executemany("DELETE FROM candidates WHERE id = ?", purged)
+
+
+def has_key(connection: Connection, id_: int, prefix: bytes, name: bytes, *, tree: bool) -> bool:
+    """Whether the candidate of the rollout with this id and prefix has the key ``name``.
+
+    :param tree: whether any key that begins with ``name`` counts.
+    """
+    keys = (prefix + new.name for new in candidate(connection, id_) or ())
+    return any(key.startswith(name) if tree else key == name for key in keys)
 
 
 _ACTIVE = f"state IN ('{TRYING}', '{CONFIRMING}')"

@@ -1,16 +1,20 @@
 """``/v1/retention`` and ``DELETE /v1/history/KEY``: what the history keeps, and purges."""
 
+from functools import partial
 from sqlite3 import Connection
 from typing import Annotated, TypedDict
 
 import msgspec
+from flask import request
 
 from service.api.acl.guard import MANAGEMENT, may_read, permission
+from service.api.acl.recheck import check_again
 from service.api.http.params import Params, refuse_conflicts
 from service.api.native.problems import Problem
 from service.api.native.requests import INDEX_MAX, Flag, Parser
 from service.api.native.views import JsonResponse, NativeBlueprint
 from service.api.openapi.annotations import note
+from service.api.reads.consistency import Freshness
 from service.api.services import local_rights, request_origin, request_params, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.codec import encode
@@ -110,7 +114,11 @@ def purge(key: bytes, *, revision: _Revision = None, recurse: Flag = False) -> H
     refuse_conflicts(request_params().query, "revision", "recurse")
     if not (key or recurse):
         raise Problem(400, "the path has no key; to purge all keys, add ?recurse")
-    return _propose(Purge(key, recurse, revision))
+    command = Purge(key, recurse, revision)
+    for check in services().instance(queries.purge_checks):
+        services().access.reads.in_transaction(partial(check, command), Freshness(fresh=True))
+    check_again(request.environ)
+    return _propose(command)
 
 
 def _propose(command: Purge | SetRetention) -> HistoryChanged:

@@ -23,6 +23,7 @@ from service.api.reads.consistency import effective, evaluate
 from service.api.services import Services, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ
+from service.domain.history import Purge
 from service.domain.quoting import quote_start
 from service.domain.results import HistoryResult
 from service.errors import LevelTooLow
@@ -212,3 +213,12 @@ def problem_of(refused: Refused) -> Problem:
     if refused.index is not None:
         problem.fields["oldest"] = refused.index
     return problem
+
+
+def purge_checks(_shared: Services) -> list[Callable[[Purge, Connection], None]]:
+    """Create a worker's list of checks before a purge; get it with ``Services.instance``.
+
+    A feature adds a check if it can hold a value that a purge would miss. The check runs in a
+    thread, and raises a :class:`Problem` that says what to do first.
+    """
+    return []

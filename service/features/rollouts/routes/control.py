@@ -20,11 +20,11 @@ from service.api.native.problems import Problem
 from service.api.native.requests import Flag, Parser, Prefix, between, folder_of
 from service.api.native.views import JsonResponse, NativeBlueprint
 from service.api.reads.consistency import Freshness
-from service.api.services import request_origin, services
+from service.api.services import Services, on_start, request_origin, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ, WRITE
 from service.domain.codec import encode
-from service.domain.history import Revert
+from service.domain.history import Purge, Revert
 from service.domain.quoting import quote_start
 from service.domain.rollouts import Cause, CauseKind, EndRollout, PromoteRollout
 from service.errors import BackendError, OutcomeUnknown
@@ -53,6 +53,25 @@ class Rollouts(TypedDict):
     """Rollouts with steps, newest first."""
 
     Rollouts: list[RolloutDocument]
+
+
+@on_start(blueprint)
+def _set_up(shared: Services) -> None:
+    shared.instance(queries.purge_checks).append(_check_purge)
+
+
+def _check_purge(purge: Purge, connection: Connection) -> None:
+    """Refuse a purge of keys that an active rollout changes, because the rollout needs its copy."""
+    for rollout in rows.active(connection):
+        if rows.overlap(rollout.prefix, purge.name) and rows.has_key(
+            connection, rollout.id, rollout.prefix, purge.name, tree=purge.tree
+        ):
+            raise Problem(
+                409,
+                f"the active rollout {rollout.id} changes {quote_start(purge.name)}, and a purge"
+                " can't reach its values; nothing was purged. First wait for its end, or run:"
+                f" kvorum rollout withdraw {rollout.id}",
+            )
 
 
 @blueprint.get("/v1/rollouts")

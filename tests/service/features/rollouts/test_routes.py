@@ -164,6 +164,18 @@ def test_history_purge_removes_the_values_of_a_withdrawn_rollout(fleet: Fleet) -
     assert fleet.shown(id_, "?keys")["Keys"] is None
 
 
+@pytest.mark.parametrize("state", ["trying", "confirming"])
+def test_purge_of_an_active_rollouts_key_says_what_to_do_first(fleet: Fleet, state: str) -> None:
+    """A success would leave the value in the rollout. Other keys can be purged."""
+    fleet.start("web-1")
+    id_ = fleet.begin()
+    fleet.until(id_, state)
+    for target in ("app/size", "app/s?recurse", "?recurse"):
+        status, problem = fleet.call("DELETE", f"/v1/history/{target}")
+        assert (status, f"kvorum rollout withdraw {id_}" in problem["detail"]) == (409, True)
+    assert fleet.call("DELETE", "/v1/history/app/s")[0] == 200
+
+
 def test_values_of_an_ended_rollout_survive_later_rollouts_and_a_restore(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
