@@ -23,6 +23,7 @@ from service.api.reads.blocking import Blocking
 from service.api.reads.consistency import Freshness, contact, effective, evaluate, has_lost_contact
 from service.api.reads.queries import Query, Result, StateReads
 from service.api.reads.response_cache import CacheDependencies
+from service.api.sessions.ownership import SessionOwnership
 from service.api.writes import Writes
 from service.domain.acl.rules import WRITE
 from service.errors import BackendError
@@ -44,6 +45,7 @@ class Access:
     :ivar resolver: finds the rules of tokens.
     :ivar reads: reads the local state. If needed, the leader first confirms that this state is
         recent enough.
+    :ivar sessions: checks who may use and create sessions.
     :ivar writes: replicates commands.
     :ivar blocking: the blocking queries.
     """
@@ -54,6 +56,7 @@ class Access:
         self.resolver = resolver = Resolver(state, live.now)
         self.reads = StateReads(backend, state, resolver)
         self.permissions = Permissions(resolver, self.reads, live.now)
+        self.sessions = SessionOwnership(self.reads)
         self.writes = Writes(backend, self.reads, live)
         self.blocking = Blocking(backend, state, self.reads, live)
 

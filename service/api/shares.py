@@ -40,7 +40,12 @@ def has_place(who: Authorizer, taken: Sequence[bool], limit: int) -> bool:
 
     :param taken: for each slot in use, whether it counts as this token's.
     """
-    return who.may_on_all(WRITE, b"") or sum(taken) < HELD_PER_FREE * (limit - len(taken))
+    return who.may_on_all(WRITE, b"") or is_below_share(sum(taken), len(taken), limit)
+
+
+def is_below_share(own: int, total: int, limit: int) -> bool:
+    """Whether a token with ``own`` of ``total`` used slots may take another; see :data:`RULE`."""
+    return own < HELD_PER_FREE * (limit - total)
 
 
 def holder(accessor: str) -> str:

@@ -167,6 +167,7 @@ class SessionCreate(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=
 
     session: Session
     origin: Origin = NOBODY
+    writable: list[bytes] = []  # the keys and prefixes that the creator's token may write
 
 
 class SessionDestroy(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=9):

@@ -103,6 +103,7 @@ IGNORED_FIELDS = {
     "Revert.emergency": 5,
     "Rollback.emergency": 5,
     "SetSchema.by_operator": 5,
+    "SessionCreate.writable": 6,
 }
 """Like :data:`FIELDS`, for fields that have no effect on the state below their level. Earlier
 versions skip such a field, so a command can contain it at any level.

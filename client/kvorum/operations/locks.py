@@ -42,7 +42,7 @@ class Locks(Base):
         :param on_lost: called once with the error, in a background thread, if the lock is lost
             before its release has begun.
         :param name: the name of the session, which the web UI shows as the holder. By default, it
-            names the process and the host.
+            names the process and the host. Nodes accept about 700 bytes.
         :raises ValueError: when a parameter is outside its limits.
         """
         return Lock(self._node, Terms(key, name, ttl, lock_delay), timeout, on_lost)

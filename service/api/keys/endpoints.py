@@ -33,6 +33,8 @@ from service.api.keys.conditions import (
 )
 from service.api.reads.queries import KEY, NAMES, TREE, Query, Result
 from service.api.reads.response_cache import CacheDependencies
+from service.api.sessions.ownership import foreign_session, locking_sessions
+from service.api.writes import PermissionOutdated
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import WRITE
 from service.domain.commands import KeyCommand, KvDelete, KvDeleteTree, KvLock, KvPut, TxnOperation
@@ -248,6 +250,10 @@ class KeyValue:
             if who is not EVERYTHING and not may(who):
                 raise denied(WRITE, resource, key)
             command: KeyCommand = make(self._access.writes.origin(environ, who.accessor))
+            if isinstance(command, KvLock) and self._access.sessions.foreign(
+                who, locking_sessions([command.operation])
+            ):
+                raise foreign_session() if seen_index is None else PermissionOutdated
             if (IF_MATCH in environ or IF_NONE_MATCH in environ) and isinstance(
                 command, KvPut | KvDelete | KvLock
             ):

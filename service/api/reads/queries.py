@@ -35,7 +35,7 @@ from service.domain.redaction import Redacted, summary
 from service.errors import BackendError, NoLeader, RequestRejected, StateUnreadable
 from service.ipc.client import REQUEST_SECONDS_MAX, AgentClient
 from service.ipc.shared_memory import place_of
-from service.store.reader import Collect, Reader, Sessions
+from service.store.reader import Collect, Reader
 from service.worker.spool import Spool
 
 OWN_WRITES_SECONDS = 1.0
@@ -250,13 +250,13 @@ class StateReads:
                 if self._resolver.lags():
                     self._await_switch(self._state.applied())
 
-    def session(self, id_: str) -> Sessions:
-        """Read a session from this node's own state, without checking any permission.
+    def in_short_transaction(self, read: Callable[[Connection], Read]) -> Read:
+        """Call a quick ``read`` on the event loop, with this node's own state as it is.
 
         :raises BackendError: when the state can't be read.
         """
         try:
-            return self._state.sessions(id_)
+            return self._state.tables(read)[0]
         except (StateUnreadable, TimeoutError) as error:
             raise RequestRejected(str(error)) from error
 

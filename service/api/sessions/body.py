@@ -7,10 +7,13 @@ from service.api.go.json import JsonRefused, Number, Pairs
 from service.api.go.numbers import parse_duration
 from service.api.http.errors import RequestRefused
 from service.api.http.long_input import in_thread_when_long
+from service.api.http.responses import sessions
 from service.domain.entries import ServiceCheck, Session
 
 SERF_HEALTH = "serfHealth"
 """The name of the only check that exists: every node has a check with this name."""
+SESSION_BYTES_MAX = 1_024
+"""The size of a session in a listing. Without a name, a session has about 250 bytes."""
 
 _LOCK_DELAY_NS = 15 * 10**9
 _SECOND_NS = 10**9
@@ -111,8 +114,6 @@ def check(found: _Body, lock_delay_ns: int, id_: str, nodes: Any) -> Session:
     :param nodes: a function that returns whether a node with the given name exists.
     :raises RequestRefused: with Consul's status and error text.
     """
-    if not found.node:
-        raise RequestRefused(500, "Must provide Node")
     behavior = found.behavior or _BEHAVIORS[0]
     if behavior not in _BEHAVIORS:
         raise RequestRefused(500, f"Invalid Behavior setting '{behavior}'")
@@ -128,7 +129,7 @@ def check(found: _Body, lock_delay_ns: int, id_: str, nodes: Any) -> Session:
     ]:
         if name != SERF_HEALTH:
             raise RequestRefused(500, f"Missing check '{name}' registration")
-    return Session(
+    session = Session(
         id_,
         found.name,
         found.node,
@@ -139,6 +140,13 @@ def check(found: _Body, lock_delay_ns: int, id_: str, nodes: Any) -> Session:
         node_checks,
         found.service_checks,
     )
+    if (size := len(sessions([session]))) > SESSION_BYTES_MAX:
+        raise RequestRefused(
+            413,
+            f"The session has {size} bytes as JSON; at most {SESSION_BYTES_MAX} are allowed."
+            " Shorten its name.",
+        )
+    return session
 
 
 def _names(value: Any, place: str, kind: str) -> list[str] | None:

@@ -18,6 +18,7 @@ from service.api.keys.conditions import INDEX, written
 from service.api.reads.queries import SESSIONS_TABLE, Query, Result, Source
 from service.api.services import request_origin, request_params, services
 from service.api.sessions import body as session_body
+from service.api.sessions.ownership import foreign_session, writable_names
 from service.api.writes import IDEMPOTENCY_KEY
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import READ, WRITE
@@ -32,11 +33,13 @@ from service.domain.results import (
 from service.domain.sessions import canonical_id
 from service.domain.stored_texts.failures import text_of
 from service.store.reader import Reader
+from service.store.rows import sessions as session_rows
 
 blueprint = Blueprint("sessions", __name__, url_prefix="/v1/session")
 
 _FILTERED = view_checks("Shows only the sessions of nodes for which the token has session:read.")
 _WRITES = view_checks("Needs session:write for the session's node.")
+_USES = view_checks("Needs session:write. For another token's session, also the right to its keys.")
 
 
 @blueprint.get("/info/<bytes:name>")
@@ -77,18 +80,16 @@ def create() -> ResponseTuple:
         read_body(environ, settings.kv_value_bytes_max, "kv_value_bytes_max"), settings.name
     )
     access.check_datacenter(params)
-    actor = (
-        access.permissions.require(environ, WRITE, "session", found.node).accessor
-        if found.node
-        else ""
-    )
+    if not found.node:
+        raise RequestRefused(500, "Must provide Node")
+    who = access.permissions.require(environ, WRITE, "session", found.node)
     session = session_body.check(found, lock_delay_ns, str(uuid.uuid4()), _is_node)
-    command = SessionCreate(session, request_origin(actor))
+    origin = request_origin(who.accessor)
+    command = SessionCreate(session, origin, writable_names(who))
     # The default is this node's name. But the client may repeat the request at another node.
-    unnamed = SessionCreate(session._replace(node=""), command.origin)
-    done = access.writes.propose(
-        command, environ, session.id.encode(), requested=None if found.names_node else unnamed
-    )
+    requested = SessionCreate(session if found.names_node else session._replace(node=""), origin)
+    with access.sessions.place(who):
+        done = access.writes.propose(command, environ, session.id.encode(), requested=requested)
     result = decode(done.result)
     if not result.ok:
         raise RequestRefused(500, f"the id {session.id} is in use; try again")
@@ -97,7 +98,7 @@ def create() -> ResponseTuple:
 
 
 @blueprint.put("/destroy/<bytes:name>")
-@permission(_WRITES)
+@permission(_USES)
 def destroy(name: bytes) -> ResponseTuple:
     """End a session. The request also succeeds if the session does not exist."""
     params = _few_options()
@@ -116,7 +117,7 @@ def destroy(name: bytes) -> ResponseTuple:
 
 
 @blueprint.put("/renew/<bytes:name>")
-@permission(_WRITES)
+@permission(_USES)
 def renew(name: bytes) -> ResponseTuple:
     """Renew a session, and return it. The response is sent after the renewal was committed."""
     params = _options()
@@ -165,7 +166,8 @@ _SESSIONS = Source(_read_sessions, SESSIONS_TABLE)
 
 
 def _may_write(name: str, prefix: str = "") -> tuple[Authorizer, int]:
-    """Refuse the request unless its token has ``session:write`` for the session's node.
+    """Refuse the request unless its token has ``session:write`` for the session's node, and may
+    use the session (:mod:`service.api.sessions.ownership`).
 
     A missing session has no node to check. The request then passes, but the caller must not propose
     a log entry for it.
@@ -182,10 +184,17 @@ def _may_write(name: str, prefix: str = "") -> tuple[Authorizer, int]:
         id_ = canonical_id(name)
     except OperationFailed as refused:
         raise RequestRefused(500, prefix + text_of(refused.failure)) from None
-    found = services().access.reads.session(id_)
-    if not all(who.may(WRITE, "session", session.node) for session in found.sessions):
+    access = services().access
+    session, index = access.reads.in_short_transaction(
+        lambda state: (session_rows.find(state, id_), session_rows.table_index(state))
+    )
+    if session is None:
+        return who, index
+    if not who.may(WRITE, "session", session.node):
         raise RequestRefused(FORBIDDEN, DENIED)
-    return who, 0 if found.sessions else found.index
+    if access.sessions.foreign(who, [id_]):
+        raise foreign_session()
+    return who, 0
 
 
 def _is_node(name: str) -> bool:

@@ -12,6 +12,7 @@ from service.domain.results import FailureCode, OperationFailed, SessionResult, 
 from service.domain.stored_texts.failures import at_level
 from service.domain.txn import PutLock, Rewrite, Workspace, with_key
 from service.store.apply import txn
+from service.store.rows import session_creators
 from service.store.transaction import Transaction
 
 DELETE = "delete"
@@ -48,6 +49,9 @@ def create(view: Transaction, index: int, _stamp_ms: int, command: SessionCreate
     if view.session(command.session.id) is not None:
         return False
     view.add_session(index, command.session)
+    if command.origin.actor and view.level >= session_creators.LEVEL:
+        creator = session_creators.Creator(command.origin.actor, command.writable)
+        session_creators.insert(view.open(), command.session.id, creator)
     return True
 
 

@@ -7,7 +7,14 @@ from sqlalchemy import Column, Integer, LargeBinary, Text, UniqueConstraint
 
 from service.domain.acl.records import Record
 from service.domain.entries import Session
-from service.store.rows import acl, evicted_requests, idempotency, internal_values, sessions
+from service.store.rows import (
+    acl,
+    evicted_requests,
+    idempotency,
+    internal_values,
+    session_creators,
+    sessions,
+)
 from service.store.tables import Now, OnRestore, RecordKind, StateTable, strict_table
 
 _CLEAR_ACL_INDEXES = "DELETE FROM table_indexes WHERE name = 'acl' OR name LIKE 'acl-%'"
@@ -39,6 +46,21 @@ SESSIONS = StateTable(
     on_restore=OnRestore.EMPTY,
     position=7,
     records=[RecordKind("session", Session, _restore_session)],
+)
+SESSION_CREATORS = StateTable(
+    strict_table(
+        "session_creators",
+        Column("id", Text, primary_key=True),
+        Column("accessor", Text, nullable=False, index=True),
+        Column("writable", LargeBinary, nullable=False),  # msgpack: keys and prefixes
+        sqlite_with_rowid=False,
+    ),
+    level=session_creators.LEVEL,
+    on_restore=OnRestore.EMPTY,
+    triggers={
+        "session_ended": "AFTER DELETE ON sessions"
+        " BEGIN DELETE FROM session_creators WHERE id = OLD.id; END"
+    },
 )
 LOCK_DELAYS = StateTable(
     strict_table(
@@ -132,4 +154,12 @@ INTERNAL_VALUES = StateTable(
 """Values that only the nodes use. No client can read them."""
 
 
-TABLES = [SESSIONS, LOCK_DELAYS, REQUESTS, EVICTED_REQUESTS, ACL_RECORDS, INTERNAL_VALUES]
+TABLES = [
+    SESSIONS,
+    SESSION_CREATORS,
+    LOCK_DELAYS,
+    REQUESTS,
+    EVICTED_REQUESTS,
+    ACL_RECORDS,
+    INTERNAL_VALUES,
+]

@@ -250,7 +250,7 @@ class Author:
             ["serfHealth"],
             checks,
         )
-        return SessionCreate(session)
+        return SessionCreate(session, self._choose(ORIGINS), [b"a/"])
 
     def _servers(self) -> RecordServers:
         alive = [self._choose([True, False]) for _ in range(3)]

@@ -1,0 +1,124 @@
+"""Decides which tokens may use a session, and how many sessions a token may create.
+
+Consul's rule ``session`` names only nodes, so it can't separate teams. But the end of a session
+unlocks or deletes keys. So only these tokens may end a session, renew it, or lock keys with it:
+
+* the token that has created it, and
+* a token that may write all keys that it holds. While it holds none, the keys and prefixes that its
+  creator could write count instead. So a team can replace its token while it waits for a lock.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from functools import partial
+from itertools import accumulate
+from sqlite3 import Connection
+
+from service.api import shares
+from service.api.acl.resolver import DENIED, FORBIDDEN
+from service.api.http.errors import REASON, RequestRefused
+from service.api.reads.consistency import Freshness
+from service.api.reads.queries import StateReads
+from service.domain.acl.authorizer import Authorizer
+from service.domain.acl.rules import WRITE
+from service.domain.commands import TxnOperation
+from service.domain.results import OperationFailed
+from service.domain.sessions import canonical_id
+from service.store.rows import session_creators, sessions
+
+SESSIONS_MAX = 20_000
+"""The places that all tokens share."""
+WRITABLE_BYTES_MAX = 2_048
+
+
+class SessionOwnership:
+    """A worker's checks of who may use and create sessions.
+
+    All methods raise :class:`service.errors.BackendError` when the state can't be read.
+    """
+
+    def __init__(self, reads: StateReads) -> None:
+        self._reads = reads
+        self._pending: Counter[str] = Counter()
+
+    def foreign(self, who: Authorizer, ids: Collection[str]) -> set[str]:
+        """Return those ids of sessions that a token may not use.
+
+        :param ids: as the client wrote them. An invalid or unknown id is not foreign.
+        """
+        if not ids or who.may_on_all(WRITE, b""):
+            return set()
+
+        def has_created_all(connection: Connection) -> bool:
+            creators = (session_creators.find(connection, _stored(id_)) for id_ in ids)
+            return all(creator and creator.accessor == who.accessor for creator in creators)
+
+        def find_foreign(connection: Connection) -> set[str]:
+            return {id_ for id_ in ids if not _may_use(who, _stored(id_), connection)}
+
+        # A creator never changes, so the usual case needs no barrier.
+        if self._reads.in_short_transaction(has_created_all):
+            return set()
+        return self._reads.in_transaction(find_foreign, Freshness(fresh=True))
+
+    @contextmanager
+    def place(self, who: Authorizer) -> Iterator[None]:
+        """Reserve a place while a token creates a session. Call this after a barrier.
+
+        :raises RequestRefused: when the token has used its share of :data:`SESSIONS_MAX`.
+        """
+        if not who.may_on_all(WRITE, b""):
+            count = partial(session_creators.count, accessor=who.accessor)
+            own, total = self._reads.in_short_transaction(count)
+            own += self._pending[who.accessor]
+            if not shares.is_below_share(own, total + self._pending.total(), SESSIONS_MAX):
+                raise RequestRefused(
+                    429,
+                    f"this token has {own} sessions, which is its share of {SESSIONS_MAX}"
+                    f" ({shares.RULE}); destroy unused sessions, and give new ones a TTL",
+                )
+        reserved = Counter([who.accessor])
+        self._pending += reserved
+        try:
+            yield
+        finally:
+            self._pending -= reserved
+
+
+def locking_sessions(operations: Collection[TxnOperation]) -> set[str]:
+    """Return the ids of the sessions with which some operations lock keys."""
+    return {operation.session for operation in operations if operation.verb == "lock"}
+
+
+def writable_names(who: Authorizer) -> list[bytes]:
+    """Return the keys and prefixes that a token's rules let it write, for the record of a new
+    session. Above :data:`WRITABLE_BYTES_MAX` together, the longest names are left out.
+    """
+    named = {
+        rule.name.encode("utf-8", "surrogateescape") for rule in who.rules if rule.resource == "key"
+    }
+    names = sorted((name for name in sorted(named) if who.may(WRITE, "key", name)), key=len)
+    return names[: sum(size <= WRITABLE_BYTES_MAX for size in accumulate(map(len, names)))]
+
+
+def foreign_session() -> RequestRefused:
+    """Create the error for a session that the token may not use. It names none of the keys."""
+    needed = "another token has created the session, and this token may not write its keys"
+    return RequestRefused(FORBIDDEN, DENIED, ((REASON, needed),))
+
+
+def _may_use(who: Authorizer, id_: str, connection: Connection) -> bool:
+    creator = session_creators.find(connection, id_)
+    if creator and creator.accessor == who.accessor:
+        return True
+    keys = sessions.held_keys(connection, id_) or (creator.writable if creator else [])
+    return all(who.may(WRITE, "key", key) for key in keys)
+
+
+def _stored(id_: str) -> str:
+    """Return an id as the state spells it; empty if it is invalid."""
+    try:
+        return canonical_id(id_)
+    except OperationFailed:
+        return ""

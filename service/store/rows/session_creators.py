@@ -1,0 +1,49 @@
+"""Reads and writes the record of which token has created a session.
+
+A session has no such record if it was created without access control or below :data:`LEVEL`, or if
+it comes from a backup.
+"""
+
+from sqlite3 import Connection
+from typing import NamedTuple
+
+import msgspec
+
+from service.store.disk import engine
+
+LEVEL = 6
+
+
+class Creator(NamedTuple):
+    """The token that has created a session.
+
+    :ivar writable: the keys and prefixes that the token could write at that time.
+    """
+
+    accessor: str
+    writable: list[bytes]
+
+
+def insert(connection: Connection, id_: str, creator: Creator) -> None:
+    """Record the creator of a new session. A trigger removes the record with the session."""
+    row = id_, creator.accessor, msgspec.msgpack.encode(creator.writable)
+    connection.execute("INSERT INTO session_creators VALUES (?, ?, ?)", row)
+
+
+def find(connection: Connection, id_: str) -> Creator | None:
+    """Read the creator of a session; None if there is no record."""
+    if engine.level(connection) < LEVEL:
+        return None
+    query = "SELECT accessor, writable FROM session_creators WHERE id = ?"
+    row = connection.execute(query, (id_,)).fetchone()
+    return Creator(row[0], msgspec.msgpack.decode(row[1])) if row else None
+
+
+def count(connection: Connection, accessor: str) -> tuple[int, int]:
+    """Count the sessions of one token, and those of all tokens."""
+    if engine.level(connection) < LEVEL:
+        return 0, 0
+    query = """SELECT count(*), (SELECT count(*) FROM session_creators)
+        FROM session_creators WHERE accessor = ?"""
+    own, total = connection.execute(query, (accessor,)).fetchone()
+    return own, total

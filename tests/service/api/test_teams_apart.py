@@ -1,0 +1,121 @@
+"""A token's right reaches no further than its purpose: sessions, protections, changes of tokens."""
+
+import json
+from typing import Any
+from uuid import uuid4
+
+import gevent
+import pytest
+
+from service.api.sessions import ownership
+from tests.support.acl_keeper import Keeper
+from tests.support.simulated_fleet import Fleet
+
+SESSIONS = 'session_prefix "" { policy = "write" }'
+USES = ("renew", "acquire", "transaction", "destroy")
+
+
+def team(acl: Keeper, prefix: str, more: str = SESSIONS) -> str:
+    """Create a token for a prefix and for a folder that all teams share. Return its secret."""
+    rules = [f'key_prefix "{name}" {{ policy = "write" }}' for name in (prefix, "common/")]
+    return str(acl.token("\n".join([*rules, more]), uuid4().hex)["SecretID"])
+
+
+def new_session(acl: Keeper, token: str) -> str:
+    """Create a session, and return its id."""
+    return str(json.loads(acl.put("/v1/session/create", {"Behavior": "delete"}, token)[1])["ID"])
+
+
+def permitted_uses(acl: Keeper, session: str, token: str, key: str) -> tuple[str, ...]:
+    """Try each use of a session, and return those that were not denied."""
+    requests: list[tuple[str, Any]] = [
+        (f"/v1/session/renew/{session}", b""),
+        (f"/v1/kv/{key}?acquire={session}", b""),
+        ("/v1/txn", [{"KV": {"Verb": "lock", "Key": key, "Session": session}}]),
+        (f"/v1/session/destroy/{session}", b""),
+    ]
+    replies = [acl.call("PUT", uri, body, token) for uri, body in requests]
+    assert all(reply.status == 200 or "X-Kvorum-Denied" in reply.headers for reply in replies)
+    return tuple(use for use, reply in zip(USES, replies, strict=True) if reply.status == 200)
+
+
+@pytest.mark.parametrize("holds_key", [True, False])
+@pytest.mark.parametrize("is_replaced", [True, False])
+def test_only_its_team_can_use_a_session(acl: Keeper, holds_key: bool, is_replaced: bool) -> None:
+    """This also holds after the creator's deletion, and for each spelling of the id."""
+    acl.worker.raise_level()
+    shop, blog = team(acl, "shop/"), team(acl, "blog/")
+    session = new_session(acl, shop)
+    if holds_key:
+        assert acl.put(f"/v1/kv/shop/leader?acquire={session}", token=shop) == (200, "true")
+    if is_replaced:
+        accessor = json.loads(acl.get("/v1/acl/token/self", shop)[1])["AccessorID"]
+        assert acl.call("DELETE", f"/v1/acl/token/{accessor}").status == 200
+        shop = team(acl, "shop/")
+    for spelling in (session, session.upper(), "----" + session.replace("-", "")):
+        assert permitted_uses(acl, spelling, blog, "blog/lock") == ()
+    assert permitted_uses(acl, session, shop, "shop/lock") == USES
+
+
+@pytest.mark.parametrize("level", [5, 6])
+def test_keys_protect_a_session_from_before_the_upgrade(acl: Keeper, level: int) -> None:
+    """Its creator is unknown, and can still use it."""
+    shop, blog = team(acl, "shop/"), team(acl, "blog/")
+    holder, waiter = new_session(acl, shop), new_session(acl, shop)
+    acl.put(f"/v1/kv/shop/leader?acquire={holder}", token=shop)
+    acl.worker.raise_level(level)
+    assert permitted_uses(acl, holder, blog, "blog/lock") == ()
+    assert permitted_uses(acl, holder, shop, "shop/a") == USES
+    assert permitted_uses(acl, waiter, shop, "shop/b") == USES
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"Name": "<" * 200},
+        {"NodeChecks": ["serfHealth"] * 200},
+        {"ServiceChecks": [{"ID": "serfHealth", "Namespace": "n" * 2_000}]},
+    ],
+)
+def test_no_field_makes_a_session_large(acl: Keeper, fields: dict[str, Any]) -> None:
+    """The error names the limit, and no session is created."""
+    status, text = acl.put("/v1/session/create", fields)
+    assert (status, "at most 1024" in text) == (413, True)
+    assert acl.get("/v1/session/list") == (200, "[]")
+
+
+def test_a_token_gets_a_share_of_the_sessions(acl: Keeper, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Concurrent requests can't exceed it, and the end of a session frees its place."""
+    monkeypatch.setattr(ownership, "SESSIONS_MAX", 8)
+    acl.worker.raise_level()
+    shop, blog = team(acl, "shop/"), team(acl, "blog/")
+    first = new_session(acl, shop)
+    rush = [gevent.spawn(acl.put, "/v1/session/create", token=shop) for _ in range(20)]
+    statuses = [request.get()[0] for request in rush]
+    statuses += [acl.put("/v1/session/create", token=shop)[0] for _ in range(5)]
+    assert (statuses.count(200), statuses.count(429)) == (5, 20)
+    acl.put(f"/v1/session/destroy/{first}", token=shop)
+    assert new_session(acl, shop)
+    assert new_session(acl, blog)
+
+
+def test_an_operator_protects_only_its_own_prefixes(acl: Keeper) -> None:
+    """The right for the schema of a protected prefix neither frees nor freezes another team."""
+    Fleet(acl.worker, acl.secret)  # answers the question for the instances of a prefix
+    blog = team(acl, "blog/prod/", 'operator = "write"')
+
+    def change(method: str, prefix: str, token: str) -> int:
+        body = {"Steps": ["1"]} if method == "PUT" else b""
+        return int(acl.call(method, f"/v1/protection/{prefix}", body, token).status)
+
+    assert change("PUT", "shop/", acl.secret) == 200
+    for prefix, status in (("shop/", 403), ("blog/", 403), ("blog/prod/", 200)):
+        assert change("PUT", prefix, blog) == change("DELETE", prefix, blog) == status
+
+
+@pytest.mark.parametrize("managers", [1, 20])
+def test_concurrent_changes_of_the_acl_all_succeed(acl: Keeper, managers: int) -> None:
+    """The changes of one token wait for each other, and those of several tokens try again."""
+    tokens = [team(acl, "own/", 'acl = "write"') for _ in range(managers)] * (40 // managers)
+    rush = [gevent.spawn(acl.put, "/v1/acl/token", {}, token) for token in tokens]
+    assert {request.get()[0] for request in rush} == {200}
