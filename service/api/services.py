@@ -12,6 +12,7 @@ from service.api.http.compression import Compression
 from service.api.http.params import Params, parse
 from service.api.http.types import Environ, ResponseTuple
 from service.api.keys.endpoints import KeyValue
+from service.api.monitoring.access_log import AccessLog
 from service.api.monitoring.log_stream import Monitoring
 from service.api.monitoring.metrics import Requests, of_this_worker
 from service.api.monitoring.request_log import RequestLog
@@ -59,13 +60,14 @@ class Services:
         self.sizes = Sizes(state)
         self.access = Access(backend, state, self.live)
         self.permissions = self.access.permissions
-        self.security_log = SecurityLog(self.permissions)
+        self.access_log = AccessLog(self.permissions, self.access.reads, self.live)
+        self.security_log = SecurityLog(self.permissions, self.access_log)
         self.kv = KeyValue(self.access, state, self.live)
         self.txn = Transactions(backend, self.access, self.live)
         self.monitoring = Monitoring(backend)
         self.compression = Compression()
         self.request_log = RequestLog(backend)
-        self.loops: list[Callable[[], None]] = [self._share_numbers]
+        self.loops: list[Callable[[], None]] = [self._share_numbers, self.access_log.run]
         self.file_servers: list[Callable[[Environ, str], ResponseTuple | None]] = []
         self.fast_puts: dict[str, Callable[[str, Environ], ResponseTuple]] = {}
         self.fast_gets: dict[str, Callable[[Params, Environ], ResponseTuple]] = {}
@@ -108,6 +110,7 @@ class Services:
     def _configure(self, configured: Configured) -> None:
         """Use the settings that the agent has sent."""
         self.live.update(configured.values)
+        self.access_log.on = self.live.now.access_log
         was_open = not self.permissions.enabled
         epoch = self.permissions.epoch
         self.permissions.configure(self.live.now)

@@ -23,8 +23,6 @@ from typing import TextIO
 
 LINES_A_SECOND_MAX = 10
 LINE_CHARACTERS_MAX = 500
-ALWAYS = {"always": True}
-"""As ``extra`` of a line: no budget applies to it."""
 _LEVELS = {
     "debug": logging.DEBUG,
     "info": logging.INFO,
@@ -148,7 +146,7 @@ class Budget(logging.Filter):
         """Return False if a log record exceeds the rate limit. Otherwise shorten it if
         necessary.
         """
-        if record.levelno <= logging.DEBUG or hasattr(record, "always"):
+        if record.levelno <= logging.DEBUG:
             return True
         now = int(time.monotonic())
         kind = (record.name, record.levelno)

@@ -318,6 +318,9 @@ class Settings(RaftSettings):
     log_format: str = _row(
         "auto", "auto: text on a terminal, JSON elsewhere.", choices=("auto", "json", "text")
     )
+    access_log: bool = _row(
+        False, "Whether the log names each client's reads, logins and logouts.", reloadable=True
+    )
     time_scale: float = _row(
         1.0, "A factor for tick, heartbeat and election timeout.", range=(0.1, 100.0), cluster=True
     )

@@ -61,6 +61,7 @@ class FastPath:
         self._fast_puts = shared.fast_puts
         self._fast_gets = shared.fast_gets
         self._security_log = shared.security_log
+        self._access_log = shared.access_log
         self._compress = shared.compression.apply
         self._log = shared.request_log
         self._backend = shared.backend
@@ -88,6 +89,9 @@ class FastPath:
         if self._log.on:
             return None
         if data.startswith(b"GET "):
+            access_log = self._access_log
+            if access_log.on and hash((data, caller.client)) not in access_log.repeatable:
+                return None
             return self._cache.handle_short(data, self._epoch(), caller)
         return self._plain_writes.handle_short(data, caller)
 
@@ -104,6 +108,8 @@ class FastPath:
         if not head.startswith(b"GET "):
             return None
         epoch = self._epoch()
+        if self._access_log.on and not self._access_log.is_repeat(head):
+            return CacheDependencies(head, epoch)
         if not self._log.on:
             return self._cache.find(head, epoch)
         began = perf_counter()
@@ -157,6 +163,8 @@ class FastPath:
         made = EncodedResponse(*complete(environ, response))
         if dependencies is not None:
             self._cache.store(dependencies, made, response[1], variables)
+            if self._access_log.on and dependencies.as_of:
+                self._access_log.allow_repeats(dependencies.head)
         return made
 
     def _respond(
@@ -199,8 +207,8 @@ class FastPath:
                     response = self._kv.handle(method, key, params, environ)
         except Exception as error:  # noqa: BLE001 - Flask also handles every exception of a view
             response = failure(error, method)
-        if response[1] in REFUSALS:
-            response = self._security_log.complete(environ, method, path, response)  # type: ignore[arg-type]  # a refusal is never in a file
+        if response[1] in REFUSALS or self._access_log.on:
+            response = self._security_log.complete(environ, method, path, response)  # type: ignore[arg-type]  # only a refusal's body is read
         response = self._compress(environ, self._with_cluster(response) if named else response)
         if self._log.on:
             self._log.record(method, target, response[1], perf_counter() - began)
@@ -235,6 +243,7 @@ class FastPath:
         wait. Called when the worker stops.
         """
         self._blocking.release()
+        self._access_log.end_period()
 
     def gone(self, greenlet: Any) -> None:
         """Handle the disconnection of a client. If the client's request is a blocking query, the

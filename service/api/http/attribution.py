@@ -25,15 +25,20 @@ def origin(environ: Environ, actor: str, peer: str, trusted_proxies: str) -> Ori
     :param trusted_proxies: the setting ``api_trusted_proxies``.
     :raises RequestRefused: when the author or the reason is too long.
     """
-    if trusted_proxies and FORWARDED_FOR in environ:
-        peer = _behind_proxies(peer, environ[FORWARDED_FOR], trusted_proxies)
     return Origin(
         actor,
         request_id(environ),
         _text(environ[REASON], "X-Change-Reason", REASON_BYTES_MAX) if REASON in environ else "",
         _text(environ[AUTHOR], "X-Change-Author", AUTHOR_BYTES_MAX) if AUTHOR in environ else "",
-        peer.removeprefix("::ffff:"),
+        client_address(environ, peer, trusted_proxies),
     )
+
+
+def client_address(environ: Environ, peer: str, trusted_proxies: str) -> str:
+    """Return the IP address of a request's client. The parameters are those of :func:`origin`."""
+    if trusted_proxies and FORWARDED_FOR in environ:
+        peer = _behind_proxies(peer, environ[FORWARDED_FOR], trusted_proxies)
+    return peer.removeprefix("::ffff:")
 
 
 def _text(value: str, header: str, bytes_max: int) -> str:

@@ -52,7 +52,7 @@ class RequestLog:
         if self._lines <= LINES_A_SECOND_MAX:
             client = getattr(gevent.getcurrent(), "client", "") or "a client"
             self._send(
-                f"{method:.20} {_without_secrets(target)} from {client}: status {status} in"
+                f"{method:.20} {without_secrets(target)} from {client}: status {status} in"
                 f" {seconds * 1000:.1f} ms"
             )
 
@@ -66,7 +66,7 @@ class RequestLog:
         self._backend.send(Logged(logging.DEBUG, time.time_ns() // 1_000_000, "http", text))
 
 
-def _without_secrets(target: str) -> str:
+def without_secrets(target: str) -> str:
     """Redact a request's path and query for the log: hide the ids of tokens and sessions, and each
     parameter that is not known to be free of secrets.
     """

@@ -15,12 +15,11 @@ from service.api.acl.resolver import DENIED, FORBIDDEN, NOT_FOUND
 from service.api.http.errors import READ_METHODS
 from service.api.http.responses import json
 from service.api.http.types import ResponseTuple
+from service.api.monitoring.access_log import AccessLog
 from service.api.native.problems import AS_PROBLEM, PROBLEM
 from service.ipc import membership
-from service.process.logs import ALWAYS, BUDGET
 
 log = logging.getLogger(__name__)
-log.addFilter(BUDGET)
 
 REASON = "X-Kvorum-Denied"
 MISSING = "missing-token"
@@ -42,28 +41,29 @@ _SNAPSHOT = "/v1/snapshot"
 class SecurityLog:
     """Logs refused requests and changes that matter for security.
 
-    If a client is refused very often, only the number of refusals is logged.
+    :param access_log: writes the lines about refusals and reads, within each client's budget.
     """
 
-    def __init__(self, permissions: Permissions) -> None:
+    def __init__(self, permissions: Permissions, access_log: AccessLog) -> None:
+        self._access_log = access_log
         self._permissions = permissions
 
     def complete(
         self, environ: Mapping[str, Any], method: str, path: str, response: ResponseTuple
     ) -> ResponseTuple:
-        """Log refused requests, snapshots, and changes of the ACL or the members. If the request
+        """Log refusals, reads, snapshots, and changes of the ACL or the members. If the request
         lacked a permission, add the reason to the response.
         """
         if response[1] == FORBIDDEN or (
             response[1] in REFUSALS and _DENIED_OPERATION in response[0]
         ):
             return self._refused(environ, method, path, response)
+        if self._access_log.on:
+            self._access_log.record_read(environ, method, path, response)
         if response[1] < 300 and (
             path == _SNAPSHOT or (method not in READ_METHODS and path.startswith(_CHANGES))
         ):
-            log.info(
-                "carried out %s %.500s for %s", method, path, self._client(environ), extra=ALWAYS
-            )
+            log.info("carried out %s %.500s for %s", method, path, self._client(environ))
         return response
 
     def _refused(
@@ -76,7 +76,7 @@ class SecurityLog:
             reason = INSUFFICIENT if secret_of(environ) else MISSING
         else:
             return response
-        log.info("refused %s %s for %s: %s", method, path, self._client(environ), reason)
+        self._access_log.record_denial(environ, method, path, reason)
         headers = [*headers, (REASON, reason)]
         if AS_PROBLEM in environ:
             _, problem = membership.problem(membership.DENIED, _DETAILS[reason])

@@ -7,7 +7,7 @@ other read.
 A read that the token does not permit is dropped before the transaction is evaluated or proposed.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from itertools import chain
@@ -24,8 +24,10 @@ from service.api.http.params import Params
 from service.api.http.responses import FILTERED, JSON, each_entry, pretty, text
 from service.api.http.types import Environ, Headers, LongResponse
 from service.api.keys.conditions import INDEX
+from service.api.monitoring.access_log import Subject, note_read
 from service.api.reads.consistency import ASKED, contact, effective, evaluate
 from service.api.reads.listings import Turns, gather
+from service.api.sessions.ownership import locking_sessions
 from service.api.txn import body as txn_body
 from service.domain import levels, txn
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
@@ -92,6 +94,7 @@ class Transactions:
             )
             operations = txn_body.parse(body, settings.txn_operations_max)
             _check_values(operations, settings.kv_value_bytes_max)
+            note_read(environ, _subjects(operations))
             if only_reads(operations):
                 return self._read(operations, environ)
             trees = [operation.key for operation in operations if operation.verb == "delete-tree"]
@@ -122,9 +125,13 @@ class Transactions:
         ):
             self._access.reads.barrier()  # this node may not know yet that the cluster denies
 
+        def objections_to(who: Authorizer) -> list[tuple[int, str]]:
+            foreign = self._access.sessions.foreign(who, locking_sessions(operations))
+            return _objections(who, operations, foreign)
+
         def write(who: Authorizer, seen_index: int | None) -> LongResponse:
             # With seen_index, execute has already checked these permissions.
-            if seen_index is None and (objections := _objections(who, operations)):
+            if seen_index is None and (objections := objections_to(who)):
                 return _response(_CONFLICT, _object(_failures(objections)), params, [])
             requested = Txn(operations, self._access.writes.origin(environ, who.accessor))
             narrowed = _narrow(who, operations)
@@ -143,9 +150,7 @@ class Transactions:
             results = _object(_results(_seen(who, operations, result.rows)))
             return _response(_DONE, results, params, headers)
 
-        return self._access.permissions.execute(
-            environ, lambda who: not _objections(who, operations), write
-        )
+        return self._access.permissions.execute(environ, lambda who: not objections_to(who), write)
 
     def _command(self, requested: Txn, narrowed: _Narrowed) -> Txn:
         """Create the command that replicates a transaction.
@@ -236,15 +241,31 @@ def _narrow(who: Authorizer, operations: list[TxnOperation]) -> _Narrowed:
     )
 
 
-def _objections(who: Authorizer, operations: Sequence[TxnOperation]) -> list[tuple[int, str]]:
+def _subjects(operations: Sequence[TxnOperation]) -> list[Subject]:
+    """Name the keys and prefixes that a transaction reads, for the access log."""
+    return [
+        ("prefix" if operation.verb == "get-tree" else "key", operation.key)
+        for operation in operations
+        if operation.verb in GETTING
+    ]
+
+
+def _objections(
+    who: Authorizer, operations: Sequence[TxnOperation], foreign: Container[str] = ()
+) -> list[tuple[int, str]]:
     """Check the permissions for all operations. The result contains the position and the error text
     of each refused operation. As in Consul, operations that return values are never refused: their
     results contain only the keys that the client may read. If any operation is refused, the result
     also contains all operations that need a key but have none.
+
+    :param foreign: the ids of sessions with which the client may not lock keys.
     """
     if who is EVERYTHING:
         return []
-    denied = [_is_denied(who, operation) for operation in operations]
+    denied = [
+        _is_denied(who, operation) or (operation.verb == "lock" and operation.session in foreign)
+        for operation in operations
+    ]
     if not any(denied):
         return []
     empty = [not operation.key and operation.verb != "delete-tree" for operation in operations]

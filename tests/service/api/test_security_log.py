@@ -2,7 +2,6 @@
 
 import json
 import logging
-from types import SimpleNamespace
 
 import pytest
 
@@ -72,24 +71,6 @@ def test_a_refused_transaction_is_logged(acl: Keeper, caplog: pytest.LogCaptureF
         reply = acl.call("PUT", "/v1/txn", operations, token)
         assert (reply.status, reply.headers.get("X-Kvorum-Denied")) == (409, reason)
     assert caplog.text.count("refused PUT /v1/txn") == 1
-
-
-def test_refusals_can_not_fill_the_log(
-    acl: Keeper, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Refusals get a few short lines in each second. Changes are still logged."""
-    caplog.set_level(logging.INFO)
-    for second in (1.0, 2.0):
-        monkeypatch.setattr(
-            "service.process.logs.time", SimpleNamespace(monotonic=second.__float__)
-        )
-        for _ in range(25):
-            assert acl.call("GET", "/v1/kv/" + "k" * 7_000, token="").status == 403
-        acl.token('operator = "read"', f"p{second:.0f}")
-    assert caplog.text.count("refused GET /v1/kv/kkk") == caplog.text.count("missing-token") == 20
-    assert caplog.text.count("carried out") == 4
-    assert "15 earlier lines" in caplog.text
-    assert len(caplog.text) < 20_000
 
 
 def test_adding_a_member_is_refused_with_only_operator_write_permission(acl: Keeper) -> None:

@@ -13,6 +13,7 @@ from service.api import shares
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
 from service.api.http.errors import RequestRefused
+from service.api.monitoring.access_log import note_read
 from service.api.native.paging import page
 from service.api.native.problems import Problem
 from service.api.native.requests import Body, ExactKeys
@@ -101,6 +102,7 @@ def revert(
 ) -> JsonResponse[Undone]:
     """Undo one change, and keep later ones."""
     moment = Moment.parse("Index", str(body.index))
+    note_read(request.environ, [("change", str(body.index).encode())])
 
     def prepare(who: Authorizer, connection: Connection) -> Revert:
         if not who.may_on_any(WRITE, "key"):
@@ -121,6 +123,7 @@ def rollback(
 ) -> JsonResponse[Undone]:
     """Return a key or a prefix to a moment."""
     name, tree = _keys(body)
+    note_read(request.environ, [("prefix" if tree else "key", name)])
     if not (body.dry_run or body.force or body.seen is not None):
         text = 'the body needs "DryRun": true, "Seen" with the Index of a dry run, or "Force": true'
         raise Problem(400, text)

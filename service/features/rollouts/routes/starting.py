@@ -17,6 +17,7 @@ from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
 from service.api.go.numbers import format_duration
 from service.api.http.errors import RequestRefused
+from service.api.monitoring.access_log import note_read
 from service.api.native.problems import Problem
 from service.api.native.requests import Body, Flag
 from service.api.native.views import JsonResponse, NativeBlueprint
@@ -109,6 +110,7 @@ def start_rollout(
     requested = command_of(body, shared.settings.kv_value_bytes_max)
     planner = _Planner(requested, body, typed=typed)
     if body.dry_run:
+        note_read(environ, [("prefix", requested.prefix)])
         planner.check_permission(shared.permissions.local(environ))
         return JsonResponse(planner.read(planner.describe))
     size = sum(len(requested.prefix + new.name) + len(new.value or b"") for new in requested.keys)
