@@ -9,10 +9,10 @@ ENV PIP_DISABLE_PIP_VERSION_CHECK=1 \
     PIP_ROOT_USER_ACTION=ignore
 WORKDIR /src
 # The lock files come first, so that a change of the code does not install the packages again.
-COPY requirements/run.lock requirements/s3.lock requirements/build.lock ./requirements/
+COPY requirements/run.lock requirements/extras.lock requirements/build.lock ./requirements/
 RUN python3 -m venv /opt/build && python3 -m venv /opt/kvorum \
  && /opt/build/bin/pip install --quiet --only-binary :all: --no-deps --require-hashes --requirement requirements/build.lock \
- && /opt/kvorum/bin/pip install --quiet --only-binary :all: --no-deps --require-hashes --requirement requirements/run.lock --requirement requirements/s3.lock
+ && /opt/kvorum/bin/pip install --quiet --only-binary :all: --no-deps --require-hashes --requirement requirements/run.lock --requirement requirements/extras.lock
 COPY LICENSE ./
 COPY client client
 COPY raft raft

@@ -133,6 +133,7 @@ def broken_rules(settings: Settings) -> list[str]:
         *_security_rules(settings),
         *_https_rules(settings),
         *_backup_rules(settings),
+        *_log_rules(settings),
         *_size_rules(settings),
         *_raft_rules(settings),
     )
@@ -214,6 +215,22 @@ def _backup_rules(s: Settings) -> Iterator[Rule]:
         not s.backup_to.startswith("s3://") or find_spec("obstore") is not None,
         f"backup_to: {s.backup_to!r} needs the extra s3, which is not installed; install it with:"
         " pip install 'kvorum-server[s3]'",
+    )
+    yield _rule(
+        s.backup_key_file == Path() or find_spec("pyrage") is not None,
+        "backup_key_file: needs the extra age, which is not installed; install it with:"
+        " pip install 'kvorum-server[age]'",
+    )
+    yield _rule(
+        "AGE-SECRET-KEY-" not in str(s.backup_key_file),
+        "backup_key_file: must be the path of a file, not the key itself",
+    )
+
+
+def _log_rules(s: Settings) -> Iterator[Rule]:
+    yield _rule(
+        not s.access_log or s.log_level in {"debug", "info"},
+        f"access_log: its lines have the level info, which log_level {s.log_level!r} would hide",
     )
 
 

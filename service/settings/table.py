@@ -209,6 +209,12 @@ class Settings(RaftSettings):
         cluster=True,
         reloadable=True,
     )
+    backup_key_file: Path = _row(  # noqa: RUF009 - a Path is immutable
+        Path(),
+        "A file with secret keys of age. The first one encrypts the backups. Set it on every node.",
+        form="path",
+        derived="no encryption",
+    )
     redis_url: str = _row(
         "", "The Redis for cached reads. Without it there is no cache.", form="url", secret=True
     )

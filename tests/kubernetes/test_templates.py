@@ -19,6 +19,7 @@ IMAGE = "--set=image.repository=kvorum,image.tag=local"
 EVERYTHING = (
     "monitoring.serviceMonitor=true,monitoring.rules=true,monitoring.dashboard=true",
     "monitoring.labels.release=prometheus,backup.to=s3://bucket,backup.existingSecret=s3",
+    "backup.keySecret=age",
     "settings.workers=2,settingsSecret=more,podLabels.team=a,podAnnotations.note=b",
     "image.pullSecrets={pull},nodeSelector.disk=ssd,tolerations[0].operator=Exists",
     "priorityClassName=high,storage.className=fast,serviceAccountAnnotations.role=backups",

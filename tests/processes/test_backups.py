@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import socket
 import subprocess
 import sys
@@ -14,6 +15,7 @@ from uuid import uuid4
 import pytest
 import requests
 
+from kvorum.archive.places import place_at
 from tests.support.cluster import REQUEST_SECONDS, Node, alive, command_line, running, wait_until
 from tests.support.s3_server import BUCKET, needs_s3_server, s3_server
 
@@ -66,14 +68,18 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str,
         yield f"s3://{BUCKET}/shop/prod", variables
 
 
-def test_scheduled_backup_restores_into_a_new_cluster(
-    store: tuple[str, dict[str, str]], tmp_path: Path
+@pytest.mark.skipif(not shutil.which("age"), reason="needs the program age")
+def test_encrypted_backup_restores_into_a_new_cluster(
+    store: tuple[str, dict[str, str]], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The new cluster's own backups leave the lost cluster's alone. A restore from the place brings
-    back keys, history, schemas and tokens.
+    back keys, history, schemas and tokens. The program age decrypts the same file.
     """
     place, aws = store
+    key_file = str(tmp_path / "backup.key")
+    subprocess.run(["age-keygen", "-o", key_file], check=True)
     settings = aws | {
+        "KVORUM_BACKUP_KEY_FILE": key_file,
         "KVORUM_BACKUP_TO": place,
         "KVORUM_BACKUP_EVERY": "2s",
         "KVORUM_BACKUP_KEEP": "last=1",
@@ -109,11 +115,17 @@ def test_scheduled_backup_restores_into_a_new_cluster(
         assert earlier not in everything
         lost, empty = json.loads(kvorum(aws, "snapshot", "list", place, "-o", "json"))
         assert (lost["keys"], empty["keys"]) == (2, 0)
-        kvorum(aws, "snapshot", "inspect", lost["file"])
-        kvorum(environ, "snapshot", "restore", lost["file"], "--yes")
+        assert "is encrypted" in kvorum(aws, "snapshot", "inspect", lost["file"], code=1)
+        kvorum(environ, "snapshot", "restore", lost["file"], "--key-file", key_file, "--yes")
         revisions = ask(node, token, "GET", "history/colour")["revisions"]
         assert [revision["Value"] for revision in revisions] == ["Ymx1ZQ==", "cmVk"]
         assert "object" in kvorum(environ | {"KVORUM_HTTP_TOKEN": token}, "schema", "get", "shop/")
+    for name, value in aws.items():
+        monkeypatch.setenv(name, value)
+    plain = str(tmp_path / "plain.snap")
+    with place_at(place).open(lost["file"].rpartition("/")[2]) as stored:
+        subprocess.run(["age", "-d", "-i", key_file, "-o", plain], input=stored.read(), check=True)
+    kvorum({}, "snapshot", "inspect", plain)
     if aws:
         wrong = aws | {"AWS_SECRET_ACCESS_KEY": "wrong"}
         assert "SignatureDoesNotMatch" in kvorum(wrong, "snapshot", "list", place, code=1)

@@ -10,7 +10,7 @@ from tests.support.cluster import running
 
 pytestmark = [pytest.mark.processes, pytest.mark.smoke]
 
-OF_NOBODY = {"jsonschema", "obstore", "redis", "requests", "rich", "yaml", "kvorum.cli"}
+OF_NOBODY = {"jsonschema", "obstore", "pyrage", "redis", "requests", "rich", "yaml", "kvorum.cli"}
 OF_THE_AGENT = {"asyncio", "cryptography", "raft.core", "sqlalchemy", "uvloop"}
 OF_THE_WORKER = {"click", "flask", "prometheus_client", "service.api"}  # Flask imports click
 OF_BOTH = {"msgspec", "pysqlite3", "sqlcipher3", "re2", "service.domain"}

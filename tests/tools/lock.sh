@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Refresh the lock files from the files pyproject.toml: tests/tools/lock.sh VIRTUAL_ENVIRONMENT
 #   requirements/run.lock        what a node runs with
-#   requirements/s3.lock     the extra s3, which the image adds
+#   requirements/extras.lock the extras age and s3, which the image adds
 #   requirements/dev.lock    both, with the tools of the tests
 #   requirements/docs.lock   what builds the documentation site
 #   requirements/build.lock  what makes the wheels
@@ -17,11 +17,11 @@ lock() {
   "$uv" pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes --no-header --no-emit-package kvorum --no-emit-package kvorum-raft "$@"
 }
 lock service/pyproject.toml --output-file requirements/run.lock
-# The packages of the first file are left out, so that the second contains only what the extra adds.
+# The packages of the first file are left out, so that the second contains only what the extras add.
 mapfile -t present < <(sed -n 's/^\([a-z0-9-]*\)==.*/--no-emit-package=\1/p' requirements/run.lock)
-lock service/pyproject.toml --extra s3 --constraint requirements/run.lock "${present[@]}" --no-annotate --output-file requirements/s3.lock
+lock service/pyproject.toml --all-extras --constraint requirements/run.lock "${present[@]}" --no-annotate --output-file requirements/extras.lock
 # These files are constraints of the next one: what is tested is what runs.
-lock service/pyproject.toml --extra s3 --group pyproject.toml:dev --constraint requirements/run.lock --constraint requirements/s3.lock --output-file requirements/dev.lock
+lock service/pyproject.toml --all-extras --group pyproject.toml:dev --constraint requirements/run.lock --constraint requirements/extras.lock --output-file requirements/dev.lock
 lock --group pyproject.toml:docs --constraint requirements/dev.lock --no-annotate --output-file requirements/docs.lock
 printf 'py-consul\n' | lock - --no-deps --constraint requirements/dev.lock --no-annotate --output-file requirements/outages.lock
 printf 'setuptools>=77\n' | lock - --no-annotate --output-file requirements/build.lock

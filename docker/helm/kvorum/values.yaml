@@ -43,6 +43,7 @@ backup:
   every: 1h
   keep: last=24,daily=7,weekly=4
   existingSecret: "" # with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and any other variables AWS_...
+  keySecret: "" # with a file from age-keygen under the name "key"; empty: no encryption
 
 # Objects for the Prometheus Operator, and for Grafana's sidecar.
 monitoring:

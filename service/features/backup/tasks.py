@@ -3,6 +3,7 @@
 import logging
 import time
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -85,6 +86,7 @@ class Schedule:
                     place,
                     settings.backup_keep,
                     shown,
+                    "" if settings.backup_key_file == Path() else str(settings.backup_key_file),
                 )
             )
             _log(outcome, place)

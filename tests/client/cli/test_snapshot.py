@@ -11,9 +11,11 @@ from typing import Any, BinaryIO
 
 import msgspec
 import pytest
+from pyrage.x25519 import Identity
 
 from kvorum import Client
 from kvorum.archive.container import KVORUM_VERSION, Writer
+from kvorum.archive.encryption import KeyFile
 from kvorum.archive.state_bin import ACL_POLICY, ACL_ROLE, KEY, SESSION, Piece
 from kvorum.cli.main import run
 from service.domain.entries import Row
@@ -242,3 +244,56 @@ def test_restore_names_lost_locks_and_rights_before_it_asks(
     assert "add --yes" in ran.err
     for words in ("'jobs/lock'", "'eu1'", "'dc1': 'db', 'shop'.", "KVORUM_DATACENTER"):
         assert (words in ran.err) == warns
+
+
+def key_option(path: Path, *keys: object) -> str:
+    """Write a key file, and return the option that names it."""
+    path.write_text("# a comment\n\n" + "".join(f"{key}\r\n" for key in keys))
+    return f"--key-file={path}"
+
+
+def test_an_older_key_in_the_file_restores_a_snapshot(sent: list[bytes], tmp_path: Path) -> None:
+    """The file is encrypted, and the node gets the plain archive."""
+    old, path = Identity.generate(), tmp_path / "a.snap"
+    sent.append(archive())
+    assert run(["snapshot", "save", str(path), key_option(tmp_path / "key", old)]) == 0
+    assert path.read_bytes().startswith(b"age-encryption.org/v1")
+    both = key_option(tmp_path / "key", Identity.generate(), old)
+    assert run(["snapshot", "inspect", str(path), both]) == 0
+    assert run(["snapshot", "restore", str(path), both, "--yes"]) == 0
+    assert sent == [archive()] * 2
+
+
+def test_a_wrong_key_or_a_changed_file_sends_nothing(
+    sent: list[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Each error says what is wrong, and shows no half of a key."""
+    key, path = Identity.generate(), tmp_path / "a.snap"
+    right = key_option(tmp_path / "key", key)
+    KeyFile(tmp_path / "key").encrypt(io.BytesIO(archive()), stream := io.BytesIO())
+    good = stream.getvalue()
+    changed = [good[:at] + bytes([good[at] ^ 1]) + good[at + 1 :] for at in (20, 40, 150, -9)]
+    for content, option, message in [
+        *((bad, right, "changed or cut") for bad in (*changed, good[:30], good[:-1], good + b"x")),
+        (good, key_option(tmp_path / "other", Identity.generate()), "another key"),
+        (good, key_option(tmp_path / "public", key.to_public()), "line 3 of the key file"),
+        (good, key_option(tmp_path / "empty"), "has no key"),
+        (good, f"--key-file={tmp_path}/none", "No such file"),
+        (good, f"--key-file={key}", "path of a file"),
+        (good, "--key-file=", "is encrypted"),
+        (archive(), right, "is not encrypted"),
+    ]:
+        path.write_bytes(content)
+        assert run(["snapshot", "restore", str(path), option, "--yes"]) == 1
+        error = capsys.readouterr().err
+        assert message in error
+        assert str(key) not in error
+        assert str(key.to_public()) not in error
+    assert sent == []
+
+
+def test_encryption_reports_a_failure_of_its_last_write(tmp_path: Path) -> None:
+    """Otherwise a full disk could leave a short backup that counts as good."""
+    key_option(tmp_path / "key", Identity.generate())
+    with (tmp_path / "key").open("rb") as unwritable, pytest.raises(io.UnsupportedOperation):
+        KeyFile(tmp_path / "key").encrypt(io.BytesIO(b"short"), unwritable)

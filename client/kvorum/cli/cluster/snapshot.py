@@ -1,5 +1,6 @@
 """``kvorum snapshot``: saves, inspects and restores archives of the whole state."""
 
+import errno
 import shutil
 import sys
 import time
@@ -8,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from http import HTTPStatus
 from pathlib import Path
-from tempfile import TemporaryFile
+from tempfile import TemporaryFile, gettempdir
 from typing import IO, BinaryIO, NamedTuple, cast
 
 import click
@@ -17,6 +18,7 @@ from click.decorators import FC
 from kvorum import ClientError
 from kvorum.archive import state_bin
 from kvorum.archive.container import Meta, Reader
+from kvorum.archive.encryption import KeyFile, is_encrypted
 from kvorum.archive.msgpack import Unpacker
 from kvorum.archive.names import backups_among
 from kvorum.archive.places import S3, place_at
@@ -62,6 +64,14 @@ def _file_or_url(context: click.Context, parameter: click.Parameter, value: str)
 
 
 _archive_argument = click.argument("file", callback=_file_or_url)
+_key_option = click.option(
+    "--key-file",
+    metavar="PATH",
+    envvar="KVORUM_BACKUP_KEY_FILE",
+    show_envvar=True,
+    callback=lambda _context, _parameter, path: KeyFile(Path(path)) if path else None,
+    help="FILE is encrypted with a key from age-keygen. The first key in PATH encrypts.",
+)
 
 
 @click.group(cls=Group, examples=["save backup.snap", "restore backup.snap"])
@@ -85,10 +95,13 @@ def _format_option(text: str) -> Callable[[FC], FC]:
 @snapshot.command(examples=["backup.snap", "backup.snap --stale", "plain.snap --format consul"])
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 @_format_option("The format consul has no history and no deadlines.")
+@_key_option
 @consistency_options
 @output_option
 @node_options
-def save(*, file: Path, form: str, consistency: str, nodes: Nodes, output: str) -> None:
+def save(
+    *, file: Path, form: str, key_file: KeyFile | None, consistency: str, nodes: Nodes, output: str
+) -> None:
     """Save the whole state to FILE. All data are read at the same moment. FILE is created only
     after all data have been received and verified. Other users can't read FILE.
 
@@ -101,7 +114,7 @@ def save(*, file: Path, form: str, consistency: str, nodes: Nodes, output: str) 
         )
     with (
         nodes.client(answer_seconds=ANSWER_SECONDS) as client,
-        output_file(file) as stream,
+        _new_archive(file, key_file) as stream,
     ):
         found = _copy_verified(client.save_snapshot(consistency, form), stream)
     keys = found.counts[state_bin.KEY]
@@ -117,7 +130,8 @@ def save(*, file: Path, form: str, consistency: str, nodes: Nodes, output: str) 
         },
     )
     place = "standard output" if is_standard_output(file) else file
-    say(f"saved: {keys} keys at index {index} to {place}" + _without(found))
+    encrypted = ", encrypted" if key_file else ""
+    say(f"saved: {keys} keys at index {index} to {place}{encrypted}" + _without(found))
     if found.form != form:
         say(
             "warning: the snapshot has the format consul, without history and deadlines, because"
@@ -161,8 +175,9 @@ def list_backups(*, place: str, everything: bool, output: str) -> None:
 
 @snapshot.command(examples=["backup.snap", "backup.snap -o json"])
 @_archive_argument
+@_key_option
 @output_option
-def inspect(*, file: str, output: str) -> None:
+def inspect(*, file: str, key_file: KeyFile | None, output: str) -> None:
     """Verify FILE and show what it contains. FILE can be s3://…, or "-" for standard input. No
     running node is needed.
 
@@ -170,7 +185,7 @@ def inspect(*, file: str, output: str) -> None:
     default, set KVORUM_KV_VALUE_BYTES_MAX.
     """
     checks = plugins.installed(plugins.CHECK_GROUP).values()
-    with _rewindable(file) as stream:
+    with _plain_archive(file, key_file) as stream:
         _show(read_archive(stream.read), output)
         for check in checks:
             stream.seek(0)
@@ -206,10 +221,13 @@ def _show(found: "Contents", output: str) -> None:
 @snapshot.command(examples=["backup.snap", "backup.snap --yes"])
 @_archive_argument
 @_format_option("With consul, the history and the deadlines in FILE are ignored.")
+@_key_option
 @yes_option
 @output_option
 @write_options
-def restore(*, file: str, form: str, yes: bool, nodes: Nodes, output: str) -> None:
+def restore(
+    *, file: str, form: str, key_file: KeyFile | None, yes: bool, nodes: Nodes, output: str
+) -> None:
     """Replace the whole state of the cluster with the content of FILE: all keys, locks and
     sessions. If FILE contains ACL tokens, policies or roles, these replace the current tokens,
     policies and roles, too. Access control stays on or off. If FILE contains a history, it replaces
@@ -219,7 +237,7 @@ def restore(*, file: str, form: str, yes: bool, nodes: Nodes, output: str) -> No
     and policies for another datacenter.
     """
     with (
-        _rewindable(file) as stream,
+        _plain_archive(file, key_file) as stream,
         nodes.writer(answer_seconds=ANSWER_SECONDS) as client,
     ):
         found = read_archive(stream.read)
@@ -325,6 +343,55 @@ def _copy_verified(pieces: Iterator[bytes], stream: IO[bytes]) -> Contents:
 
 
 @contextmanager
+def _new_archive(path: Path, key_file: KeyFile | None) -> Iterator[IO[bytes]]:
+    """Open a stream for a new archive. With a key, the archive is encrypted once it is complete."""
+    with output_file(path) as stream:
+        if key_file is None:
+            yield stream
+            return
+        with _temporary_copy() as plain:
+            yield plain
+            plain.seek(0)
+            key_file.encrypt(plain, stream)
+
+
+@contextmanager
+def _plain_archive(path: str, key_file: KeyFile | None) -> Iterator[BinaryIO]:
+    """Open an archive. With a key, first decrypt all of it, so that no changed file is used."""
+    with _rewindable(path) as stream:
+        if key_file is None:
+            if is_encrypted(stream):
+                raise KvorumError(f"{path} is encrypted; name its key with --key-file")
+            yield stream
+            return
+        if not is_encrypted(stream):
+            raise KvorumError(
+                f"{path} is not encrypted, so anyone could have written it; if you trust it, use"
+                " --key-file ''"
+            )
+        with _temporary_copy() as plain:
+            with progress("decrypting"):
+                key_file.decrypt(stream, plain)
+            plain.seek(0)
+            yield plain
+
+
+@contextmanager
+def _temporary_copy() -> Iterator[BinaryIO]:
+    """Open a private file without a name. If a disk fills up, say where this file is."""
+    try:
+        with TemporaryFile() as copy:
+            yield copy
+    except OSError as error:
+        if error.errno != errno.ENOSPC:
+            raise
+        raise KvorumError(
+            f"{error.strerror}; the command also needs room for a copy of the snapshot in"
+            f" {gettempdir()}, and TMPDIR can name another directory"
+        ) from None
+
+
+@contextmanager
 def _rewindable(path: str) -> Iterator[BinaryIO]:
     """Open an archive so that it can be read twice. A pipe is copied to a temporary file."""
     if path.startswith(S3):
@@ -336,7 +403,7 @@ def _rewindable(path: str) -> Iterator[BinaryIO]:
         if stream.seekable():
             yield cast("BinaryIO", stream)
             return
-        with TemporaryFile() as copy:
+        with _temporary_copy() as copy:
             shutil.copyfileobj(stream, copy)
             copy.seek(0)
             yield copy

@@ -16,7 +16,7 @@
   "acl_default_policy" "deny"
   "acl_initial_management_file" "/secrets/token/token"
 }}
-{{- $reserved := list "expect" "initial_cluster" "join" "api_http" "acl_initial_management" "backup_to" "backup_every" "backup_keep" }}
+{{- $reserved := list "expect" "initial_cluster" "join" "api_http" "acl_initial_management" "backup_to" "backup_every" "backup_keep" "backup_key_file" }}
 {{- range $setting, $_ := .Values.settings }}
   {{- if not (regexMatch "^[a-z][a-z0-9_]*$" $setting) }}
     {{- fail (printf "settings.%s is not a valid name; write names as in docs/reference/settings.md, such as log_level" $setting) }}
@@ -27,6 +27,9 @@
 {{- with .Values.backup }}
   {{- if .to }}
     {{- $fixed = merge $fixed (dict "backup_to" .to "backup_every" .every "backup_keep" .keep) }}
+  {{- end }}
+  {{- if .keySecret }}
+    {{- $fixed = merge $fixed (dict "backup_key_file" "/secrets/backup/key") }}
   {{- end }}
 {{- end }}
 # The number of replicas must not be part of the pod template, or each change would restart all pods.
@@ -142,12 +145,19 @@ spec:
             - {name: data, mountPath: /data}
             - {name: tls, mountPath: /secrets/tls, readOnly: true}
             - {name: token, mountPath: /secrets/token, readOnly: true}
+            {{- if .Values.backup.keySecret }}
+            - {name: backup-key, mountPath: /secrets/backup, readOnly: true}
+            {{- end }}
       # An emptyDir would block `kubectl drain` and the cluster autoscaler. Temporary files go to /data.
       volumes:
         - name: tls
           secret: {secretName: {{ include "kvorum.tlsSecret" . | quote }}, defaultMode: 288} # 0440
         - name: token
           secret: {secretName: {{ include "kvorum.tokenSecret" . | quote }}, defaultMode: 288}
+        {{- with .Values.backup.keySecret }}
+        - name: backup-key
+          secret: {secretName: {{ quote . }}, defaultMode: 288}
+        {{- end }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim

@@ -23,6 +23,7 @@ class Job(msgspec.Struct, frozen=True):
     :param place: where to store the backup (the setting ``backup_to``).
     :param keep: which old backups to keep (the setting ``backup_keep``).
     :param may_tell_secrets: whether the archive may contain the tokens.
+    :param key_file: the setting ``backup_key_file``; empty for no encryption.
     :param parent: the process id of the agent.
     """
 
@@ -31,6 +32,7 @@ class Job(msgspec.Struct, frozen=True):
     place: str
     keep: str
     may_tell_secrets: bool
+    key_file: str = ""
     parent: int = msgspec.field(default_factory=os.getpid)
 
 

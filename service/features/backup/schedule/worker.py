@@ -1,5 +1,5 @@
-"""The child process of a backup. It saves the state, checks the archive as a restore would, stores
-it, reads it back, and then removes old backups.
+"""The child process of a backup. It saves the state, checks the archive as a restore would,
+encrypts and stores it, reads it back, and then removes old backups.
 
 All temporary files have no name and are in the data directory, which is always writable.
 """
@@ -15,6 +15,7 @@ from typing import IO
 
 import msgspec
 
+from kvorum.archive.encryption import KeyFile
 from kvorum.archive.errors import ArchiveInvalid, PlaceFailed
 from kvorum.archive.names import Backup, cluster_tag
 from kvorum.archive.places import PARTIAL, Place, place_at
@@ -37,14 +38,19 @@ def back_up(job: Job) -> Outcome:
     """Make and verify one backup. Only if this succeeds, remove the backups that have expired."""
     directory = Path(job.data_dir)
     try:
+        keys = KeyFile(Path(job.key_file)) if job.key_file else None
         place = place_at(job.place)
         present = place.sizes()  # first, so that an unreachable store costs no work
         _remove_unfinished(place, present, cluster_tag(job.cluster_id))
-        with open_spool(directory) as archive:
+        with open_spool(directory) as archive, open_spool(directory) as encrypted:
             backup, detail = _save(job, archive)
             archive.seek(0)
             check_archive(archive.read, VALUE_BYTES_MAX, directory)
-            _store(place, backup.name, archive)
+            if keys:
+                archive.seek(0)
+                keys.encrypt(archive, encrypted)
+                detail += "; encrypted"
+            _store(place, backup.name, encrypted if keys else archive)
     except ArchiveInvalid as error:
         return Outcome(failure="a restore would refuse the archive", detail=str(error))
     except KvorumError as error:
