@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from service.domain.commands import KvPut, RestoreBegin, RestoreCommit
+from service.domain.history import Purge
 from service.domain.rollouts import WriteRollout
 from tests.support.acl_keeper import Keeper
 from tests.support.api_worker import Worker
@@ -411,10 +412,10 @@ def test_restarted_leader_does_not_mistake_a_clean_instance_stop_for_a_crash(fle
 
 
 def test_rollout_is_not_reported_as_withdrawn_if_its_revert_fails(fleet: Fleet) -> None:
-    """Someone has purged the old value."""
+    """The old value is gone, here by a purge through a node of release 1.2."""
     process = fleet.start("web-1")
     fleet.until(id_ := fleet.begin(), "confirming")
-    assert fleet.call("DELETE", "/v1/history/app/size")[0] == 200
+    fleet.apply(Purge(b"app/size"))
     process.fields |= FAILING
     rollout = fleet.until(id_)
     assert (rollout["State"], fleet.value()) == ("unconfirmed", b"2")
