@@ -1,0 +1,155 @@
+"""A small OpenID provider on 127.0.0.1. It signs JWTs, rotates its keys, and can fail."""
+
+import json
+import secrets
+import threading
+import time
+from base64 import b64encode, urlsafe_b64encode
+from contextlib import suppress
+from hashlib import sha256
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any, Self
+from urllib.parse import parse_qsl, urlencode
+
+import jwt
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+AUDIENCE = "kvorum"
+CLIENT_SECRET = "secret-of-the-client"
+MAPPINGS = {"ClaimMappings": {"email": "name"}, "ListClaimMappings": {"groups": "groups"}}
+
+
+class IdentityProvider:
+    """Serves while it is used as a context manager.
+
+    :ivar person: the default claims. ``/authorize`` signs this person in without asking.
+    :ivar keys: the private keys by their ids. The last one signs.
+    :ivar is_down: answer every request with status 503.
+    :ivar hangs: send a response that never ends, byte by byte.
+    :ivar replies: replaces the status, headers and body of a path's response.
+    :ivar requested: the paths of all requests so far.
+    """
+
+    def __init__(self) -> None:
+        self.person: dict[str, Any] = {"sub": "ada", "email": "ada@example.com", "groups": ["shop"]}
+        self.keys: dict[str, ec.EllipticCurvePrivateKey] = {}
+        self.is_down = False
+        self.hangs = False
+        self.replies: dict[str, tuple[int, dict[str, str], Any]] = {}
+        self.requested: list[str] = []
+        self._codes: dict[str, dict[str, str]] = {}
+        handler = type("Handler", (_Handler,), {"provider": self})
+        self.server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
+        self.url = f"http://127.0.0.1:{self.server.server_port}"
+        self.rotate()
+
+    def __enter__(self) -> Self:
+        threading.Thread(target=self.server.serve_forever, args=(0.02,), daemon=True).start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.hangs = False
+        self.server.shutdown()
+        self.server.server_close()
+
+    def rotate(self, *, keep_old: bool = True) -> None:
+        """Sign with a new key from now on."""
+        new = {secrets.token_hex(4): ec.generate_private_key(ec.SECP256R1())}
+        self.keys = self.keys | new if keep_old else new
+
+    def public_pem(self) -> str:
+        """The public half of the key that signs."""
+        key = list(self.keys.values())[-1].public_key()
+        return key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
+
+    def jwt(self, **changes: Any) -> str:
+        """Sign a JWT that lasts an hour. A claim with the value None is left out."""
+        usual = {"iss": self.url, "aud": AUDIENCE, "exp": int(time.time()) + 3600}
+        claims = usual | self.person | changes
+        present = {name: value for name, value in claims.items() if value is not None}
+        key_id, key = list(self.keys.items())[-1]
+        return jwt.api_jws.encode(json.dumps(present).encode(), key, "ES256", {"kid": key_id})
+
+    def jwt_method(self, name: str, **fields: Any) -> dict[str, Any]:
+        """The body that creates an auth method of the type jwt for this provider."""
+        config = {"OIDCDiscoveryURL": self.url, "BoundAudiences": [AUDIENCE]}
+        return {"Name": name, "Type": "jwt", "Config": config | MAPPINGS} | fields
+
+    def oidc_method(self, name: str, *redirects: str, **fields: Any) -> dict[str, Any]:
+        """The body that creates an auth method of the type oidc for this provider."""
+        config = {
+            "OIDCDiscoveryURL": self.url,
+            "OIDCClientID": AUDIENCE,
+            "OIDCClientSecret": CLIENT_SECRET,
+            "AllowedRedirectURIs": list(redirects),
+        }
+        return {"Name": name, "Type": "oidc", "Config": config | MAPPINGS} | fields
+
+    def reply(
+        self, path: str, form: dict[str, str], authorization: str
+    ) -> tuple[int, dict[str, str], Any]:
+        """Return the status, the headers and the JSON of a response."""
+        if self.is_down:
+            return 503, {}, {}
+        if path == "/keys":
+            to_jwk = jwt.algorithms.ECAlgorithm.to_jwk
+            keys = [
+                to_jwk(key.public_key(), as_dict=True) | {"kid": key_id}
+                for key_id, key in self.keys.items()
+            ]
+            return 200, {}, {"keys": keys}
+        if path == "/authorize":
+            code = secrets.token_urlsafe()
+            self._codes[code] = form
+            query = urlencode({"code": code, "state": form["state"]})
+            return 302, {"Location": f"{form['redirect_uri']}?{query}"}, {}
+        if path == "/token":
+            return self._exchange(form, authorization)
+        document = {
+            "issuer": self.url,
+            "jwks_uri": f"{self.url}/keys",
+            "authorization_endpoint": f"{self.url}/authorize",
+            "token_endpoint": f"{self.url}/token",
+        }
+        return 200, {}, document
+
+    def _exchange(
+        self, form: dict[str, str], authorization: str
+    ) -> tuple[int, dict[str, str], Any]:
+        if authorization != "Basic " + b64encode(f"{AUDIENCE}:{CLIENT_SECRET}".encode()).decode():
+            return 401, {}, {"error": "invalid_client"}
+        asked = self._codes.pop(form["code"], {})
+        digest = sha256(form["code_verifier"].encode()).digest()
+        given = urlsafe_b64encode(digest).rstrip(b"=").decode(), form["redirect_uri"]
+        if given != (asked.get("code_challenge"), asked.get("redirect_uri")):
+            return 400, {}, {"error": "invalid_grant"}
+        return 200, {}, {"id_token": self.jwt(nonce=asked["nonce"])}
+
+
+class _Handler(BaseHTTPRequestHandler):
+    provider: IdentityProvider
+
+    def do_GET(self) -> None:
+        provider = self.provider
+        path, _, query = self.path.partition("?")
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
+        provider.requested.append(path)
+        with suppress(ConnectionError):
+            while provider.hangs:
+                self.wfile.write(b"H")
+                time.sleep(0.2)
+            status, headers, document = provider.replies.get(path) or provider.reply(
+                path, dict(parse_qsl(body or query)), self.headers.get("Authorization", "")
+            )
+            self.send_response(status)
+            for name, value in ({"Content-Type": "application/json"} | headers).items():
+                self.send_header(name, value)
+            self.end_headers()
+            self.wfile.write(json.dumps(document).encode())
+
+    def do_POST(self) -> None:
+        self.do_GET()
+
+    def log_message(self, *_: Any) -> None:
+        pass
