@@ -123,6 +123,7 @@ class Access:
             required=dependencies.required,
         )
         dependencies.as_of = result.as_of
+        dependencies.expires_ns = result.expires_ns
         if result.row is not None:
             dependencies.place = place_of(query.key)
             dependencies.marks = marks.of_key(query.key)

@@ -59,8 +59,7 @@ class Resolver:
     :ivar switch: whether access control is on and denies by default, as the agent has told this
         worker. Call :meth:`forget` after changing it.
     :ivar as_of: the last call of :meth:`resolve` returned the permissions as they were at this log
-        index. For a token with an expiration time, the value is 0, because the permissions also
-        depend on the time.
+        index.
     """
 
     def __init__(self, state: Reader, settings: Settings) -> None:
@@ -69,7 +68,7 @@ class Resolver:
         self._state = state
         self._version = (0, 0)
         self.as_of = 0
-        self._known: dict[str, tuple[Authorizer, int]] = {}
+        self._known: dict[str, Authorizer] = {}
 
     def resolve(self, secret: str) -> Authorizer:
         """Return the permissions of the token with this secret. An empty secret stands for the
@@ -80,14 +79,10 @@ class Resolver:
         """
         looked_at, changed_at = self._state.versions()
         self._forget_unless((self._state.generation(), changed_at))
-        known = self._known.get(secret)
-        if known is not None:
-            authorizer, expires_ns = known
-            if expires_ns and time.time_ns() >= expires_ns:
-                raise RequestRefused(FORBIDDEN, NOT_FOUND)
-        else:
-            authorizer, expires_ns = self._resolve(secret)
-        self.as_of = 0 if expires_ns else looked_at
+        authorizer = self._known.get(secret) or self._resolve(secret)
+        if is_expired(authorizer):
+            raise RequestRefused(FORBIDDEN, NOT_FOUND)
+        self.as_of = looked_at
         return authorizer
 
     def forget(self) -> None:
@@ -112,9 +107,9 @@ class Resolver:
         changed since this index.
         """
         known = self._known.get(secret)
-        if known is None or (known[1] and time.time_ns() >= known[1]):
+        if known is None or is_expired(known):
             return None
-        return known[0], self._version[1]
+        return known, self._version[1]
 
     def grants(self, found: TokenRecords) -> Grants:
         """Return the rules of a token that apply in this datacenter."""
@@ -125,7 +120,7 @@ class Resolver:
             found.token, {policy.name: grants.rules_of(policy, read_rules) for policy in policies}
         )
 
-    def _resolve(self, secret: str) -> tuple[Authorizer, int]:
+    def _resolve(self, secret: str) -> Authorizer:
         if secret in _ROOTS:
             raise RequestRefused(500, "Cannot resolve root ACL")
         found, _ = self._state.tables(partial(_find, secret_hash(secret or ANONYMOUS_SECRET)))
@@ -133,18 +128,21 @@ class Resolver:
         if token is None:
             if secret not in ("", ANONYMOUS_SECRET):
                 raise RequestRefused(FORBIDDEN, NOT_FOUND)
-            return Authorizer([], default_allows=not self.switch.denies), 0
+            return Authorizer([], default_allows=not self.switch.denies)
         if is_expired(token):
             raise RequestRefused(FORBIDDEN, NOT_FOUND)
         rules = grants.all_rules(self._datacenter, found, read_rules)
         authorizer = Authorizer(
-            rules, default_allows=not self.switch.denies, accessor=token.accessor
+            rules,
+            default_allows=not self.switch.denies,
+            accessor=token.accessor,
+            expires_ns=token.expires_ns,
         )
         self._forget_unless((self._state.generation(), found.index))
         if len(self._known) >= _KNOWN_MAX:
             self._known.clear()
-        self._known[secret] = authorizer, token.expires_ns
-        return authorizer, token.expires_ns
+        self._known[secret] = authorizer
+        return authorizer
 
     def _forget_unless(self, version: tuple[int, int]) -> None:
         if version != self._version:
@@ -152,7 +150,7 @@ class Resolver:
             self._version = version
 
 
-def is_expired(token: Token) -> bool:
+def is_expired(token: Token | Authorizer) -> bool:
     """Whether a token has expired according to this node's clock. The leader removes expired tokens
     some time after they have expired.
     """

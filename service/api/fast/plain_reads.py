@@ -11,6 +11,7 @@ from functools import lru_cache
 from kvorum.serving import parser
 from kvorum.serving.browsers import is_browser
 from service.api.acl.permissions import secret_of
+from service.api.acl.resolver import is_expired
 from service.api.fast.plain_writes import HARMLESS, HEADER_SETS_MAX, KEY
 from service.api.http.compression import BYTES_MIN
 from service.api.http.errors import RequestRefused
@@ -42,8 +43,11 @@ class PlainReads:
             return None
         return line[1], secret
 
-    def read(self, key: bytes, secret: str, required: int) -> tuple[EncodedResponse, int] | None:
-        """Return the response, and the log index at which it was read; None to decline.
+    def read(
+        self, key: bytes, secret: str, required: int
+    ) -> tuple[EncodedResponse, int, int] | None:
+        """Return the response, the log index at which it was read, and the secret's expiry (as in
+        :class:`Authorizer`). Return None to decline.
 
         :param required: the log index that the state must have reached.
         """
@@ -54,17 +58,17 @@ class PlainReads:
             who = self._permissions_at(applied, secret)
         except (StateUnreadable, RequestRefused):
             return None
-        if who is None or not who.may(READ, "key", key):
+        if who is None or is_expired(who) or not who.may(READ, "key", key):
             return None
         headers = self._access.index_headers(index, local=False)
         response = self._kv.show(Result(index, applied, row, extras=extras), headers, NO_PARAMS, {})
         if len(response[0]) >= BYTES_MIN:
             return None  # it may need compression
-        return EncodedResponse(*complete({}, response)), applied
+        return EncodedResponse(*complete({}, response)), applied, who.expires_ns
 
     def _permissions_at(self, applied: int, secret: str) -> Authorizer | None:
-        """Return a token's permissions at a log index. Return None if the state has moved on, if
-        the token can expire, or if access control is being turned on.
+        """Return a token's permissions at a log index. Return None if the state has moved on, or
+        if access control is being turned on.
         """
         permissions = self._access.permissions
         resolver = self._access.resolver

@@ -22,7 +22,7 @@ import gevent
 import msgspec
 from msgspec import structs
 
-from service.api.acl.resolver import Resolver, denied
+from service.api.acl.resolver import Resolver, denied, is_expired
 from service.api.http.errors import RequestRefused
 from service.api.http.responses import entries, texts
 from service.api.reads import listings
@@ -102,8 +102,8 @@ class Result(Redacted, msgspec.Struct, frozen=True):
 
     :ivar index: the index of the response (X-Consul-Index).
     :ivar applied: the applied index of the state that was read.
-    :ivar as_of: the result and the client's permissions are as they were at this log index. If the
-        result also depends on something other than the state, such as the time, the value is 0.
+    :ivar as_of: the result and the client's permissions are as they were at this log index.
+    :ivar expires_ns: when the client's secret expires, in nanoseconds since 1970; 0 for never.
     :ivar row: a single key; None if the key does not exist.
     :ivar body: the JSON of a listing or of sessions; None for an empty result.
     :ivar found: the result of a query that is not about keys or sessions, such as ACL records.
@@ -122,6 +122,7 @@ class Result(Redacted, msgspec.Struct, frozen=True):
     as_of: int = 0
     filtered: bool = False
     extras: tuple[Any, ...] = ()
+    expires_ns: int = 0
 
 
 Read = TypeVar("Read")
@@ -147,9 +148,7 @@ Answered = TypeVar("Answered", bound=_Applied)
 
 
 class _Granted(NamedTuple):
-    """A client's permissions (``may``), and the log index at which they were read (``as_of``). The
-    index is 0 if the permissions also depend on the time, because the token can expire.
-    """
+    """A client's permissions (``may``), and the log index at which they were read (``as_of``)."""
 
     may: Authorizer
     as_of: int
@@ -310,7 +309,7 @@ class StateReads:
             self._await_switch(result.applied)
             if switch != self._resolver.switch:
                 continue
-            if result.applied <= granted.as_of:
+            if result.applied <= granted.as_of and not is_expired(granted.may):
                 return result
             may = self._granted(token()).may
             if may is granted.may or may.rules == granted.may.rules:
@@ -428,7 +427,7 @@ class StateReads:
             if source.single
             else self._threads.apply(source.read, (query, state, may), (query, may))
         )
-        return structs.replace(result, as_of=min(as_of, result.applied))
+        return structs.replace(result, as_of=min(as_of, result.applied), expires_ns=may.expires_ns)
 
 
 def _read_key(query: Query, state: Reader, who: Authorizer) -> Result:

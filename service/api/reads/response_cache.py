@@ -5,7 +5,8 @@ Each cached response has the index of the newest log entry that it includes. For
 :mod:`service.api.reads.required_index` finds the index of the log entry that the response
 must include. The cached response is sent only if it includes this entry, or if its marks show that
 no entry up to this one has changed it (:mod:`service.ipc.marks`). Writes don't remove cached
-responses. An outdated response is replaced at the next request.
+responses. An outdated response is replaced at the next request. A response also ends with the
+secret of its request, if that secret expires.
 
 The response to a ``?stale`` read also tells when this node last heard from the leader. The cache
 fills in the present values each time it sends such a response.
@@ -17,7 +18,7 @@ parse every request, read the state and create the response again.
 import re
 from collections.abc import Mapping
 from functools import partial
-from time import monotonic
+from time import monotonic, time_ns
 from typing import NamedTuple, Protocol
 
 from service.api.http.errors import backend_failure
@@ -59,19 +60,21 @@ class CacheDependencies:
         is not known yet.
     :ivar as_of: the index of the newest log entry that the response includes; 0 if the response
         can't be cached, because it does not depend only on the state.
+    :ivar expires_ns: when the request's secret expires, in nanoseconds since 1970; 0 for never.
     :ivar freshness: the consistency that the request asks for.
     :ivar place: if the response shows a single existing key: the slot in shared memory that holds
         the index of the key's last write.
     :ivar marks: the marks that rise when the response changes; empty if any entry can change it.
     """
 
-    __slots__ = ("as_of", "epoch", "freshness", "head", "marks", "place", "required")
+    __slots__ = ("as_of", "epoch", "expires_ns", "freshness", "head", "marks", "place", "required")
 
     def __init__(self, head: bytes, epoch: int, required: int | None = None) -> None:
         self.head = head
         self.epoch = epoch
         self.required = required
         self.as_of = 0
+        self.expires_ns = 0
         self.freshness = _DEFAULT
         self.place: int | None = None
         self.marks: Marks = ()
@@ -93,6 +96,7 @@ class Entry(NamedTuple):
     place: int | None
     marks: Marks
     contact: bytes
+    expires_ns: int = 0
 
 
 _ABSENT = Entry(EncodedResponse("", [], b""), 0, "", -1, _DEFAULT, None, (), b"")
@@ -105,8 +109,10 @@ class Filler(Protocol):
     def parse(self, head: bytes) -> tuple[bytes, str] | None:
         """Return the key and the token's secret; None to decline."""
 
-    def read(self, key: bytes, secret: str, required: int) -> tuple[EncodedResponse, int] | None:
-        """Return the response, and the log index at which it was read; None to decline."""
+    def read(
+        self, key: bytes, secret: str, required: int
+    ) -> tuple[EncodedResponse, int, int] | None:
+        """Return the response, its log index and the secret's expiry; None to decline."""
 
 
 class ResponseCache:
@@ -209,8 +215,11 @@ class ResponseCache:
         if plain is None or (found := self._filler.read(*plain, required)) is None:
             return CacheDependencies(head, epoch, required)
         key = plain[0]
-        response, as_of = found
-        self._keep(head, Entry(response, OK, "", as_of, _DEFAULT, place_of(key), of_key(key), b""))
+        response, as_of, expires_ns = found
+        entry = Entry(
+            response, OK, "", as_of, _DEFAULT, place_of(key), of_key(key), b"", expires_ns
+        )
+        self._keep(head, entry)
         self._requests.count("GET", OK, monotonic() - began)
         return response
 
@@ -228,6 +237,8 @@ class ResponseCache:
     def _reuse(self, entry: Entry, required: int, began: float) -> EncodedResponse | None:
         """Return the response in ``entry``; None if it may differ at the log index ``required``."""
         if required > entry.as_of and required > self._valid_until(entry):
+            return None
+        if entry.expires_ns and entry.expires_ns <= time_ns():
             return None
         self._requests.cache_hits += 1
         self._requests.count("GET", entry.status, monotonic() - began)
@@ -276,6 +287,7 @@ class ResponseCache:
             dependencies.place,
             dependencies.marks,
             found[0] if found else b"",
+            dependencies.expires_ns,
         )
         self._keep(dependencies.head, entry)
 

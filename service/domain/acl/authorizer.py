@@ -125,10 +125,19 @@ class Authorizer:
     :param accessor: the accessor id of the token; empty if access control is off.
     :param default_allows: True if the client may access resources for which there is no rule. For
         the ACL and snapshots, the client always needs a rule.
+    :param expires_ns: when the client's secret expires, in nanoseconds since 1970; 0 for never.
     """
 
-    def __init__(self, rules: Iterable[Rule], *, default_allows: bool, accessor: str = "") -> None:
+    def __init__(
+        self,
+        rules: Iterable[Rule],
+        *,
+        default_allows: bool,
+        accessor: str = "",
+        expires_ns: int = 0,
+    ) -> None:
         self.accessor = accessor
+        self.expires_ns = expires_ns
         self.rules = tuple(rules)
         self._default = default_allows
         self._tables = {resource: _Table() for resource in (*NAMED, *SCALARS)}
