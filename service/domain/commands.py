@@ -12,6 +12,7 @@ from typing import Annotated
 
 import msgspec
 
+from service.domain.acl.login import LoginCommand
 from service.domain.acl.records import Record
 from service.domain.catalog.autopilot import AutopilotConfiguration
 from service.domain.catalog.servers import ServerRecord
@@ -395,7 +396,7 @@ class SetSchema(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=77):
     by_operator: bool = False  # whether the token may change the schemas of protected keys
 
 
-AclCommand = AclChange | ReapTokens | SwitchAcl
+AclCommand = AclChange | ReapTokens | SwitchAcl | LoginCommand
 RestoreCommand = RestoreBegin | RestorePart | RestoreCommit | RestoreAbandon
 KeyCommand = (
     KvPut

@@ -13,6 +13,7 @@ from typing import NamedTuple, assert_never
 import msgspec
 
 from service.domain import commands, history, rollouts
+from service.domain.acl import login
 from service.domain.commands import Command, TxnOperation
 from service.domain.keys import Prefixes
 from service.domain.redaction import Redacted
@@ -89,6 +90,8 @@ def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a ca
             return Effects((), changes_checks=True)
         case commands.AclChange() | commands.ReapTokens() | commands.SwitchAcl():
             return Effects((), changes_acl=True)
+        case login.SetAuthRecord() | login.LogOut():
+            return Effects((), changes_acl=True)
         case (
             commands.SessionCreate()
             | commands.SessionRenew()
@@ -110,6 +113,8 @@ def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a ca
             | commands.RestorePart()
             | commands.RestoreAbandon()
             | commands.RecordBackup()
+            | login.LogIn()
+            | login.ReapLogins()
         ):
             return Effects(())
         case _:

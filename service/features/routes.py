@@ -9,6 +9,7 @@ from service.features.catalog import routes as catalog
 from service.features.clients import routes as clients
 from service.features.events import routes as events
 from service.features.history import routes as history
+from service.features.login import routes as login
 from service.features.protection import routes as protection
 from service.features.redis_cache import routes as redis_cache
 from service.features.rollouts import routes as rollouts
@@ -22,6 +23,7 @@ BLUEPRINTS = (
     clients.blueprint,
     events.blueprint,
     history.blueprint,
+    login.blueprint,
     protection.blueprint,
     rollouts.blueprint,
     schemas.blueprint,

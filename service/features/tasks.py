@@ -5,6 +5,7 @@ from service.features.backup import tasks as backup
 from service.features.catalog import tasks as catalog
 from service.features.clients import tasks as clients
 from service.features.history import tasks as history
+from service.features.login import tasks as login
 from service.features.redis_cache import tasks as redis_cache
 from service.features.rollouts import tasks as rollouts
 from service.features.ttl import tasks as ttl
@@ -15,6 +16,7 @@ FEATURES: tuple[Register, ...] = (
     catalog.register,
     clients.register,
     history.register,
+    login.register,
     redis_cache.register,
     rollouts.register,
     ttl.register,

@@ -100,6 +100,7 @@ class Archived:
     :param decodes: for a table with encoded columns, a function that says whether a row is valid.
     :param level: the feature level from which archives contain the table, if this is higher than
         the level that creates the table.
+    :param is_acl: whether an archive that leaves out the ACL also leaves out this table.
     """
 
     indexes: Sequence[str] = ()
@@ -107,6 +108,7 @@ class Archived:
     has_rows: bool = False
     decodes: Callable[[Any], bool] | None = None
     level: int = 0
+    is_acl: bool = False
 
 
 class Restore(NamedTuple):

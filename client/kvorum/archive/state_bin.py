@@ -266,7 +266,7 @@ def has_templates(record: Record) -> bool:
 
 def has_no_place(record: Record) -> bool:
     """Whether kvorum can't store the ACL token in a record. This is the case if the token contains
-    its own rules, was created by a login, or has no accessor id.
+    its own rules, was created by a login to Consul, or has no accessor id.
 
     A restore ignores these tokens. If kvorum stored such a token as an ordinary token, the token
     could have other permissions than in Consul.
@@ -275,5 +275,5 @@ def has_no_place(record: Record) -> bool:
     return (
         not given.data(b"AccessorID")
         or bool(given.data(b"Rules"))
-        or bool(given.data(b"AuthMethod"))
+        or bool(given.data(b"AuthMethod") and given.data(b"SecretID"))
     )

@@ -51,6 +51,7 @@ def listed_token(found: Token, acl: Everything) -> Document:
         "Description": found.description,
         **shown,
         "Local": found.local,
+        **({"AuthMethod": found.auth_method} if found.auth_method else {}),
         **times,
         **rest,
     }

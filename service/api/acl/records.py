@@ -16,7 +16,7 @@ from service.api.http.errors import TEXT, RequestRefused
 from service.api.http.params import Params
 from service.api.http.responses import JSON, OK, json, json_response, pretty
 from service.api.http.types import ResponseTuple
-from service.api.reads.queries import Query
+from service.api.reads.queries import Query, Source
 from service.api.services import local_rights, request_params, services
 from service.domain.acl.records import POLICIES, ROLES, TOKENS, Token, complete_times, row_id
 from service.domain.acl.rules import READ, WRITE
@@ -65,23 +65,31 @@ def read_params() -> Params:
     return params
 
 
-def read_records(kind: str, view: Callable[[Everything, Params], Any]) -> ResponseTuple:
+def read_records(
+    kind: str,
+    view: Callable[[Any, Params], Any],
+    source: Source = ACL,
+    if_missing: tuple[int, str] = (FORBIDDEN, NOT_FOUND),
+) -> ResponseTuple:
     """Respond to a request that reads tokens, policies or roles. ``view`` selects the data for the
     response from all ACL records, or returns None if the requested record does not exist.
+
+    :param source: reads the records, for a feature that has its own.
+    :param if_missing: the status and the body for a record that does not exist.
     """
     params = read_params()
     try:
         services().access.check_datacenter(params)
         local_rights()  # finds a new token even with ``?stale``
         token = services().permissions.token(request.environ)
-        result = services().access.read(Query(ACL, kind.encode(), token=token), params)
+        result = services().access.read(Query(source, kind.encode(), token=token), params)
         services().permissions.require_local(request.environ, READ, "acl")
         fields = view(result.found, params)
     except RequestRefused as refused:
         raise RequestRefused(refused.status, refused.text, NO_INDEX) from None
     headers = services().access.headers(result, params)
     if fields is None:
-        raise RequestRefused(FORBIDDEN, NOT_FOUND, tuple(headers))
+        raise RequestRefused(*if_missing, tuple(headers))
     data = json(fields)
     return pretty(data) if params.pretty else data, OK, [JSON, *headers]
 

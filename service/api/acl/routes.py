@@ -1,5 +1,5 @@
-"""``/v1/internal/acl/authorize``, and the routes of Consul's ACL that kvorum does not support: auth
-methods, binding rules, replication, and the ACL system that Consul had before version 1.4.
+"""``/v1/internal/acl/authorize``, and the routes of Consul's ACL that kvorum does not support:
+replication, and the ACL system that Consul had before version 1.4.
 """
 
 from typing import NoReturn
@@ -9,14 +9,12 @@ from flask import Blueprint, request
 from service.api.access import read_body
 from service.api.acl import body
 from service.api.acl.guard import OPEN, permission, view_checks
-from service.api.acl.permissions import NO_INDEX
-from service.api.acl.records import BODY_BYTES_MAX, READS, refuse_while_off
-from service.api.acl.resolver import DENIED, FORBIDDEN, NOT_FOUND
+from service.api.acl.records import BODY_BYTES_MAX, refuse_while_off
 from service.api.http.errors import RequestRefused
 from service.api.http.params import parse_for_write
 from service.api.http.responses import json, json_response
 from service.api.http.types import ResponseTuple
-from service.api.services import local_rights, request_params, services
+from service.api.services import local_rights, request_params
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import LIST, READ, SCALARS, WRITE
 from service.domain.quoting import quote
@@ -26,7 +24,6 @@ _OLDER = (
     "This server only supports the ACL of Consul 1.4 and later. Use /v1/acl/token and"
     " /v1/acl/policy."
 )
-_NO_METHODS = "This server does not support auth methods. Create tokens with PUT /v1/acl/token."
 _NEVER = "0001-01-01T00:00:00Z"
 _SEGMENTED = ("agent", "event", "intention", "key", "node", "query", "service", "session")
 
@@ -53,47 +50,6 @@ def replication() -> ResponseTuple:
         "LastError": _NEVER,
     }
     return json_response(json(fields), indent=request_params(parse_for_write).pretty)
-
-
-@blueprint.get("/v1/acl/auth-methods")
-@blueprint.get("/v1/acl/binding-rules")
-@permission(READS)
-def list_auth_methods() -> ResponseTuple:
-    """Respond with an empty list, because kvorum has no auth methods or binding rules."""
-    params = request_params()
-    if not services().permissions.for_read(request.environ).may(READ, "acl"):
-        raise RequestRefused(FORBIDDEN, DENIED, NO_INDEX)
-    data, status, headers = json_response(b"[]", indent=params.pretty)
-    return data, status, [*headers, *services().access.index_headers(1, params.stale)]
-
-
-@blueprint.put("/v1/acl/auth-method")
-@blueprint.put("/v1/acl/binding-rule")
-@blueprint.route("/v1/acl/auth-method/<text:name>", methods=["GET", "PUT", "DELETE"])
-@blueprint.route("/v1/acl/binding-rule/<text:name>", methods=["GET", "PUT", "DELETE"])
-@permission(view_checks("GET needs acl:read, and other methods need acl:write."))
-def auth_method(**_path: str) -> ResponseTuple:
-    """Respond as if no auth method or binding rule exists, and refuse to create one."""
-    reads = request.method == "GET"
-    services().permissions.require_local(request.environ, READ if reads else WRITE, "acl")
-    if request.method == "PUT":
-        raise RequestRefused(_NOT_HERE, _NO_METHODS)
-    return (b"", 404, []) if reads else json_response(b"true", indent=False)
-
-
-@blueprint.post("/v1/acl/login")
-@permission(OPEN)
-def login() -> NoReturn:
-    """Refuse the login, because no auth method exists."""
-    raise RequestRefused(FORBIDDEN, NOT_FOUND)
-
-
-@blueprint.post("/v1/acl/logout")
-@permission(OPEN)
-def logout() -> NoReturn:
-    """Refuse the logout, because no token comes from a login."""
-    known = services().permissions.token(request.environ)
-    raise RequestRefused(FORBIDDEN, DENIED if known else NOT_FOUND)
 
 
 @blueprint.put("/v1/acl/create")

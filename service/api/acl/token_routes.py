@@ -101,7 +101,7 @@ def _check_bootstrap(changed_at: dict[str, int]) -> None:
 @blueprint.get("/tokens")
 @permission(READS)
 def list_tokens() -> ResponseTuple:
-    """List all tokens, or only the tokens with a given policy or role."""
+    """List all tokens, or only the tokens with a given policy, role or auth method."""
 
     def view(acl: Everything, params: Params) -> Any:
         policy, role, method = (
@@ -116,7 +116,7 @@ def list_tokens() -> ResponseTuple:
             for token in found
             if (not policy or policy in token.policies)
             and (not role or role in token.roles)
-            and not method
+            and method in ("", token.auth_method)
         )
         return [documents.listed_token(token, acl) for token in wanted if not is_expired(token)]
 

@@ -68,6 +68,8 @@ def changed(accessor: str, given: dict[str, Any], acl: Everything) -> Token:
     old = acl.tokens.get(_looked_up(accessor))
     if old is None:
         raise _refusal(f"Cannot find token {quote(accessor)}")
+    if old.auth_method:
+        raise _refusal("Cannot change a token created from an auth method")
     secret = given.get("SecretID", "")
     shown_hidden = secret == HIDDEN and not old.secret
     if secret and not shown_hidden and not compare_digest(secret_hash(secret), old.secret_hash):
@@ -85,7 +87,10 @@ def cloned(old: Token, description: str, *, keep: bool) -> tuple[Token, str]:
     """Create a token with the same permissions as an existing token.
 
     :returns: the token and its secret.
+    :raises RequestRefused: for the identity of a login.
     """
+    if old.auth_method:
+        raise _refusal("Cannot clone a token created from an auth method")
     secret = str(uuid.uuid4())
     about = {
         "accessor": str(uuid.uuid4()),

@@ -23,6 +23,10 @@ IDENTITY_NAME = re.compile(r"[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")
 _ALL = ("agent", "event", "key", "node", "query", "service", "session")
 _HASH_BYTES = 32
 _NANOSECONDS = 1_000_000
+IDENTITY_MARK = bytes(_HASH_BYTES) + b"/"
+"""Begins the ``secret_hash`` of a token that logins have created. It is longer than a hash, so no
+secret finds such a token directly, and no ordinary token can pass for one.
+"""
 
 
 class ServiceIdentity(Redacted, msgspec.Struct, array_like=True, frozen=True):
@@ -81,7 +85,8 @@ class Token(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=3):
     policies, roles and identities. ``policies`` and ``roles`` contain ids.
 
     :param secret_hash: the SHA-256 hash of the secret. A worker uses this hash to find the token of
-        a request.
+        a request. The *identity* of logins has no secret of its own. Its field holds
+        :func:`identity_prefix` and the accessor.
     :param secret: the secret itself; empty if only the hash of the secret is stored.
     :param created_ns: the time of creation, in nanoseconds since 1970. In a command, 0 stands for
         the time at which the leader appends the command to the log.
@@ -108,6 +113,14 @@ class Token(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=3):
     hash: bytes = b""
     create_index: int = 0
     modify_index: int = 0
+
+    @property
+    def auth_method(self) -> str:
+        """The auth method that has verified the description; empty for an ordinary token."""
+        if not self.secret_hash.startswith(IDENTITY_MARK):
+            return ""
+        method = self.secret_hash.removeprefix(IDENTITY_MARK).partition(b"/")[0]
+        return method.decode(errors="replace")
 
 
 Record = Token | Policy | Role
@@ -151,6 +164,11 @@ def secret_hash(secret: str) -> bytes:
     random bits.
     """
     return sha256(secret.encode("utf-8", "surrogateescape")).digest()
+
+
+def identity_prefix(auth_method: str) -> bytes:
+    """Return how the ``secret_hash`` of each identity of an auth method begins."""
+    return IDENTITY_MARK + auth_method.encode() + b"/"
 
 
 def management_policy() -> Policy:

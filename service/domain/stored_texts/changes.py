@@ -178,3 +178,8 @@ def policy(name: str) -> str:
 def role(name: str) -> str:
     """Name a role."""
     return f"role {name}"
+
+
+def auth_record(method: str, rule: str) -> str:
+    """Name a binding rule, or without the id of a rule, its auth method."""
+    return f"binding rule {rule} of {method}" if rule else f"auth method {method}"

@@ -45,8 +45,9 @@ def left_out(acl: Everything, *, may_tell_secrets: bool) -> str:
 
     The archive contains the ACL only if the secrets of all tokens are available. A token can't be
     restored without its secret, and clients whose tokens are missing would lose their permissions.
+    The identities of logins need no secret, because their clients log in again.
     """
-    if may_tell_secrets and all(token.secret for token in acl.tokens.values()):
+    if may_tell_secrets and all(token.secret or token.auth_method for token in acl.tokens.values()):
         return ""
     counts = {
         "ACL tokens": len(acl.tokens),
@@ -56,12 +57,17 @@ def left_out(acl: Everything, *, may_tell_secrets: bool) -> str:
     return ", ".join(f"{count} {name}" for name, count in counts.items() if count)
 
 
-def pack(acl: Everything) -> Iterator[bytes]:
-    """Encode all ACL tokens, policies and roles, and their tables' indexes, as archive records."""
+def pack(acl: Everything, *, with_identities: bool) -> Iterator[bytes]:
+    """Encode all ACL tokens, policies and roles, and their tables' indexes, as archive records.
+
+    :param with_identities: include the identities of logins, which Consul can't restore.
+    """
     policies = {policy.id: policy.name for policy in acl.policies.values()}
     roles = {role.id: role.name for role in acl.roles.values()}
     yield from (
-        consul_acl_records.pack_token(token, policies, roles) for token in acl.tokens.values()
+        consul_acl_records.pack_token(token, policies, roles)
+        for token in acl.tokens.values()
+        if with_identities or not token.auth_method
     )
     yield from map(consul_acl_records.pack_policy, acl.policies.values())
     yield from (consul_acl_records.pack_role(role, policies) for role in acl.roles.values())

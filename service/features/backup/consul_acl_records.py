@@ -8,11 +8,13 @@ from kvorum.archive.errors import ArchiveInvalid, unreadable
 from kvorum.archive.msgpack import told
 from kvorum.archive.state_bin import ACL_POLICY, ACL_ROLE, ACL_TOKEN, Given, Record
 from service.domain.acl.records import (
+    NAME,
     NodeIdentity,
     Policy,
     Role,
     ServiceIdentity,
     Token,
+    identity_prefix,
     made,
     secret_hash,
     type_of,
@@ -38,7 +40,7 @@ def pack_token(token: Token, policies: Names, roles: Names) -> bytes:
     return pack_record(
         ACL_TOKEN,
         AccessorID=token.accessor,
-        AuthMethod=b"",
+        AuthMethod=token.auth_method,
         CreateIndex=token.create_index,
         CreateTime=_time_field(token.created_ns),
         Description=token.description,
@@ -92,10 +94,14 @@ def pack_role(role: Role, policies: Names) -> bytes:
 def token_of(record: Record) -> Token:
     """Decode a token, including its secret. Error messages do not contain the secret."""
     given = Given(record)
-    secret = _secret(given, record)
+    accessor = given.text(b"AccessorID")
+    method = given.text(b"AuthMethod")
+    if method and not NAME.fullmatch(method):
+        raise _wrong(record, "AuthMethod is not a valid name")
+    secret = "" if method else _secret(given, record)
     token = Token(
-        given.text(b"AccessorID"),
-        secret_hash(secret),
+        accessor,
+        identity_prefix(method) + accessor.encode() if method else secret_hash(secret),
         secret,
         given.text(b"Description"),
         _ids(given, b"Policies"),

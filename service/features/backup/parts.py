@@ -23,6 +23,7 @@ from service.features.backup import consul_records, record_kinds, table_rows
 from service.features.backup.acl import AclOfArchive
 from service.features.backup.archived_tables import TablesOfArchive
 from service.settings import SETTINGS
+from service.store.rows.acl import SECRETS_LEVEL
 
 VALUE_BYTES_MAX = next(int(row.range[1]) for row in SETTINGS if row.name == "kv_value_bytes_max")
 """The highest possible limit. A backup can have values from before the limit was lowered."""
@@ -79,6 +80,7 @@ class Parts:
         self.tables: dict[str, int] = {}
         self.saved_ms = 0
         self._with_tables = tables
+        self._with_identities = False
         self._directory = directory
         self._run = run
         self._checked = TablesOfArchive(Header(0), directory)
@@ -124,6 +126,7 @@ class Parts:
             self._value_bytes_max = VALUE_BYTES_MAX
         unpacker.bytes_max = self._value_bytes_max + RECORD_OVERHEAD_BYTES_MAX
         self.last_index = header.last_index
+        self._with_identities = self._with_tables and header.level >= SECRETS_LEVEL
         self._checked = TablesOfArchive(header if self._with_tables else Header(0), self._directory)
         with closing(self._checked):
             self._read_all(found)
@@ -224,7 +227,8 @@ class Parts:
         self._add(record_kinds.AUTOPILOT, record_kinds.encode(consul_records.autopilot_of(record)))
 
     def _read_token(self, record: Record) -> None:
-        if state_bin.has_no_place(record):
+        is_identity = bool(state_bin.Given(record).data(b"AuthMethod"))
+        if state_bin.has_no_place(record) or (is_identity and not self._with_identities):
             self.skipped[record.number, state_bin.NO_PLACE] += 1
         else:
             self._add(record_kinds.ACL, record_kinds.encode(self._acl.token(record)))

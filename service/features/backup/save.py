@@ -117,9 +117,11 @@ def write_state(
         for session in session_rows.find_all(connection, None):
             writer.write(consul_records.pack_session(session))
         if not left_out:
-            writer.write(b"".join(archived_acl.pack(acl)))
+            writer.write(b"".join(archived_acl.pack(acl, with_identities=bool(tables))))
         _write_records(connection, heads, writer)
         for table in tables:
+            if left_out and table.archived and table.archived.is_acl:
+                continue
             for piece in table_rows.pieces(connection, table):
                 writer.write(consul_records.pack_piece(Piece(table.name, table.level, *piece)))
     except OSError as error:

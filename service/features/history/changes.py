@@ -28,6 +28,7 @@ class Change(NamedTuple):
     :param keys: the number of keys that were changed.
     :param summary: a description such as "reverted change 7"; empty for an ordinary write.
     :param prefix: for a change of a schema or a rollout, the folder that it applies to.
+    :param auth_method: the auth method that has verified ``description``; empty if none has.
     """
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
@@ -41,6 +42,7 @@ class Change(NamedTuple):
     reason: str
     summary: str
     prefix: bytes | None = None
+    auth_method: str = ""
 
 
 class Part(NamedTuple):
@@ -109,7 +111,11 @@ def find(connection: Connection, index: int) -> Change | None:
     """
     query = f"SELECT {_CHANGE} FROM changes LEFT JOIN actors ON id = actor WHERE at = ?"
     row = connection.execute(query, (index,)).fetchone()
-    return Change(*row) if row else None
+    if row is None:
+        return None
+    change = Change(*row)
+    accessor, _, method = (change.accessor or "").partition(rows.VERIFIED_BY)
+    return change._replace(accessor=accessor, auth_method=method) if method else change
 
 
 def is_trimmed(connection: Connection, change: Change) -> bool:

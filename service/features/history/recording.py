@@ -46,7 +46,7 @@ def observe(transaction: Transaction, entries: Entries) -> Iterator[None]:
     origins = [origin_of(entry[2]) for entry in entries]
     # An entry can delete its own token, so the descriptions are read first.
     actors = {
-        accessor: _actor(connection, accessor)
+        accessor: _actor(connection, accessor, transaction.level)
         for accessor in {origin.actor for origin in origins}
         if accessor
     }
@@ -92,9 +92,13 @@ def _begin(connection: Connection, index: int, stamp_ms: int) -> None:
     connection.execute("INSERT INTO value_rules SELECT x'', 0 FROM kv LIMIT 1")
 
 
-def _actor(connection: Connection, accessor: str) -> Actor:
+def _actor(connection: Connection, accessor: str, level: int) -> Actor:
     token = acl_rows.find(connection, row_id(TOKENS, accessor))
-    return _named(accessor, token.description if isinstance(token, Token) else "")
+    if not isinstance(token, Token):
+        return _named(accessor, "")
+    if token.auth_method and level >= acl_rows.SECRETS_LEVEL:
+        accessor += rows.VERIFIED_BY + token.auth_method
+    return _named(accessor, token.description)
 
 
 def _named(accessor: str, description: str) -> Actor:

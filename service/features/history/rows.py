@@ -6,6 +6,10 @@ from typing import NamedTuple
 from service.store.disk import engine
 
 LEVEL = 4
+VERIFIED_BY = "@"
+"""In the table ``actors``, this text and an auth method follow the accessor of a login. No client
+can imitate that, because every release accepts only a UUID as an accessor.
+"""
 SHARES_LEVEL = 5
 """The feature level from which each writer has a share, and the times are in order."""
 STRIDE = 8

@@ -20,7 +20,7 @@ from service.domain.acl.rules import READ, WRITE
 from service.domain.quoting import quote_start
 from service.domain.results import HistoryResult
 from service.domain.rollouts import GateNames, SetProtection, Trial
-from service.features.history.changes import Change
+from service.features.history.changes import Change, find
 from service.features.history.web import documents, queries
 from service.features.protection import rows, writes
 from service.features.rollouts.options import duration_ms, steps_of
@@ -148,6 +148,7 @@ def _with_emergencies(who: Authorizer, connection: Connection, rule: rows.Rule) 
         for at, ms, by in rows.emergencies(connection, rule.prefix):
             change = Change(at, ms, "", 0, by.actor, "", by.author, by.address, by.reason, "")
             emergency = documents.attribution(at, change)
+            emergency["Actor"] = documents.actor(find(connection, at)) or emergency["Actor"]
             emergency["Emergency"] = True
             document.setdefault("Emergencies", []).append(emergency)
     return document

@@ -24,7 +24,14 @@ from service.domain.rollouts import (
 from service.features.history import changes, past
 from service.features.history.past import Content, Difference
 from service.features.history.rows import has_shares
-from service.features.history.web.documents import KeyDifference, difference, key_text, time_text
+from service.features.history.web.documents import Actor as NamedToken
+from service.features.history.web.documents import (
+    KeyDifference,
+    actor,
+    difference,
+    key_text,
+    time_text,
+)
 from service.features.rollouts import rows, wording
 from service.features.rollouts.rows import DONE, STATES, UNCONFIRMED, VERDICTS, Rollout
 from service.store.disk import engine
@@ -84,6 +91,7 @@ class RolloutDocument(TypedDict):
     StepStarted: Annotated[str, note("When the step, or the state confirming, began.")]
     Ended: str | None
     Actor: Annotated[str, note("The accessor of the token that has begun the rollout.")]
+    StartedBy: NotRequired[Annotated[NamedToken, note("That token, as the history names it.")]]
     Author: str
     Purpose: Annotated[str, note("The header X-Change-Reason.")]
     Keys: NotRequired[Annotated[list[KeyDifference] | None, note("Null if no longer kept.")]]
@@ -134,6 +142,15 @@ def _drill(rollout: Rollout, drill: rows.Drill) -> DrillDocument:
         Seconds=drill.trial_ms / 1000 if drill.finding else None,
         Advice=list(wording.drill_advice(rollout)),
     )
+
+
+def describe_with_name(connection: Connection, rollout: Rollout) -> RolloutDocument:
+    """Like :func:`describe`, with ``StartedBy`` while the history has the rollout's start."""
+    document = describe(rollout)
+    token = actor(changes.find(connection, rollout.id))
+    if token and token["Accessor"] == rollout.origin.actor:
+        document["StartedBy"] = token
+    return document
 
 
 def _cause(cause: Cause) -> RolloutCause:

@@ -88,6 +88,7 @@ def _token(grants: Grants) -> documents.Token:
     return {
         "accessor": accessor,
         "description": token.description if token else "",
+        "auth_method": token.auth_method if token else "",
         "anonymous": accessor == ANONYMOUS_ID,
         "policies": list(grants.rules),
     }

@@ -160,6 +160,7 @@ class Token(TypedDict):
 
     accessor: str
     description: str
+    auth_method: str
     anonymous: bool
     policies: list[str]
 

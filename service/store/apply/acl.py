@@ -49,7 +49,7 @@ def change(view: Transaction, index: int, stamp_ms: int, command: AclChange) -> 
         for record in command.puts
     }
     moved |= {acl_rows.delete(connection, id_) for id_ in command.deletes}
-    _record_change(view, index, moved - {""})
+    record_change(view, index, moved - {""})
     return AclResult(ok=True, index=index, stamp_ms=stamp_ms)
 
 
@@ -58,7 +58,7 @@ def reap(view: Transaction, index: int, stamp_ms: int, _command: ReapTokens) -> 
     connection = view.open()
     expired = acl_rows.expired(connection, stamp_ms)
     view.notices += _notices(connection, index, [], expired)
-    _record_change(view, index, {acl_rows.delete(connection, id_) for id_ in expired})
+    record_change(view, index, {acl_rows.delete(connection, id_) for id_ in expired})
     return True
 
 
@@ -81,7 +81,7 @@ def switch(view: Transaction, index: int, stamp_ms: int, command: SwitchAcl) -> 
             for record in (management_policy(), anonymous_token())
             if acl_rows.find(connection, row_id_of(record)) is None
         )
-        _record_change(
+        record_change(
             view,
             index,
             {
@@ -122,7 +122,8 @@ def _completed(connection: Connection, record: Record, index: int, stamp_ms: int
     return complete_times(record, stamp_ms) if isinstance(record, Token) else record
 
 
-def _record_change(view: Transaction, index: int, kinds: set[str]) -> None:
+def record_change(view: Transaction, index: int, kinds: set[str]) -> None:
+    """Record that these kinds of ACL records have changed, so that workers check tokens again."""
     if kinds:
         acl_rows.move_indexes(view.open(), index, {*kinds, acl_rows.TABLE})
         view.changed(acl_rows.TABLE)

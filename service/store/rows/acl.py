@@ -18,9 +18,12 @@ from service.domain.acl.records import (
     kind_of,
     row_id_of,
 )
+from service.store.disk import engine
 
 TABLE = "acl"
 """The index of the ACL's last change is stored under this name in the table of indexes."""
+SECRETS_LEVEL = 6
+"""The feature level from which a token can have several secrets, each with its own expiry."""
 BOOTSTRAP = "acl-bootstrap"
 SWITCH = "access-control"
 """The table name that is reported when access control was turned on or off."""
@@ -125,12 +128,28 @@ def find(connection: Connection, id_: str) -> Record | None:
 
 
 def find_token(connection: Connection, secret_hash: bytes) -> Token | None:
-    """Find the token whose secret has the given hash."""
-    found = connection.execute(
-        "SELECT record FROM acl_records WHERE kind = ? AND name = ?", (TOKENS, secret_hash)
-    ).fetchone()
-    record = _decoder.decode(found[0]) if found else None
-    return record if isinstance(record, Token) else None
+    """Find the token that has a secret with this hash. Its expiry is that of this secret."""
+    if isinstance(token := _find_by_name(connection, TOKENS, secret_hash), Token):
+        return token
+    if engine.level(connection) < SECRETS_LEVEL:
+        return None
+    query = "SELECT token, expires_ms FROM token_secrets WHERE hash = ?"
+    found = connection.execute(query, (secret_hash,)).fetchone()
+    if found and isinstance(token := find(connection, found[0]), Token):
+        return msgspec.structs.replace(token, expires_ns=found[1] * _NANOSECONDS)
+    return None
+
+
+def find_role(connection: Connection, name: str) -> Role | None:
+    """Find the role with exactly this name."""
+    role = _find_by_name(connection, ROLES, name.encode())
+    return role if isinstance(role, Role) else None
+
+
+def _find_by_name(connection: Connection, kind: str, name: bytes) -> Record | None:
+    query = "SELECT record FROM acl_records WHERE kind = ? AND name = ?"
+    found = connection.execute(query, (kind, name)).fetchone()
+    return _decoder.decode(found[0]) if found else None
 
 
 def put(connection: Connection, record: Record) -> str:

@@ -1,9 +1,11 @@
 """Declares the tables of sessions, the ACL, idempotency keys and internal values."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from sqlite3 import Connection
 
 import msgspec
-from sqlalchemy import Column, Integer, LargeBinary, Text, UniqueConstraint
+from sqlalchemy import Column, Index, Integer, LargeBinary, Text, UniqueConstraint
 
 from service.domain.acl.records import Record
 from service.domain.entries import Session
@@ -15,7 +17,7 @@ from service.store.rows import (
     session_creators,
     sessions,
 )
-from service.store.tables import Now, OnRestore, RecordKind, StateTable, strict_table
+from service.store.tables import Now, OnRestore, RecordKind, Restore, StateTable, strict_table
 
 _CLEAR_ACL_INDEXES = "DELETE FROM table_indexes WHERE name = 'acl' OR name LIKE 'acl-%'"
 
@@ -114,6 +116,36 @@ ACL_RECORDS = StateTable(
     ],
 )
 
+
+@contextmanager
+def _revoking_secrets(connection: Connection, restore: Restore) -> Iterator[None]:
+    """Make the workers forget the secrets that a restore removes, even if it keeps the ACL."""
+    had_secrets = connection.execute("SELECT 1 FROM token_secrets LIMIT 1").fetchall()
+    yield
+    if had_secrets:
+        acl.move_indexes(connection, restore.index, {acl.TABLE})
+
+
+TOKEN_SECRETS = StateTable(
+    strict_table(
+        "token_secrets",
+        Column("hash", LargeBinary, primary_key=True),
+        Column("token", Text, nullable=False),  # an id in acl_records
+        Column("expires_ms", Integer, nullable=False, index=True),  # since 1970
+        Index("token_secrets_by_token", "token", "expires_ms"),
+        sqlite_with_rowid=False,
+    ),
+    level=acl.SECRETS_LEVEL,
+    on_restore=OnRestore.EMPTY,
+    triggers={
+        "secrets_end_with_token": (
+            "AFTER DELETE ON acl_records BEGIN DELETE FROM token_secrets WHERE token = OLD.id; END"
+        )
+    },
+    around_restore=_revoking_secrets,
+)
+"""The secrets of the tokens that have several."""
+
 REQUESTS = StateTable(
     strict_table(
         "requests",
@@ -161,5 +193,6 @@ TABLES = [
     REQUESTS,
     EVICTED_REQUESTS,
     ACL_RECORDS,
+    TOKEN_SECRETS,
     INTERNAL_VALUES,
 ]

@@ -23,6 +23,7 @@ class Actor(TypedDict):
 
     Accessor: str
     Description: str
+    AuthMethod: NotRequired[Annotated[str, note("Present only if a login has verified the name.")]]
 
 
 class Attribution(TypedDict):
@@ -111,6 +112,16 @@ def key_text(key: bytes, *, exact: bool) -> str:
     return cast("str", msgspec.Raw(text(key, exact=exact)))
 
 
+def actor(change: Change | None) -> Actor | None:
+    """Build the JSON object for the token that made a change; None if there is none."""
+    if change is None or not change.accessor:
+        return None
+    found = Actor(Accessor=change.accessor, Description=change.description or "")
+    if change.auth_method:
+        found["AuthMethod"] = change.auth_method
+    return found
+
+
 def attribution(index: int, change: Change | None) -> Attribution:
     """Build the JSON fields for who made a change, when and why; blank if ``change`` is None."""
     if change is None:
@@ -118,9 +129,7 @@ def attribution(index: int, change: Change | None) -> Attribution:
     found = Attribution(
         Index=index,
         Time=time_text(change.stamp_ms),
-        Actor=Actor(Accessor=change.accessor, Description=change.description or "")
-        if change.accessor
-        else None,
+        Actor=actor(change),
         Author=change.author,
         Address=change.address,
         Reason=change.reason,

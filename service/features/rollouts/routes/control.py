@@ -94,7 +94,7 @@ def list_rollouts(
             if rows.overlap(folder, prefix) and who.may_on_all(READ, folder)
         )
         newest, _ = page(filter(None, found), limit, lambda rollout: 64 * len(rollout.chosen))
-        return {"Rollouts": list(map(documents.describe, newest))}
+        return {"Rollouts": [documents.describe_with_name(connection, item) for item in newest]}
 
     return queries.show(params, [prefix], query)
 
@@ -114,7 +114,8 @@ def show_rollout(
     is_old = params.exact_keys and request.user_agent.string.startswith("python-requests")
 
     def query(who: Authorizer, connection: Connection) -> RolloutDocument:
-        document = documents.describe(found := _readable(id_, who, connection))
+        found = _readable(id_, who, connection)
+        document = documents.describe_with_name(connection, found)
         if keys:
             document["Keys"] = documents.keys_of(connection, found)
         return documents.for_release_1_1(document) if is_old else document

@@ -1,0 +1,79 @@
+"""Defines the commands of auth methods, binding rules and logins (docs/design/login.md)."""
+
+from typing import Annotated
+
+import msgspec
+
+from service.domain.acl.records import Token, identity_prefix, made
+from service.domain.origin import NOBODY, Origin
+from service.domain.redaction import Redacted
+
+LIFETIME_MS_MIN = 60_000
+LIFETIME_MS_MAX = 24 * 3_600_000
+
+
+class SetAuthRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=90):
+    """Store or delete an auth method, or one of its binding rules. Deleting a method also deletes
+    its rules, identities and logins.
+
+    :param rule: the id of a binding rule; empty for the method itself.
+    :param document: the JSON that a worker has validated; None to delete the record.
+    :param must_exist: change nothing if the record does not exist.
+    """
+
+    method: str
+    rule: str
+    document: bytes | None
+    must_exist: bool = False
+    origin: Origin = NOBODY
+
+
+class LogIn(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=91):
+    """Add a secret to an identity, and create the identity if it is missing.
+
+    :param seen_index: the index of the last change of auth methods, binding rules or roles when a
+        worker verified the JWT. After another such change, the command has no effect.
+    :param roles: the ids of the identity's roles.
+    :param lifetime_ms: how long after the time stamp of the entry the secret expires.
+    """
+
+    seen_index: int
+    method: str
+    accessor: str
+    description: str
+    roles: list[str]
+    secret_hash: bytes
+    lifetime_ms: Annotated[int, msgspec.Meta(ge=LIFETIME_MS_MIN, le=LIFETIME_MS_MAX)]
+
+    def identity(self, index: int, stamp_ms: int) -> Token:
+        """Return the record of the identity, as the entry with this index and time creates it."""
+        blank = Token(
+            self.accessor,
+            identity_prefix(self.method) + self.accessor.encode(),
+            "",
+            self.description,
+            roles=self.roles,
+            local=True,
+            created_ns=stamp_ms * 1_000_000,
+            create_index=index,
+            modify_index=index,
+        )
+        return made(blank)
+
+
+class LogOut(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=92):
+    """Revoke the secret of one login."""
+
+    secret_hash: bytes
+
+
+class ReapLogins(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=93):
+    """Remove expired logins and unused identities. Only the leader proposes this command.
+
+    :param until_ms: the latest expiry to remove, in milliseconds since 1970.
+    """
+
+    until_ms: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+
+
+LoginCommand = SetAuthRecord | LogIn | LogOut | ReapLogins

@@ -1,0 +1,82 @@
+"""Turns verified claims into the variables of binding rules, and these into names of roles."""
+
+import json
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
+
+from service.domain.acl.records import ROLE_NAME
+from service.domain.quoting import quote_start
+from service.features.login import selectors
+from service.features.login.model import BindingRule, MethodConfig
+from service.features.login.selectors import Variables
+
+_PLACEHOLDER = re.compile(r"\$\{\s*(value\.\w+)\s*\}")
+
+
+def check_rule(rule: BindingRule, config: MethodConfig) -> None:
+    """Raise ``ValueError`` if a rule is invalid, or uses a claim that its method does not map."""
+    # With two placeholders, the claims a-b and c would get the role of a and b-c.
+    if not ROLE_NAME.fullmatch(_PLACEHOLDER.sub("x", rule.BindName, count=1)):
+        raise ValueError(
+            f"BindName is {quote_start(rule.BindName)}; expected the name of a role, with at most"
+            " one ${value.NAME}"
+        )
+    used = selectors.parse(rule.Selector).names.union(_PLACEHOLDER.findall(rule.BindName))
+    if unmapped := used.difference(config.variables):
+        raise ValueError(
+            f"the method maps no claim to {min(unmapped)}; it has {', '.join(config.variables)}"
+        )
+
+
+def variables_of(claims: dict[str, Any], config: MethodConfig) -> Variables:
+    """Map the claims of a JWT. A missing claim gets no variable.
+
+    :raises ValueError: when a mapped claim is an object, or a list in place of a value.
+    """
+    if claims.get("email_verified") in (False, "false"):
+        claims = claims | {"email": None}  # the user may have typed any address
+    variables: dict[str, str | list[str]] = {}
+    for name, claim in config.variables.items():
+        if (value := _look_up(claims, claim)) is None:
+            continue
+        if name.startswith("list."):
+            items = value if isinstance(value, list) else [value]
+            variables[name] = [_as_text(claim, item) for item in items]
+        else:
+            variables[name] = _as_text(claim, value)
+    return variables
+
+
+def _look_up(claims: dict[str, Any], claim: str) -> object:
+    """Find a claim by its name, or by a JSON pointer (RFC 6901)."""
+    if not claim.startswith("/"):
+        return claims.get(claim)
+    value: Any = claims
+    for step in claim.split("/")[1:]:
+        if isinstance(value, list):
+            value = {str(position): item for position, item in enumerate(value)}
+        if not isinstance(value, dict):
+            return None
+        value = value.get(step.replace("~1", "/").replace("~0", "~"))
+    return value
+
+
+def _as_text(claim: str, value: object) -> str:
+    if isinstance(value, str):
+        return value.encode().decode()  # refuses a lone surrogate
+    if isinstance(value, int | float):
+        return json.dumps(value)
+    raise ValueError(f"the claim {quote_start(claim)} is not a text, a number or a boolean")
+
+
+def role_names(rules: Iterable[BindingRule], variables: Variables) -> set[str]:
+    """Return the bind names of the matching rules. The roles need not exist."""
+    names = set()
+    for rule in rules:
+        is_complete = all(map(variables.get, _PLACEHOLDER.findall(rule.BindName)))
+        with suppress(ValueError):  # only an archive can bring an invalid rule; it grants nothing
+            if is_complete and selectors.parse(rule.Selector).matches(variables):
+                names.add(_PLACEHOLDER.sub(lambda found: str(variables[found[1]]), rule.BindName))
+    return names

@@ -1,0 +1,69 @@
+"""Sends requests to an identity provider, within limits that the provider can't stretch."""
+
+import ssl
+from collections.abc import Mapping
+from functools import lru_cache
+from http.client import HTTPException
+from typing import TypeVar
+from urllib import request
+from urllib.parse import urlencode
+
+import gevent
+import msgspec
+
+SECONDS_MAX = 5.0
+BYTES_MAX = 1_000_000
+_HEADERS = {"Accept": "application/json, application/jwk-set+json", "User-Agent": "kvorum"}
+
+Document = TypeVar("Document")
+
+
+class ProviderFailed(Exception):
+    """The provider gave no usable response. The text is for operators, and has no secrets."""
+
+
+def fetch(
+    url: str,
+    kind: type[Document],
+    authority: str,
+    form: Mapping[str, str] | None = None,
+    headers: Mapping[str, str] | None = None,
+) -> Document:
+    """Request JSON of the type ``kind``. Redirects are not followed.
+
+    :param authority: the certificates to trust, in PEM; empty for those of the system.
+    :param form: makes the request a POST. OAuth's refusals (status 400 and 401) are decoded too.
+    :raises ProviderFailed: after any failure, :data:`SECONDS_MAX` or :data:`BYTES_MAX`.
+    """
+    data = urlencode(form).encode() if form else None
+    try:
+        asked = request.Request(url, data, {**_HEADERS, **(headers or {})})  # noqa: S310 - the opener knows only HTTP
+        # A socket's timeout would start anew with each byte.
+        with (
+            gevent.Timeout(SECONDS_MAX, TimeoutError(f"no response within {SECONDS_MAX:g} s")),
+            _opener(asked.type, authority).open(asked) as response,
+        ):
+            if response.status not in ((200, 400, 401) if form else (200,)):
+                raise ProviderFailed(f"{url} answered with status {response.status}")
+            body = response.read(BYTES_MAX + 1)
+        if len(body) > BYTES_MAX:
+            raise ProviderFailed(f"{url} sent more than {BYTES_MAX} bytes")
+        return msgspec.json.decode(body, type=kind)
+    except HTTPException as error:
+        raise ProviderFailed(f"{url} can't be read: {type(error).__name__}") from None
+    except (OSError, ValueError, RecursionError) as error:
+        raise ProviderFailed(f"{url} can't be read: {error}") from None
+
+
+@lru_cache(maxsize=16)
+def _opener(scheme: str, authority: str) -> request.OpenerDirector:
+    """Create a client. Unlike the package requests, it can trust certificates from memory."""
+    opener = request.OpenerDirector()
+    opener.add_handler(request.UnknownHandler())
+    if scheme == "https":
+        context = ssl.create_default_context(cadata=authority or None)
+        opener.add_handler(request.ProxyHandler())
+        opener.add_handler(request.HTTPSHandler(context=context))
+    else:
+        opener.add_handler(request.HTTPHandler())
+    return opener

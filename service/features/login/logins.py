@@ -1,0 +1,185 @@
+"""Carries out a login in a worker: verifies the JWT, finds the roles, and stores a new secret."""
+
+from __future__ import annotations
+
+import json
+import time
+import uuid
+from collections.abc import Callable
+from functools import partial
+from hashlib import sha256
+from sqlite3 import Connection
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from msgspec.structs import replace
+
+from kvorum.text import escaped
+from service.api.acl import documents
+from service.api.go.numbers import parse_duration
+from service.api.native.problems import Problem
+from service.api.reads.consistency import Freshness
+from service.api.services import Services
+from service.domain.acl.login import LIFETIME_MS_MAX, LIFETIME_MS_MIN, LogIn
+from service.domain.acl.records import Role, secret_hash
+from service.domain.codec import encode
+from service.domain.quoting import quote_start
+from service.domain.results import AclResult, decode_acl
+from service.features.login import binding, model, problems, rows
+from service.features.login.model import AuthMethod, MethodConfig
+from service.features.login.pacing import Pace
+from service.features.login.selectors import Variables
+from service.store.rows import acl as acl_rows
+
+if TYPE_CHECKING:
+    from service.features.login.provider import Provider
+
+ATTEMPTS = 10
+LIFETIME_MS_DEFAULT = 3_600_000
+NAME_CHARACTERS_MAX = 512
+_LIMITS = {
+    rows.TOO_MANY_LOGINS: f"this identity has {rows.LOGINS_MAX} logins, its limit",
+    rows.TOO_MANY_IDENTITIES: f"the method has {rows.IDENTITIES_MAX} identities, its limit",
+}
+
+
+class Method(NamedTuple):
+    """An auth method with its provider. ``seen_index`` is as in :class:`LogIn`."""
+
+    stored: AuthMethod
+    provider: Provider
+    seen_index: int
+
+
+class _Client(NamedTuple):
+    """What a JWT proves about its bearer."""
+
+    subject: str
+    name: str
+    variables: Variables
+
+
+def new_provider(config: MethodConfig) -> Provider:
+    """Create a provider. Only then does a worker load PyJWT, which needs megabytes of memory."""
+    from service.features.login.provider import Provider  # noqa: PLC0415 - see above
+
+    return Provider(config)
+
+
+def lifetime_ms(method: AuthMethod) -> int:
+    """Return how long a method's secrets last; raise ``ValueError`` if that is out of range."""
+    given = method.MaxTokenTTL or 0
+    nanoseconds = parse_duration(given) if isinstance(given, str) else given
+    milliseconds = nanoseconds // 1_000_000 if nanoseconds else LIFETIME_MS_DEFAULT
+    if not LIFETIME_MS_MIN <= milliseconds <= LIFETIME_MS_MAX:
+        raise ValueError(f"MaxTokenTTL is {given}; expected a duration from 1m to 24h")
+    return milliseconds
+
+
+class Logins:
+    """The logins of one worker.
+
+    :ivar providers: by the names of their auth methods.
+    """
+
+    def __init__(self, shared: Services) -> None:
+        self._backend = shared.backend
+        self._reads = shared.access.reads
+        self.providers: dict[str, Provider] = {}
+        # All pods of a large application can start at once, and they have one identity.
+        self._login_pace = Pace("logins", burst=2_000, per_second=50)
+        # A logout makes every node check all waiting requests again.
+        self.logout_pace = Pace("logouts", burst=10, per_second=0.5)
+
+    def method(self, name: str, type_: str) -> Method:
+        """Read an auth method after a barrier; raise ``Problem`` unless it has this type."""
+
+        def read(connection: Connection) -> tuple[rows.AuthRecord | None, int]:
+            return rows.find(connection, rows.record_id(name)), rows.last_index(connection)
+
+        record, index = self._reads.in_transaction(read, Freshness(fresh=True))
+        stored = model.decode_method(record.document) if record else None
+        if stored is None or stored.Type != type_:
+            # The name is not repeated, because a confused client may have sent its JWT instead.
+            raise Problem(
+                problems.UNKNOWN_METHOD, f"no auth method of the type {type_} has this name"
+            )
+        if name not in self.providers or self.providers[name].config != stored.Config:
+            self.providers[name] = new_provider(stored.Config)
+        return Method(stored, self.providers[name], index)
+
+    def log_in(
+        self, name: str, type_: str, verify: Callable[[Provider], dict[str, Any]]
+    ) -> documents.Document:
+        """Log in, and return the JSON of the token with its new secret.
+
+        :param name: the name of the auth method, which must have the type ``type_``.
+        :param verify: returns the verified claims, or raises ``ValueError``. It is called again if
+            a method, a rule or a role changes during the login.
+        :raises Problem: when the login is refused.
+        :raises BackendError: when there is no leader.
+        """
+        secret = str(uuid.uuid4())
+        for _ in range(ATTEMPTS):
+            method = self.method(name, type_)
+            try:
+                client = _verified_client(verify(method.provider), method.stored.Config)
+            except ValueError as error:
+                raise Problem(problems.INVALID_CREDENTIAL, f"the JWT is refused: {error}") from None
+            prepare = partial(_prepare, method, client, secret)
+            command, roles = self._reads.in_transaction(prepare, Freshness(fresh=False))
+            self._login_pace.spend(command.accessor)
+            result = decode_acl(self._backend.propose(encode(command)))
+            if result.ok:
+                return _token(command, result, roles, secret)
+        raise Problem(409, f"methods, rules or roles changed {ATTEMPTS} times during this login")
+
+
+def _verified_client(claims: dict[str, Any], config: MethodConfig) -> _Client:
+    variables = binding.variables_of(claims, config)
+    name = str(variables.get("value.name") or claims["sub"])
+    if len(name) > NAME_CHARACTERS_MAX:
+        raise ValueError(f"its name has {len(name)} characters; the limit is {NAME_CHARACTERS_MAX}")
+    return _Client(claims["sub"], name, variables)
+
+
+def _prepare(
+    method: Method, client: _Client, secret: str, connection: Connection
+) -> tuple[LogIn, dict[str, Role]]:
+    """Return the command of a login, and its roles by their ids. A refusal needs no log entry."""
+    name = method.stored.Name
+    rules = (model.decode_rule(record.document) for record in rows.rules(connection, name))
+    bound = sorted(binding.role_names(rules, client.variables))
+    found = (acl_rows.find_role(connection, role_name) for role_name in bound)
+    roles = {role.id: role for role in found if role}
+    if not roles:
+        raise _no_role(bound, client.variables, method.stored.Config)
+    # The name counts too: jobs of different people can have one subject.
+    identity = json.dumps([name, client.subject, client.name, sorted(roles)]).encode()
+    accessor = str(uuid.UUID(bytes=sha256(identity).digest()[:16]))
+    description = f"{escaped(client.name)} ({name})"
+    lifetime = lifetime_ms(method.stored)
+    command = LogIn(
+        method.seen_index, name, accessor, description, sorted(roles), secret_hash(secret), lifetime
+    )
+    obstacle = rows.obstacle(connection, command, time.time_ns() // 1_000_000)
+    if obstacle in _LIMITS:
+        raise Problem(problems.TOO_MANY_LOGINS, _LIMITS[obstacle], problems.RETRY_SOON)
+    if obstacle == rows.ACCESSOR_TAKEN:
+        raise Problem(409, f"the token {accessor} has the accessor of this identity; delete it")
+    return command, roles
+
+
+def _no_role(bound: list[str], variables: Variables, config: MethodConfig) -> Problem:
+    reason = f"the role {quote_start(bound[0])} does not exist" if bound else "no rule matches"
+    missing = ", ".join(name for name in config.variables if name not in variables) or "none"
+    detail = f"{reason}; verified claims: {json.dumps(variables):.2000}; missing claims: {missing}"
+    return Problem(problems.NO_MATCHING_RULE, detail)
+
+
+def _token(
+    command: LogIn, result: AclResult, roles: dict[str, Role], secret: str
+) -> documents.Document:
+    """Describe a login with its own times, so that a client needs no clock to get its lifetime."""
+    expires_ns = (result.stamp_ms + command.lifetime_ms) * 1_000_000
+    token = replace(command.identity(result.index, result.stamp_ms), expires_ns=expires_ns)
+    return documents.token(token, acl_rows.Everything({}, {}, roles, {}), secret)

@@ -1,0 +1,145 @@
+"""The JSON of auth methods and binding rules, with Consul's names. Decoding validates it."""
+
+import re
+from typing import Annotated, Literal
+from urllib.parse import urlsplit
+
+import msgspec
+
+from service.domain.acl.records import NAME
+from service.domain.quoting import quote_start
+
+KEYS_MAX = 64
+LOOPBACK = ("127.0.0.1", "::1", "localhost")
+_MAPPED_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,63}")
+
+Algorithm = Literal[
+    "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"
+]
+"""Only asymmetric algorithms, so that the public key can't sign."""
+Filled = Annotated[str, msgspec.Meta(min_length=1)]
+
+
+class _Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Refuses unknown fields, because a misspelled restriction would admit too many clients."""
+
+    def __repr__(self) -> str:
+        return type(self).__name__  # a method can contain a secret
+
+
+class MethodConfig(_Document, frozen=True, omit_defaults=True):
+    """The ``Config`` of an auth method; see docs/reference/http-login.md."""
+
+    AllowedRedirectURIs: list[str] = []
+    BoundAudiences: list[Filled] = []
+    BoundIssuer: str = ""
+    ClaimMappings: dict[str, str] = {}
+    JWKSCACert: str = ""
+    JWKSURL: str = ""
+    JWTSupportedAlgs: list[Algorithm] = []
+    JWTValidationPubKeys: Annotated[list[str], msgspec.Meta(max_length=KEYS_MAX)] = []
+    ListClaimMappings: dict[str, str] = {}
+    OIDCClientID: str = ""
+    OIDCClientSecret: str = ""
+    OIDCDiscoveryCACert: str = ""
+    OIDCDiscoveryURL: str = ""
+    OIDCScopes: list[Filled] = []
+
+    def __post_init__(self) -> None:
+        if sum(map(bool, (self.JWTValidationPubKeys, self.JWKSURL, self.OIDCDiscoveryURL))) != 1:
+            raise ValueError(
+                "set exactly one of JWTValidationPubKeys, JWKSURL and OIDCDiscoveryURL"
+            )
+        if not self.issuer:
+            raise ValueError("BoundIssuer is missing")
+        for url in (
+            *filter(None, (self.JWKSURL, self.OIDCDiscoveryURL)),
+            *self.AllowedRedirectURIs,
+        ):
+            check_url(url)
+        for mappings in (self.ClaimMappings, self.ListClaimMappings):
+            if len(set(mappings.values())) < len(mappings):
+                raise ValueError("two claims are mapped to the same name")
+            for name in mappings.values():
+                if not _MAPPED_NAME.fullmatch(name):
+                    raise ValueError(f"{quote_start(name)} does not match {_MAPPED_NAME.pattern}")
+
+    @property
+    def issuer(self) -> str:
+        """The value that the claim ``iss`` must have."""
+        return self.BoundIssuer or self.OIDCDiscoveryURL
+
+    @property
+    def variables(self) -> dict[str, str]:
+        """Maps each name that a rule can use, such as ``list.groups``, to its claim."""
+        values = {f"value.{name}": claim for claim, name in self.ClaimMappings.items()}
+        lists = {f"list.{name}": claim for claim, name in self.ListClaimMappings.items()}
+        return {"value.sub": "sub"} | values | lists
+
+
+class AuthMethod(_Document, frozen=True, omit_defaults=True):
+    """Says whose JWTs the cluster trusts. ``TokenLocality`` has no effect in one datacenter.
+
+    :ivar MaxTokenTTL: a duration such as ``8h``, or nanoseconds.
+    """
+
+    Name: str
+    Type: Literal["jwt", "oidc"]
+    Config: MethodConfig
+    DisplayName: str = ""
+    Description: str = ""
+    MaxTokenTTL: str | int = ""
+    TokenLocality: Literal["", "local", "global"] = ""
+    CreateIndex: int = 0
+    ModifyIndex: int = 0
+
+    def __post_init__(self) -> None:
+        if not NAME.fullmatch(self.Name):
+            raise ValueError(f"the name {quote_start(self.Name)} does not match {NAME.pattern}")
+        for field in _REQUIRED[self.Type]:
+            if not getattr(self.Config, field):
+                raise ValueError(f"the type {self.Type} needs {field}")
+        for field in _OIDC_ONLY if self.Type == "jwt" else ():
+            if getattr(self.Config, field):
+                raise ValueError(f"{field} needs the type oidc")
+        audiences = self.Config.BoundAudiences
+        if self.Type == "oidc" and audiences and self.Config.OIDCClientID not in audiences:
+            raise ValueError("BoundAudiences lacks OIDCClientID, the audience of the type oidc")
+
+
+_REQUIRED = {
+    "jwt": ("BoundAudiences",),
+    "oidc": ("OIDCDiscoveryURL", "OIDCClientID", "AllowedRedirectURIs"),
+}
+_OIDC_ONLY = ("OIDCClientID", "OIDCClientSecret", "OIDCScopes", "AllowedRedirectURIs")
+
+
+class BindingRule(_Document, frozen=True, kw_only=True):
+    """Gives the role ``BindName`` to each login whose claims match ``Selector``."""
+
+    ID: str = ""
+    Description: str = ""
+    AuthMethod: str = ""
+    Selector: str = ""
+    BindType: str
+    BindName: str
+    CreateIndex: int = 0
+    ModifyIndex: int = 0
+
+    def __post_init__(self) -> None:
+        if self.BindType != "role":
+            raise ValueError(f'BindType is {quote_start(self.BindType)}; only "role" is supported')
+
+
+def check_url(url: str, *, allows_http: bool = True) -> None:
+    """Raise ``ValueError`` unless a URL uses HTTPS, or with ``allows_http``, HTTP on loopback."""
+    parts = urlsplit(url)
+    is_local = allows_http and parts.scheme == "http" and parts.hostname in LOOPBACK
+    if "@" in parts.netloc:
+        raise ValueError("a URL must not contain a user name or a password")
+    if not (parts.hostname and (parts.scheme == "https" or is_local)) or parts.port == 0:
+        raise ValueError(f"{quote_start(url)} is not a URL with https://")
+
+
+decode_method = msgspec.json.Decoder(AuthMethod).decode
+decode_rule = msgspec.json.Decoder(BindingRule).decode

@@ -1,0 +1,147 @@
+"""Keeps the public keys and the endpoints of an identity provider in a worker's memory."""
+
+import logging
+import math
+from time import monotonic
+from typing import Any
+
+import gevent
+import msgspec
+from gevent.lock import BoundedSemaphore
+
+from service.api.native.problems import Problem
+from service.domain.quoting import quote_start
+from service.features.login import problems, signatures
+from service.features.login.fetching import ProviderFailed, fetch
+from service.features.login.model import MethodConfig, check_url
+
+log = logging.getLogger(__name__)
+
+REFRESH_SECONDS = 600.0
+PAUSE_SECONDS = 10.0
+"""The time between two fetches, however many clients name unknown keys."""
+EXCHANGES_MAX = 32
+_NO_KEYS = "this node can't get the provider's present keys at the moment; try again"
+
+
+class Discovery(msgspec.Struct, frozen=True):
+    """The fields that kvorum uses of a provider's metadata (OpenID Connect Discovery 1.0, 3)."""
+
+    issuer: str
+    jwks_uri: str
+    authorization_endpoint: str = ""
+    token_endpoint: str = ""
+    token_endpoint_auth_methods_supported: tuple[str, ...] = ("client_secret_basic",)
+
+
+class _KeySet(msgspec.Struct):
+    keys: list[dict[str, Any]]
+
+
+class Provider:
+    """The provider of one auth method. While it is down, the known keys stay in use.
+
+    :ivar authority: the certificates to trust, in PEM; empty for those of the system.
+    :ivar exchanges: limits how many codes are on their way to the provider.
+    :raises ValueError: when a static key or a certificate is invalid.
+    """
+
+    def __init__(self, config: MethodConfig) -> None:
+        self.config = config
+        self.authority = config.JWKSCACert or config.OIDCDiscoveryCACert
+        if not self.authority.isascii():
+            raise ValueError("the certificate of the provider's authority is not in PEM")
+        self.exchanges = BoundedSemaphore(EXCHANGES_MAX)
+        self._keys = [signatures.from_pem(text) for text in config.JWTValidationPubKeys]
+        self._is_static = bool(self._keys)
+        self._discovery: Discovery | None = None
+        self._loaded_at = -math.inf
+        self._tried_at = -math.inf
+        self._is_down = False
+        self._refresh: Any = None
+
+    def load(self) -> None:
+        """Fetch the metadata and the keys now.
+
+        :raises ProviderFailed: when they can't be fetched or used.
+        """
+        if self._is_static:
+            return
+        discovery = self._discover() if self.config.OIDCDiscoveryURL else None
+        url = discovery.jwks_uri if discovery else self.config.JWKSURL
+        self._keys = signatures.from_jwks(fetch(url, _KeySet, self.authority).keys)
+        if not self._keys:
+            raise ProviderFailed(f"{url} has no public key that kvorum supports")
+        self._discovery = discovery
+        self._loaded_at = monotonic()
+
+    def verify(self, token: str) -> dict[str, Any]:
+        """Return the verified claims of a JWT.
+
+        :raises ValueError: when the JWT is invalid.
+        :raises Problem: when its key is unknown, and the provider can't be asked now.
+        """
+        began = monotonic()
+        self._refresh_if_old()
+        try:
+            return signatures.verify(token, self._keys, self.config)
+        except signatures.UnknownKey:
+            if self._is_static:
+                raise
+        self._start_refresh().join()
+        if self._loaded_at < began:
+            raise Problem(problems.PROVIDER_UNAVAILABLE, _NO_KEYS, problems.RETRY_SOON)
+        return signatures.verify(token, self._keys, self.config)
+
+    def discovery(self) -> Discovery:
+        """Return the provider's metadata; raise ``Problem`` if this worker never got them."""
+        self._refresh_if_old()
+        if self._discovery is None:
+            raise Problem(problems.PROVIDER_UNAVAILABLE, _NO_KEYS, problems.RETRY_SOON)
+        return self._discovery
+
+    def _refresh_if_old(self) -> None:
+        """Wait for new keys, so that a withdrawn one is refused. During an outage, don't wait."""
+        if self._is_static or monotonic() - self._loaded_at < REFRESH_SECONDS:
+            return
+        is_outage = self._is_down and monotonic() - self._tried_at < REFRESH_SECONDS
+        refresh = self._start_refresh()
+        if not (is_outage and self._keys):
+            refresh.join()
+
+    def _start_refresh(self) -> Any:
+        """Return the greenlet of the latest fetch, which all requests share. Start one if due."""
+        is_running = self._refresh is not None and not self._refresh.dead
+        if not is_running and monotonic() - self._tried_at >= PAUSE_SECONDS:
+            self._refresh = gevent.spawn(self._try_to_load)
+        return self._refresh
+
+    def _try_to_load(self) -> None:
+        try:
+            self.load()
+            self._is_down = False
+        except ProviderFailed as error:
+            self._is_down = True
+            log.warning("the keys of an identity provider could not be fetched: %.500s", error)
+        finally:
+            self._tried_at = monotonic()
+
+    def _discover(self) -> Discovery:
+        config = self.config
+        url = config.OIDCDiscoveryURL.removesuffix("/") + "/.well-known/openid-configuration"
+        found = fetch(url, Discovery, self.authority)
+        if found.issuer != config.issuer:
+            raise ProviderFailed(
+                f"{url} names the issuer {quote_start(found.issuer)}, but the auth method expects"
+                f" {quote_start(config.issuer)}"
+            )
+        endpoints = [found.jwks_uri]
+        if config.OIDCClientID:
+            endpoints += [found.authorization_endpoint, found.token_endpoint]
+        try:
+            for endpoint in endpoints:
+                # A remote provider must not direct requests to the plain ports of this machine.
+                check_url(endpoint, allows_http=url.startswith("http:"))
+        except ValueError as error:
+            raise ProviderFailed(f"{url} names an endpoint that can't be used: {error}") from None
+        return found

@@ -1,0 +1,9 @@
+"""The routes of auth methods, binding rules, login and OpenID Connect."""
+
+from flask import Blueprint
+
+from service.features.login.routes import oidc, records, signing_in
+
+blueprint = Blueprint("login", __name__)
+for module in (records, signing_in, oidc):
+    blueprint.register_blueprint(module.blueprint)

@@ -1,0 +1,206 @@
+"""``/v1/acl/oidc/``: signs people in by an authorization code with PKCE (RFC 7636).
+
+The nodes keep nothing between the two steps, so any node can answer each of them. The client keeps
+the state and the verifier. The verifier's challenge is also the nonce, so an ID token is useless
+without the verifier, even if the provider ignores PKCE.
+"""
+
+import logging
+import re
+import secrets
+from base64 import b64encode, urlsafe_b64encode
+from functools import partial
+from hashlib import sha256
+from typing import TYPE_CHECKING, Annotated, Any, TypedDict, cast
+from urllib.parse import quote, urlencode
+
+import msgspec
+
+from service.api import shares
+from service.api.acl.guard import OPEN, permission
+from service.api.native.problems import Problem
+from service.api.native.views import JsonResponse, NativeBlueprint
+from service.api.openapi.annotations import note
+from service.api.reads.consistency import Freshness
+from service.api.services import services
+from service.domain.quoting import quote_start
+from service.domain.redaction import Redacted
+from service.features.login import model, problems, rows
+from service.features.login.fetching import ProviderFailed, fetch
+from service.features.login.logins import Logins
+from service.features.login.routes.signing_in import BODY, logging_refusals
+from service.process.logs import BUDGET
+
+if TYPE_CHECKING:
+    from service.features.login.provider import Provider
+
+log = logging.getLogger(__name__)
+log.addFilter(BUDGET)
+
+_LOOPBACK_PORT = re.compile(r"\A(http://(?:127\.0\.0\.1|\[::1\]|localhost)):[0-9]{1,5}(?=/|\Z)")
+_ERROR_CODE = re.compile(r"[a-z_]{1,40}")
+
+blueprint = NativeBlueprint(__name__)
+
+
+class SignInMethod(TypedDict):
+    """An auth method of the type oidc."""
+
+    Name: str
+    DisplayName: str
+
+
+class SignInStart(TypedDict):
+    """Where a person signs in, and what the client keeps until the provider redirects back."""
+
+    AuthURL: str
+    State: Annotated[str, note("The client must refuse a redirect with another state.")]
+    Verifier: Annotated[str, note("A secret for the callback.")]
+
+
+class SignInCode(Redacted, msgspec.Struct):
+    """The code from the provider's redirect, with the values of the first step."""
+
+    method: str = msgspec.field(name="AuthMethod")
+    redirect: str = msgspec.field(name="RedirectURI")
+    token: str = msgspec.field(name="Code")
+    secret: str = msgspec.field(name="Verifier")
+
+
+class LoginToken(TypedDict):
+    """An identity, with the secret and the times of this login."""
+
+    AccessorID: str
+    SecretID: str
+    Description: Annotated[str, note("The verified name, and the auth method in parentheses.")]
+    Roles: list[dict[str, str]]
+    Local: bool
+    AuthMethod: str
+    ExpirationTime: str
+    CreateTime: str
+    Hash: str
+    CreateIndex: int
+    ModifyIndex: int
+
+
+class _Exchanged(Redacted, msgspec.Struct):
+    token: str = msgspec.field(name="id_token", default="")
+    error: str = ""
+
+
+@blueprint.get("/v1/acl/oidc/methods")
+@permission(OPEN)
+def list_sign_in_methods() -> list[SignInMethod]:
+    """List the auth methods with which people can sign in. This works without a leader."""
+    if not services().permissions.enabled:
+        return []
+    records = services().access.reads.in_transaction(rows.methods, Freshness(fresh=False))
+    methods = (model.decode_method(record.document) for record in records)
+    return [
+        SignInMethod(Name=method.Name, DisplayName=method.DisplayName or method.Name)
+        for method in methods
+        if method.Type == "oidc"
+    ]
+
+
+@blueprint.get("/v1/acl/oidc/auth-url")
+@permission(OPEN)
+def start_sign_in(*, method: str, redirect_uri: str) -> JsonResponse[SignInStart]:
+    """Create the address at which a person signs in.
+
+    :param method: the name of an auth method of the type oidc.
+    :param redirect_uri: one of its AllowedRedirectURIs.
+    """
+    provider = _provider(method, redirect_uri)
+    state = secrets.token_urlsafe(16)
+    verifier = secrets.token_urlsafe(32)
+    query = {
+        "client_id": provider.config.OIDCClientID,
+        "redirect_uri": redirect_uri,
+        "response_type": "code",
+        "scope": " ".join(dict.fromkeys(["openid", *provider.config.OIDCScopes])),
+        "state": state,
+        "nonce": _challenge(verifier),
+        "code_challenge": _challenge(verifier),
+        "code_challenge_method": "S256",
+    }
+    endpoint = provider.discovery().authorization_endpoint
+    url = endpoint + ("&" if "?" in endpoint else "?") + urlencode(query)
+    start = SignInStart(AuthURL=url, State=state, Verifier=verifier)
+    return JsonResponse(start, [("Cache-Control", "no-store")])
+
+
+@blueprint.post("/v1/acl/oidc/callback")
+@permission(OPEN)
+def finish_sign_in(body: Annotated[SignInCode, BODY]) -> LoginToken:
+    """Exchange the provider's code for a secret that expires."""
+    with logging_refusals():
+        id_token = _exchange(_provider(body.method, body.redirect), body)
+        verify = partial(_verify, id_token, _challenge(body.secret))
+        return cast("LoginToken", services().instance(Logins).log_in(body.method, "oidc", verify))
+
+
+def _provider(method: str, redirect: str) -> "Provider":
+    """Return a method's provider, if the method allows the redirect. On the loopback interface,
+    every port is allowed, because the command line needs a free one (RFC 8252, 7.3).
+    """
+    if not services().permissions.enabled:
+        raise Problem(401, "ACL support disabled")
+    provider = services().instance(Logins).method(method, "oidc").provider
+    without_port = partial(_LOOPBACK_PORT.sub, r"\1")
+    if without_port(redirect) not in map(without_port, provider.config.AllowedRedirectURIs):
+        shown = quote_start(redirect.partition("?")[0])  # a query can contain a code
+        raise Problem(problems.FOREIGN_REDIRECT, f"{shown} is not in AllowedRedirectURIs")
+    return provider
+
+
+def _challenge(verifier: str) -> str:
+    return urlsafe_b64encode(sha256(verifier.encode()).digest()).rstrip(b"=").decode()
+
+
+def _exchange(provider: "Provider", given: SignInCode) -> str:
+    """Ask the provider for the ID token of a code. Any stranger can cause this request, so each
+    address gets only one at a time.
+    """
+    config = provider.config
+    discovery = provider.discovery()
+    form = {
+        "grant_type": "authorization_code",
+        "code": given.token,
+        "code_verifier": given.secret,
+        "redirect_uri": given.redirect,
+    }
+    headers = {}
+    takes_basic = "client_secret_basic" in discovery.token_endpoint_auth_methods_supported
+    if config.OIDCClientSecret and takes_basic:
+        pair = f"{quote(config.OIDCClientID, safe='')}:{quote(config.OIDCClientSecret, safe='')}"
+        headers["Authorization"] = "Basic " + b64encode(pair.encode()).decode()
+    else:
+        form["client_id"] = config.OIDCClientID
+        if config.OIDCClientSecret:
+            form["client_secret"] = config.OIDCClientSecret
+    try:
+        with shares.turn("", f"signing in with {given.method}"):
+            if provider.exchanges.locked():
+                raise Problem(429, "too many people wait for the provider", problems.RETRY_SOON)
+            with provider.exchanges:
+                found = fetch(
+                    discovery.token_endpoint, _Exchanged, provider.authority, form, headers
+                )
+    except ProviderFailed as error:
+        log.warning("an identity provider did not exchange a code: %.500s", error)
+        detail = "the provider did not exchange the code; the log of this node says more"
+        raise Problem(problems.PROVIDER_UNAVAILABLE, detail, problems.RETRY_SOON) from None
+    if not found.token:
+        reason = found.error if _ERROR_CODE.fullmatch(found.error) else "it sent no ID token"
+        raise Problem(problems.INVALID_CREDENTIAL, f"the provider has refused the code: {reason}")
+    return found.token
+
+
+def _verify(id_token: str, nonce: str, provider: "Provider") -> dict[str, Any]:
+    claims = provider.verify(id_token)
+    if claims.get("nonce") != nonce:
+        raise ValueError("it belongs to another sign-in")
+    if claims.get("azp") not in (None, provider.config.OIDCClientID):
+        raise ValueError("it was issued to another client")
+    return claims

@@ -1,0 +1,227 @@
+"""``/v1/acl/auth-method`` and ``/v1/acl/binding-rule``: Consul's routes for these records."""
+
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from sqlite3 import Connection
+from typing import Any
+
+import msgspec
+from flask import Blueprint
+from msgspec.structs import replace
+
+from service.api.acl.documents import HIDDEN, Document
+from service.api.acl.guard import permission
+from service.api.acl.records import (
+    READS,
+    WRITES,
+    actor_of_change,
+    change_body,
+    read_records,
+    refuse_while_off,
+    write_params,
+)
+from service.api.acl.resolver import denied
+from service.api.go.numbers import format_duration
+from service.api.http.errors import RequestRefused
+from service.api.http.params import Params
+from service.api.http.responses import json, json_response
+from service.api.http.types import ResponseTuple
+from service.api.reads.consistency import Freshness
+from service.api.reads.queries import Query, Result, Source
+from service.api.services import request_origin, services
+from service.domain import results
+from service.domain.acl.authorizer import Authorizer
+from service.domain.acl.login import SetAuthRecord
+from service.domain.acl.rules import READ
+from service.domain.codec import encode
+from service.domain.quoting import quote_start
+from service.features.login import binding, model, rows
+from service.features.login.fetching import ProviderFailed
+from service.features.login.logins import Logins, lifetime_ms, new_provider
+from service.features.login.rows import AuthRecord
+from service.store.reader import Reader
+
+blueprint = Blueprint("auth_records", __name__, url_prefix="/v1/acl")
+blueprint.before_request(refuse_while_off)
+
+
+@blueprint.get("/auth-methods")
+@permission(READS)
+def list_methods() -> ResponseTuple:
+    """List the auth methods, without their configurations."""
+
+    def view(records: list[AuthRecord], _: Params) -> list[Document]:
+        details = ("Config", "MaxTokenTTL", "TokenLocality")
+        return [
+            {field: value for field, value in _shown(record).items() if field not in details}
+            for record in records
+        ]
+
+    return _read("methods", view)
+
+
+@blueprint.get("/auth-method/<text:name>")
+@permission(READS)
+def show_method(name: str) -> ResponseTuple:
+    """Show an auth method, without its client secret."""
+    return _read("methods", partial(_only, rows.record_id(name)))
+
+
+@blueprint.put("/auth-method")
+@blueprint.put("/auth-method/<text:name>")
+@permission(WRITES)
+def put_method(name: str = "") -> ResponseTuple:
+    """Create or replace an auth method, if its provider's keys can be fetched."""
+    with _validating("auth method"):
+        fields = msgspec.json.decode(change_body(), type=dict[str, Any])
+        method = msgspec.convert({"Name": name} | fields, model.AuthMethod)
+        _check_same("Name", method.Name, name)
+        old = _find(rows.record_id(method.Name))
+        if method.MaxTokenTTL:
+            method = replace(method, MaxTokenTTL=format_duration(lifetime_ms(method) * 1_000_000))
+        if method.Config.OIDCClientSecret == HIDDEN:
+            method = replace(method, Config=_with_old_secret(method.Config, old))
+        provider = new_provider(method.Config)
+        provider.load()
+    response = _store(SetAuthRecord(method.Name, "", msgspec.json.encode(method), bool(name)), old)
+    services().instance(Logins).providers[method.Name] = provider
+    return response
+
+
+@blueprint.delete("/auth-method/<text:name>")
+@permission(WRITES)
+def delete_method(name: str) -> ResponseTuple:
+    """Delete an auth method with its rules and identities, and revoke their secrets."""
+    return _delete(method=name)
+
+
+@blueprint.get("/binding-rules")
+@permission(READS)
+def list_rules() -> ResponseTuple:
+    """List the binding rules of all auth methods, or of one."""
+
+    def view(records: list[AuthRecord], params: Params) -> list[Document]:
+        method = params.query.get("authmethod", ("",))[0]
+        return [_shown(record) for record in records if method in ("", record.method)]
+
+    return _read("rules", view)
+
+
+@blueprint.get("/binding-rule/<text:id_>")
+@permission(READS)
+def show_rule(id_: str) -> ResponseTuple:
+    """Show a binding rule."""
+    return _read("rules", partial(_only, rows.record_id(rule=id_)))
+
+
+@blueprint.put("/binding-rule")
+@blueprint.put("/binding-rule/<text:id_>")
+@permission(WRITES)
+def put_rule(id_: str = "") -> ResponseTuple:
+    """Create or replace a binding rule. It counts from the next login."""
+    with _validating("binding rule"):
+        rule = model.decode_rule(change_body())
+        _check_same("ID", rule.ID, id_)
+        id_ = id_ or rule.ID
+        old = _find(rows.record_id(rule=id_))
+        name = old.method if old else rule.AuthMethod
+        _check_same("AuthMethod", rule.AuthMethod, name)
+        if (method := _find(rows.record_id(name))) is None:
+            raise ValueError(f"the auth method {quote_start(name)} does not exist")
+        binding.check_rule(rule, model.decode_method(method.document).Config)
+        rule = replace(rule, ID=id_ or str(uuid.uuid4()), AuthMethod=name)
+        document = msgspec.json.encode(rule)
+    return _store(SetAuthRecord(name, rule.ID, document, bool(id_)), old)
+
+
+@blueprint.delete("/binding-rule/<text:id_>")
+@permission(WRITES)
+def delete_rule(id_: str) -> ResponseTuple:
+    """Delete a binding rule. Existing logins keep their roles."""
+    return _delete(rule=id_)
+
+
+def _read(kind: str, view: Callable[[list[AuthRecord], Params], Any]) -> ResponseTuple:
+    return read_records(kind, view, _RECORDS, if_missing=(404, ""))
+
+
+def _read_kind(query: Query, state: Reader, who: Authorizer) -> Result:
+    if not who.may(READ, "acl"):
+        raise denied(READ, "acl")
+
+    def read(connection: Connection) -> tuple[int, list[AuthRecord]]:
+        found = rows.methods(connection) if query.key == b"methods" else rows.rules(connection)
+        return rows.last_index(connection), found
+
+    (index, records), applied = state.tables(read)
+    return Result(index or 1, applied, found=records)
+
+
+_RECORDS = Source(_read_kind, rows.TABLE)
+
+
+def _only(id_: str, records: list[AuthRecord], _: Params) -> Document | None:
+    return next((_shown(record) for record in records if record.id == id_), None)
+
+
+def _shown(record: AuthRecord) -> Document:
+    fields: Document = msgspec.json.decode(record.document)
+    if "OIDCClientSecret" in fields.get("Config", ()):
+        fields["Config"]["OIDCClientSecret"] = HIDDEN
+    return fields | {"CreateIndex": record.create_index, "ModifyIndex": record.modify_index}
+
+
+def _find(id_: str) -> AuthRecord | None:
+    if not id_.isascii():
+        return None
+    find = partial(rows.find, id_=id_)
+    return services().access.reads.in_transaction(find, Freshness(fresh=True))
+
+
+@contextmanager
+def _validating(what: str) -> Iterator[None]:
+    try:
+        yield
+    except (ValueError, RecursionError, ProviderFailed) as error:
+        raise RequestRefused(400, f"Bad request: Invalid {what}: {error!s:.1000}") from None
+
+
+def _check_same(field: str, given: str, fixed: str) -> None:
+    if given and fixed and given != fixed:
+        raise ValueError(f"{field} can't change from {quote_start(fixed)} to {quote_start(given)}")
+
+
+def _with_old_secret(config: model.MethodConfig, old: AuthRecord | None) -> model.MethodConfig:
+    """Keep the client secret, unless this would send it to another provider."""
+    before = model.decode_method(old.document).Config if old else None
+    if before is None or before.OIDCDiscoveryURL != config.OIDCDiscoveryURL:
+        raise ValueError(
+            f"OIDCClientSecret is {HIDDEN}, but a new provider needs the secret itself"
+        )
+    return replace(config, OIDCClientSecret=before.OIDCClientSecret)
+
+
+def _store(command: SetAuthRecord, old: AuthRecord | None) -> ResponseTuple:
+    params = write_params()
+    result = _propose(command)
+    if not result.ok:
+        raise RequestRefused(404, "The auth method or the binding rule does not exist.")
+    created = old.create_index if old else result.index
+    stored = AuthRecord("", command.method, command.document or b"", created, result.index)
+    return json_response(json(_shown(stored)), indent=params.pretty)
+
+
+def _delete(method: str = "", rule: str = "") -> ResponseTuple:
+    params = write_params()
+    actor_of_change()
+    if old := _find(rows.record_id(method, rule)):
+        _propose(SetAuthRecord(old.method, rule, None))
+    return json_response(b"true", indent=params.pretty)
+
+
+def _propose(command: SetAuthRecord) -> results.WriteResult:
+    """Propose a change, if the request still has its permission after waiting for a provider."""
+    signed = replace(command, origin=request_origin(actor_of_change()))
+    return results.decode(services().backend.propose(encode(signed)))

@@ -1,0 +1,84 @@
+"""``/v1/acl/login`` and ``/v1/acl/logout``."""
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+
+import msgspec
+from flask import Blueprint, request
+
+from service.api.acl.guard import OPEN, permission, view_checks
+from service.api.acl.permissions import secret_of
+from service.api.acl.records import refuse_while_off, write_params
+from service.api.acl.resolver import DENIED, FORBIDDEN, NOT_FOUND, is_expired
+from service.api.http.errors import RequestRefused
+from service.api.http.responses import json, json_response
+from service.api.http.types import ResponseTuple
+from service.api.native.problems import Problem
+from service.api.native.requests import Body
+from service.api.reads.consistency import Freshness
+from service.api.services import services
+from service.domain.acl.login import LogOut
+from service.domain.acl.records import secret_hash
+from service.domain.codec import encode
+from service.domain.redaction import Redacted
+from service.features.login.logins import Logins
+from service.process.logs import BUDGET
+from service.store.rows import acl as acl_rows
+
+log = logging.getLogger(__name__)
+log.addFilter(BUDGET)
+
+BODY = Body(bytes_max=64 * 1024)
+
+blueprint = Blueprint("signing_in", __name__, url_prefix="/v1/acl")
+blueprint.before_request(refuse_while_off)
+
+
+class Credential(Redacted, msgspec.Struct):
+    """The body of a login. Consul's field ``Meta`` is ignored, because nothing verifies it."""
+
+    method: str = msgspec.field(name="AuthMethod")
+    token: str = msgspec.field(name="BearerToken")
+
+
+@blueprint.post("/login")
+@permission(OPEN)
+def log_in() -> ResponseTuple:
+    """Exchange a JWT for a secret that expires."""
+    params = write_params()
+    given: Credential = BODY.read(request.environ, Credential)
+    logins = services().instance(Logins)
+    with logging_refusals():
+        token = logins.log_in(
+            given.method, "jwt", lambda provider: provider.verify(given.token.strip())
+        )
+    return json_response(json(token), indent=params.pretty)
+
+
+@blueprint.post("/logout")
+@permission(view_checks("Needs the secret of a login."))
+def log_out() -> ResponseTuple:
+    """Revoke the secret of the request. The other logins of its identity stay valid."""
+    params = write_params()
+    hashed = secret_hash(secret_of(request.environ))
+    find = partial(acl_rows.find_token, secret_hash=hashed)
+    token = services().access.reads.in_transaction(find, Freshness(fresh=True))
+    if token is None or is_expired(token):
+        raise RequestRefused(FORBIDDEN, NOT_FOUND)
+    if not token.auth_method:
+        raise RequestRefused(FORBIDDEN, DENIED)
+    services().instance(Logins).logout_pace.spend(token.accessor)
+    services().backend.propose(encode(LogOut(hashed)))
+    return json_response(b"true", indent=params.pretty)
+
+
+@contextmanager
+def logging_refusals() -> Iterator[None]:
+    """Log the reason if the block refuses a login."""
+    try:
+        yield
+    except Problem as problem:
+        log.info("refused a login from %s: %.500s", request.remote_addr, problem.text)
+        raise

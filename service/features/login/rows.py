@@ -1,0 +1,120 @@
+"""Reads auth methods, binding rules, identities and logins."""
+
+from sqlite3 import Connection
+from typing import NamedTuple
+
+from service.domain.acl.login import LogIn
+from service.domain.acl.records import IDENTITY_MARK, ROLES, TOKENS, Token, identity_prefix, row_id
+from service.domain.keys import upper_bound
+from service.features.rollouts import rows as rollout_rows
+from service.store.disk import engine
+from service.store.rows import acl as acl_rows
+
+LEVEL = acl_rows.SECRETS_LEVEL
+TABLE = "auth_records"
+LOGINS_MAX = 10_000
+"""The number of unexpired logins of one identity."""
+IDENTITIES_MAX = 10_000
+"""The number of identities of one auth method."""
+REAPED_MAX = 2_000
+"""The number of logins, and of identities, that one log entry removes."""
+
+OUTDATED = "outdated"
+ACCESSOR_TAKEN = "accessor-taken"
+TOO_MANY_LOGINS = "too-many-logins"
+TOO_MANY_IDENTITIES = "too-many-identities"
+
+_IDENTITIES = f"FROM acl_records WHERE kind = '{TOKENS}' AND name >= ? AND name < ?"
+_UNUSED = f"""
+    SELECT id {_IDENTITIES} AND NOT EXISTS (SELECT 1 FROM token_secrets WHERE token = id)
+    ORDER BY name LIMIT {REAPED_MAX}
+"""  # noqa: S608  # no user input
+
+
+class AuthRecord(NamedTuple):
+    """A stored auth method or binding rule.
+
+    :ivar id: from :func:`record_id`.
+    :ivar document: JSON, as :mod:`service.features.login.model` defines it.
+    """
+
+    id: str
+    method: str
+    document: bytes
+    create_index: int
+    modify_index: int
+
+
+def record_id(method: str = "", rule: str = "") -> str:
+    """Return the key of a binding rule in the table, or without a rule, that of an auth method."""
+    return f"rule/{rule}" if rule else f"method/{method}"
+
+
+def find(connection: Connection, id_: str) -> AuthRecord | None:
+    """Read the auth method or binding rule with this :func:`record_id`."""
+    return next(iter(_select(connection, "id = ?", id_)), None)
+
+
+def methods(connection: Connection) -> list[AuthRecord]:
+    """Read all auth methods, in the order of their names."""
+    return _select(connection, "id GLOB 'method/*'")
+
+
+def rules(connection: Connection, method: str = "") -> list[AuthRecord]:
+    """Read the binding rules of one auth method, or of all."""
+    return _select(connection, "id GLOB 'rule/*' AND ? IN ('', method)", method)
+
+
+def _select(connection: Connection, condition: str, *parameters: str) -> list[AuthRecord]:
+    if engine.level(connection) < LEVEL:
+        return []
+    query = f"SELECT * FROM auth_records WHERE {condition} ORDER BY id"  # noqa: S608  # no user input
+    return [AuthRecord(*row) for row in connection.execute(query, parameters)]
+
+
+def last_index(connection: Connection) -> int:
+    """The index of the last change of any auth method, binding rule or role."""
+    query = "SELECT max(modify_index) FROM table_indexes WHERE name IN (?, ?)"
+    return connection.execute(query, (TABLE, ROLES)).fetchone()[0] or 0
+
+
+def obstacle(connection: Connection, login: LogIn, now_ms: int) -> str:
+    """Return the code of the reason why a login can't be stored; empty if it can."""
+    if login.seen_index != last_index(connection) or not find(connection, record_id(login.method)):
+        return OUTDATED
+    id_ = row_id(TOKENS, login.accessor)
+    identity = acl_rows.find(connection, id_)
+    if not isinstance(identity, Token):
+        bounds = _bounds(identity_prefix(login.method))
+        (count,) = connection.execute(f"SELECT count(*) {_IDENTITIES}", bounds).fetchone()
+        return TOO_MANY_IDENTITIES if count >= IDENTITIES_MAX else ""
+    if identity.auth_method != login.method:
+        return ACCESSOR_TAKEN
+    query = "SELECT count(*) FROM token_secrets WHERE token = ? AND expires_ms > ?"
+    (count,) = connection.execute(query, (id_, now_ms)).fetchone()
+    return TOO_MANY_LOGINS if count >= LOGINS_MAX else ""
+
+
+def identities(connection: Connection, method: str) -> list[str]:
+    """Return the row ids of an auth method's identities."""
+    found = connection.execute(f"SELECT id {_IDENTITIES}", _bounds(identity_prefix(method)))
+    return [id_ for (id_,) in found]
+
+
+def unused_identities(connection: Connection) -> list[str]:
+    """Return the row ids of some identities that have neither a login nor an active rollout."""
+    found = connection.execute(_UNUSED, _bounds(IDENTITY_MARK)).fetchall()
+    if not found:
+        return []
+    needed = {row_id(TOKENS, rollout.origin.actor) for rollout in rollout_rows.active(connection)}
+    return [id_ for (id_,) in found if id_ not in needed]
+
+
+def expired_logins(connection: Connection, until_ms: int) -> list[bytes]:
+    """Return the hashes of the oldest secrets that have expired until a time."""
+    query = "SELECT hash FROM token_secrets WHERE expires_ms <= ? ORDER BY expires_ms, hash LIMIT ?"
+    return [hashed for (hashed,) in connection.execute(query, (until_ms, REAPED_MAX))]
+
+
+def _bounds(prefix: bytes) -> tuple[bytes, bytes | None]:
+    return prefix, upper_bound(prefix)

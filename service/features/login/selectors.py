@@ -1,0 +1,163 @@
+"""Parses the selectors of binding rules, in the syntax of Consul's filters::
+
+selector    = conjunction {"or" conjunction}
+conjunction = term {"and" term}
+term        = "not" term | "(" selector ")" | comparison
+comparison  = VARIABLE ("==" | "!=") TEXT | TEXT ["not"] "in" VARIABLE
+            | VARIABLE ["not"] ("contains" | "matches") TEXT | VARIABLE "is" ["not"] "empty"
+"""
+
+import json
+import re
+from collections import deque
+from collections.abc import Callable, Mapping
+from functools import lru_cache
+from typing import NamedTuple
+
+import re2
+
+from service.domain.quoting import quote_start
+
+CHARACTERS_MAX = 4_096
+DEPTH_MAX = 32
+_WORD = re.compile(r"[\w.:/@-]+", re.ASCII)
+_TOKEN = re.compile(rf'"(?:[^"\\]|\\.)*"|`[^`]*`|[=!]=|{_WORD.pattern}|\S', re.ASCII)
+_VARIABLE = re.compile(r"(value|list)\.\w+")
+_OPTIONS = re2.Options()
+_OPTIONS.log_errors = False
+_OPTIONS.max_mem = 256 * 1024
+
+Variables = Mapping[str, str | list[str]]
+"""The verified claims, by names such as ``value.team`` and ``list.groups``."""
+Test = Callable[[Variables], bool]
+
+
+class Selector(NamedTuple):
+    """A parsed selector, and the names of the variables that it uses."""
+
+    test: Test
+    names: frozenset[str]
+
+    def matches(self, variables: Variables) -> bool:
+        """Whether the claims match. A missing claim never does, not even below ``not``."""
+        return self.names <= variables.keys() and self.test(variables)
+
+
+@lru_cache(maxsize=4_096)
+def parse(text: str) -> Selector:
+    """Parse a selector.
+
+    :raises ValueError: when it is empty, too long or invalid.
+    """
+    if not text.strip():
+        raise ValueError("the selector is empty, so it would admit everyone whom the issuer knows")
+    if len(text) > CHARACTERS_MAX:
+        raise ValueError(f"the selector has {len(text)} characters; the limit is {CHARACTERS_MAX}")
+    parser = _Parser(text)
+    test = parser.selector(0)
+    if parser.tokens:
+        raise _unexpected(parser.tokens[0], '"and", "or" or the end')
+    return Selector(test, frozenset(parser.names))
+
+
+class _Parser:
+    """Parses by recursive descent, with a method for each line of the grammar."""
+
+    def __init__(self, text: str) -> None:
+        self.tokens: deque[str] = deque(_TOKEN.findall(text))
+        self.names: set[str] = set()
+
+    def selector(self, depth: int) -> Test:
+        tests = [self._conjunction(depth)]
+        while self._skip("or"):
+            tests.append(self._conjunction(depth))
+        return lambda variables: any(test(variables) for test in tests)
+
+    def _conjunction(self, depth: int) -> Test:
+        tests = [self._term(depth)]
+        while self._skip("and"):
+            tests.append(self._term(depth))
+        return lambda variables: all(test(variables) for test in tests)
+
+    def _term(self, depth: int) -> Test:
+        if depth > DEPTH_MAX:
+            raise ValueError(f"the selector is nested more than {DEPTH_MAX} times")
+        if self._skip("not"):
+            return _negated(self._term(depth + 1))
+        if not self._skip("("):
+            return self._comparison()
+        test = self.selector(depth + 1)
+        self._expect(")")
+        return test
+
+    def _comparison(self) -> Test:
+        left = self._next()
+        if is_negated := self._skip("not"):
+            operator = self._expect("in", "contains", "matches")
+        else:
+            operator = self._expect("==", "!=", "in", "contains", "matches", "is")
+        if operator == "is":
+            is_negated = self._skip("not")
+            test = _test(self._variable(left), self._expect("empty"), "")
+        elif operator == "in":
+            test = _test(self._variable(self._next()), "contains", _text(left))
+        else:
+            test = _test(self._variable(left), operator, _text(self._next()))
+        return _negated(test) if is_negated else test
+
+    def _variable(self, token: str) -> str:
+        if not _VARIABLE.fullmatch(token):
+            raise _unexpected(token, "value.NAME or list.NAME")
+        self.names.add(token)
+        return token
+
+    def _next(self) -> str:
+        return self.tokens.popleft() if self.tokens else ""
+
+    def _skip(self, word: str) -> bool:
+        return bool(self.tokens and self.tokens[0] == word and self._next())
+
+    def _expect(self, *words: str) -> str:
+        if (token := self._next()) not in words:
+            raise _unexpected(token, " or ".join(f'"{word}"' for word in words))
+        return token
+
+
+def _test(name: str, operator: str, text: str) -> Test:
+    if operator == "empty":
+        return lambda variables: not variables[name]
+    if operator == "contains":
+        return lambda variables: text in variables[name]
+    if name.startswith("list."):
+        raise ValueError(f'the operator "{operator}" needs a value, but {name} is a list')
+    if operator == "==":
+        return lambda variables: variables[name] == text
+    if operator == "!=":
+        return lambda variables: variables[name] != text
+    try:
+        pattern = re2.compile(text, _OPTIONS)
+    except re2.error as error:
+        reason = error.args[0].decode(errors="replace")
+        raise ValueError(f"the pattern {quote_start(text)} is invalid: {reason}") from None
+    return lambda variables: pattern.search(variables[name]) is not None
+
+
+def _negated(test: Test) -> Test:
+    return lambda variables: not test(variables)
+
+
+def _text(token: str) -> str:
+    """Return the text of a literal. A variable is refused, because it would count as plain text."""
+    if _WORD.fullmatch(token) and not _VARIABLE.fullmatch(token):
+        return token
+    if len(token) > 1 and token.startswith("`"):
+        return token[1:-1]
+    try:
+        return str(json.loads(token))
+    except ValueError:
+        raise _unexpected(token, "a text in backticks, or in quotes with JSON's escapes") from None
+
+
+def _unexpected(token: str, expected: str) -> ValueError:
+    found = f"has {quote_start(token)}" if token else "ends"
+    return ValueError(f"the selector {found} where it needs {expected}")

@@ -1,0 +1,56 @@
+"""Declares the table of auth methods and binding rules."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from sqlite3 import Connection
+from typing import Any
+
+from sqlalchemy import Column, Integer, LargeBinary, Text
+
+from service.features.login import model, rows
+from service.store.rows import acl as acl_rows
+from service.store.tables import Archived, OnRestore, Restore, StateTable, strict_table
+
+
+def _decodes(row: Any) -> bool:
+    record = rows.AuthRecord(*row)
+    try:
+        if record.id == rows.record_id(record.method):
+            return model.decode_method(record.document).Name == record.method
+        rule = model.decode_rule(record.document)
+    except ValueError:
+        return False
+    return (rows.record_id(rule=rule.ID), rule.AuthMethod) == (record.id, record.method)
+
+
+@contextmanager
+def _around_restore(connection: Connection, restore: Restore) -> Iterator[None]:
+    """Outdate the logins that workers have verified before the restore, but not yet stored."""
+    yield
+    if rows.methods(connection):
+        acl_rows.move_indexes(connection, restore.index, {rows.TABLE})
+
+
+AUTH_RECORDS = StateTable(
+    strict_table(
+        rows.TABLE,
+        Column("id", Text, primary_key=True),
+        Column("method", Text, nullable=False),
+        Column("document", LargeBinary, nullable=False),
+        Column("create_index", Integer, nullable=False),
+        Column("modify_index", Integer, nullable=False),
+    ),
+    level=rows.LEVEL,
+    on_restore=OnRestore.KEEP,
+    archived=Archived(
+        indexes=["create_index", "modify_index"],
+        refused={
+            "for a missing auth method": "'method/' || method NOT IN (SELECT id FROM auth_records)"
+        },
+        decodes=_decodes,
+        is_acl=True,
+    ),
+    around_restore=_around_restore,
+)
+
+TABLES = [AUTH_RECORDS]

@@ -1,0 +1,35 @@
+"""The leader's task that removes expired logins and unused identities."""
+
+import time
+from functools import partial
+
+from service.agent.feature_context import FeatureContext
+from service.domain.acl.login import ReapLogins
+from service.domain.results import failure
+from service.features.login import rows
+
+PAUSE_SECONDS = 60.0
+GRACE_MS = 60_000
+"""An expired login stays this long, so that the history can still name its last writes. Workers
+refuse the secret from the moment of its expiry.
+"""
+
+
+async def reap(context: FeatureContext) -> float | None:
+    """Propose one removal. Return the seconds to wait, or None for the default."""
+    until_ms = time.time_ns() // 1_000_000 - GRACE_MS
+    due = context.read(partial(rows.expired_logins, until_ms=until_ms))
+    if not (due or context.read(rows.unused_identities)) or not context.clock_agrees():
+        return None
+    (result,) = await context.propose(ReapLogins(until_ms))
+    return 0 if len(due) == rows.REAPED_MAX and not failure(result) else None
+
+
+def register(context: FeatureContext) -> None:
+    """Register the leader's task."""
+    context.add_leader_task(
+        partial(reap, context),
+        purpose="remove expired logins",
+        pause_seconds=PAUSE_SECONDS,
+        level=rows.LEVEL,
+    )
