@@ -19,6 +19,7 @@ from msgspec import inspect
 from msgspec.structs import replace
 
 from service.domain import commands, history, results, rollouts
+from service.domain.acl import login
 from service.domain.commands import Command
 from service.domain.levels import FEATURE_LEVEL
 from service.domain.results import FailureCode, Verdict
@@ -54,6 +55,7 @@ NEVER_REFUSED = {
     commands.RestoreBegin,
     commands.SessionDestroy,
     history.TrimHistory,
+    login.ReapLogins,
 }
 """These commands fail only if their entry is malformed."""
 

@@ -22,6 +22,7 @@ INDEX = 16
 ACL_TOKEN = 17
 ACL_POLICY = 19
 ACL_ROLE = 23
+ACL_AUTH_METHOD = 27
 TABLE = 200
 UNKNOWN = 255
 """Stands for every record type that has no name here."""
@@ -44,7 +45,7 @@ NAMES = {
     22: "configuration entries",
     ACL_ROLE: "ACL roles",
     25: "ACL binding rules",
-    27: "ACL auth methods",
+    ACL_AUTH_METHOD: "ACL auth methods",
     29: "chunks of commands",
     30: "federation states",
     31: "system metadata",

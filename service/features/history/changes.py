@@ -6,7 +6,7 @@ Each function needs a connection with an open transaction.
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 from sqlite3 import Connection
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from service.domain.acl.authorizer import Range
 from service.features.history import past, rows
@@ -111,8 +111,10 @@ def find(connection: Connection, index: int) -> Change | None:
     """
     query = f"SELECT {_CHANGE} FROM changes LEFT JOIN actors ON id = actor WHERE at = ?"
     row = connection.execute(query, (index,)).fetchone()
-    if row is None:
-        return None
+    return _change_of(row) if row else None
+
+
+def _change_of(row: Sequence[Any]) -> Change:
     change = Change(*row)
     accessor, _, method = (change.accessor or "").partition(rows.VERIFIED_BY)
     return change._replace(accessor=accessor, auth_method=method) if method else change
@@ -235,7 +237,7 @@ def revisions(connection: Connection, key: bytes, start: int) -> Iterator[Revisi
         row = connection.execute(_REVISION, (index, key)).fetchone()
         if row is None:
             break
-        yield Revision(index, Change(*row[3:]), content)
+        yield Revision(index, _change_of(row[3:]), content)
         index = row[0]
         content = past.content(row[1], row[2])
     if content is not None and (index > trimmed or _is_current(connection, key, index)):

@@ -19,7 +19,8 @@ async def reap(context: FeatureContext) -> float | None:
     """Propose one removal. Return the seconds to wait, or None for the default."""
     until_ms = time.time_ns() // 1_000_000 - GRACE_MS
     due = context.read(partial(rows.expired_logins, until_ms=until_ms))
-    if not (due or context.read(rows.unused_identities)) or not context.clock_agrees():
+    unused = context.read(rows.unused_identities)
+    if not (due or unused) or not context.clock_agrees():
         return None
     (result,) = await context.propose(ReapLogins(until_ms))
     return 0 if len(due) == rows.REAPED_MAX and not failure(result) else None

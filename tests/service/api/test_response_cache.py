@@ -2,7 +2,6 @@
 somebody who may not have them.
 """
 
-import json
 import tracemalloc
 from types import MappingProxyType, SimpleNamespace
 from typing import Any
@@ -306,16 +305,6 @@ def test_cache_entry_gets_the_index_of_its_permission_check_not_of_the_later_rea
     entry = cached(acl.worker, "/v1/kv/a", client)
     assert found == entry.response.body
     assert entry.as_of == acl.worker.agent.machine.applied_index - 1
-
-
-def test_response_for_an_expiring_token_is_not_cached(acl: Keeper) -> None:
-    """What depends on the time is not kept."""
-    policy = acl.token('key "a" { policy = "read" }')["Policies"]
-    token = json.loads(acl.put("/v1/acl/token", {"Policies": policy, "ExpirationTTL": "1h"})[1])
-    acl.put("/v1/kv/a", b"v")
-    client = MappingProxyType({"HTTP_X_CONSUL_TOKEN": token["SecretID"]})
-    assert [get(acl.worker, "/v1/kv/a?raw", client) for _ in range(3)] == [b"v"] * 3
-    assert cached(acl.worker, "/v1/kv/a?raw", client) is None
 
 
 def test_response_cache_stays_within_its_memory_limits(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,5 +1,6 @@
 """Plain writes and cached reads on the short path, through the real web server."""
 
+import json
 import logging
 import re
 import socket
@@ -461,3 +462,19 @@ def test_response_at_a_follower_is_cached_until_its_own_key_is_deleted(
     worker.put("g/b")
     index = worker.index(f"/v1/kv/{target}")
     assert b"X-Consul-Index: %d\r\n" % index in client.ask(get(target))
+
+
+@pytest.mark.parametrize("target", ["a", "a?raw", "a?stale", "?recurse"])
+def test_expiring_token_gets_cached_responses_until_its_expiry(
+    acl: Keeper, connect: Any, target: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The cache refuses the token after its expiry, although the state has not changed."""
+    _, token = acl.put("/v1/acl/token", {"Policies": acl.first["Policies"], "ExpirationTTL": "1h"})
+    acl.put("/v1/kv/a", b"v")
+    client = connect(acl.worker)
+    request = get(target, f"X-Consul-Token: {json.loads(token)['SecretID']}")
+    assert client.warm(request).startswith(b"HTTP/1.1 200")
+    later_ns = time.time_ns() + 3_601 * 10**9
+    monkeypatch.setattr(time, "time_ns", lambda: later_ns)
+    monkeypatch.setattr("service.api.reads.response_cache.time_ns", time.time_ns)
+    assert client.ask(request).startswith(b"HTTP/1.1 403")

@@ -64,6 +64,8 @@ PINNED = {
     "created the token id (shop)": texts.acl_stored(texts.token("id", "shop"), is_new=True),
     "changed the token id": texts.acl_stored(texts.token("id", ""), is_new=False),
     "deleted the policy shop": texts.acl_deleted(texts.policy("shop")),
+    "auth method staff": texts.auth_record("staff", ""),
+    "binding rule id of staff": texts.auth_record("staff", "id"),
     "deleted the role shop": texts.acl_deleted(texts.role("shop")),
 }
 """Never change an entry: nodes of different releases would store different states."""

@@ -37,7 +37,7 @@ HARMLESS = """
     description error failures id key kind logger members message name namespace node node_checks
     node_filter node_name path policies problems reason records redundancy_zone_tag refusal
     request_id roles rules service_checks service_filter service_name session sessions tables
-    expected failed steps tag_filter ttl upgrade_version_tag verb waiting warnings
+    expected failed steps tag_filter ttl upgrade_version_tag verb waiting warnings method rule
 """
 """Fields whose text may be shown. A new field of text belongs here or into `SECRETS`."""
 

@@ -6,6 +6,7 @@ import msgspec
 from msgspec.structs import replace
 
 from service.domain import commands, rollouts
+from service.domain.acl.login import LogIn, LogOut, ReapLogins, SetAuthRecord
 from service.domain.commands import (
     BoundedTxn,
     Command,
@@ -64,6 +65,7 @@ class RareCases:
         self._refused_rollouts()
         self._interrupted_rollouts()
         self._protection()
+        self._logins()
         self._restores()
 
     def exceed_limits(self) -> None:
@@ -170,6 +172,17 @@ class RareCases:
             )
         self._add(Revert(last), Revert(last + 1))
         self._add(SetSchema(b"checked/", b"{}"), KvPut(b"checked/key", b"1"))
+
+    def _logins(self) -> None:
+        method = SetAuthRecord(RECENT, "", ODD_BYTES)
+        rule = replace(method, rule=RECENT)
+        seen = self._add(rule, replace(method, must_exist=True), method, method, rule)
+        login = LogIn(seen, RECENT, RECENT, RECENT, [RECENT], ODD_BYTES, 60_000)
+        self._add(replace(login, seen_index=0), login, LogOut(ODD_BYTES), LogOut(ODD_BYTES))
+        self._add(login, replace(login, accessor=UPPER, secret_hash=b"other"), ReapLogins(0))
+        id_ = self._add(replace(_start(b"login/"), origin=Origin(RECENT)))
+        self._add(ReapLogins(2**62), login, EndRollout(id_, withdraws=True))
+        self._add(replace(rule, document=None), rule, replace(method, document=None), login)
 
     def _restores(self) -> None:
         before = self._add(_start(b"active/"))

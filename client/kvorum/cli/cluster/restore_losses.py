@@ -14,6 +14,7 @@ class Losses:
         self._skipped_types: set[int] = set()
         self._skipped_acl: set[str] = set()
         self._services: set[str] = set()
+        self._auth_methods: set[str] = set()
         self._session_of_key: dict[str, str] = {}
         self._node_of_session: dict[str, str] = {}
         self._datacenters_of_grant: list[tuple[str, list[str]]] = []
@@ -28,6 +29,8 @@ class Losses:
             self._skipped_types.add(record.number)
             if record.number == state_bin.REGISTRATION:
                 self._add_service(record)
+            elif record.number == state_bin.ACL_AUTH_METHOD:
+                self._auth_methods.add(_name(given, b"Name"))
         elif record.number == state_bin.KEY and given.data(b"Session"):
             self._session_of_key[_name(given, b"Key")] = _name(given, b"Session")
         elif record.number == state_bin.SESSION:
@@ -64,6 +67,12 @@ class Losses:
             yield (
                 "kvorum has no service discovery, so keep Consul for these services:"
                 f" {first_names(self._services)}"
+            )
+        if self._auth_methods:
+            yield (
+                "clients can't log in until you create these auth methods and their binding rules"
+                f" again, with the type jwt or oidc: {first_names(self._auth_methods)}. kvorum's"
+                " checks are stricter than Consul's"
             )
         nodes = {name.lower() for name in members}
         released = [

@@ -36,7 +36,7 @@ COMMANDS = {
     "changes no key": """AclChange ReapTokens SwitchAcl SessionCreate SessionRenew EndLockDelay
         ReapTombstones CheckState KeepNote RaiseLevel FireEvent RecordServers SetAutopilot Purge
         SetRetention TrimHistory AdvanceRollout UpdateRollout RestoreBegin RestorePart
-        RestoreAbandon RecordBackup""",
+        RestoreAbandon RecordBackup SetAuthRecord LogIn LogOut ReapLogins""",
 }
 ROUTES = {
     "tested below": """kv/* txn rollouts rollouts/*/promote rollouts/*/withdraw revert rollback
@@ -45,7 +45,7 @@ ROUTES = {
     "changes no key": """
         acl/auth-method acl/auth-method/* acl/binding-rule acl/binding-rule/* acl/bootstrap
         acl/clone/* acl/create acl/destroy/* acl/login acl/logout acl/policy acl/policy/*
-        acl/role acl/role/* acl/rules/translate acl/token acl/token/* acl/update
+        acl/role acl/role/* acl/rules/translate acl/token acl/token/* acl/update acl/oidc/callback
         agent/check/deregister/* agent/check/fail/* agent/check/pass/* agent/check/register
         agent/check/update/* agent/check/warn/* agent/force-leave/* agent/join/* agent/leave
         agent/maintenance agent/reload agent/service/deregister/* agent/service/maintenance/*

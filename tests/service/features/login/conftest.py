@@ -1,0 +1,23 @@
+"""A provider, and a worker that trusts it."""
+
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from tests.support.acl_keeper import ON
+from tests.support.api_worker import Worker
+from tests.support.identity_provider import IdentityProvider
+from tests.support.login_site import LoginSite
+
+
+@pytest.fixture
+def provider() -> Iterator[IdentityProvider]:
+    """A running provider."""
+    with IdentityProvider() as made:
+        yield made
+
+
+@pytest.fixture
+def site(make_worker: Callable[..., Worker], provider: IdentityProvider) -> LoginSite:
+    """A worker with two auth methods."""
+    return LoginSite(make_worker(**ON), provider)

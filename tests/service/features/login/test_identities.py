@@ -1,0 +1,142 @@
+"""The life of identities and their secrets, also across a restore."""
+
+import asyncio
+import time
+from collections.abc import Callable
+from unittest import mock
+
+import pytest
+
+from service.domain import codec, rollouts
+from service.domain.acl.login import LogIn, SetAuthRecord
+from service.domain.commands import Command
+from service.domain.origin import Origin
+from service.features.login import pacing, rows, tasks
+from tests.support.acl_keeper import ON
+from tests.support.api_worker import Worker
+from tests.support.identity_provider import IdentityProvider
+from tests.support.login_site import LoginSite, refusal
+
+
+def apply(site: LoginSite, command: Command) -> bytes:
+    """Apply a command without a request."""
+    return site.worker.agent.apply(codec.stamp(codec.encode(command), int(time.time() * 1000)))
+
+
+def reap(site: LoginSite) -> None:
+    """Run the leader's task once."""
+    context = mock.Mock(read=lambda query: site.worker.reader.tables(query)[0])
+    context.propose = mock.AsyncMock(side_effect=lambda command: [apply(site, command)])
+    asyncio.run(tasks.reap(context))
+
+
+def in_two_hours() -> mock._patch:
+    """Move the clock beyond the lifetime of a login."""
+    return mock.patch("time.time_ns", return_value=time.time_ns() + 7_200 * 10**9)
+
+
+def test_login_and_expiry_disturb_no_other_client(site: LoginSite) -> None:
+    """They announce no change, move no ACL index, and add no history. The accessor returns."""
+    before = site.worker.reader.versions()[1], site.json("GET", "/v1/changes")
+    with mock.patch.object(site.worker.agent, "announce") as announce:
+        first = site.login()
+        reap(site)
+        assert site.accepts(first)
+        with in_two_hours():
+            assert not site.accepts(first)
+            assert site.put("/v1/kv/shop/a", b"2", first["SecretID"])[0] == 403
+            reap(site)
+        assert site.identities() == []
+        assert site.login()["AccessorID"] == first["AccessorID"]
+    announce.assert_not_called()
+    assert (site.worker.reader.versions()[1], site.json("GET", "/v1/changes")) == before
+
+
+def test_identity_stays_for_its_rollout(site: LoginSite) -> None:
+    """A rollout outlives the secret of its pipeline, and shows the verified name."""
+    origin = Origin(site.login()["AccessorID"])
+    keys = [rollouts.NewValue(b"a", b"2")]
+    chosen = [rollouts.Instance("web", [])]
+    apply(
+        site,
+        rollouts.StartRollout(b"shop/", keys, ["1"], 1_000, chosen=chosen, total=1, origin=origin),
+    )
+    id_ = site.worker.agent.machine.data_index
+    with in_two_hours():
+        reap(site)
+        assert site.identities() == ["ada@example.com (ci)"]
+        apply(site, rollouts.EndRollout(id_, withdraws=True))
+        reap(site)
+    assert site.identities() == []
+    assert site.json("GET", f"/v1/rollouts/{id_}")["StartedBy"]["AuthMethod"] == "ci"
+
+
+def test_each_revocation_reaches_exactly_its_secrets(site: LoginSite) -> None:
+    """A logout ends one secret. Deleting an identity or a method ends all of theirs, for good."""
+    logins = [site.login(), site.login(), site.login(sub="bob")]
+    assert all(map(site.accepts, logins))
+    site.json("POST", "/v1/acl/logout", token=logins[0]["SecretID"])
+    assert site.put("/v1/kv/shop/a", b"2", logins[0]["SecretID"])[0] == 403
+    assert list(map(site.accepts, logins)) == [False, True, True]
+    site.json("DELETE", f"/v1/acl/token/{logins[0]['AccessorID']}")
+    site.login()
+    site.json("DELETE", "/v1/acl/auth-method/staff")
+    assert list(map(site.accepts, logins)) == [False, False, True]
+    site.json("DELETE", "/v1/acl/auth-method/ci")
+    assert not site.accepts(logins[2])
+    assert site.identities() == site.json("GET", "/v1/acl/binding-rules") == []
+    assert site.call("POST", "/v1/acl/logout").status == 403
+
+
+def test_rule_that_is_deleted_during_a_login_grants_nothing(site: LoginSite) -> None:
+    """The nodes refuse a command that a worker has prepared under earlier rules."""
+    (rule,) = site.json("GET", "/v1/acl/binding-rules?authmethod=ci")
+    deletion = SetAuthRecord("ci", rule["ID"], None)
+    site.worker.agent.on_command = lambda sent: isinstance(sent, LogIn) and apply(site, deletion)
+    assert refusal(site.try_login(site.provider.jwt())) == "no-matching-rule"
+
+
+def test_limits_stop_only_their_identity(site: LoginSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Too many logins, logouts or identities get status 429."""
+    monkeypatch.setattr(rows, "LOGINS_MAX", 11)
+    monkeypatch.setattr(rows, "IDENTITIES_MAX", 2)
+    monkeypatch.setattr(pacing, "monotonic", lambda: 0.0)
+    logins = [site.login() for _ in range(11)] + [site.login(sub="bob")]
+    for subject in ("ada", "third"):
+        assert refusal(site.try_login(site.provider.jwt(sub=subject))) == "too-many-logins"
+    logouts = [site.call("POST", "/v1/acl/logout", token=login["SecretID"]) for login in logins]
+    assert [reply.status for reply in logouts] == [200] * 10 + [429, 200]
+
+
+def test_backup_has_everything_but_the_logins(site: LoginSite) -> None:
+    """Methods, rules, identities and verified names return, and clients can log in again."""
+    login = site.login()
+    site.json("PUT", "/v1/kv/shop/a", b"2", login["SecretID"])
+    saved = site.call("GET", "/v1/snapshot?format=kvorum")
+    assert "X-Kvorum-Left-Out" not in saved.headers
+    site.json("DELETE", "/v1/acl/auth-method/ci")
+    restored = site.call("PUT", "/v1/snapshot", saved.body)
+    assert (restored.status, restored.headers.get("X-Kvorum-Skipped")) == (200, None)
+    assert site.identities() == [login["Description"]]
+    revisions = site.json("GET", "/v1/history/shop/a")["revisions"]
+    assert [revision["Actor"].get("AuthMethod") for revision in revisions] == ["ci", None]
+    again = site.login()
+    assert again["AccessorID"] == login["AccessorID"]
+    assert (site.accepts(login), site.accepts(again)) == (False, True)
+
+
+@pytest.mark.parametrize(("secrets", "format_"), [("shown", "consul"), ("hashed", "kvorum")])
+def test_archive_without_methods_keeps_them(
+    make_worker: Callable[..., Worker], provider: IdentityProvider, secrets: str, format_: str
+) -> None:
+    """Consul's format has no methods, nor has an archive without secrets. Logins still end."""
+    site = LoginSite(make_worker(**ON, acl_secrets=secrets), provider)
+    login = site.login()
+    saved = site.call("GET", f"/v1/snapshot?format={format_}")
+    site.json("DELETE", "/v1/acl/auth-method/staff")
+    assert site.accepts(login)
+    restored = site.call("PUT", "/v1/snapshot", saved.body)
+    assert (restored.status, restored.headers.get("X-Kvorum-Skipped")) == (200, None)
+    assert not site.accepts(login)
+    assert [method["Name"] for method in site.json("GET", "/v1/acl/auth-methods")] == ["ci"]
+    assert site.accepts(site.login())

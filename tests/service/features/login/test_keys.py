@@ -1,0 +1,97 @@
+"""How a worker fetches a provider's keys."""
+
+import ssl
+from unittest import mock
+
+import jwt
+import pytest
+import trustme
+from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
+
+from service.api.native.problems import Problem
+from service.features.login import provider as providers
+from service.features.login.fetching import BYTES_MAX, ProviderFailed
+from service.features.login.model import MethodConfig
+from tests.support.identity_provider import AUDIENCE, IdentityProvider
+
+
+def client_of(provider: IdentityProvider, **fields: str) -> providers.Provider:
+    """A worker's view of a provider, before its first fetch."""
+    config = MethodConfig(OIDCDiscoveryURL=provider.url, BoundAudiences=[AUDIENCE], **fields)
+    return providers.Provider(config)
+
+
+def test_keys_follow_the_provider(
+    provider: IdentityProvider, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A new key works after the pause, a withdrawn one ends, and known keys outlast an outage."""
+    clock = mock.Mock(return_value=0.0)
+    monkeypatch.setattr(providers, "monotonic", clock)
+    client = client_of(provider)
+    old = provider.jwt()
+    assert client.verify(old)
+    provider.rotate()
+    clock.return_value += 1
+    for _ in range(20):
+        with pytest.raises(Problem, match="try again"):
+            client.verify(provider.jwt())
+    assert provider.requested.count("/keys") == 1
+    clock.return_value += providers.PAUSE_SECONDS
+    assert client.verify(provider.jwt())
+
+    provider.rotate(keep_old=False)
+    clock.return_value += providers.REFRESH_SECONDS
+    with pytest.raises(ValueError, match="no key"):
+        client.verify(old)
+
+    provider.is_down = True
+    clock.return_value += providers.REFRESH_SECONDS
+    assert client.verify(provider.jwt())
+    with pytest.raises(Problem) as refused:
+        client_of(provider).verify(provider.jwt())
+    assert refused.value.status == 503
+
+
+def test_rsa_and_ed25519_work_beside_unusable_keys(provider: IdentityProvider) -> None:
+    """Keys without ids are tried in turn."""
+    strong = rsa.generate_private_key(65537, 2048)
+    keys = {"RS256": strong, "PS512": strong, "EdDSA": ed25519.Ed25519PrivateKey.generate()}
+    published = [{}, {"kty": "RSA", "alg": "none"}, {"kty": "RSA", "n": 1, "e": []}]
+    for name, key in keys.items():
+        published.append(jwt.get_algorithm_by_name(name).to_jwk(key.public_key(), as_dict=True))
+    provider.replies["/keys"] = 200, {}, {"keys": published}
+    claims = jwt.decode(provider.jwt(), options={"verify_signature": False})
+    for name, key in keys.items():
+        assert client_of(provider).verify(jwt.encode(claims, key, name)) == claims
+
+
+def test_unusable_responses_are_refused(provider: IdentityProvider) -> None:
+    """A provider can't redirect a node, fill its memory, or give it a symmetric key."""
+    for reason, reply in {
+        "status 302": (302, {"Location": provider.url}, {}),
+        "more than": (200, {}, "a" * BYTES_MAX),
+        "Expected `object`": (200, {}, []),
+        "no public key": (200, {}, {"keys": [{"kty": "oct", "k": "a" * 44}]}),
+    }.items():
+        provider.replies["/keys"] = reply
+        with pytest.raises(ProviderFailed, match=reason):
+            client_of(provider).load()
+
+
+def test_https_needs_a_trusted_certificate() -> None:
+    """Only the configured authority counts, and its provider can't point to a plain port."""
+    authority = trustme.CA()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1").configure_cert(context)
+    provider = IdentityProvider()
+    provider.server.socket = context.wrap_socket(provider.server.socket, server_side=True)
+    provider.url = provider.url.replace("http:", "https:")
+    with provider:
+        with pytest.raises(ProviderFailed, match="CERTIFICATE_VERIFY_FAILED"):
+            client_of(provider).load()
+        client = client_of(provider, OIDCDiscoveryCACert=authority.cert_pem.bytes().decode())
+        assert client.verify(provider.jwt())
+        metadata = {"issuer": provider.url, "jwks_uri": "http://127.0.0.1:1/"}
+        provider.replies["/.well-known/openid-configuration"] = 200, {}, metadata
+        with pytest.raises(ProviderFailed, match="can't be used"):
+            client.load()

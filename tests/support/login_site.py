@@ -1,0 +1,66 @@
+"""A worker with access control that trusts the provider of the tests."""
+
+import json
+from typing import Any
+
+from tests.support.acl_keeper import Keeper
+from tests.support.api_worker import Reply, Worker
+from tests.support.identity_provider import IdentityProvider
+
+REDIRECT = "http://127.0.0.1:8550/callback"
+
+
+def setup_requests(provider: IdentityProvider) -> list[tuple[str, dict[str, Any]]]:
+    """The paths below ``/v1/acl/`` and the bodies that let the group ``shop`` write ``shop/``,
+    after a login with the method ``ci`` (jwt) or ``staff`` (oidc).
+    """
+    rule = {"Selector": "shop in list.groups", "BindType": "role", "BindName": "shop"}
+    return [
+        ("policy", {"Name": "shop", "Rules": 'key_prefix "shop/" { policy = "write" }'}),
+        ("role", {"Name": "shop", "Policies": [{"Name": "shop"}]}),
+        ("auth-method", provider.jwt_method("ci")),
+        ("auth-method", provider.oidc_method("staff", REDIRECT, "https://kv.example/ui/")),
+        ("binding-rule", rule | {"AuthMethod": "ci"}),
+        ("binding-rule", rule | {"AuthMethod": "staff"}),
+    ]
+
+
+def refusal(reply: Reply) -> str:
+    """The name of the problem in a response."""
+    return json.loads(reply.body)["type"].rpartition(":")[2]
+
+
+class LoginSite(Keeper):
+    """Has the records of :func:`setup_requests`, and the key ``shop/a``."""
+
+    def __init__(self, worker: Worker, provider: IdentityProvider) -> None:
+        worker.raise_level()
+        super().__init__(worker)
+        self.provider = provider
+        for path, body in setup_requests(provider):
+            self.json("PUT", f"/v1/acl/{path}", body)
+        self.json("PUT", "/v1/kv/shop/a", b"1")
+
+    def json(self, *request: Any, **options: Any) -> Any:
+        """Send a request that must succeed, and decode its response."""
+        reply = self.call(*request, **options)
+        assert reply.status == 200, reply.body
+        return json.loads(reply.body)
+
+    def try_login(self, jwt: str, method: str = "ci") -> Reply:
+        """Send a login."""
+        return self.call("POST", "/v1/acl/login", {"AuthMethod": method, "BearerToken": jwt}, "")
+
+    def login(self, **claims: Any) -> dict[str, Any]:
+        """Log in with a valid JWT, and return the token."""
+        reply = self.try_login(self.provider.jwt(**claims))
+        assert reply.status == 200, reply.body
+        return json.loads(reply.body)
+
+    def accepts(self, token: dict[str, Any]) -> bool:
+        """Whether a token may read ``shop/a``."""
+        return self.get("/v1/kv/shop/a", token["SecretID"])[0] == 200
+
+    def identities(self) -> list[str]:
+        """The descriptions of the identities of ``ci``."""
+        return [token["Description"] for token in self.json("GET", "/v1/acl/tokens?authmethod=ci")]
