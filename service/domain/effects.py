@@ -66,11 +66,9 @@ def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a ca
             return Effects((command.key,), compares=True, locks=effects(command.command).locks)
         case commands.Txn():
             return _of_operations(command.operations)
-        case commands.KvLock():
-            operation = command.operation
-            return Effects(
-                (operation.key,), locks=(operation.key,) if operation.verb == "lock" else ()
-            )
+        case commands.KvLock(operation):
+            locks = (operation.key,) if operation.verb == "lock" else ()
+            return Effects((operation.key,), locks=locks)
         case commands.KvDeleteTree():
             return Effects(None, always_succeeds=True)
         case (

@@ -31,9 +31,10 @@ from service.domain.rollouts import (
     Wait,
 )
 from service.domain.stored_texts import rollouts as stored_texts
-from service.features.history.rows import LEVEL, has_shares
+from service.features.history.rows import LEVEL, VERIFIED_BY, has_shares
 from service.store.disk import engine
 from service.store.file_format import TIME_MS_MAX
+from service.store.rows.acl import SECRETS_LEVEL
 
 TABLE = "rollouts"
 EVIDENCE_LEVEL = 5
@@ -255,15 +256,17 @@ def attach(connection: Connection, first: int = 0, last: int = 1 << 62) -> None:
     This affects the rollouts with steps whose ids are between ``first`` and ``last``.
     """
     query = f"SELECT record FROM rollouts WHERE id BETWEEN ? AND ? AND has_steps AND NOT {_ACTIVE}"
+    verified_by = VERIFIED_BY if engine.level(connection) >= SECRETS_LEVEL else None
     for (record,) in connection.execute(query, (first, last)):
         rollout = _RECORD.decode(record)
+        size = len(record) + OVERHEAD_BYTES
         connection.execute(
             """INSERT INTO attachments VALUES (?1, coalesce(
                 (SELECT actor FROM changes WHERE at = ?1),
-                (SELECT min(id) FROM actors WHERE accessor = ?2), 0
+                (SELECT min(id) FROM actors WHERE accessor = ?2 OR instr(accessor, ?2 || ?5) = 1), 0
             ), ?3, ?4, coalesce((SELECT length(keys) FROM candidates WHERE id = ?1), 0))
             ON CONFLICT DO NOTHING""",
-            (rollout.id, rollout.origin.actor, rollout.ended_ms, len(record) + OVERHEAD_BYTES),
+            (rollout.id, rollout.origin.actor, rollout.ended_ms, size, verified_by),
         )
 
 

@@ -15,7 +15,7 @@ def test_every_native_route_is_described(acl: Any) -> None:
     )
     routes = {}
     for rule in acl.worker.app.url_map.iter_rules():
-        if not rule.rule.startswith(consul):
+        if not rule.rule.startswith(consul) or rule.rule.startswith("/v1/acl/oidc/"):
             path = re.sub(r"<(?:\w+:)?(\w+)>", r"{\1}", rule.rule)
             allowed = acl.call("OPTIONS", path).headers["Allow"].lower().split(",")
             routes[path] = set(allowed) - {"options", "head"}

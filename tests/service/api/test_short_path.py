@@ -464,7 +464,7 @@ def test_response_at_a_follower_is_cached_until_its_own_key_is_deleted(
     assert b"X-Consul-Index: %d\r\n" % index in client.ask(get(target))
 
 
-@pytest.mark.parametrize("target", ["a", "a?raw", "a?stale", "?recurse"])
+@pytest.mark.parametrize("target", ["a", "a?raw", "a?stale", "a?recurse"])
 def test_expiring_token_gets_cached_responses_until_its_expiry(
     acl: Keeper, connect: Any, target: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,6 +12,7 @@ from raft import Entry, EntryKind
 from service.agent.early_results import EarlyResults
 from service.agent.machine import raised_marks
 from service.domain import codec, commands, rollouts
+from service.domain.acl import login
 from service.domain.commands import Command, KvDelete, KvDeleteTree, KvPut, Txn, TxnOperation
 from service.domain.history import TrimHistory
 from service.domain.levels import FEATURE_LEVEL
@@ -78,6 +79,12 @@ def test_every_command_outdates_each_response_that_it_changes(node: Node) -> Non
     seen = set()
     scripted: dict[int, Command] = {
         0: commands.RaiseLevel(FEATURE_LEVEL),
+        1: login.SetAuthRecord("ci", "", b"{}"),
+        2: login.LogIn(2, "ci", "accessor", "ada", [], b"hash", 60_000),
+        3: login.LogOut(b"hash"),
+        4: login.ReapLogins(0),
+        5: login.LogIn(2, "ci", "accessor", "ada", [], b"hash", 60_000),
+        6: login.SetAuthRecord("ci", "", None),
         900: rollouts.SetProtection(b"s/", rollouts.Trial(["1"], 1_000, 1_000)),
         901: rollouts.UpdateRollout(1, 0, rollouts.Progress(0)),
         902: KvDeleteTree(b"restored"),

@@ -315,8 +315,10 @@ def test_arbitrary_entries_give_the_same_state_on_all_nodes(make_node: MakeNode,
     told: dict[str, list[int]] = {"one": [], "other": []}
     machine.on_failed = lambda failure: told["one"].append(failure.index)
     other.on_failed = lambda failure: told["other"].append(failure.index)
-    for _ in range(40):
+    for batch in range(40):
         log = [data for _ in range(20) for data in drawn_entries(dice)][: dice.randrange(1, 20)]
+        if batch == 20:  # below their level, many commands fail before they reach their tables
+            log.append(codec.encode(RaiseLevel(FEATURE_LEVEL)))
         before = len(told["one"])
         assert failed(apply(machine, log)) == told["one"][before:]
         for data in log:

@@ -122,7 +122,9 @@ SECRET = (b"SecretID", msgpack.text(b"hidden-secret"))
 )
 def test_unsupported_tokens_are_skipped(field: tuple[bytes, bytes]) -> None:
     """Rules of its own, a login, no accessor: nothing here has such a token."""
-    assert state_bin.has_no_place(record(ACL_TOKEN, (b"AccessorID", msgpack.text(b"a")), field))
+    assert state_bin.has_no_place(
+        record(ACL_TOKEN, (b"AccessorID", msgpack.text(b"a")), SECRET, field)
+    )
     assert not state_bin.has_no_place(record(ACL_TOKEN, (b"AccessorID", msgpack.text(b"a"))))
 
 
