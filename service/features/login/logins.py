@@ -6,11 +6,13 @@ import json
 import time
 import uuid
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from sqlite3 import Connection
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+import gevent
 from msgspec.structs import replace
 
 from kvorum.text import escaped
@@ -24,6 +26,7 @@ from service.domain.acl.records import Role, secret_hash
 from service.domain.codec import encode
 from service.domain.quoting import quote_start
 from service.domain.results import AclResult, decode_acl
+from service.errors import StateUnreadable
 from service.features.login import binding, model, problems, rows
 from service.features.login.model import AuthMethod, MethodConfig
 from service.features.login.pacing import Pace
@@ -34,6 +37,7 @@ if TYPE_CHECKING:
     from service.features.login.provider import Provider
 
 ATTEMPTS = 10
+POLL_SECONDS = 5.0
 LIFETIME_MS_DEFAULT = 3_600_000
 NAME_CHARACTERS_MAX = 512
 _LIMITS = {
@@ -83,6 +87,7 @@ class Logins:
 
     def __init__(self, shared: Services) -> None:
         self._backend = shared.backend
+        self._state = shared.state
         self._reads = shared.access.reads
         self.providers: dict[str, Provider] = {}
         # All pods of a large application can start at once, and they have one identity.
@@ -103,9 +108,31 @@ class Logins:
             raise Problem(
                 problems.UNKNOWN_METHOD, f"no auth method of the type {type_} has this name"
             )
-        if name not in self.providers or self.providers[name].config != stored.Config:
-            self.providers[name] = new_provider(stored.Config)
-        return Method(stored, self.providers[name], index)
+        return Method(stored, self._provider(stored), index)
+
+    def keep_keys_fresh(self) -> None:
+        """Fetch the keys of all methods ahead of their logins. Never returns.
+
+        So this worker can take over another node's clients while a provider is down.
+        """
+        while True:
+            gevent.sleep(POLL_SECONDS)
+            with suppress(StateUnreadable, TimeoutError):
+                if self._backend.met:  # the agent has opened the state
+                    self.refresh_keys()
+
+    def refresh_keys(self) -> None:
+        """Begin the fetches that are due."""
+        records, _ = self._state.tables(rows.methods)
+        for record in records:
+            with suppress(ValueError):  # only an archive can bring an invalid key
+                self._provider(model.decode_method(record.document)).refresh_if_old()
+
+    def _provider(self, method: AuthMethod) -> Provider:
+        known = self.providers.get(method.Name)
+        if known is None or known.config != method.Config:
+            known = self.providers[method.Name] = new_provider(method.Config)
+        return known
 
     def log_in(
         self, name: str, type_: str, verify: Callable[[Provider], dict[str, Any]]

@@ -57,7 +57,6 @@ class Provider:
         self._discovery: Discovery | None = None
         self._loaded_at = -math.inf
         self._tried_at = -math.inf
-        self._is_down = False
         self._refresh: Any = None
 
     def load(self) -> None:
@@ -82,7 +81,6 @@ class Provider:
         :raises Problem: when its key is unknown, and the provider can't be asked now.
         """
         began = monotonic()
-        self._refresh_if_old()
         try:
             return signatures.verify(token, self._keys, self.config)
         except signatures.UnknownKey:
@@ -95,19 +93,16 @@ class Provider:
 
     def discovery(self) -> Discovery:
         """Return the provider's metadata; raise ``Problem`` if this worker never got them."""
-        self._refresh_if_old()
+        if self._discovery is None:
+            self._start_refresh().join()
         if self._discovery is None:
             raise Problem(problems.PROVIDER_UNAVAILABLE, _NO_KEYS, problems.RETRY_SOON)
         return self._discovery
 
-    def _refresh_if_old(self) -> None:
-        """Wait for new keys, so that a withdrawn one is refused. During an outage, don't wait."""
-        if self._is_static or monotonic() - self._loaded_at < REFRESH_SECONDS:
-            return
-        is_outage = self._is_down and monotonic() - self._tried_at < REFRESH_SECONDS
-        refresh = self._start_refresh()
-        if not (is_outage and self._keys):
-            refresh.join()
+    def refresh_if_old(self) -> None:
+        """Begin to fetch the keys if they are missing or old, without waiting for them."""
+        if not self._is_static and monotonic() - self._loaded_at >= REFRESH_SECONDS:
+            self._start_refresh()
 
     def _start_refresh(self) -> Any:
         """Return the greenlet of the latest fetch, which all requests share. Start one if due."""
@@ -119,9 +114,7 @@ class Provider:
     def _try_to_load(self) -> None:
         try:
             self.load()
-            self._is_down = False
         except ProviderFailed as error:
-            self._is_down = True
             log.warning("the keys of an identity provider could not be fetched: %.500s", error)
         finally:
             self._tried_at = monotonic()

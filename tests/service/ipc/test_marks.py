@@ -7,6 +7,7 @@ from typing import get_args
 from unittest import mock
 
 import pytest
+from msgspec.structs import replace
 
 from raft import Entry, EntryKind
 from service.agent.early_results import EarlyResults
@@ -79,12 +80,6 @@ def test_every_command_outdates_each_response_that_it_changes(node: Node) -> Non
     seen = set()
     scripted: dict[int, Command] = {
         0: commands.RaiseLevel(FEATURE_LEVEL),
-        1: login.SetAuthRecord("ci", "", b"{}"),
-        2: login.LogIn(2, "ci", "accessor", "ada", [], b"hash", 60_000),
-        3: login.LogOut(b"hash"),
-        4: login.ReapLogins(0),
-        5: login.LogIn(2, "ci", "accessor", "ada", [], b"hash", 60_000),
-        6: login.SetAuthRecord("ci", "", None),
         900: rollouts.SetProtection(b"s/", rollouts.Trial(["1"], 1_000, 1_000)),
         901: rollouts.UpdateRollout(1, 0, rollouts.Progress(0)),
         902: KvDeleteTree(b"restored"),
@@ -92,11 +87,17 @@ def test_every_command_outdates_each_response_that_it_changes(node: Node) -> Non
         904: KvPut(b"restored/2", b""),
         905: KvDelete(b"restored/2"),
         906: commands.ReapTombstones(2**40),
+        1_000: login.SetAuthRecord("ci", "", b"{}"),
+        1_001: login.LogIn(0, "ci", "accessor", "ada", [], b"hash", 60_000),
+        1_002: login.LogOut(b"hash"),
+        1_003: login.ReapLogins(0),
     }
     before = list(node.responses())
-    for number in range(1_000):
+    for number in range(max(scripted) + 1):
         author.now_ms += BATCH_MS
         command = scripted.get(number) or author.command() or commands.CheckState()
+        if isinstance(command, login.LogIn):
+            command = replace(command, seen_index=node.machine.data_index)
         seen |= {type(command), type(getattr(command, "command", None))}
         index = node.apply(command, author.now_ms)
         after = list(node.responses())

@@ -18,7 +18,7 @@ from service.api.http.types import ResponseTuple
 from service.api.native.problems import Problem
 from service.api.native.requests import Body
 from service.api.reads.consistency import Freshness
-from service.api.services import services
+from service.api.services import Services, on_start, services
 from service.domain.acl.login import LogOut
 from service.domain.acl.records import secret_hash
 from service.domain.codec import encode
@@ -34,6 +34,11 @@ BODY = Body(bytes_max=64 * 1024)
 
 blueprint = Blueprint("signing_in", __name__, url_prefix="/v1/acl")
 blueprint.before_request(refuse_while_off)
+
+
+@on_start(blueprint)
+def _set_up(shared: Services) -> None:
+    shared.loops.append(shared.instance(Logins).keep_keys_fresh)
 
 
 class Credential(Redacted, msgspec.Struct):

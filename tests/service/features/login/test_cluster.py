@@ -149,6 +149,17 @@ def test_flood_at_a_hanging_provider_stops_no_other_login(
         assert len(slow.requested) < CROWD / 10
 
 
+def test_every_worker_has_the_keys_before_an_outage(cluster: AclCluster) -> None:
+    """A node that has had no login yet verifies JWTs while the provider is down."""
+    workers = sum(len(node.worker_pids()) for node in cluster.nodes)
+    with IdentityProvider() as brief:
+        assert cluster.call("PUT", "acl/auth-method", json=brief.jwt_method("brief")).ok
+        wait_until(lambda: brief.requested.count("/keys") >= workers, "all workers have asked")
+    assert all(
+        b"verified claims" in body for _, body in at_once(cluster, [brief.jwt()] * 6, "brief")
+    )
+
+
 @needs_consul
 def test_consul_manages_methods_and_logs_in(
     cluster: AclCluster, provider: IdentityProvider, tmp_path: Path

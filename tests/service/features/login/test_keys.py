@@ -41,11 +41,15 @@ def test_keys_follow_the_provider(
 
     provider.rotate(keep_old=False)
     clock.return_value += providers.REFRESH_SECONDS
+    client.refresh_if_old()
+    client._refresh.join()
     with pytest.raises(ValueError, match="no key"):
         client.verify(old)
 
     provider.is_down = True
     clock.return_value += providers.REFRESH_SECONDS
+    client.refresh_if_old()
+    client._refresh.join()
     assert client.verify(provider.jwt())
     with pytest.raises(Problem) as refused:
         client_of(provider).verify(provider.jwt())
