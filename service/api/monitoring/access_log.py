@@ -88,17 +88,11 @@ class AccessLog:
         self._dropped: Counter[tuple[str, str]] = Counter()
 
     def record_login(
-        self, environ: Environ, event: Literal["login", "logout"], accessor: str, method: str = ""
+        self, environ: Environ, event: Literal["login", "logout"], accessor: str
     ) -> None:
-        """Log a login or a logout, if the access log is on.
-
-        :param accessor: the accessor id of the identity; empty if the login was refused.
-        :param method: the name of the auth method.
-        """
+        """Log a successful login or logout of the identity ``accessor``, if the log is on."""
         if self.on:
-            outcome = "allowed" if accessor else "refused"
-            details = (("method", _shown(method.encode(errors="replace"))),) if method else ()
-            self._write(_Line(event, outcome, accessor, self._address(environ), "", details))
+            self._write(_Line(event, "allowed", accessor, self._address(environ)))
 
     def record_denial(self, environ: Environ, method: str, path: str, reason: str) -> None:
         """Log a request that lacks a permission, even if the access log is off.
@@ -156,7 +150,7 @@ class AccessLog:
         if hash(line) in self._logged or not self._charge(line):
             return
         _remember(self._logged, hash(line))
-        fields = line._asdict() | {"identity": self._description(line.accessor)}
+        fields = line._asdict() | self._identity(line.accessor)
         fields.update(fields.pop("details"))
         action = f"{line.event} {line.route}".rstrip()
         client = line.address or "a client"
@@ -181,16 +175,17 @@ class AccessLog:
             return "" if accessor == ANONYMOUS_ID else accessor
         return ""
 
-    def _description(self, accessor: str) -> str:
-        """The description of a token, because the log outlives the token."""
+    def _identity(self, accessor: str) -> dict[str, str]:
+        """The description and the auth method of a token, because the log outlives the token."""
         token = None
         if accessor:
             with suppress(BackendError):
                 find = partial(acl_rows.find, id_=row_id(TOKENS, accessor))
                 token = self._reads.in_short_transaction(find)
-        return (
-            escaped(token.description[:TARGET_CHARACTERS_MAX]) if isinstance(token, Token) else ""
-        )
+        if not isinstance(token, Token):
+            return {"identity": ""}
+        verified = {"method": token.auth_method} if token.auth_method else {}
+        return {"identity": escaped(token.description[:TARGET_CHARACTERS_MAX])} | verified
 
     def _address(self, environ: Environ) -> str:
         peer = environ.get("REMOTE_ADDR") or client_of(gevent.getcurrent())

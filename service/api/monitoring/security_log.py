@@ -34,6 +34,8 @@ _DETAILS = {
     INSUFFICIENT: "The token of the request does not permit this.",
 }
 _CHANGES = ("/v1/acl/", "/v1/cluster/", "/v1/operator/", "/v1/history/", "/v1/retention")
+_LOGINS = ("/v1/acl/login", "/v1/acl/logout", "/v1/acl/oidc/callback")
+"""Any user can send many of these, so only the access log has them, within its budgets."""
 _DENIED_OPERATION = f'"{DENIED}"'.encode()
 _SNAPSHOT = "/v1/snapshot"
 
@@ -60,9 +62,8 @@ class SecurityLog:
             return self._refused(environ, method, path, response)
         if self._access_log.on:
             self._access_log.record_read(environ, method, path, response)
-        if response[1] < 300 and (
-            path == _SNAPSHOT or (method not in READ_METHODS and path.startswith(_CHANGES))
-        ):
+        is_change = method not in READ_METHODS and path.startswith(_CHANGES) and path not in _LOGINS
+        if response[1] < 300 and (path == _SNAPSHOT or is_change):
             log.info("carried out %s %.500s for %s", method, path, self._client(environ))
         return response
 

@@ -125,7 +125,7 @@ def test_without_the_setting_only_denials_are_logged(audited: Audited) -> None:
     """A reload switches the log of reads and logins."""
     for is_on, events in ((False, ["refused"]), (True, ["login", "read"])):
         audited.acl.worker.client.on_configured(Configured({"access_log": is_on}))
-        audited.log.record_login({}, "login", audited.accessor, "pods")
+        audited.log.record_login({}, "login", audited.accessor)
         audited.acl.get("/v1/kv/shop/a", audited.secret)
         audited.acl.get("/v1/kv/payroll", audited.secret)
         assert [event for (event,) in audited.lines("event")] == events

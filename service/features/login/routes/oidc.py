@@ -28,7 +28,7 @@ from service.domain.redaction import Redacted
 from service.features.login import model, problems, rows
 from service.features.login.fetching import ProviderFailed, fetch
 from service.features.login.logins import Logins
-from service.features.login.routes.signing_in import BODY, logging_refusals
+from service.features.login.routes.signing_in import BODY, logged
 from service.process.logs import BUDGET
 
 if TYPE_CHECKING:
@@ -134,10 +134,13 @@ def start_sign_in(*, method: str, redirect_uri: str) -> JsonResponse[SignInStart
 @permission(OPEN)
 def finish_sign_in(body: Annotated[SignInCode, BODY]) -> LoginToken:
     """Exchange the provider's code for a secret that expires."""
-    with logging_refusals():
+
+    def attempt() -> dict[str, Any]:
         id_token = _exchange(_provider(body.method, body.redirect), body)
         verify = partial(_verify, id_token, _challenge(body.secret))
-        return cast("LoginToken", services().instance(Logins).log_in(body.method, "oidc", verify))
+        return services().instance(Logins).log_in(body.method, "oidc", verify)
+
+    return cast("LoginToken", logged(attempt))
 
 
 def _provider(method: str, redirect: str) -> "Provider":

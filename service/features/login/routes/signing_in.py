@@ -1,13 +1,13 @@
 """``/v1/acl/login`` and ``/v1/acl/logout``."""
 
-import logging
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 
 import msgspec
 from flask import Blueprint, request
 
+from service.api.acl.documents import Document
 from service.api.acl.guard import OPEN, permission, view_checks
 from service.api.acl.permissions import secret_of
 from service.api.acl.records import refuse_while_off, write_params
@@ -23,12 +23,9 @@ from service.domain.acl.login import LogOut
 from service.domain.acl.records import secret_hash
 from service.domain.codec import encode
 from service.domain.redaction import Redacted
+from service.errors import BackendError
 from service.features.login.logins import Logins
-from service.process.logs import BUDGET
 from service.store.rows import acl as acl_rows
-
-log = logging.getLogger(__name__)
-log.addFilter(BUDGET)
 
 BODY = Body(bytes_max=64 * 1024)
 
@@ -55,10 +52,8 @@ def log_in() -> ResponseTuple:
     params = write_params()
     given: Credential = BODY.read(request.environ, Credential)
     logins = services().instance(Logins)
-    with logging_refusals():
-        token = logins.log_in(
-            given.method, "jwt", lambda provider: provider.verify(given.token.strip())
-        )
+    jwt = given.token.strip()
+    token = logged(partial(logins.log_in, given.method, "jwt", lambda keys: keys.verify(jwt)))
     return json_response(json(token), indent=params.pretty)
 
 
@@ -76,14 +71,20 @@ def log_out() -> ResponseTuple:
         raise RequestRefused(FORBIDDEN, DENIED)
     services().instance(Logins).logout_pace.spend(token.accessor)
     services().backend.propose(encode(LogOut(hashed)))
+    services().access_log.record_login(request.environ, "logout", token.accessor)
     return json_response(b"true", indent=params.pretty)
 
 
-@contextmanager
-def logging_refusals() -> Iterator[None]:
-    """Log the reason if the block refuses a login."""
+def logged(attempt: Callable[[], Document]) -> Document:
+    """Run a login, and tell the access log its outcome. A refusal is always logged."""
+    access_log = services().access_log
     try:
-        yield
+        token = attempt()
     except Problem as problem:
-        log.info("refused a login from %s: %.500s", request.remote_addr, problem.text)
+        access_log.record_denial(request.environ, request.method, request.path, problem.kind.name)
         raise
+    if access_log.on:
+        with suppress(BackendError):
+            services().access.reads.barrier()  # a follower may not have the new identity's name yet
+        access_log.record_login(request.environ, "login", token["AccessorID"])
+    return token

@@ -1,6 +1,7 @@
 """The life of identities and their secrets, also across a restore."""
 
 import asyncio
+import logging
 import time
 from collections.abc import Callable
 from unittest import mock
@@ -140,3 +141,23 @@ def test_archive_without_methods_keeps_them(
     assert not site.accepts(login)
     assert [method["Name"] for method in site.json("GET", "/v1/acl/auth-methods")] == ["ci"]
     assert site.accepts(site.login())
+
+
+def test_access_log_names_verified_identities(
+    make_worker: Callable[..., Worker], provider: IdentityProvider, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Logins, reads, logouts and refusals get one line each, and none outside the budgets."""
+    site = LoginSite(make_worker(**ON, access_log="true"), provider)
+    caplog.set_level(logging.INFO, "service.api.monitoring")
+    caplog.clear()
+    login = site.login()
+    assert site.accepts(login)
+    site.json("POST", "/v1/acl/logout", token=login["SecretID"])
+    site.try_login(provider.jwt(aud="other"))
+    lines = [vars(record)["fields"] for record in caplog.records]
+    assert [(line["event"], line["outcome"], line.get("method")) for line in lines] == [
+        ("login", "allowed", "ci"),
+        ("read", "allowed", "ci"),
+        ("logout", "allowed", "ci"),
+        ("refused", "invalid-credential", None),
+    ]
