@@ -1,4 +1,4 @@
-# An addition to docker-compose.yml: nginx with a sidecar. docs/guides/sidecar.md has the commands.
+# An addition to docker-compose.yml: nginx with a sidecar. docs/guides/sidecar-recipes.md has the commands.
 
 x-edge: &edge
   restart: unless-stopped
@@ -37,6 +37,7 @@ services:
       - --dir=/run/nginx
       - --reload=kill -HUP $$(cat /run/nginx/nginx.pid)
       - --restart=pid=$$(cat /run/nginx/nginx.pid); kill -QUIT $$pid; while kill -0 $$pid; do sleep 0.1; done
+      - --process=cat /run/nginx/nginx.pid
       - --check=http://127.0.0.1:8080/
     healthcheck: {test: [CMD, test, -e, /run/nginx/current], interval: 5s}
 

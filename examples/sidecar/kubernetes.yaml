@@ -1,4 +1,4 @@
-# Three pods of nginx with a native sidecar (Kubernetes 1.29 or later). docs/guides/sidecar.md explains them.
+# Three pods of nginx with a native sidecar (Kubernetes 1.29 or later). docs/guides/sidecar-recipes.md explains them.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -31,6 +31,7 @@ spec:
             # Kubernetes starts nginx again. The loop keeps the old process from passing the check.
             - --restart=pid=$(cat /run/nginx/nginx.pid); kill -QUIT $pid; while kill -0 $pid; do sleep 0.1; done
             - --start-period=60 # Kubernetes delays repeated restarts
+            - --process=cat /run/nginx/nginx.pid
             - --check=http://127.0.0.1:8080/
           env:
             - {name: KVORUM_COPY_DIR, value: /run/nginx/copy}

@@ -296,10 +296,12 @@ def test_set_and_delete_make_one_change(client: Client, kvorum: Run, apply: Run)
 
 def test_set_keeps_maps_and_warns_when_text_becomes_a_number(kvorum: Run, apply: Run) -> None:
     """``False`` is a boolean as in YAML, and the root logger's empty name can be set."""
-    apply("{version: '1.10', pages: {0: a}, loggers: {'': {on: true}}}", "types")
-    edits = "--set=version=1.20", "--set=pages/0=b", "--set=loggers//on=False"
-    assert "version is no longer text" in kvorum("apply", "--prefix=types", "--yes", *edits).err
+    apply("{version: '1.10', tag: a1b2, pages: {0: a}, loggers: {'': {on: true}}}", "types")
+    edits = "--set=version=1.20", "--set=tag=12e3", "--set=pages/0=b", "--set=loggers//on=False"
+    warnings = kvorum("apply", "--prefix=types", "--yes", *edits).err
+    assert warnings.count("is no longer") == warnings.count("no longer text, but a number") == 2
     exported = json.loads(kvorum("kv", "export", "types/", "--format=json").out)
+    assert exported.pop("tag") == 12000
     assert exported == {"version": 1.2, "pages": {"0": "b"}, "loggers": {"": {"on": False}}}
 
 

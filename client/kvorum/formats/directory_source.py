@@ -15,6 +15,7 @@ _VERSION_CONTROL = frozenset({".git", ".hg", ".svn", ".bzr", ".jj"})
 class Found(NamedTuple):
     """A file, link or subdirectory that was found in the directory to import.
 
+    :ivar key: the relative path. That of an empty directory ends with a slash.
     :ivar path: the real path, without links.
     :ivar left_out: the reason why the entry is not imported; empty if it is imported.
     """
@@ -23,9 +24,13 @@ class Found(NamedTuple):
     path: Path
     left_out: str
 
+    def read(self) -> bytes:
+        """Return the value of the key."""
+        return b"" if self.key.endswith("/") else self.path.read_bytes()
+
 
 def find_files(root: Path, everything: bool) -> Iterator[Found]:
-    """Yield each file to import below ``root``, and each skipped entry with the reason.
+    """Yield each file and empty directory below ``root``. A skipped entry has its reason.
 
     :param everything: include the internal files of version control and of Kubernetes.
     :raises OSError: when a directory can't be read.
@@ -36,7 +41,7 @@ def find_files(root: Path, everything: bool) -> Iterator[Found]:
         prefix, folder = waiting.pop()
         entries = sorted(folder.iterdir())
         if prefix and not entries:
-            yield Found(prefix, folder, "the directory is empty")
+            yield Found(prefix, folder, "")
         for entry in entries:
             real = Path(os.path.realpath(entry)) if entry.is_symlink() else entry
             reason = _reason_to_leave_out(entry, real, root, everything)

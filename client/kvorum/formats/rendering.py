@@ -67,10 +67,12 @@ def render(keys: values.Keys, form: str) -> str:
         if form == "yaml":
             return yaml.dump(document, Dumper=_Dumper, allow_unicode=True, sort_keys=False)
         return _json(document, ()) + "\n" if form == "json" else _table(document, ()).lstrip()
+    except ExportInvalid:
+        raise
     except ValueError as error:
         raise ExportInvalid(str(error)) from error
     except RecursionError as error:
-        raise ExportInvalid("a JSON value is nested too deeply; use --format consul") from error
+        raise ExportInvalid("a JSON value is nested too deeply", "use --format consul") from error
 
 
 def _json(data: Any, path: tuple[str, ...]) -> str:
@@ -111,7 +113,9 @@ def _inline(data: Any, path: tuple[str, ...]) -> str:
             + "]"
         )
     if data is None:
-        raise ValueError(f"{'/'.join(path)!r} is null, which TOML lacks; use --format yaml or json")
+        raise ExportInvalid(
+            f"{'/'.join(path)!r} is null, which TOML lacks", "use --format yaml or json"
+        )
     return str(data) if isinstance(data, date | time | float) else _scalar(data, path)
 
 
@@ -123,6 +127,6 @@ def _scalar(data: Any, path: tuple[str, ...] = ()) -> str:
         return json.dumps(data, ensure_ascii=False, allow_nan=False).replace("\x7f", "\\u007f")
     except (TypeError, ValueError):
         kind = "text" if isinstance(data, bytes) else "finite"
-        raise ValueError(
-            f"the value of {'/'.join(path)!r} is not {kind}; use --format consul, yaml or dir"
+        raise ExportInvalid(
+            f"the value of {'/'.join(path)!r} is not {kind}", "use --format consul, yaml or dir"
         ) from None

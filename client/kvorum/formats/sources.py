@@ -58,7 +58,7 @@ class Source(NamedTuple):
     :ivar is_export: whether the input is the output of ``consul kv export``.
     :ivar is_nested: whether the keys come from the maps and lists of YAML, JSON or TOML.
     :ivar left_out: when a directory is imported, the keys that its skipped files and subdirectories
-        would have had. The key of an empty subdirectory ends in a slash.
+        would have had.
     """
 
     records: list[Record]
@@ -176,12 +176,11 @@ def _directory(root: Path, folder: str, everything: bool) -> Source:
     if not root.is_dir():
         raise ImportInvalid(f"{root}: this is not a directory")
     found = list(find_files(root, everything))
+    records = [Record(folder + entry.key, entry.read) for entry in found if not entry.left_out]
+    # Directories alone count as no input, so that --prune refuses a tree whose files are missing.
+    has_files = not all(record.key.endswith("/") for record in records)
     return Source(
-        [
-            Record(folder + record.key, record.path.read_bytes)
-            for record in found
-            if not record.left_out
-        ],
+        records if has_files else [],
         tuple(f"left out: {record.key}: {record.left_out}" for record in found if record.left_out),
         left_out=frozenset(folder + record.key for record in found if record.left_out),
     )

@@ -70,7 +70,7 @@ def write_stream(entries: Iterable[Entry], form: str, prefix: str, stream: IO[by
     for entry in entries:
         if (name := _below(entry.key, prefix)) in found:
             raise ExportInvalid(
-                f"two keys would get the name {name!r}; end the prefix with a slash"
+                f"two keys would get the name {name!r}", "end the prefix with a slash"
             )
         found[name] = values.marked(entry.value, entry.flags)
     stream.write(document(found, form))
@@ -109,19 +109,21 @@ def write_directory(entries: Iterable[Entry], prefix: str, root: Path) -> int:
     count = 0
     for entry in entries:
         key = _below(entry.key, prefix)
-        if not is_file_path(key):
+        is_folder = key.endswith("/") and not entry.value
+        if not is_file_path(key.removesuffix("/") if is_folder else key):
             raise ExportInvalid(
-                f"the key {entry.key!r} can't be a file path in {root}; use --format consul"
+                f"the key {entry.key!r} can't be a file path in {root}", "use --format consul"
             )
         path = root / key
         try:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            with path.open("xb") as file:
-                file.write(entry.value)
+            (path if is_folder else path.parent).mkdir(parents=True, exist_ok=True)
+            if not is_folder:
+                with path.open("xb") as file:
+                    file.write(entry.value)
         except (FileExistsError, NotADirectoryError, IsADirectoryError) as error:
             raise ExportInvalid(
-                f"{entry.key!r} has both a value and keys below it; only --format consul"
-                " supports this"
+                f"{entry.key!r} has both a value and keys below it",
+                "only --format consul supports this",
             ) from error
         count += 1
     return count
@@ -158,7 +160,7 @@ def _text(key: str, value: bytes) -> str:
         return value.decode("utf-8")
     except UnicodeDecodeError as error:
         raise ExportInvalid(
-            f"the value of {key!r} is not text; use --format consul, yaml or dir"
+            f"the value of {key!r} is not text", "use --format consul, yaml or dir"
         ) from error
 
 

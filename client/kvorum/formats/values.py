@@ -3,7 +3,7 @@
 Each scalar of a document becomes one key, and keeps its spelling. To get the document back, an
 empty value is null, valid JSON other than a string is that JSON, and everything else is text. A
 folder with the names 0, 1, 2 and so on is a list. Where this would give other data than the file
-had, the key gets a *mark* in its flags. This module needs only the standard library.
+had, the key gets a *mark* in its flags.
 """
 
 import json
@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import date, datetime, time
 from typing import Any, NamedTuple
+
+from kvorum.formats.errors import ExportInvalid
 
 Keys = Mapping[str, bytes]
 """Values by their keys, which are relative to a prefix. A value may be :class:`Marked`."""
@@ -216,15 +218,15 @@ def to_document(keys: Keys, convert: Callable[[bytes], Any] = data_of) -> dict[s
 
 
 def check_tree(keys: Mapping[str, object]) -> None:
-    """Raise ``ValueError`` if a key is nested too deeply, or has both a value and keys below it."""
+    """Raise :class:`ExportInvalid` if a key is too deep, or has both a value and keys below it."""
     for key in keys:
         if key.count("/") >= DEPTH_MAX:
-            raise ValueError(f"{key!r} has more than {DEPTH_MAX} levels; use --format consul")
+            raise ExportInvalid(f"{key!r} has more than {DEPTH_MAX} levels", "use --format consul")
         for folder in with_folders([key]):
             if folder != key and folder in keys:
-                raise ValueError(
-                    f"{folder!r} has both a value and keys below it; only --format consul"
-                    " supports this"
+                raise ExportInvalid(
+                    f"{folder!r} has both a value and keys below it",
+                    "only --format consul supports this",
                 )
 
 

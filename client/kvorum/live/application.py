@@ -34,6 +34,10 @@ class Application(Protocol[T]):
         """Return from a rollout's value to the stored one. This switch can't be rejected."""
         self.apply(candidate, stored)
 
+    def is_in_force(self, _current: T, /) -> bool:
+        """Whether the program still has the current value. If not, a retry restores it."""
+        return True
+
     def pauses(self) -> Iterable[float] | None:
         """Return pauses in seconds that turn a burst of changes into one; None for no waiting. The
         keys are read again after each pause, until a pause has passed without a change.

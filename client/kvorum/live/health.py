@@ -29,6 +29,10 @@ class FailedAfterStart(Invalid):
     """
 
 
+class FailedForCertain(FailedAfterStart):
+    """A health check has proof of a failure, such as a crash. So it need not fail three times."""
+
+
 class Health:
     """Runs the health check of this process periodically, and tracks the results. One thread calls
     the check, and another one times it. So a hanging check counts as one failure per period,
@@ -183,6 +187,8 @@ class Health:
             with self._lock:
                 if isinstance(error, FailedAfterStart) and began >= self._applied_at:
                     self._excused_until = -math.inf
+                    if isinstance(error, FailedForCertain):
+                        self._failures = max(self._failures, FAILURES_MIN - 1)
             return str(error) or "the health check failed"
         except BaseException as error:  # noqa: BLE001 - the application's code
             threads.pass_on_kill(error)

@@ -1,6 +1,6 @@
 """The prefixes from which settings are read, and their keys at one moment."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from kvorum.formats.values import is_ignored
@@ -63,15 +63,24 @@ class Prefixes:
         :raises Invalid: when a prefix has no keys, but must have some.
         """
         layers: dict[str, dict[str, bytes]] = {name: {} for name in self.names}
-        longest_first = sorted(self.names, key=len, reverse=True)
-        for key, value in keys.items():
-            prefix = next(filter(key.startswith, longest_first), None)
-            if prefix is not None and not is_ignored(key.removeprefix(prefix), value):
-                layers[prefix][key.removeprefix(prefix)] = value
+        for prefix, name, value in self._split(keys):
+            if not is_ignored(name, value):
+                layers[prefix][name] = value
         for name, layer in layers.items():
             if not layer and name not in self._optional:
                 raise Invalid(name or "the store", "has no keys")
         return fields.merge(layers.values())
+
+    def placeholders(self, keys: Keys) -> list[str]:
+        """Return the names that only stand for folders, which :meth:`merge` leaves out."""
+        return [name for _, name, value in self._split(keys) if is_ignored(name, value)]
+
+    def _split(self, keys: Keys) -> Iterator[tuple[str, str, bytes]]:
+        """Yield the longest prefix of each key, the rest of the key, and its value."""
+        longest_first = sorted(self.names, key=len, reverse=True)
+        for key, value in keys.items():
+            if (prefix := next(filter(key.startswith, longest_first), None)) is not None:
+                yield prefix, key.removeprefix(prefix), value
 
 
 class UnmergedPrefixes(Prefixes):

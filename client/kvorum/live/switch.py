@@ -92,6 +92,7 @@ class Switch(Generic[T]):
         self._first = self._previous = first.value
         self.verdict = SettingsStatus(first, rejected, self._find_unknown(first, []))
         self.candidate: Candidate | None = None
+        self._doubted: Rejected | None = None
 
     @property
     def is_trying(self) -> bool:
@@ -129,8 +130,9 @@ class Switch(Generic[T]):
         :return: False if this snapshot and this candidate were already processed.
         """
         before = self.verdict
-        is_new = before.lacks(snapshot)
         is_wanted = candidate is not None and candidate.problem is None
+        is_doubted = before.rejected is not None and before.rejected is self._doubted
+        is_new = before.lacks(snapshot) or (is_doubted and not (is_wanted or self.is_trying))
         if not is_new and candidate is before.candidate and is_wanted == self.is_trying:
             return False
         found = before.rejected or before.stored
@@ -147,6 +149,15 @@ class Switch(Generic[T]):
             self._previous = before.in_force.value
         self._log(before, self.verdict)
         return True
+
+    def retry(self) -> None:
+        """Restore the current value if the program has lost it. Also let the next :meth:`offer`
+        outside a trial judge rejected keys again.
+        """
+        self._doubted = self.verdict.rejected
+        if not self._application.is_in_force(current := self.state.value):
+            with self._changing():
+                self._application.restore(current, current)
 
     def catch_up(self, callback: Callable[[T, T], object]) -> None:
         """Call a newly registered callback once with earlier and current settings, because it has

@@ -28,7 +28,7 @@ from kvorum.live.remote import Remote
 from kvorum.live.report_fields import Rejection, Report
 from kvorum.live.reports import Reporter, shortened
 from kvorum.live.start import Rejected, Source, Start, State, Timings
-from kvorum.live.switch import Switch
+from kvorum.live.switch import SettingsStatus, Switch
 from kvorum.live.trials import Candidate, Receipts
 from kvorum.transport.jitter import jitter
 
@@ -105,6 +105,7 @@ class SettingsWatcher(Generic[T]):
         self._is_ahead = False
         self._late: list[Callable[[T, T], object]] = []
         self._follows = True
+        self._wants_retry = False
         self._streak = mmap.mmap(-1, 1)
         self._children = celery.Children()
         self._run = self._new_run(None)
@@ -113,6 +114,11 @@ class SettingsWatcher(Generic[T]):
     def state(self) -> State[T]:
         """The settings in use, with their keys and origin. Available only after :meth:`start`."""
         return self._switch.state
+
+    @property
+    def status(self) -> SettingsStatus:
+        """What the process has accepted and rejected, as of the last completed change."""
+        return self._switch.verdict
 
     @property
     def current(self) -> T:
@@ -189,6 +195,11 @@ class SettingsWatcher(Generic[T]):
     def report_now(self) -> None:
         """Send the next report without the usual pause. Thread-safe."""
         self._run.reporter.wake()
+
+    def retry(self) -> None:
+        """Have the watcher's thread try again to bring the newest keys into force. Thread-safe."""
+        self._wants_retry = True
+        self._run.interrupt()
 
     def catch_up(self, callback: Callable[[T, T], object]) -> None:
         """Have the watcher's thread call a newly registered callback for changes it has missed."""
@@ -292,6 +303,9 @@ class SettingsWatcher(Generic[T]):
                 while self._late:
                     self._switch.catch_up(self._late.pop(0))
                 self._end_failed_trial(run)
+                if self._wants_retry:
+                    self._switch.retry()
+                    self._wants_retry = False
                 snapshot = known or self._read(candidate.base if candidate else 0)
                 if failure is not None:
                     log.info("the settings in %s follow the cluster again", self._prefixes)
@@ -398,7 +412,7 @@ class SettingsWatcher(Generic[T]):
         if check := run.health.describe(is_watched=run.receipts.is_watched):
             report["Check"] = check
         if (candidate := verdict.candidate) is not None:
-            refusal = _rule(candidate.problem) if candidate.problem else None
+            refusal = reported_rule(candidate.problem) if candidate.problem else None
             report["Trial"] = {"Rollout": verdict.rollout, "Rejected": refusal}
         rejected = _rejection(verdict.rejected) if verdict.rejected else None
         report |= {
@@ -413,8 +427,9 @@ class SettingsWatcher(Generic[T]):
 
 
 def _rejection(rejected: Rejected) -> Rejection:
-    return _rule(rejected.problem) | {"Index": rejected.snapshot.revision}
+    return reported_rule(rejected.problem) | {"Index": rejected.snapshot.revision}
 
 
-def _rule(problem: Invalid) -> Rejection:
+def reported_rule(problem: Invalid) -> Rejection:
+    """Describe a problem for a report."""
     return {"Key": shortened(problem.key), "Rule": shortened(problem.rule)}

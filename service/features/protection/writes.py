@@ -10,6 +10,7 @@ from service.domain.acl.authorizer import Authorizer, Range
 from service.domain.results import Protected
 from service.domain.rollouts import StartRollout
 from service.domain.stored_texts.changes import options_of
+from service.features.clients.model import Report
 from service.features.clients.queries import current_view
 from service.features.history.web import queries
 from service.features.protection import policy, rows
@@ -76,7 +77,13 @@ def prefixes_of_clients(prefix: bytes) -> set[bytes]:
     keys = Range.below(prefix)
     found = {prefix for fetcher in view.fetchers if any(map(keys.shared_with, fetcher.ranges))}
     reports = (latest.process.report for latest in view.processes.values())
-    for prefixes in {report.prefixes for report in reports if not report.goodbye}:
+    for prefixes in {report.prefixes for report in reports if _may_use_keys(report)}:
         if any(overlap(used.encode(), prefix) for used in prefixes):
             found.update(used.encode() for used in prefixes)
     return found
+
+
+def _may_use_keys(report: Report) -> bool:
+    """A process that could not start without keys only waits for them, so they can't hurt it."""
+    has_never_started = report.crash and report.rejected and not report.index
+    return not (report.goodbye or has_never_started)

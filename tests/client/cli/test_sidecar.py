@@ -1,5 +1,6 @@
 """``kvorum sidecar`` against a stand-in for a node. Its commands print what they see."""
 
+import os
 import signal
 import socket
 from collections.abc import Callable, Iterator
@@ -65,10 +66,61 @@ def test_rejected_changes_leave_the_old_files(node: TrialNode) -> None:
         assert "--reload exited with code 1" in rejection(node, node.write(size="bad"))
         assert [run.line(), run.line()] == ["reload bad", "reload 1"]
         run.process.terminate()
-        assert run.end() == (128 + signal.SIGTERM, "")
+        assert run.end()[0] == 128 + signal.SIGTERM
     assert "typo" in run.errors
     assert "typo" not in str(node.reports)
     assert Path("out/current/size").stat().st_mode & 0o777 == 0o600
+
+
+def test_failed_reload_is_reported_and_retried(node: TrialNode) -> None:
+    """This holds for new keys, and for a return to the previous ones."""
+    with running(node, *FILES, "--reload=test ! -e busy && cp out/current/size loaded"):
+        for size in "2", "1":
+            Path("busy").touch()
+            index = node.write(size=size)
+            assert node.reported(lambda report: report["Rejected"])["Index"] < index
+            Path("busy").unlink()
+            node.reported(lambda report, index=index: report["Index"] == index)
+            assert Path("loaded").read_text() == size
+
+
+def test_crashed_program_gets_the_files_that_repair_it(node: TrialNode) -> None:
+    """It can't reload, but its supervisor will start it with them."""
+    with running(node, *FILES, "--reload=false", "--check=false"):
+        rejection(node, node.write(size=2))
+        assert Path("out/current/size").read_text() == "2"
+
+
+def test_burst_of_writes_is_one_reload(node: TrialNode) -> None:
+    """The sidecar skips to the newest keys."""
+    with running(node, *FILES, RELOAD) as run:
+        with node.changed:
+            for size in range(2, 41):
+                node.write(size=size)
+        assert run.line() == "reload 40"
+
+
+def test_restart_by_itself_is_unhealthy_at_once(node: TrialNode) -> None:
+    """A new process after the sidecar's own reload is not."""
+    Path("pid").write_text("1")
+    with running(node, *FILES, "--reload=echo 2 >> pid", "--process=cat pid"):
+        node.reported(lambda report: report["Check"]["Passed"])
+        node.begin(size=2)
+        node.reported(lambda report: "Trial" in report and report["Check"]["Passed"])
+        assert not any(report["Check"]["Failing"] for report in node.reports)
+        Path("pid").write_text("3")
+        node.reported(lambda report: "has restarted" in report["Check"]["Problem"])
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for a namespace")
+def test_first_process_of_a_container_collects_orphans(node: TrialNode) -> None:
+    """A zombie would still take the signal 0."""
+    reload = "--reload=orphan=$(sleep 0.1 & echo $!); while kill -0 $orphan; do :; done; echo gone"
+    container = "unshare", "--pid", "--kill-child"
+    with started(node.url, "sidecar", "--prefix", PREFIX, *FILES, reload, before=container) as run:
+        run.wait_for_error("serving revision")
+        node.write(size=2)
+        assert run.line() == "gone"
 
 
 def test_only_first_and_unhealthy_instances_are_restarted(node: TrialNode) -> None:
@@ -109,7 +161,7 @@ def test_killed_sidecar_removes_its_candidate_when_it_starts_in_an_outage(node: 
         with running(node, *FILES, RELOAD, RESTART) as run:
             run.process.terminate()
             assert run.end()[1] == output
-    assert len(list(Path("out/.versions").iterdir())) == 1
+    assert len({path.name for path in Path("out/.versions").iterdir()} - {"live", "spare"}) == 1
 
 
 def test_trial_counts_only_after_the_program_has_fetched_it(node: TrialNode, address: str) -> None:

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import Mock
@@ -10,21 +11,29 @@ import pytest
 from click.testing import CliRunner
 
 from kvorum.cli.sidecar.command import sidecar
-from kvorum.cli.sidecar.files import Directory, files_of
+from kvorum.cli.sidecar.directory import Directory
+from kvorum.cli.sidecar.files import Access, files_of
 from kvorum.cli.sidecar.shell import Shell
 from kvorum.errors import KvorumError
 from kvorum.formats.properties_file import read_properties
 from kvorum.live.errors import Invalid
 
+ACCESS = Access([("*", 0o640)])
+
+
+@pytest.fixture(autouse=True)
+def _same_umask() -> Iterator[None]:
+    umask = os.umask(0o077)
+    yield
+    os.umask(umask)
+
 
 @pytest.fixture
-def directory(tmp_path: Path) -> Iterator[Directory]:
+def directory(tmp_path: Path) -> Directory:
     """A directory with the mode 640, whose file ``db/size`` is 1."""
-    umask = os.umask(0o077)
-    made = Directory(tmp_path, 0o640)
+    made = Directory(tmp_path, ACCESS)
     made.switch({"db/size": b"1"})
-    yield made
-    os.umask(umask)
+    return made
 
 
 @pytest.mark.parametrize(
@@ -35,9 +44,10 @@ def test_key_that_cannot_be_a_file_is_rejected(
 ) -> None:
     """Nothing is left of the rejected version."""
     before = set(tmp_path.rglob("*"))
-    with pytest.raises(Invalid):
-        directory.switch(files_of({"size": b"2", key: b"x"}, ["all.json"]))
+    with pytest.raises(Invalid) as caught:
+        directory.prepare(files_of({"size": b"2", key: b"x"}, ["all.json"]))
     assert set(tmp_path.rglob("*")) == before
+    assert "--format" not in str(caught.value)
 
 
 def test_full_disk_leaves_the_old_files(
@@ -61,7 +71,78 @@ def test_readers_of_the_files_may_enter_the_folders(tmp_path: Path) -> None:
 def test_second_sidecar_in_one_directory_is_refused(tmp_path: Path) -> None:
     """Each would delete the versions of the other."""
     with pytest.raises(KvorumError, match="another sidecar"):
-        Directory(tmp_path, 0o640)
+        Directory(tmp_path, ACCESS)
+
+
+@pytest.mark.parametrize("has_hard_links", [True, False])
+def test_folders_last_and_no_moment_shows_a_mixture(
+    directory: Directory, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_hard_links: bool
+) -> None:
+    """A watcher stays with its folder. It may read, or a kill may come, after any rename."""
+    current = tmp_path / "current"
+    versions = [{"db/size": b"1"}, {"db/size/max": b"2", "a": b"2"}, {"db/size": b"3"}]
+    rename = os.rename
+
+    def shown() -> dict[str, bytes]:
+        files = filter(Path.is_file, current.rglob("*"))
+        return {str(file.relative_to(current)): file.read_bytes() for file in files}
+
+    def rename_and_read(old: str, new: str, **folders: int) -> None:
+        rename(old, new, **folders)
+        assert shown() in versions
+
+    monkeypatch.setattr(os, "rename", rename_and_read)
+    if not has_hard_links:
+        monkeypatch.setattr(os, "link", Mock(side_effect=PermissionError))
+    watched = (current / "db").stat().st_ino
+    for files in versions:
+        directory.switch(files)
+        assert (shown(), (current / "db").stat().st_ino) == (files, watched)
+
+
+def test_tree_keeps_its_group_modes_and_empty_folders(tmp_path: Path) -> None:
+    """A placeholder that can't be a folder is ignored."""
+    group_id = os.getegid() or 33
+    files = files_of({"a": b"", "hooks/up": b""}, [], ["conf.d/", "a/", "a/b/", "../", ""])
+    Directory(tmp_path / "out", Access([("*", 0o640), ("hooks/*", 0o750)], group_id)).switch(files)
+    paths = [tmp_path / "out", *(tmp_path / "out/current").rglob("*")]
+    modes = {path.name: path.stat().st_mode & 0o777 for path in paths}
+    assert modes == {"out": 0o750, "a": 0o640, "hooks": 0o750, "up": 0o750, "conf.d": 0o750}
+    assert {path.stat().st_gid for path in paths} == {group_id}
+
+
+def test_typo_behind_an_absolute_path_is_refused(tmp_path: Path) -> None:
+    """The old files return, so the repair passes."""
+    command = f"! grep -s typo {tmp_path}/current/list"
+    directory = Directory(tmp_path, ACCESS, lambda folder: Shell(60).validate(command, folder))
+    directory.switch({"list": b"old"})
+    with pytest.raises(Invalid, match="--validate"):
+        directory.switch({"list": b"typo"})
+    assert directory.shows({"list": b"old"})
+    directory.prepare({"list": b"repair"})
+    directory.switch({"list": b"repair"})
+
+
+def test_validator_imports_no_key(tmp_path: Path) -> None:
+    """Python would otherwise prefer the modules in its working folder."""
+    (tmp_path / "json.py").write_text("raise SystemExit(1)")
+    Shell(60).validate(f"{sys.executable} -c 'import json'", tmp_path)
+
+
+@pytest.mark.parametrize(
+    "name", ["current", ".next", ".back", ".versions", ".versions/draft", ".versions/live/db"]
+)
+def test_planted_link_is_not_followed(tmp_path: Path, name: str) -> None:
+    """The folder behind it stays as it is."""
+    (other := tmp_path / "other").mkdir()
+    (other / "size").write_text("precious")
+    (link := tmp_path / "out" / name).parent.mkdir(parents=True)
+    link.symlink_to(other)
+    directory = Directory(tmp_path / "out", ACCESS)
+    directory.switch({"db/size": b"1"})
+    directory.keep_only()
+    assert directory.shows({"db/size": b"1"})
+    assert [file.read_text() for file in other.iterdir()] == ["precious"]
 
 
 def test_rendered_documents_keep_lists_and_special_characters() -> None:
@@ -79,7 +160,15 @@ def test_command_that_hangs_counts_as_failed() -> None:
 
 
 @pytest.mark.parametrize(
-    "option", ["--listen=0.0.0.0:8500", "--render=../a.json", "--render=a.ini", "--mode=999"]
+    "option",
+    [
+        "--listen=0.0.0.0:8500",
+        "--render=../a.json",
+        "--render=a.ini",
+        "--mode=999",
+        "--file-group=no-such",
+        "--process=",
+    ],
 )
 def test_invalid_option_is_named(option: str) -> None:
     """The command ends before it changes anything."""

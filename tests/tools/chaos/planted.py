@@ -197,8 +197,8 @@ BUGS: tuple[Bug, ...] = (
         Promise.SIDECARS,
         "A sidecar keeps the files of a withdrawn change.",
         "client/kvorum/cli/sidecar/runner.py",
-        "self._program.go_back(stored)",
-        "self._program.go_back(_left)",
+        "self._program.reconcile(stored)",
+        "self._program.reconcile(left)",
         "kill",
     ),
     # The cache

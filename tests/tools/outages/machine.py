@@ -123,6 +123,7 @@ class Machine:
             command += ["--listen", f"127.0.0.1:{self._sidecar_port}"]
         else:
             command += ["--dir", "files", "--reload", "kill -HUP $(cat shop.pid)"]
+            command += ["--process", "cat shop.pid"]
         if self._setup.restarts:
             restart = "touch restart; while [ -e restart ] && kill -0 $PPID; do sleep 0.1; done"
             command += ["--restart", restart, "--start-period", "10"]

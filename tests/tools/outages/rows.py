@@ -233,4 +233,12 @@ ROWS = (
         hurt_max=INSTANCES,
         watch_seconds=65,
     ),
+    Row(
+        13,
+        "The crash loop, beside a sidecar",
+        "The blank field of row 2 crashes a program that reads files. Its sidecar keeps running.",
+        Setup(Reader.FILES),
+        ("quota", ""),
+        "The sidecar sees the restarts by --process, or the program's absence by its check.",
+    ),
 )

@@ -27,6 +27,7 @@ from kvorum.cli.console import (
 )
 from kvorum.cli.formats.leftovers import check_left_out, find_leftovers
 from kvorum.cli.formats.options import read_source, source_options
+from kvorum.cli.formats.type_changes import type_warnings
 from kvorum.cli.history import display
 from kvorum.cli.history.common import as_json, word
 from kvorum.cli.history.display import BRIEF, FULL, counted
@@ -285,6 +286,8 @@ def _show(plan: Plan, folder: str, detail: str, output: str, *, asks: bool) -> N
         say(f"note: one instance in each of {plan.groups:,} groups tries the change first")
     if plan.untried:
         say(f"warning: the change will reach {counted(plan.untried, 'client')} without a trial")
+    for warning in type_warnings(plan.keys):
+        say(printable(warning))
     for violation in plan.warnings:
         say(printable(f"warning: {violation.key} {violation.rule}"))
     if plan.count and plan.unchecked:

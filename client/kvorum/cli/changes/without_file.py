@@ -9,7 +9,7 @@ from kvorum import Client, Content
 from kvorum.cli.console import FILTERED, printable, say
 from kvorum.cli.history.common import word
 from kvorum.formats.errors import ImportInvalid
-from kvorum.formats.values import LITERAL, TEXT, data_of, is_mark, with_folders, without_type
+from kvorum.formats.values import LITERAL, is_mark, with_folders, without_type
 from kvorum.operations.rollouts import NewValues
 from kvorum.text import is_utf8
 
@@ -24,7 +24,7 @@ def edited(client: Client, folder: str, sets: Sequence[str], deletes: Sequence[s
     writes: dict[str, Content | None] = dict.fromkeys(replaced)
     for key, value in wanted.items():
         old_flags = stored[key].flags if key in stored else 0
-        writes[key] = None if value is None else Content(value, _mark(key, value, old_flags))
+        writes[key] = None if value is None else Content(value, _mark(value, old_flags))
     created = [key for key, value in wanted.items() if value is not None and key not in stored]
     for outer in stored.keys() & set(with_folders(created)) - writes.keys():
         if stored[outer].value not in _EMPTY:
@@ -33,12 +33,10 @@ def edited(client: Client, folder: str, sets: Sequence[str], deletes: Sequence[s
     return writes
 
 
-def _mark(key: str, value: bytes, old_flags: int) -> int:
-    """Return the flags for a value of ``--set``. Warn if it turns text into another type."""
+def _mark(value: bytes, old_flags: int) -> int:
+    """Return the flags for a value of ``--set``."""
     of_folders = without_type(old_flags) if is_mark(old_flags) else 0
     is_capitalized = value in {b"True", b"False"}  # as text, False would be true in Python
-    if old_flags == of_folders | TEXT and (is_capitalized or not isinstance(data_of(value), str)):
-        say(printable(f"warning: {key} is no longer text; to keep it so, quote it in a file"))
     return of_folders | (LITERAL if is_capitalized else 0)
 
 

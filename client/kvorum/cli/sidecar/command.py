@@ -1,6 +1,8 @@
 """The options of ``kvorum sidecar``."""
 
+import grp
 import logging
+import os
 import re
 from pathlib import Path
 from typing import Any
@@ -13,7 +15,9 @@ from kvorum.cli.console import Nodes, node_options, show_warnings
 from kvorum.cli.programs.child import seconds_option
 from kvorum.cli.programs.exec_command import START_SECONDS, instance_options
 from kvorum.cli.sidecar.files import RENDERED
+from kvorum.cli.sidecar.orphans import leave_init_behind
 from kvorum.cli.sidecar.runner import Options, Sidecar
+from kvorum.errors import KvorumError
 from kvorum.formats.targets import is_file_path
 
 RELOAD_SECONDS = 5.0
@@ -26,10 +30,27 @@ def _document(name: str) -> str:
     return name
 
 
-def _mode(text: str) -> int:
-    if not re.fullmatch(r"0?[4-7][0-7][0-7]", text):
-        raise click.BadParameter(f"{text!r} must be an octal number from 400 to 777, such as 640")
-    return int(text, 8)
+def _mode(text: str) -> tuple[str, int]:
+    pattern, _, mode = text.rpartition("=")
+    if not re.fullmatch(r"0?[4-7][0-7][0-7]", mode):
+        raise click.BadParameter(f"{mode!r} must be an octal number from 400 to 777, such as 640")
+    return pattern or "*", int(mode, 8)
+
+
+def _group_id(name: str) -> int:
+    try:
+        group_id = int(name) if re.fullmatch("[0-9]{1,9}", name) else grp.getgrnam(name).gr_gid
+    except KeyError:
+        raise click.BadParameter(f"this machine has no group {name!r}") from None
+    if os.geteuid() and group_id not in {os.getegid(), *os.getgroups()}:
+        raise click.BadParameter(f"the sidecar must run as root, or as a member of {name!r}")
+    return group_id
+
+
+def _command(text: str) -> str:
+    if not text.strip():
+        raise click.BadParameter("it is empty; give a command, or leave the option out")
+    return text
 
 
 def _loopback(text: str) -> Address:
@@ -41,7 +62,7 @@ def _loopback(text: str) -> Address:
 @click.command(
     cls=Command,
     examples=[
-        "--prefix edge/nginx/ --dir /run/nginx --reload 'nginx -s reload'",
+        "--prefix edge/ --dir /run/edge --reload 'nginx -s reload' --process 'pgrep -ox nginx'",
         "--prefix shop/prod/ --dir /run/shop --render shop.yaml --restart 'systemctl restart shop'",
         "--prefix traefik/ --listen 127.0.0.1:8500 --check http://127.0.0.1:8080/",
     ],
@@ -55,12 +76,26 @@ def _loopback(text: str) -> Address:
     metavar="NAME",
     help="Also write all keys as one .yaml, .json or .properties file.",
 )
-@click.option("--mode", type=_mode, default="600", metavar="MODE", help="Of files. Default: 600.")
+@click.option(
+    "--mode",
+    "modes",
+    type=_mode,
+    multiple=True,
+    metavar="[PATTERN=]MODE",
+    help="Of all files, or of those that match. Default: 600, or 640 with --file-group.",
+)
+@click.option("--file-group", type=_group_id, metavar="GROUP", help="The group of the files.")
 @click.option("--listen", type=_loopback, metavar="HOST:PORT", help="Serve Consul's API there.")
 @click.option("--validate", metavar="COMMAND", help="Runs in the new folder, and may refuse it.")
 @click.option("--reload", metavar="COMMAND", help="Makes the program load a change.")
 @click.option("--restart", metavar="COMMAND", help="Restarts the program, to prove a change.")
-@seconds_option("--timeout", (0.1, 3600), default=30, about="The limit for these three commands.")
+@click.option(
+    "--process",
+    type=_command,
+    metavar="COMMAND",
+    help="Prints the program's pid or start time. Another output reveals a crash.",
+)
+@seconds_option("--timeout", (0.1, 3600), default=30, about="The limit for these four commands.")
 @seconds_option(
     "--start-period",
     (0, 3600),
@@ -78,12 +113,17 @@ def sidecar(*, nodes: Nodes, **given: Any) -> None:
     """
     if given["start_period"] is None:
         given["start_period"] = START_SECONDS if given["restart"] else RELOAD_SECONDS
+    if given["file_group"] is not None:
+        given["modes"] = (("*", 0o640), *given["modes"])
     options = Options(**given)
     if not options.dir and (options.render or options.validate or not options.listen):
         raise click.UsageError("give --dir or --listen; --render and --validate need --dir")
+    leave_init_behind()
     show_warnings()
     try:
         runner = Sidecar(nodes.client(), options)
+    except KvorumError:
+        raise
     except ValueError as error:
         raise click.UsageError(str(error)) from error
     logging.getLogger("kvorum").setLevel(logging.INFO)

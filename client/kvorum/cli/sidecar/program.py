@@ -1,17 +1,20 @@
-"""Brings a version of the keys into force: shows it to the program, and reloads or restarts it."""
+"""Knows which version the program should have and which it has loaded, and closes the gap."""
 
 import logging
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from kvorum.cli.sidecar.files import Directory, digest
+from kvorum.cli.sidecar.directory import Directory
+from kvorum.cli.sidecar.files import digest
+from kvorum.cli.sidecar.probe import Probe
 from kvorum.cli.sidecar.served_keys import ServedKeys
 from kvorum.cli.sidecar.shell import Shell
 from kvorum.formats.values import Keys
 from kvorum.live.errors import Invalid
+
+_UNKNOWN = "unknown"
 
 log = logging.getLogger("kvorum")
 
@@ -28,7 +31,7 @@ class Program:
     """The program beside the sidecar. Only one thread at a time may call its methods.
 
     :ivar note: a file that tells the next sidecar what the program has loaded, and how.
-    :ivar was_restarted: whether the program was restarted to prove its latest change.
+    :ivar problem: why the program lacks the version of the last :meth:`reconcile`, if it does.
     """
 
     directory: Directory | None
@@ -36,85 +39,108 @@ class Program:
     shell: Shell
     reload: str | None
     restart: str | None
-    check: Callable[[], None] | None
+    probe: Probe
     note: Path
-    was_restarted: bool = False
+    problem: Invalid | None = None
 
-    def show(self, version: Version) -> None:
-        """Switch the files and the served keys, or raise :class:`Invalid`."""
+    def __post_init__(self) -> None:
+        self._loaded = _UNKNOWN  # the digest of a version
+        self._restarted_with = ""  # the same, if the latest change has restarted the program
+
+    def resume(self, version: Version) -> None:
+        """Bring the first version into force, from the state that an earlier sidecar has left.
+
+        :raises Invalid: when the first files can't be written.
+        """
+        try:
+            self._loaded, _, how = self.note.read_text(errors="replace").partition(" ")
+        except OSError:  # without an earlier sidecar, the program has yet to be pointed here
+            self._loaded = digest(*version)
+            self._write_note(self._loaded)
+            self._show(version)
+        else:
+            self._restarted_with = (self._loaded or _UNKNOWN) if how == "restarted" else ""
+            if self.has_loaded(version):
+                with suppress(Invalid):
+                    self._show(version)  # an earlier release has no lasting folder
+        self.reconcile(version)
+
+    def has_loaded(self, version: Version) -> bool:
+        """Whether the program has loaded a version, and would find it again at its next start."""
+        return self._loaded == digest(*version) and self._is_shown(version)
+
+    def change(self, old: Version, new: Version, *, prove: bool) -> None:
+        """Make the program load ``new``. After :class:`Invalid`, call :meth:`reconcile`.
+
+        :param prove: also restart the program, because a reload can fail in silence.
+        """
+        is_down = bool(self.restart) and self.probe.is_down()
+        with self.probe.loading():
+            self._begin(new)
+            self._restarted_with = ""
+            try:
+                self.shell.run("--reload", self.reload)
+                is_down = False
+            except Invalid:
+                if not is_down:  # otherwise no change could repair a program that has crashed
+                    raise
+            if self.restart and (prove or is_down or not self.reload):
+                self._restarted_with = digest(*new)
+                self._write_note(_UNKNOWN)
+                self.shell.run("--restart", self.restart)
+        self._finish(new, old)
+
+    def reconcile(self, version: Version) -> None:
+        """Make the program load a version, unless it has. There is no safer version, so the files
+        stay after a failure, which :attr:`problem` then holds.
+        """
+        try:
+            if not self.has_loaded(version):
+                self._loaded = _UNKNOWN  # the program may have read edited files
+                self._load_again(version)
+            self._finish(version, version)
+        except Invalid as problem:
+            self.problem = problem
+            log.warning("the program has not loaded its keys, and will be asked again: %s", problem)
+
+    def _load_again(self, version: Version) -> None:
+        # A reload may not undo what a restart with another version has done.
+        undoes_restart = self._restarted_with not in {"", digest(*version)}
+        restarts = self.restart and (undoes_restart or not self.reload or self.probe.is_down())
+        with self.probe.loading():
+            self._begin(version)
+            if restarts:
+                self.shell.run("--restart", self.restart)
+                self._restarted_with = ""
+            else:
+                self.shell.run("--reload", self.reload)
+
+    def _begin(self, version: Version) -> None:
+        self._write_note(_UNKNOWN)
+        self._show(version)
+        self._loaded = _UNKNOWN  # not earlier, because refused files need no reload
+
+    def _finish(self, loaded: Version, earlier: Version) -> None:
+        if not self._is_shown(loaded):
+            raise Invalid("", "the files in --dir were changed while the program loaded them")
+        if self.directory:  # with the earlier folder, the way back needs no space for files
+            self.directory.keep_only(loaded.files, earlier.files)
+        self._loaded = digest(*loaded)
+        self._write_note(self._loaded)
+        self.problem = None
+
+    def _show(self, version: Version) -> None:
         if self.directory:
             self.directory.switch(version.files)
         self.served.publish(version.keys)
 
-    def resume(self, version: Version, listen: Callable[[], object]) -> None:
-        """Show the first version. Make the program load it, if an earlier sidecar has left another.
-
-        :param listen: starts Consul's API, which a restarted program needs.
-        """
-        loaded = digest(*version)
-        with suppress(OSError):
-            loaded, _, how = self.note.read_text(errors="replace").partition(" ")
-            self.was_restarted = how == "restarted"
-        self.served.publish(version.keys)
-        listen()
-        if loaded == digest(*version):
-            self.show(version)
-            self._finish(version)
-        else:
-            self.go_back(version)
-
-    def change(self, old: Version, new: Version, *, prove: bool) -> None:
-        """Make the program load ``new``. After :class:`Invalid`, call :meth:`go_back`.
-
-        :param prove: also restart the program, because a reload can fail in silence.
-        """
-        is_down = self._needs_restart()
-        self.was_restarted = False
-        self._write_note("")
-        self.show(new)
-        try:
-            self.shell.run("--reload", self.reload)
-            is_down = False
-        except Invalid:
-            if not is_down:  # otherwise no change could repair a program that has crashed
-                raise
-        if self.restart and (prove or is_down or not self.reload):
-            self.was_restarted = True
-            self._write_note("")
-            self.shell.run("--restart", self.restart)
-        self._finish(new, old)
-
-    def go_back(self, version: Version) -> None:
-        """Return to stored keys. They stay even if a command fails, since nothing is safer."""
-        self.was_restarted = self.was_restarted or not self.reload or self._needs_restart()
-        self._write_note("")
-        self.show(version)
-        try:
-            if self.restart and self.was_restarted:
-                self.shell.run("--restart", self.restart)
-            else:
-                self.shell.run("--reload", self.reload)
-        except Invalid as problem:
-            log.warning("the program may not have loaded the stored keys: %s", problem)
-        self.was_restarted = False
-        self._finish(version)
-
-    def _needs_restart(self) -> bool:
-        """Whether the program is unhealthy, and can be restarted."""
-        try:
-            if self.restart and self.check:
-                self.check()
-        except Invalid:
-            return True
-        return False
-
-    def _finish(self, loaded: Version, earlier: Version | None = None) -> None:
-        if self.directory:  # with the earlier folder, the way back needs no free space
-            self.directory.keep_only(loaded.files, (earlier or loaded).files)
-        self._write_note(digest(*loaded))
+    def _is_shown(self, version: Version) -> bool:
+        return self.directory is None or self.directory.shows(version.files)
 
     def _write_note(self, loaded: str) -> None:
         with suppress(OSError):  # a full disk must not prevent a withdrawal
             draft = self.note.with_suffix(".new")
-            draft.write_text(f"{loaded} {'restarted' if self.was_restarted else 'reloaded'}")
+            draft.unlink(missing_ok=True)
+            with draft.open("x") as file:  # this mode follows no link
+                file.write(f"{loaded} {'restarted' if self._restarted_with else 'reloaded'}")
             draft.replace(self.note)

@@ -3,9 +3,11 @@
 import signal
 import threading
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from queue import Empty, SimpleQueue
 
 from kvorum import Client, Timings
 from kvorum.addresses import Address
@@ -13,7 +15,9 @@ from kvorum.cli.console import say
 from kvorum.cli.programs.checks import health_check
 from kvorum.cli.programs.restarts import RESTART_DELAY_SECONDS, restart_pauses
 from kvorum.cli.sidecar.consul_api import ConsulApi
-from kvorum.cli.sidecar.files import Directory, files_of
+from kvorum.cli.sidecar.directory import Directory
+from kvorum.cli.sidecar.files import Access, files_of
+from kvorum.cli.sidecar.probe import Probe
 from kvorum.cli.sidecar.program import Program, Version
 from kvorum.cli.sidecar.served_keys import ServedKeys
 from kvorum.cli.sidecar.shell import Shell
@@ -25,7 +29,13 @@ from kvorum.live.lifecycle.ends import STOPPED
 from kvorum.live.lifecycle.threads import in_background
 from kvorum.live.prefixes import Prefixes, UnmergedPrefixes
 from kvorum.live.report_fields import Report
-from kvorum.live.watcher import SettingsWatcher
+from kvorum.live.watcher import SettingsWatcher, reported_rule
+from kvorum.transport.jitter import jitter
+
+COMPARE_SECONDS = 2.0
+"""How often the wanted files are compared with the loaded ones. It is also the first backoff."""
+BACKOFF_SECONDS_MAX = 300.0
+_RELOAD_PAUSES = [0.1] * 10
 
 
 @dataclass(frozen=True)
@@ -36,12 +46,14 @@ class Options:
     allow_empty: tuple[str, ...]
     dir: Path | None
     render: tuple[str, ...]
-    mode: int
+    modes: tuple[tuple[str, int], ...]
+    file_group: int | None
     listen: Address | None
     validate: str | None
     reload: str | None
     restart: str | None
     check: str | None
+    process: str | None
     timeout: float
     start_period: float
     name: str | None
@@ -58,17 +70,21 @@ class Sidecar(Application[Version]):
         self._options = options
         self._prefixes = Prefixes(options.prefixes, options.allow_empty)
         self._lock = threading.RLock()
+        self._has_resumed = False
+        self._loaded_revision = 0
         self._has_left = False
+        self._hangups: SimpleQueue[bool] = SimpleQueue()
         self._previous: Version | None = None
         timings = Timings(
             copy_seconds=0,  # an older copy would take a change away from the running program
             start_period_seconds=options.start_period,
-            callback_seconds=Timings().callback_seconds + 2 * options.timeout,
+            callback_seconds=Timings().callback_seconds + 3 * options.timeout,
         )
         shell = Shell(options.timeout)
         served = ServedKeys(self._prefixes.names)
         check = None if options.check is None else health_check(options.check, shell, timings)
-        self.healthy = check
+        probe = Probe(check, partial(shell.identify, options.process) if options.process else None)
+        self.healthy = probe.run if check or options.process else None
         self.model = (f"kvorum sidecar {options.dir or options.listen}", "")
         self._restarts = bool(options.restart and not options.reload)
         self._watcher = SettingsWatcher(
@@ -83,9 +99,11 @@ class Sidecar(Application[Version]):
         if f"http://{options.listen}" in node.urls:
             raise ValueError(f"--listen {options.listen} is the cluster's address; set --http-addr")
         self._api = options.listen and ConsulApi(options.listen, served, node)
-        files = Directory(options.dir, options.mode) if options.dir else None
+        access = Access(options.modes, -1 if options.file_group is None else options.file_group)
+        validate = partial(shell.validate, options.validate) if options.validate else None
+        files = Directory(options.dir, access, validate) if options.dir else None
         note = (options.dir or default_directory()) / f".sidecar{options.listen or ''}.loaded"
-        self._program = Program(files, served, shell, options.reload, options.restart, check, note)
+        self._program = Program(files, served, shell, options.reload, options.restart, probe, note)
 
     def run(self) -> None:
         """Serve the program until a signal raises an exception. Then remove a candidate, because no
@@ -93,21 +111,47 @@ class Sidecar(Application[Version]):
         """
         watcher = self._watcher
         signal.signal(signal.SIGUSR1, self._leave)
+        signal.signal(signal.SIGHUP, lambda *_signal: self._hangups.put(True))
         with self._lock:
-            self._program.resume(watcher.start(), self._listen)
+            first = watcher.start()
+            self._program.served.publish(first.keys)
+            if self._api:  # a program that is now restarted needs it
+                in_background("kvorum-api", self._api.serve_forever, None)
+            self._program.resume(first)
+            self._has_resumed = True
         try:
+            watcher.report_now()
             say(f"kvorum: serving revision {watcher.index} of {self._prefixes}")
-            while True:
-                time.sleep(1)  # a signal to another thread does not end this wait
+            self._keep_comparing()
         finally:
             watcher.close()
             self._lock.acquire()  # for good: a change under way ends, and no other one begins
             if watcher.rollout and not self._has_left:
-                self._program.go_back(watcher.stored)
+                self._program.reconcile(watcher.stored)
 
-    def _listen(self) -> None:
-        if self._api:
-            in_background("kvorum-api", self._api.serve_forever, None)
+    def _keep_comparing(self) -> None:
+        """While the program lacks the newest keys, have the watcher try again, with exponential
+        backoff. Other keys and SIGHUP end the backoff.
+        """
+        backoff = COMPARE_SECONDS
+        due = 0.0
+        last_gap = None
+        while True:
+            with suppress(Empty):
+                self._hangups.get(timeout=COMPARE_SECONDS)
+                due = 0.0
+            status = self._watcher.status
+            if not status.rejected and self.is_in_force(status.in_force.value):
+                last_gap = None
+                continue
+            if (gap := (status.newest.revision, status.rollout)) != last_gap:
+                last_gap = gap
+                backoff = COMPARE_SECONDS
+                due = 0.0
+            if status is self._watcher.status and time.monotonic() >= due:
+                self._watcher.retry()
+                due = time.monotonic() + jitter(backoff / 2, backoff)
+                backoff = min(2 * backoff, BACKOFF_SECONDS_MAX)
 
     def _leave(self, *_signal: object) -> None:
         self._has_left = True
@@ -116,14 +160,18 @@ class Sidecar(Application[Version]):
     def parse(self, keys: Keys) -> Version:
         """Prepare and validate the files for these keys."""
         options = self._options
-        program = self._program
         merged = self._prefixes.merge(keys)
-        files = files_of(merged, options.render) if program.directory else {}
-        if program.directory:
-            validate = partial(program.shell.run, "--validate", options.validate)
+        files: Keys = {}
+        if directory := self._program.directory:
+            files = files_of(merged, options.render, self._prefixes.placeholders(keys))
             with self._lock:
-                program.directory.prepare(files, validate)
+                directory.prepare(files)
         return Version(files, keys if options.listen else {})
+
+    def is_in_force(self, version: Version) -> bool:
+        """Whether the program has loaded a version, and its files are unchanged."""
+        with self._lock:
+            return self._program.has_loaded(version) and not self._program.problem
 
     def apply(self, old: Version, new: Version) -> None:
         """Make the program load a new version."""
@@ -133,21 +181,47 @@ class Sidecar(Application[Version]):
             self.restore(old, new)
             return
         with self._lock:
-            self._program.change(old, new, prove=watcher.is_first_instance)
+            program = self._program
+            if watcher.source != "trial" and not program.restart and program.probe.is_down():
+                program.reconcile(new)  # a crashed program can't reload, but may start with these
+            else:
+                program.change(old, new, prove=watcher.is_first_instance)
             self._previous = old
 
-    def restore(self, _left: Version, stored: Version) -> None:
+    def restore(self, left: Version, stored: Version) -> None:
         """Make the program load the stored version again."""
         with self._lock:
-            self._program.go_back(stored)
-            self._previous = None
+            self._program.reconcile(stored)
+            if left != stored:
+                self._previous = None
 
-    undo = restore
+    def undo(self, _rejected: Version, old: Version) -> None:
+        """Make the program load the version from before a rejected change."""
+        self.restore(old, old)
 
-    def pauses(self) -> list[float] | None:
-        """Spread the restarts of the instances. A reload needs no pause."""
-        return restart_pauses(RESTART_DELAY_SECONDS) if self._restarts else None
+    def pauses(self) -> list[float]:
+        """Skip to the end of a burst of changes, and spread the restarts of the instances."""
+        return restart_pauses(RESTART_DELAY_SECONDS) if self._restarts else _RELOAD_PAUSES
 
     def amend(self, report: Report) -> None:
-        """Report only what the program has fetched."""
+        """Report only what the program has loaded and fetched."""
+        has_resumed = self._has_resumed
+        if problem := self._program.problem:
+            rule = reported_rule(problem)
+            report["Rejected"] = report["Rejected"] or rule | {"Index": report["Index"]}
+            if trial := report.get("Trial"):
+                trial["Rejected"] = trial["Rejected"] or rule
+            if self._loaded_revision >= report["Index"]:  # the program has lost this revision
+                self._loaded_revision = 0
+        elif has_resumed and not self._is_overtaken(report):
+            self._loaded_revision = report["Index"]
+        report["Index"] = self._loaded_revision
         self._program.served.amend(report, has_files=bool(self._options.dir))
+
+    def _is_overtaken(self, report: Report) -> bool:
+        """Whether a later change has begun, whose success says nothing about the report's keys."""
+        watcher = self._watcher
+        trial = report.get("Trial")
+        if trial and not trial["Rejected"]:
+            return False
+        return watcher.source == "trial" or watcher.index != report["Index"]

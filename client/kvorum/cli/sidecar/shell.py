@@ -3,6 +3,7 @@
 import os
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 from kvorum.cli.programs.environment import without_credentials
 from kvorum.cli.programs.running import Output, run_command
@@ -19,20 +20,34 @@ class Shell:
         self.environ: Mapping[bytes, bytes] = without_credentials(os.environb)
         self._seconds = seconds
 
-    def run(self, option: str, command: str | None, folder: Path | None = None) -> None:
+    def run(self, option: str, command: str | None, **how: Any) -> str:
         """Run the command of an option, if it has one. Its output can quote values, so the output
         goes only to the sidecar's log.
 
+        :param how: options of :func:`run_command`.
+        :returns: the output, if it is captured.
         :raises Invalid: when the command fails or hangs.
         """
         try:
-            code = run_command(command, self._seconds, folder=folder).code if command else 0
+            code, output = run_command(command, self._seconds, **how) if command else (0, "")
         except OSError as error:
             raise Invalid("", f"{option} can't be started: {error.strerror}") from error
         if code is None:
             raise Invalid("", f"{option} was killed after {self._seconds:g} s (--timeout)")
         if code:
-            raise Invalid("", f"{option} exited with code {code}; see the sidecar's log")
+            advice = "" if "output" in how else "; see the sidecar's log"
+            raise Invalid("", f"{option} exited with code {code}{advice}")
+        return output
+
+    def validate(self, command: str, folder: Path) -> None:
+        """Run ``--validate`` in a folder of keys, from which Python must import no module."""
+        self.run("--validate", command, folder=folder, variables={"PYTHONSAFEPATH": "1"})
+
+    def identify(self, command: str) -> str:
+        """Return the output of ``--process``, or raise :class:`Invalid` if it names no process."""
+        if not (process := self.run("--process", command, output=Output.CAPTURE).strip()):
+            raise Invalid("", "--process has printed nothing")
+        return process
 
     def run_beside(self, command: str, seconds: float) -> int | None:
         """Run a health check silently. Return its exit code, or None after ``seconds``."""

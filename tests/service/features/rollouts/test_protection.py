@@ -167,6 +167,8 @@ def test_shorter_and_longer_prefixes_do_not_weaken_a_rule(fleet: Fleet) -> None:
 def test_only_the_first_apply_needs_no_instance(fleet: Fleet) -> None:
     """Neither an empty subfolder nor a revert of the first apply gives a second chance."""
     assert protect(fleet, "new/") == 200
+    no_keys = {"Index": 0, "Key": "new/", "Rule": "has no keys"}
+    fleet.report("waits", Prefixes=["new/"], Index=0, Rejected=no_keys, Crash="invalid settings")
     first = fleet.request({"new/a": b"1"}, Prefix="new/")[1]["Index"]
     assert "--emergency" in fleet.request({"new/b/c": b"1"}, Prefix="new/b/")[1]["detail"]
     assert "delete all keys" in fleet.call("POST", "/v1/revert", {"Index": first})[1]["detail"]

@@ -51,9 +51,11 @@ class Sidecar(Program):
             connection.request("GET", f"/v1/kv/{PREFIX}?recurse")
             keys = json.loads(connection.getresponse().read() or b"[]")
         found = {"answer": [int(b64decode(key["Value"])) for key in keys]}
-        with suppress(FileNotFoundError):  # the sidecar deletes the folder of a replaced version
-            version = (self.folder / "files/current").resolve(strict=True)
-            found["files"] = [int((version / name).read_text()) for name in ("number", "twin")]
+        with suppress(FileNotFoundError):  # the sidecar empties the folder of its detour
+            current = self.folder / "files/current"
+            values = [int((current / name).read_text()) for name in ("number", "twin") * 2]
+            if values[:2] == values[2:]:  # otherwise a switch came between two reads
+                found["files"] = values[:2]
         return found
 
 

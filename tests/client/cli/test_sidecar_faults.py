@@ -1,0 +1,140 @@
+"""Drives a real sidecar through random writes, reverts, trials, failures, edits and kills."""
+
+import random
+import signal
+from contextlib import ExitStack, suppress
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+
+from tests.client.cli.test_sidecar import running
+from tests.support.cluster import wait_until
+from tests.support.form import by_form
+from tests.support.trial_node import Report, TrialNode
+
+pytestmark = pytest.mark.processes
+STEPS = 40
+LOAD = "echo $(cat out/current/size out/current/db/size) >> loads"
+OPTIONS = (
+    "--dir=out",
+    '--validate=test ! -e "$FAULTS/validate"',
+    f"--reload=test ! -e faults/before-load && {LOAD} && test ! -e faults/after-load",
+    f"--restart=test ! -e faults/restart && {LOAD}",
+)
+
+
+def loads() -> list[str]:
+    """Return both values at each load of the program."""
+    return Path("loads").read_text().splitlines()
+
+
+def claim_of(report: Report) -> int:
+    """Return the revision for which a report would be listed as current, or 0."""
+    is_trying = "Trial" in report and not report["Trial"]["Rejected"]
+    return 0 if report["Rejected"] or is_trying else int(report["Index"])
+
+
+class Reports(list[Report]):
+    """Notes with each report how often the program had loaded its files by then."""
+
+    def append(self, report: Report) -> None:
+        """Keep a report that has just arrived."""
+        super().append(report | {"Loads": len(loads())})
+
+
+class Driver:
+    """The steps of one run.
+
+    :ivar values: the value of both keys at each revision.
+    """
+
+    def __init__(self, node: TrialNode, sidecars: ExitStack, seed: int) -> None:
+        self.values: dict[int, int] = {}
+        self._node = node
+        self._sidecars = sidecars
+        self._dice = random.Random(seed)
+        self._store(0)
+        self._run = sidecars.enter_context(running(node, *OPTIONS))
+
+    def step(self) -> None:
+        """Take a random step, and give the sidecar a random number of reports to react."""
+        steps = self._write, self._revert, self._trial, self._fail, self._edit, self._kill
+        (step,) = self._dice.choices([*steps, self._heal], [5, 4, 4, 3, 2, 1, 4])
+        step()
+        for _ in range(self._dice.choice([0, 2, 5, 8])):
+            self._node.reported()
+
+    def converge(self) -> None:
+        """End all faults, and wait until the program and the files have the newest keys."""
+        self._node.end()
+        self._heal()
+        wanted = str(self.values[self._node.revision])
+
+        def has_arrived(report: Report) -> bool:
+            with suppress(FileNotFoundError):
+                files = [Path("out/current", name).read_text() for name in ("size", "db/size")]
+                is_loaded = files == [wanted] * 2 and loads()[-1] == wanted * 2
+                return is_loaded and claim_of(report) == self._node.revision
+            return False
+
+        wait_until(lambda: has_arrived(self._node.reports[-1]), "the newest keys are loaded")
+
+    def _store(self, value: int) -> None:
+        self.values[self._node.write(**{"size": value, "db/size": value})] = value
+
+    def _write(self) -> None:
+        self._store(self._dice.randrange(5))
+
+    def _revert(self) -> None:
+        self._store(list(self.values.values())[-2:][0])
+
+    def _trial(self) -> None:
+        if self._node.trial:
+            self._node.end()
+        else:
+            keys = dict.fromkeys(("size", "db/size"), self._dice.randrange(5))
+            self._node.begin(str(self._node.index), first=self._dice.random() < 0.5, **keys)
+
+    def _fail(self) -> None:
+        fault = self._dice.choice(["validate", "before-load", "after-load", "restart"])
+        Path("faults", fault).touch()
+
+    def _heal(self) -> None:
+        for fault in Path("faults").iterdir():
+            fault.unlink()
+        self._run.process.send_signal(signal.SIGHUP)
+
+    def _edit(self) -> None:
+        file = Path("out/current", self._dice.choice(["size", "db/size"]))
+        if self._dice.random() < 0.5:
+            file.unlink(missing_ok=True)
+        else:
+            file.write_text("edited")
+
+    def _kill(self) -> None:
+        self._sidecars.close()
+        Path("faults/validate").unlink(missing_ok=True)  # a start needs one valid version
+        self._run = self._sidecars.enter_context(running(self._node, *OPTIONS))
+
+
+@pytest.mark.parametrize("seed", range(by_form(full=20, short=1)))
+def test_sidecar_is_current_only_with_the_keys_and_gets_there(
+    seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each new claim of a revision was true when it was made: after the previous report."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("KVORUM_COPY_DIR", str(tmp_path / "copy"))
+    monkeypatch.setenv("FAULTS", str(tmp_path / "faults"))
+    Path("faults").mkdir()
+    Path("loads").write_text("00\n")
+    with TrialNode() as node, ExitStack() as sidecars:
+        node.reports = Reports()
+        driver = Driver(node, sidecars, seed)
+        for _ in range(STEPS):
+            driver.step()
+        driver.converge()
+    for before, report in pairwise(node.reports):
+        if (revision := claim_of(report)) not in {0, claim_of(before)}:
+            had = loads()[before["Loads"] - 1 : report["Loads"]]
+            assert str(driver.values[revision]) * 2 in had, (before, report)

@@ -1,0 +1,201 @@
+"""The recipes of the sidecar run as printed, on three machines and three nodes with ACLs."""
+
+import os
+import re
+import shutil
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+
+from tests.support.acl_cluster import AclCluster
+from tests.support.cluster import STEADY, free_ports, wait_until
+from tests.support.form import IS_FULL, by_form
+from tests.support.installed import Program
+from tests.support.machines import Machine, machines
+from tests.support.terminal import TOP
+
+pytestmark = [
+    pytest.mark.processes,
+    pytest.mark.timeout(900),
+    pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for namespaces"),
+]
+WITHDRAWN = 15
+
+
+@dataclass(frozen=True)
+class Case:
+    """What a recipe expects on a machine, and how the test changes its program.
+
+    :ivar setup: a script that starts the program, as before the recipe.
+    :ivar change: options of ``apply`` that give the program the number ``$VALUE``.
+    :ivar typo: a value for which the files are invalid.
+    :ivar ask: a command with which the program itself shows the number.
+    """
+
+    program: str
+    setup: str
+    change: str
+    typo: str
+    ask: str
+
+
+DATABASE = """
+service postgresql start
+runuser -u postgres -- psql -c "create user health password 'secret'" -c 'create database shop'
+echo '*:*:*:health:secret' > .pgpass; chmod 600 .pgpass
+"""
+PGBOUNCER = r"""
+echo '"health" "secret"' > /etc/pgbouncer/userlist.txt
+sed -i -e '/^\[databases]/a shop = host=127.0.0.1' -e '/^\[pgbouncer]/a stats_users = health' \
+  /etc/pgbouncer/pgbouncer.ini
+service pgbouncer start
+"""
+HAPROXY = """
+printf 'frontend shop\n bind :80\n http-request return status 200\n' >> /etc/haproxy/haproxy.cfg
+service haproxy start
+"""
+TRAEFIK = """
+mkdir -p /etc/traefik/routes
+echo 'http: {routers: {shop: {rule: "Path(`/`)", service: ping@internal}}}' \
+  > /etc/traefik/routes/shop.yaml
+cat > /etc/init.d/traefik <<END
+#!/bin/sh
+start-stop-daemon --stop --retry KILL/60 --pidfile /run/traefik.pid
+start-stop-daemon --start --background --make-pidfile --pidfile /run/traefik.pid \
+  --exec $(command -v traefik) -- --global.checknewversion=false --ping.manualrouting \
+  --api.insecure --entrypoints.web.address=:80 --providers.file.directory=/etc/traefik/routes
+END
+chmod +x /etc/init.d/traefik
+service traefik restart
+"""
+CASES = {
+    "nginx": Case(
+        "nginx",
+        "service nginx start",
+        "--set 'users=a:{PLAIN}b' --set \"conf.d/shop.conf=server { listen 81; root /var/www/html;"
+        ' auth_basic shop; auth_basic_user_file users; add_header Size $VALUE; }"',
+        "1; lisen 82",
+        "curl -sI -u a:b 127.0.0.1:81/index.nginx-debian.html",
+    ),
+    "HAProxy": Case(
+        "haproxy",
+        HAPROXY,
+        '--set "new.map=127.0.0.1 $VALUE" --set "haproxy.cfg=$(cat haproxy/haproxy.cfg)\n'
+        ' http-after-response set-header Size %[src,map_ip_int(/etc/haproxy/new.map)]\n"',
+        "1\n10.0.0.300 1",
+        "curl -sI 127.0.0.1",
+    ),
+    "Traefik": Case(
+        "traefik",
+        TRAEFIK,
+        '--set "shop.yaml=$(sed "s/service:/priority: $VALUE, &/" routes/shop.yaml)"',
+        "{1",
+        "curl -s 127.0.0.1:8080/api/http/routers/shop@file",
+    ),
+    "Prometheus": Case(
+        "prometheus",
+        "service prometheus start",
+        '--set "prometheus.yml=$(sed "s/monitor: .*/monitor: $VALUE/" prometheus/prometheus.yml)"',
+        "{1",
+        "curl -s 127.0.0.1:9090/api/v1/status/config",
+    ),
+    "pgbouncer": Case(
+        "pgbouncer",
+        DATABASE + PGBOUNCER,
+        '--set "pgbouncer.ini=$(cat pgbouncer/pgbouncer.ini)\nserver_lifetime = $VALUE\n"',
+        "1O",
+        "psql -h 127.0.0.1 -p 6432 -U health pgbouncer -c 'show config'",
+    ),
+    "PostgreSQL": Case(
+        "pg_ctlcluster",
+        DATABASE,
+        '--set "conf.d/shop.conf=work_mem = $VALUE"',
+        "1O",
+        "psql -h 127.0.0.1 -U health shop -c 'show work_mem'",
+    ),
+    "A template": Case(
+        "vault",
+        "service nginx start; echo test > /etc/vault-token; until vault status; do sleep 1; done",
+        '--set "banner=$VALUE" --set "status=20${VALUE: -1}"',
+        "1O",
+        "curl -s 127.0.0.1:8080",
+    ),
+}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AclCluster]:
+    """Three nodes that deny by default."""
+    made = AclCluster(tmp_path_factory.mktemp("recipes"), STEADY)
+    try:
+        made.start_all()
+        yield made
+    finally:
+        made.kill_all()
+
+
+@pytest.fixture
+def fleet(cluster: AclCluster, title: str, tmp_path: Path) -> Iterator[list[Machine]]:
+    """Three machines on which the program of a recipe runs."""
+    case = CASES[title]
+    if not (shutil.which(case.program) or os.environ.get("CI")):
+        pytest.skip(f"needs {case.program}")
+    urls = [node.url for node in cluster.nodes]
+    variables = {"KVORUM_HTTP_ADDR": ",".join(urls), "KVORUM_HTTP_TOKEN": cluster.token}
+    with ExitStack() as stack:
+        if case.program == "vault":
+            address = f"127.0.0.1:{free_ports(2)[0]}"
+            options = "-dev", "-dev-root-token-id=test", f"-dev-listen-address={address}"
+            stack.enter_context(Program("vault", tmp_path).running("server", *options))
+            variables["VAULT_ADDR"] = f"http://{address}"
+            urls.append(variables["VAULT_ADDR"])
+        ports = [urlsplit(url).port for url in urls]
+        started = stack.enter_context(machines(tmp_path, 3, ports, variables))
+        for machine in started:
+            machine.run(case.setup)
+        yield started
+
+
+@pytest.mark.parametrize("title", by_form(full=list(CASES), short=["Traefik"]))
+def test_recipe_passes_good_changes_and_stops_bad_ones(
+    cluster: AclCluster, fleet: list[Machine], title: str
+) -> None:
+    """Each program shows a good value, and the drill passes. In the full form, a typo and the
+    drill's value also stop at one instance, and the repair of each gets through.
+    """
+    case = CASES[title]
+    page = (TOP / "docs/guides/sidecar-recipes.md").read_text()
+    section = page.split(f"\n## {title}\n")[1].partition("\n## ")[0]
+    store, start, drill = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+    prefix = re.findall(r"--prefix (\S+)", store)[0]
+    roll_out = f"kvorum apply --prefix {prefix} {case.change} --steps 1 --yes"
+
+    def is_healthy() -> bool:
+        listed = cluster.call("GET", f"clients?prefix={prefix}").json()["Clients"]
+        return [(row["State"], row["Healthy"]) for row in listed] == [("current", True)] * 3
+
+    def apply(command: str, code: int = 0, value: str = "") -> str:
+        wait_until(is_healthy, "all instances are healthy")
+        return fleet[0].run(command, code, VALUE=value)
+
+    def passes(value: str) -> None:
+        apply(f"{roll_out} --bake 3s", value=value)
+        wait_until(
+            lambda: all(value in machine.run(case.ask, None) for machine in fleet),
+            f"each program shows {value}",
+        )
+
+    fleet[0].run(store)
+    token = cluster.new_token(f'key_prefix "{prefix}" {{ policy = "read" }}')
+    for machine in fleet:
+        machine.run(start, KVORUM_HTTP_TOKEN=token)
+    passes("7341")
+    if IS_FULL:
+        for bad, repair in (roll_out, "7342"), (drill.replace("--drill", "--steps 1"), "7343"):
+            assert re.search("other 2 .*never saw the change", apply(bad, WITHDRAWN, case.typo))
+            passes(repair)
+    assert "unhealthy" in apply(drill)

@@ -1,0 +1,85 @@
+"""Copies of this machine, each with its own files, processes and loopback. They need root."""
+
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.support.cluster import PATIENCE_SECONDS, wait_until
+
+_NAMESPACES = "--mount", "--net", "--uts", "--ipc", "--pid"
+_BOOT = """
+hostname "${PWD##*/}"
+mount -t tmpfs -o mode=755 none /run
+mount -t tmpfs none /dev/shm
+for folder in /etc /var; do
+  layer=/run/layers$folder
+  mkdir -p $layer/upper $layer/work
+  mount -t overlay -o lowerdir=$folder,upperdir=$layer/upper,workdir=$layer/work none $folder
+done
+echo "127.0.0.1 localhost $(hostname)" > /etc/hosts
+ip link set lo up
+for port; do socat TCP-LISTEN:$port,bind=127.0.0.1,fork UNIX-CONNECT:../$port.socket & done
+touch booted
+read -r _
+"""
+"""The first process of a machine. When its input closes, it ends, and all others with it."""
+
+
+@dataclass(frozen=True)
+class Machine:
+    """One machine. Its changes of ``/etc``, ``/var`` and ``/run`` stay in its memory."""
+
+    home: Path
+    pid: int
+    environ: Mapping[str, str]
+
+    def run(self, script: str, code: int | None = 0, **variables: str) -> str:
+        """Run a script in the home, and return its output. Jobs in the background keep running.
+
+        :param code: the exit code that the script must have; None for any.
+        """
+        enter = ["nsenter", f"--target={self.pid}", *_NAMESPACES, "--wd"]
+        with tempfile.NamedTemporaryFile(dir=self.home, suffix=".log", delete=False) as log:
+            done = subprocess.run(
+                [*enter, "bash", "-ec", script],
+                env={**self.environ, "HOME": str(self.home), **variables},
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                timeout=5 * PATIENCE_SECONDS,
+                check=False,
+            )
+        output = Path(log.name).read_text()
+        assert code in {None, done.returncode}, f"{script}\nended with {done.returncode}:\n{output}"
+        return output
+
+
+@contextmanager
+def machines(
+    folder: Path, count: int, ports: Sequence[int], variables: Mapping[str, str]
+) -> Iterator[list[Machine]]:
+    """Start machines, and end all their processes afterwards.
+
+    :param ports: these ports of their loopback lead to the real one.
+    :param variables: the environment of their scripts.
+    """
+    environ = {"PATH": f"{sys.prefix}/bin:{os.environ['PATH']}", **variables}
+    with ExitStack() as stack:
+        for port in ports:
+            ends = f"UNIX-LISTEN:{port}.socket,fork", f"TCP:127.0.0.1:{port}"
+            stack.callback(stack.enter_context(subprocess.Popen(["socat", *ends], cwd=folder)).kill)
+        started = []
+        for number in range(1, count + 1):
+            (home := folder / f"machine{number}").mkdir()
+            boot = ["unshare", *_NAMESPACES, "--fork", "--mount-proc", "bash", "-ec", _BOOT, "boot"]
+            parent = subprocess.Popen([*boot, *map(str, ports)], cwd=home, stdin=subprocess.PIPE)
+            stack.enter_context(parent)
+            wait_until((home / "booted").exists, f"{home.name} has started")
+            pid = int(subprocess.check_output(["pgrep", "-P", str(parent.pid)]))
+            started.append(Machine(home, pid, environ))
+        yield started
