@@ -1,11 +1,13 @@
 """What import reads: each format, and each way in which a file can be bad."""
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from kvorum.formats.errors import ImportInvalid
 from kvorum.formats.sources import open_source
+from kvorum.formats.targets import write_directory
 
 
 def read(tmp_path: Path, name: str, content: str | bytes, form: str = "auto") -> dict[str, bytes]:
@@ -337,3 +339,14 @@ def test_properties_become_keys(tmp_path: Path) -> None:
         "face": "é😀\tq".encode(),
         "last": b"z",
     }
+
+
+def test_empty_directory_becomes_a_key_and_returns(tmp_path: Path) -> None:
+    """Directories without any file are no input, so they can't prune all keys."""
+    (tmp_path / "conf.d").mkdir()
+    assert not open_source(tmp_path, "dir", bytes).records
+    (tmp_path / "main").write_text("1")
+    keys = {record.key: record.read() for record in open_source(tmp_path, "dir", bytes).records}
+    assert keys == {"conf.d/": b"", "main": b"1"}
+    write_directory([Mock(key="conf.d/", value=b"")], "", tmp_path / "out")
+    assert (tmp_path / "out/conf.d").is_dir()

@@ -52,11 +52,11 @@ class Folders:
                 os.unlink(name, dir_fd=self._top)
 
     def holds(self, folder: str, files: Keys) -> bool:
-        """Whether a folder has these files with their permissions. It may have others, too."""
+        """Whether a folder has these files with their content. It may have others, too."""
         return all(self._has(folder, name, content) for name, content in files.items())
 
     def fill(self, folder: str, files: Keys) -> None:
-        """Write and sync the files that are missing or were changed.
+        """Write and sync the files that are missing or were changed, and set the modes of all.
 
         :raises Invalid: when a file can't be written.
         """
@@ -64,6 +64,9 @@ class Folders:
         changed_folders: set[str] = set()
         for name, content in files.items():
             if self._has(folder, name, content):
+                if not name.endswith("/"):
+                    with opened(f"{folder}/{name}", parent=self._top) as descriptor:
+                        self._grant(descriptor, self._access.mode_of(name))
                 continue
             *parents, path = with_folders([f"{folder}/{name}"])
             changed_folders.update(parents)
@@ -119,10 +122,7 @@ class Folders:
 
     def _has(self, folder: str, name: str, content: bytes) -> bool:
         with suppress(OSError), opened(f"{folder}/{name}", parent=self._top) as descriptor:
-            return name.endswith("/") or (
-                self._is_granted(descriptor, self._access.mode_of(name))
-                and os.read(descriptor, len(content) + 1) == content
-            )
+            return name.endswith("/") or os.read(descriptor, len(content) + 1) == content
         return False
 
     def _make_folder(self, path: str) -> None:
@@ -149,14 +149,11 @@ class Folders:
         self.rename(_NEXT_FILE, target)
         self.remove(_NEXT_FILE)  # it stays if both names already were one file
 
-    def _is_granted(self, descriptor: int, mode: int) -> bool:
-        status = os.fstat(descriptor)
-        return status.st_mode & 0o777 == mode and self._access.group_id in {-1, status.st_gid}
-
     def _grant(self, descriptor: int, mode: int) -> None:
         status = os.fstat(descriptor)
-        if status.st_uid != os.geteuid() or not self._is_granted(descriptor, mode):
+        if status.st_uid != os.geteuid() or self._access.group_id not in {-1, status.st_gid}:
             os.fchown(descriptor, os.geteuid(), self._access.group_id)
+        if status.st_mode & 0o777 != mode:
             os.fchmod(descriptor, status.st_mode & stat.S_ISGID | mode)
 
     def _sync(self, *paths: str) -> None:
