@@ -172,7 +172,8 @@ def test_recipe_passes_good_changes_and_stops_bad_ones(
     section = page.split(f"\n## {title}\n")[1].partition("\n## ")[0]
     store, start, drill = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
     prefix = re.findall(r"--prefix (\S+)", store)[0]
-    roll_out = f"kvorum apply --prefix {prefix} {case.change} --steps 1 --yes"
+    write = f"kvorum apply --prefix {prefix} {case.change} --yes"
+    roll_out = f"{write} --steps 1"
 
     def is_healthy() -> bool:
         listed = cluster.call("GET", f"clients?prefix={prefix}").json()["Clients"]
@@ -182,8 +183,8 @@ def test_recipe_passes_good_changes_and_stops_bad_ones(
         wait_until(is_healthy, "all instances are healthy")
         return fleet[0].run(command, code, VALUE=value)
 
-    def passes(value: str) -> None:
-        apply(f"{roll_out} --bake 3s", value=value)
+    def passes(value: str, command: str = f"{roll_out} --bake 3s") -> None:
+        apply(command, value=value)
         wait_until(
             lambda: all(value in machine.run(case.ask, None) for machine in fleet),
             f"each program shows {value}",
@@ -193,6 +194,7 @@ def test_recipe_passes_good_changes_and_stops_bad_ones(
     token = cluster.new_token(f'key_prefix "{prefix}" {{ policy = "read" }}')
     for machine in fleet:
         machine.run(start, KVORUM_HTTP_TOKEN=token)
+    passes("7340", write)  # afterwards, a restart by the recipe can't count as a crash any more
     passes("7341")
     if IS_FULL:
         for bad, repair in (roll_out, "7342"), (drill.replace("--drill", "--steps 1"), "7343"):
