@@ -168,7 +168,7 @@ def test_recipe_passes_good_changes_and_stops_bad_ones(
     drill's value also stop at one instance, and the repair of each gets through.
     """
     case = CASES[title]
-    page = (TOP / "docs/guides/sidecar-recipes.md").read_text()
+    page = (TOP / "docs/reference/sidecar-recipes.md").read_text()
     section = page.split(f"\n## {title}\n")[1].partition("\n## ")[0]
     store, start, drill = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
     prefix = re.findall(r"--prefix (\S+)", store)[0]

@@ -15,7 +15,7 @@ from kvorum.cli.console import Nodes, node_options, show_warnings
 from kvorum.cli.programs.child import seconds_option
 from kvorum.cli.programs.exec_command import START_SECONDS, instance_options
 from kvorum.cli.sidecar.files import RENDERED
-from kvorum.cli.sidecar.orphans import leave_init_behind
+from kvorum.cli.sidecar.orphans import act_as_init_if_first
 from kvorum.cli.sidecar.runner import Options, Sidecar
 from kvorum.errors import KvorumError
 from kvorum.formats.targets import is_file_path
@@ -118,7 +118,7 @@ def sidecar(*, nodes: Nodes, **given: Any) -> None:
     options = Options(**given)
     if not options.dir and (options.render or options.validate or not options.listen):
         raise click.UsageError("give --dir or --listen; --render and --validate need --dir")
-    leave_init_behind()
+    act_as_init_if_first()
     show_warnings()
     try:
         runner = Sidecar(nodes.client(), options)
