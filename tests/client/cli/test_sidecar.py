@@ -140,6 +140,16 @@ def test_only_first_and_unhealthy_instances_are_restarted(node: TrialNode) -> No
         assert run.line() == "restart 1"
 
 
+def test_the_restart_of_a_first_instance_hides_no_harm_of_the_reload(node: TrialNode) -> None:
+    """The other instances would only be reloaded."""
+    commands = "--reload=touch broken", "--restart=rm broken", "--check=test ! -e broken"
+    with running(node, *FILES, *commands, "--start-period=0"):
+        node.begin(size=2, first=True)
+        node.reported(lambda report: "Trial" in report and report["Check"]["Failing"])
+        node.end()
+        wait_until(lambda: not Path("broken").exists(), "the program is restarted")
+
+
 def test_sigterm_removes_the_candidate_of_a_program_that_only_restarts(node: TrialNode) -> None:
     """Without ``--reload``, the cluster also learns that it must make batches."""
     with running(node, *FILES, RESTART) as run:

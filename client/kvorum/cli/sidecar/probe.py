@@ -1,19 +1,32 @@
 """Judges the program's health by ``--check``, and notices its restarts by ``--process``."""
 
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
 from kvorum.live.errors import Invalid
-from kvorum.live.health import FAILURES_MIN, FailedForCertain
+from kvorum.live.health import FAILURES_MIN, FailedAfterStart, FailedForCertain
+
+_PAUSE_SECONDS = 1.0
 
 
 @dataclass
 class _Sighting:
-    """The process that runs since the last load, and how many checks its restart still fails."""
+    """The process that runs since the last load, and a past failure that checks still report."""
 
     process: str = ""
+    failure: str = ""
     failures_left: int = 0
+
+    def fail(self, failure: str) -> None:
+        self.failure = failure
+        self.failures_left = FAILURES_MIN  # the leader could miss a single report
+
+    def report(self) -> None:
+        if self.failures_left:
+            self.failures_left -= 1
+            raise FailedForCertain("", self.failure)
 
 
 class Probe:
@@ -21,11 +34,16 @@ class Probe:
 
     :param check: runs ``--check``.
     :param identify: returns the output of ``--process``.
+    :param start_seconds: the option ``--start-period``.
     """
 
     def __init__(
-        self, check: Callable[[], None] | None, identify: Callable[[], str] | None
+        self,
+        check: Callable[[], None] | None,
+        identify: Callable[[], str] | None,
+        start_seconds: float,
     ) -> None:
+        self._start_seconds = start_seconds
         self._check = check
         self._identify = identify
         self._sighting: _Sighting | None = _Sighting()
@@ -33,15 +51,32 @@ class Probe:
     def run(self) -> None:
         """Raise :class:`Invalid` if the program is down, or has just restarted by itself."""
         sighting = self._sighting
+        if sighting:
+            sighting.report()
         process = self._look()
         if sighting is None or sighting is not self._sighting:
             return
         if sighting.process not in {"", process}:
-            sighting.failures_left = FAILURES_MIN  # the leader could miss a single report
+            sighting.fail("the program has restarted (--process)")
         sighting.process = process
-        if sighting.failures_left:
-            sighting.failures_left -= 1
-            raise FailedForCertain("", "the program has restarted (--process)")
+        sighting.report()
+
+    def survives_reload(self) -> bool:
+        """Wait for a passed check. If there is none in the start period, the next checks fail."""
+        deadline = time.monotonic() + self._start_seconds
+        failures = 0
+        while True:
+            try:
+                self._look()
+            except Invalid as error:
+                failures += isinstance(error, FailedAfterStart) or time.monotonic() >= deadline
+                if failures >= FAILURES_MIN:
+                    self._sighting = _Sighting()
+                    self._sighting.fail(str(error))
+                    return False
+            else:
+                return True
+            time.sleep(_PAUSE_SECONDS)
 
     def is_down(self) -> bool:
         """Whether the program fails its check or does not run, at this moment."""

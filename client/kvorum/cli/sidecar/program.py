@@ -74,7 +74,7 @@ class Program:
 
         :param prove: also restart the program, because a reload can fail in silence.
         """
-        is_down = bool(self.restart) and self.probe.is_down()
+        was_down = is_down = bool(self.restart) and self.probe.is_down()
         with self.probe.loading():
             self._begin(new)
             self._restarted_with = ""
@@ -84,7 +84,11 @@ class Program:
             except Invalid:
                 if not is_down:  # otherwise no change could repair a program that has crashed
                     raise
-            if self.restart and (prove or is_down or not self.reload):
+        # The restart must not heal what a reload would do to all other instances.
+        if prove and self.reload and self.restart and not was_down:
+            prove = self.probe.survives_reload()
+        if self.restart and (prove or is_down or not self.reload):
+            with self.probe.loading():
                 self._restarted_with = digest(*new)
                 self._write_note(_UNKNOWN)
                 self.shell.run("--restart", self.restart)

@@ -78,12 +78,15 @@ class Sidecar(Application[Version]):
         timings = Timings(
             copy_seconds=0,  # an older copy would take a change away from the running program
             start_period_seconds=options.start_period,
-            callback_seconds=Timings().callback_seconds + 3 * options.timeout,
+            callback_seconds=Timings().callback_seconds
+            + 3 * options.timeout
+            + options.start_period,
         )
         shell = Shell(options.timeout)
         served = ServedKeys(self._prefixes.names)
         check = None if options.check is None else health_check(options.check, shell, timings)
-        probe = Probe(check, partial(shell.identify, options.process) if options.process else None)
+        identify = partial(shell.identify, options.process) if options.process else None
+        probe = Probe(check, identify, options.start_period)
         self.healthy = probe.run if check or options.process else None
         self.model = (f"kvorum sidecar {options.dir or options.listen}", "")
         self._restarts = bool(options.restart and not options.reload)

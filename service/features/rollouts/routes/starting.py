@@ -221,11 +221,8 @@ class _Planner:
             try:
                 return query(connection)
             except Refused as error:
-                is_stuck = self._is_protected and error.kind == plan.NO_INSTANCES
-                advice = "The prefix is protected; only --emergency writes without a trial"
-                raise refusals.problem_of(
-                    error, advice if is_stuck and not self.command.drill else ""
-                ) from None
+                advice = self._way_without_trial() if error.kind == plan.NO_INSTANCES else ""
+                raise refusals.problem_of(error, advice) from None
 
         completed = self._writes.complete(self.command)
         command = completed or self.command
@@ -287,6 +284,13 @@ class _Planner:
         return preview.of_repetition(
             connection, self._who, self._view, prefix, lambda key: self.prune or key in named
         )
+
+    def _way_without_trial(self) -> str:
+        if self._is_protected and not self.command.drill:
+            return "The prefix is protected; only --emergency writes without a trial"
+        if self.command.repair:
+            return "If all instances fail, write the repair at once, without --steps and --repair"
+        return ""
 
     def _plan(self, connection: Connection) -> _Planned:
         command = self.last
