@@ -118,7 +118,7 @@ class Driver:
         self._run = self._sidecars.enter_context(running(self._node, *OPTIONS))
 
 
-@pytest.mark.parametrize("seed", range(by_form(full=20, short=1)))
+@pytest.mark.parametrize("seed", by_form(full=list(range(20)), short=[2]))
 def test_sidecar_is_current_only_with_the_keys_and_gets_there(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
