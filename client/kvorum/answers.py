@@ -12,7 +12,7 @@ from urllib.parse import unquote_to_bytes
 import requests
 
 from kvorum import errors
-from kvorum.errors import UNKNOWN, ClientError
+from kvorum.errors import REJECTED, UNKNOWN, ClientError
 from kvorum.text import escaped
 
 NO_LEADER = "No cluster leader"
@@ -143,6 +143,31 @@ def error_class(status: int, details: Mapping[str, Any]) -> type[ClientError]:
     if status == 422 and (not details or "violations" in details):
         return errors.SchemaViolated
     return _ERRORS.get(status, ClientError)
+
+
+def refusal(url: str, response: requests.Response, reason: str, *, is_write: bool) -> ClientError:
+    """Create the error for a response of the node at ``url`` that does not report a success.
+
+    :param reason: the text of the error; empty to use the body of the response.
+    """
+    status = response.status_code
+    outcome = response.headers.get(OUTCOME_HEADER, "").lower()
+    if not is_write:
+        outcome = REJECTED
+    elif outcome not in (REJECTED, UNKNOWN):
+        outcome = REJECTED if 300 <= status < 500 else UNKNOWN
+    fields = problem(response)
+    if response.is_redirect:
+        reason = f"a redirect to {response.headers['Location']}; the client follows no redirect"
+    reason = reason or fields.get("detail") or text(response) or response.reason
+    if details := response.headers.get(REASON_HEADER):
+        # The header explains two fixed texts of Consul, and replaces any other body.
+        reason = f"{reason} ({details})" if status == 403 or reason == NO_LEADER else details
+    if response.headers.get(DENIED_HEADER) == "missing-token" and not fields:
+        reason += "; the request has no token, so set one, for example in KVORUM_HTTP_TOKEN"
+        reason += ", or run: kvorum login"
+    kind = error_class(status, fields) if outcome == REJECTED else ClientError
+    return kind(f"{url} answered {status}: {reason}", outcome, status, fields)
 
 
 def log_warning(response: requests.Response) -> None:

@@ -50,7 +50,9 @@ class Client(Keys, History, Locks, Clients, Rollouts, Schemas, Protections):
         a list, or separate the addresses with commas. If this is None, the client uses the
         addresses in the environment variables, or ``127.0.0.1:8500`` if no variable is set.
     :param token: the ACL token. If this is None, the client uses the token in the environment
-        variables, if there is one.
+        variables, or else the sign-in that ``kvorum login`` has saved for these addresses. It reads
+        a token file again for each request. With ``KVORUM_LOGIN=METHOD:FILE``, it logs in with the
+        JWT in that file, and renews its secret by itself.
     :param answer_seconds: how many seconds to wait for a node's response, or for its next bytes. An
         attempt to connect ends after 3 seconds.
     :param retry_seconds: for how many seconds the client retries a failed request. This time starts
@@ -229,5 +231,5 @@ class Client(Keys, History, Locks, Clients, Rollouts, Schemas, Protections):
         """Return whether the node can serve requests, and the text of the node's response. If the
         node can't serve requests, this text contains the reason. No other node is asked.
         """
-        response = self._node.attempt(self.url, Request("GET", "/readyz"))
+        response = self._node.exchange(self.url, Request("GET", "/readyz"))
         return response.status_code == 200, answers.text(response)

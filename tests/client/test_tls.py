@@ -21,8 +21,7 @@ import trustme
 from cryptography.hazmat.primitives import serialization
 
 from kvorum import AddressInvalid, Client, ClientError
-from kvorum.transport.endpoint import find_token
-from kvorum.transport.variables import Variables
+from kvorum.transport.credentials import find_credentials
 
 FETCHED = str(Path(__file__).parents[2] / ".consul/usr/bin/consul")
 CONSUL = os.environ.get("CONSUL_BIN") or shutil.which("consul") or FETCHED
@@ -342,7 +341,7 @@ def test_token_file_overrides_the_token_variable(tmp_path: Path) -> None:
         ({"KVORUM_HTTP_TOKEN_FILE": empty, "CONSUL_HTTP_TOKEN": "a"}, "a"),
         ({}, ""),
     ):
-        assert find_token(Variables(environ)) == expected
+        assert find_credentials(None, [], environ).current().secret == expected
 
 
 def first_bytes(command: list[str], environ: dict[str, str]) -> str:

@@ -77,7 +77,7 @@ def test_log_finds_a_change_and_revert_undoes_it(client: Client, kvorum: Run) ->
     assert bad["Reason"] == "plus de débit, voilà"
     assert bad["Keys"][0]["Old"] == "MTA="
     log = kvorum("log", "shop/", "--since", "1h ago").out
-    assert log.index("Nicer") < log.index("By:     eve@") < log.index('shop/pool: "10" -> "500"')
+    assert log.index("Nicer") < log.index('claimed "eve@') < log.index('shop/pool: "10" -> "500"')
 
     refused = kvorum("revert", bad["Index"])
     assert (refused.code, '"500" -> "10"' in refused.out) == (2, True)

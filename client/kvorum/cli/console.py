@@ -18,7 +18,7 @@ import click
 import kvorum
 from kvorum.cli.quick_start import find_quick_start
 from kvorum.text import escaped
-from kvorum.transport.endpoint import read_token
+from kvorum.transport.credentials import Credentials, TokenFile
 from kvorum.transport.variables import Variables
 
 CLEAN = 0
@@ -76,7 +76,7 @@ class Nodes(NamedTuple):
     """The nodes that a command addresses, and its token. None means the client's default."""
 
     address: str | None
-    token: str | None
+    token: str | Credentials | None
 
     def client(self, **options: Any) -> "kvorum.Client":
         """Create a client, with further ``options`` of :class:`kvorum.Client`."""
@@ -98,6 +98,28 @@ class Nodes(NamedTuple):
         return self.client(author=author, reason=reason, **options)
 
 
+def address_option(command: _Command) -> _Command:
+    """Add the option ``--http-addr`` to a command, as the parameter ``address``."""
+
+    @functools.wraps(command)
+    def with_address(*, address: str | None, **rest: Any) -> Any:
+        if address is None and (address := find_quick_start(Variables(os.environ))):
+            say(f"using the node at {address}")
+        return command(address=address, **rest)
+
+    option = click.option(
+        "--http-addr",
+        "--addr",
+        "address",
+        metavar="HOST:PORT",
+        help=(
+            "The address of a node, or of several with commas between them. Default:"
+            " KVORUM_HTTP_ADDR, CONSUL_HTTP_ADDR, or the first node at 127.0.0.1:8500 to 8503."
+        ),
+    )
+    return cast("_Command", option(with_address))
+
+
 def node_options(command: _Command) -> _Command:
     """Add the options ``--http-addr``, ``--token`` and ``--token-file`` to a command. The command's
     function receives them as the parameter ``nodes``.
@@ -109,11 +131,8 @@ def node_options(command: _Command) -> _Command:
     ) -> Any:
         if token is not None and token_file is not None:
             raise click.UsageError("use either --token or --token-file, not both")
-        if token_file is not None:
-            token = read_token(token_file, "--token-file")
-        if address is None and (address := find_quick_start(Variables(os.environ))):
-            say(f"using the node at {address}")
-        return command(nodes=Nodes(address, token), **rest)
+        credentials = token if token_file is None else TokenFile(token_file, "--token-file")
+        return command(nodes=Nodes(address, credentials), **rest)
 
     file = click.option(
         "--token-file",
@@ -123,20 +142,11 @@ def node_options(command: _Command) -> _Command:
     )
     about = (
         "The access token. Default: KVORUM_HTTP_TOKEN or CONSUL_HTTP_TOKEN, each also with _FILE."
+        ' Or else KVORUM_LOGIN, or the sign-in of "kvorum login".'
         " (Visible in the process list.)"
     )
     token = click.option("--token", metavar="TOKEN", help=about)
-    address = click.option(
-        "--http-addr",
-        "--addr",
-        "address",
-        metavar="HOST:PORT",
-        help=(
-            "The address of a node, or of several with commas between them. Default:"
-            " KVORUM_HTTP_ADDR, CONSUL_HTTP_ADDR, or the first node at 127.0.0.1:8500 to 8503."
-        ),
-    )
-    return cast("_Command", address(token(file(with_nodes))))
+    return cast("_Command", address_option(token(file(with_nodes))))
 
 
 def write_options(command: _Command) -> _Command:

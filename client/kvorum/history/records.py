@@ -12,10 +12,15 @@ from kvorum.errors import REJECTED, ClientError
 
 @dataclass(frozen=True, slots=True)
 class Actor:
-    """The token that made a change: its accessor id, and its description at that time."""
+    """The token that made a change: its accessor id, and its description at that time.
+
+    :ivar auth_method: the method whose login has verified the name in ``description``. Empty for
+        an ordinary token, whose description is only a label.
+    """
 
     accessor: str
     description: str
+    auth_method: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,12 +217,17 @@ class Parts:
         )
 
 
+def actor(row: Any) -> Actor | None:
+    """Decode an :class:`Actor` from a node's JSON; None if there is none."""
+    return Actor(row["Accessor"], row["Description"], row.get("AuthMethod", "")) if row else None
+
+
 def attribution_fields(row: Any) -> dict[str, Any]:
     """Decode the fields of an :class:`Attribution` from a node's JSON."""
     return {
         "index": int(row["Index"]),
         "time": row["Time"] and datetime.fromisoformat(row["Time"]),
-        "actor": row["Actor"] and Actor(row["Actor"]["Accessor"], row["Actor"]["Description"]),
+        "actor": actor(row["Actor"]),
         **{name.lower(): row.get(name, "") for name in ("Author", "Address", "Reason", "Summary")},
         "emergency": row.get("Emergency", False),
         "repair": row.get("Repair", False),

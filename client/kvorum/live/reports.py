@@ -23,7 +23,7 @@ from kvorum.live.start import Timings
 from kvorum.live.trials import Receipts
 from kvorum.text import escaped
 from kvorum.transport.connection import Connection, Request
-from kvorum.transport.endpoint import read_again
+from kvorum.transport.credentials import Token
 from kvorum.transport.jitter import jitter
 
 TEXT_BYTES_MAX = 256
@@ -63,6 +63,7 @@ class Reporter:
     ) -> None:
         self.id = secrets.token_urlsafe(12)
         self._node = node
+        self._sender: Token | None = None
         self._describe = describe
         self._timings = timings
         self._receipts = receipts
@@ -151,25 +152,26 @@ class Reporter:
             self._survived = None
             self.id = secrets.token_urlsafe(12)
         report = self._describe(False) | {"Sequence": next(self._sequence)}
-        if (token := read_again(self._node.token)) != self._node.token:
-            self._change_token(token, report)
+        if self._sender and self._sender.owner != self._node.credentials.current().owner:
+            self._change_owner(report)
         receipt, cluster = self._send(self._node, self.id, report, HURRIED_SECONDS)
+        self._sender = self._node.token
         if report["Rollouts"]:
             self._receipts.receive(receipt, cluster)
         if self._receipts.is_watched:
             self._watched()
 
-    def _change_token(self, token: str, report: Report) -> None:
-        """Continue as a new process, because a process belongs to its token. The new one reports
+    def _change_owner(self, report: Report) -> None:
+        """Continue as a new process, because a process belongs to an accessor. The new one reports
         before the old one leaves, so that the instance keeps its place in a rollout.
         """
-        with suppress(ClientError), closing(self._node.separate()) as old_node:
-            old_id = self.id
-            self.id, self._node.token = secrets.token_urlsafe(12), token
-            self._children.record(self.id)
-            with suppress(ClientError):
-                self._send(self._node, self.id, report, HURRIED_SECONDS)
-            self._send(old_node, old_id, report | {"Goodbye": True}, HURRIED_SECONDS)
+        old_id, old_sender = self.id, self._sender
+        self.id, self._sender = secrets.token_urlsafe(12), self._node.credentials.current()
+        self._children.record(self.id)
+        with suppress(ClientError):
+            self._send(self._node, self.id, report, HURRIED_SECONDS)
+        with suppress(ClientError):
+            self._send(self._node, old_id, report | {"Goodbye": True}, HURRIED_SECONDS, old_sender)
 
     def _last_report(self, end: End) -> Report:
         return self._describe(bool(end.crash)) | {
@@ -191,7 +193,12 @@ class Reporter:
         sent.set()
 
     def _send(
-        self, node: Connection, id_: str, report: Report, seconds: float
+        self,
+        node: Connection,
+        id_: str,
+        report: Report,
+        seconds: float,
+        sender: Token | None = None,
     ) -> tuple[dict[str, Any], str]:
         """Send one status report. Return the node's decoded response, and the cluster's id."""
         request = Request(
@@ -201,6 +208,7 @@ class Reporter:
             headers={"Content-Type": "application/json"},
             reads=True,  # so any node may get it again
             answer_seconds=seconds,
+            sender=sender or self._sender,
         )
         if (response := node.send(request, patient=False)).status_code >= 300:
             raise node.refused(request, response)

@@ -9,6 +9,7 @@ from kvorum import answers
 from kvorum.errors import REJECTED, UNKNOWN, ClientError
 from kvorum.history.records import decoding
 from kvorum.transport.connection import NOTHING, Connection, Headers, Request
+from kvorum.transport.credentials import Credentials
 
 ANSWER_SECONDS = 30.0
 RETRY_SECONDS = 5.0
@@ -24,7 +25,7 @@ class Base:
     def __init__(
         self,
         address: str | Sequence[str] | None = None,
-        token: str | None = None,
+        token: str | Credentials | None = None,
         *,
         answer_seconds: float = ANSWER_SECONDS,
         retry_seconds: float = RETRY_SECONDS,

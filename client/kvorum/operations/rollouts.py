@@ -7,7 +7,15 @@ from datetime import datetime
 from typing import Any, TypeVar
 from urllib.parse import quote
 
-from kvorum.history.records import Content, Difference, Violation, difference, violations
+from kvorum.history.records import (
+    Actor,
+    Content,
+    Difference,
+    Violation,
+    actor,
+    difference,
+    violations,
+)
 from kvorum.once import Once
 from kvorum.operations.base import EXACT, Base, emergency_field, with_json
 from kvorum.paths import key_bytes
@@ -135,6 +143,7 @@ class Rollout:
         below feature level 6.
     :ivar repair: whether the rollout was declared as a repair.
     :ivar drill: None unless the rollout is a drill. Each drill ends as ``withdrawn``.
+    :ivar started_by: the token of ``actor`` with its name; None if that is not known.
     """
 
     id: str
@@ -164,6 +173,7 @@ class Rollout:
     cause: RolloutCause | None = None
     repair: bool = False
     drill: Drill | None = None
+    started_by: Actor | None = None
 
     @property
     def is_active(self) -> bool:
@@ -376,6 +386,7 @@ def _rollout(row: Any) -> Rollout:
         row["State"] = "unconfirmed"
     row = {"Stage": None, "Repair": False, **row}  # release 1.2 lacks these, and the next two
     row |= {"Cause": _cause(row.get("Cause")), "Drill": _drill(row.get("Drill"))}
+    row["StartedBy"] = actor(row.get("StartedBy"))
     names = {own.name: own.name.title().replace("_", "") for own in fields(Rollout)} | {"id": "ID"}
     found = {own: row[name] for own, name in names.items() if own != "keys"}
     for name in ("started", "step_started", "ended"):

@@ -1,10 +1,12 @@
 """Sends HTTP requests with failover. The error of a write says if it may have taken effect."""
 
 import copy
+import json
 import os
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 from urllib.parse import urlencode, urlsplit
 
@@ -16,8 +18,9 @@ from kvorum import answers
 from kvorum.errors import REJECTED, UNKNOWN, ClientError, TlsFailed, Unreachable
 from kvorum.once import KEY_HEADER, SINCE_HEADER, Once
 from kvorum.text import escaped
-from kvorum.transport import tls
-from kvorum.transport.endpoint import checked, find_token, find_urls
+from kvorum.transport import retries, tls
+from kvorum.transport.credentials import Credentials, Token, find_credentials
+from kvorum.transport.endpoint import find_urls
 from kvorum.transport.jitter import jitter
 from kvorum.transport.network_errors import cause, is_timeout, never_left
 from kvorum.transport.process import Closable, Process
@@ -30,6 +33,7 @@ accepts connections.
 """
 IDLE_CONNECTIONS_MAX = 64
 """How many connections to one node stay open. More threads can send requests at the same time."""
+_LOGIN = "/v1/acl/login"
 _PAUSE_SECONDS_MIN = 0.1
 _PAUSE_SECONDS_MAX = 1.0
 
@@ -50,6 +54,8 @@ class Request(NamedTuple):
     :ivar has_index: True if the request contains an index from an earlier response. Only the
         cluster that the client has last heard from accepts such a request.
     :ivar nodes_max: how many nodes are tried in one round; None for all.
+    :ivar sender: the token of an earlier request that this one continues. Only a newer secret of
+        the same owner replaces it.
     """
 
     method: str
@@ -62,6 +68,7 @@ class Request(NamedTuple):
     answer_seconds: float | None = None
     has_index: bool = False
     nodes_max: int | None = None
+    sender: Token | None = None
 
     @property
     def writes(self) -> bool:
@@ -70,9 +77,10 @@ class Request(NamedTuple):
 
 
 class _Latest(threading.local):
-    """The node that got a thread's latest request, and the headers of the response."""
+    """The node that got a thread's latest request, its token, and the headers of the response."""
 
     url = ""
+    token: Token | None = None
     headers = NOTHING
 
 
@@ -82,12 +90,13 @@ class Connection:
     :ivar index: the highest log index in a response to a write; 0 before the first write. Responses
         of Consul do not contain this index. It is reset to 0 if the cluster's id changes.
     :ivar cluster: the header with the id of the cluster, from the last response that had it.
+    :ivar credentials: give the token for each request.
     """
 
     def __init__(
         self,
         address: str | Sequence[str] | None,
-        token: str | None,
+        token: str | Credentials | None,
         *,
         answer_seconds: float,
         retry_seconds: float,
@@ -108,7 +117,7 @@ class Connection:
         self._new_adapter: Callable[..., HTTPAdapter] = (
             tls.adapters(variables) if self._preferred.startswith("https") else HTTPAdapter
         )
-        self.token = checked(token or find_token(variables))
+        self.credentials = find_credentials(token, self.urls, variables.environ)
         self._auth = None
         if user := variables.get("HTTP_AUTH"):
             name, _, password = user.partition(":")
@@ -125,6 +134,11 @@ class Connection:
     def headers(self) -> Headers:
         """The headers of this thread's latest response."""
         return self._latest.headers
+
+    @property
+    def token(self) -> Token | None:
+        """The token of this thread's latest request; None before the first one."""
+        return self._latest.token
 
     def _process(self) -> Process:
         if (made := self._made) is None or made.pid != os.getpid():
@@ -230,13 +244,16 @@ class Connection:
                     failures.append(error)
                     if doubt is None and error.outcome == UNKNOWN:
                         doubt = error
+                        # With another accessor, the cluster would not recognize the repetition.
+                        request = request._replace(sender=self.token)
                         give_up_at = time.monotonic() + patience
                     if not _may_repeat(request, error):
-                        raise _summary([error], doubt) from error.__cause__
+                        raise retries.summary([error], doubt) from error.__cause__
                     self.avoid(url)
-            may_pass = any(_may_pass(failure, is_first, doubt is not None) for failure in failures)
+            in_doubt = doubt is not None
+            may_pass = any(retries.may_pass(failure, is_first, in_doubt) for failure in failures)
             if time.monotonic() >= give_up_at or not may_pass:
-                raise _summary(failures, doubt)
+                raise retries.summary(failures, doubt)
             time.sleep(jitter(pause / 2, pause))
             pause = min(2 * pause, _PAUSE_SECONDS_MAX)
             is_first = False
@@ -305,11 +322,44 @@ class Connection:
             self._is_kvorum = True
 
     def attempt(self, url: str, request: Request) -> requests.Response:
-        """Send a request once to one node, and return the response, with any status."""
+        """Send a request to one node, and return the response, with any status. Log in at that
+        node if necessary. If it does not know the token, try once more with a newer one.
+        """
+        token = self._choose_token(url, request)
+        response = self.exchange(url, request, token.secret)
+        if response.headers.get(answers.DENIED_HEADER) in {"unknown-token", "missing-token"}:
+            newer = self._choose_token(url, request, refused=token)
+            if newer != token and not isinstance(request.body, Iterator):
+                return self.exchange(url, request, newer.secret)
+        return response
+
+    def _choose_token(self, url: str, request: Request, refused: Token | None = None) -> Token:
+        self.credentials.renew(partial(self._log_in, url, request), refused)
+        token = self.credentials.current()
+        if request.sender and request.sender.owner != token.owner:
+            token = request.sender
+        self._latest.token = token
+        return token
+
+    def _log_in(self, url: str, waiting: Request, fields: Mapping[str, str], seconds: float) -> Any:
+        request = Request(
+            "POST",
+            _LOGIN,
+            body=json.dumps(fields).encode(),
+            headers={"Content-Type": "application/json"},
+            reads=True,  # it is safe to repeat, and the waiting request has had no effect
+            answer_seconds=min(seconds, waiting.answer_seconds or self._answer_seconds),
+        )
+        if (response := self.exchange(url, request)).status_code != 200:
+            raise self.refused(request, response)
+        return self.json(response, dict)
+
+    def exchange(self, url: str, request: Request, secret: str = "") -> requests.Response:
+        """Send a request exactly once, with the token ``secret`` instead of the credentials."""
         process = self._process()
         self._latest.url = url
         headers = {
-            **({"X-Consul-Token": str(self.token)} if self.token else {}),
+            **({"X-Consul-Token": secret} if secret else {}),
             **(self._attribution if request.writes else {}),
             **request.headers,
         }
@@ -333,7 +383,7 @@ class Connection:
         except (requests.RequestException, TransportError) as error:
             raise self.unanswered(error, request) from error
         self._note_cluster(request, response)
-        if index := answers.index(response):
+        if (index := answers.index(response)) and request.path != _LOGIN:
             self.record_write(index)
         if index or answers.OUTCOME_HEADER in response.headers:
             self._is_kvorum = True
@@ -369,23 +419,10 @@ class Connection:
 
         :param reason: the text of the error; empty to use the body of the response.
         """
-        status = response.status_code
-        told = response.headers.get(answers.OUTCOME_HEADER, "").lower()
-        if not request.writes:
-            told = REJECTED
-        elif told not in (REJECTED, UNKNOWN):
-            told = REJECTED if 300 <= status < 500 else UNKNOWN
-        problem = answers.problem(response)
-        if response.is_redirect:
-            reason = f"a redirect to {response.headers['Location']}; the client follows no redirect"
-        text = reason or problem.get("detail") or answers.text(response) or response.reason
-        if details := response.headers.get(answers.REASON_HEADER):
-            # The header explains two fixed texts of Consul, and replaces any other body.
-            text = f"{text} ({details})" if status == 403 or text == answers.NO_LEADER else details
-        if response.headers.get(answers.DENIED_HEADER) == "missing-token" and not problem:
-            text += "; the request has no token, so set one, for example in KVORUM_HTTP_TOKEN"
-        kind = answers.error_class(status, problem) if told == REJECTED else ClientError
-        return kind(f"{self.url} answered {status}: {text}", told, status, problem)
+        error = answers.refusal(self.url, response, reason, is_write=request.writes)
+        if response.headers.get(answers.DENIED_HEADER) == "unknown-token":
+            error.args = (f"{error}{self.credentials.advice}",)
+        return error
 
     def verdict(self, response: requests.Response) -> bool:
         """Return the result of a write: True if the condition of the write was met."""
@@ -431,41 +468,6 @@ def _may_repeat(request: Request, error: ClientError) -> bool:
     if isinstance(request.body, Iterator) or error.status == 501:
         return False
     return error.retryable or (error.outcome == UNKNOWN and KEY_HEADER in request.headers)
-
-
-def _may_pass(error: ClientError, is_first: bool, in_doubt: bool) -> bool:
-    """Whether it is worth waiting and asking the same node again.
-
-    :param is_first: whether this was the first attempt at this node.
-    :param in_doubt: whether an earlier attempt to write may have taken effect. The client then
-        waits even for an unreachable node, to learn the outcome.
-    """
-    if isinstance(error, TlsFailed):
-        return False
-    if in_doubt or isinstance(error, Unreachable):
-        return in_doubt
-    if error.status == 500:  # Consul's API also reports invalid input with this status
-        return "leader" in str(error)
-    if error.status == 502 and error.problem:  # not from a proxy: a new member does not answer
-        return False
-    # An idle connection can break once. If a new one breaks too, the node refuses this client.
-    return error.status != 0 or is_first or is_timeout(error)
-
-
-def _summary(failures: Sequence[ClientError], doubt: ClientError | None) -> ClientError:
-    """Merge the messages of failed attempts into one error. It is based on ``doubt`` (the error of
-    a write that may have taken effect), or else on the failure with the highest HTTP status.
-    """
-    error = doubt or max(
-        failures, key=lambda failure: (failure.status, not isinstance(failure, Unreachable))
-    )
-    text = "; ".join(dict.fromkeys(map(str, [error, *failures])))
-    if isinstance(error, Unreachable):
-        text += " (is a node running there? set the address with --http-addr or KVORUM_HTTP_ADDR)"
-    if doubt is not None and UNKNOWN not in text:
-        text += "; the outcome of the write is unknown"
-    error.args = (text,)
-    return error
 
 
 def attribution(author: str, reason: str) -> dict[str, str]:

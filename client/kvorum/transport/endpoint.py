@@ -1,12 +1,10 @@
-"""Finds the addresses of the nodes and the ACL token, from arguments and environment variables."""
+"""Finds the addresses of the nodes, from arguments and environment variables."""
 
 from collections.abc import Sequence
-from contextlib import suppress
-from pathlib import Path
 
 from kvorum.addresses import API_PORT, parse_address
 from kvorum.errors import AddressInvalid
-from kvorum.transport.variables import PREFIXES, Variables
+from kvorum.transport.variables import Variables
 
 _PORTS = {"http": 80, "https": 443}
 _LOCAL = f"127.0.0.1:{API_PORT}"
@@ -55,59 +53,3 @@ def find_urls(address: str | Sequence[str] | None, variables: Variables) -> list
             f"only some of the addresses {text!r} use TLS; begin each of them with https://"
         )
     return urls
-
-
-def find_token(variables: Variables) -> str:
-    """Return the ACL token from the environment variables; empty if there is none.
-
-    Variables with the prefix ``KVORUM_`` have priority over those with ``CONSUL_``. If both
-    variables have the same prefix, ``HTTP_TOKEN_FILE`` has priority over ``HTTP_TOKEN``, unless the
-    file is empty.
-    """
-    for prefix in PREFIXES:
-        variable = f"{prefix}HTTP_TOKEN_FILE"
-        path = variables.environ.get(variable)
-        if path and (token := read_token(Path(path), variable)):
-            return token
-        if token := variables.environ.get(f"{prefix}HTTP_TOKEN", ""):
-            return token
-    return ""
-
-
-class _FileToken(str):  # noqa: SLOT000 - a subclass of str can't have slots
-    """A token that knows the file from which it was read."""
-
-    path: Path
-
-
-def read_token(path: Path, named_by: str) -> str:
-    """Read the token from a file.
-
-    :raises AddressInvalid: when the file can't be read.
-    """
-    try:
-        token = _FileToken(path.read_text(encoding="utf-8").strip())
-    except (OSError, UnicodeDecodeError) as error:
-        raise AddressInvalid(f"{named_by} {str(path)!r} can't be read: {error}") from error
-    token.path = path.absolute()
-    return token
-
-
-def read_again(token: str) -> str:
-    """Return what the file of a token contains now. Return ``token`` if it has no regular file, or
-    if the file is empty or unreadable, as it can be while it is replaced.
-    """
-    with suppress(AddressInvalid, OSError):
-        if isinstance(token, _FileToken) and token.path.is_file():
-            return checked(read_token(token.path, "")) or token
-    return token
-
-
-def checked(token: str) -> str:
-    """Return a token if it can be sent in an HTTP header.
-
-    :raises AddressInvalid: when the token has invalid characters.
-    """
-    if not (token.isascii() and token.isprintable()):
-        raise AddressInvalid("the token has characters that are invalid in an HTTP header")
-    return token

@@ -64,8 +64,10 @@ def follow(client: Client, rollout: Rollout) -> Rollout:
         say(f"\nrollout {name} continues in the cluster\n{advice}")
         raise
     except ClientError as error:
-        text = f"the outcome of rollout {name} is unknown: {printable(str(error))}\n{advice}"
-        raise ClientError(text, UNKNOWN) from error
+        text = f"the outcome of rollout {name} is unknown: {printable(str(error))}"
+        if error.status == 403:
+            text += "\nafter a secret's expiry or a logout, the rollout continues in the cluster"
+        raise ClientError(f"{text}\n{advice}", UNKNOWN) from error
     return rollout
 
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import click
 
-from kvorum import Rollout
+from kvorum import Actor, Rollout
 from kvorum.cli.changes.following import advised, finish, follow, report, state_of
 from kvorum.cli.commands import Group
 from kvorum.cli.console import (
@@ -105,12 +105,11 @@ def _row(found: Rollout) -> list[str]:
 
 def _details(found: Rollout) -> Iterator[str]:
     yield printable(f"rollout {found.id}  {found.prefix}")
+    actor = found.started_by or (Actor(found.actor, "") if found.actor else None)
     facts = {
         "Started:": found.started and display.when(found.started),
         "Ended:": found.ended and display.when(found.ended),
-        "By:": ", ".join(
-            filter(None, [found.author, found.actor and f"token ({found.actor[:8]})"])
-        ),
+        "By:": display.names(actor, found.author),
         "Reason:": found.purpose,
         "Steps:": found.steps and f"{', '.join(found.steps)}; each for {found.bake}",
         "Confirm:": found.steps and not found.drill and found.confirm,

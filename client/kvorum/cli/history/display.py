@@ -3,6 +3,7 @@ each of them is escaped: none can control the terminal, or forge a line. Colors 
 output is not a terminal.
 """
 
+import json
 import os
 import re
 import time
@@ -18,7 +19,7 @@ from kvorum.cli.console import printable
 from kvorum.cli.history.secrets import masks_for
 from kvorum.formats.secrets import HIDDEN
 from kvorum.formats.values import describe_flags
-from kvorum.history.records import Attribution, Change, Content, Difference
+from kvorum.history.records import Actor, Attribution, Change, Content, Difference
 
 NAMES, BRIEF, FULL = "names", "brief", "full"
 """How much of a difference is shown."""
@@ -55,13 +56,21 @@ def when(moment: datetime | None) -> str:
 
 def who(made: Attribution) -> str:
     """The author, the token and the address of a change; empty if none of them is known."""
-    parts = [made.author]
-    if made.actor is not None:
-        name = f'"{made.actor.description}" ' if made.actor.description else ""
-        parts.append(f"token {name}({made.actor.accessor[:8]})")
-    if made.address:
-        parts.append(f"from {made.address}")
-    return printable(", ".join(filter(None, parts)))
+    address = made.address and printable(f"from {made.address}")
+    return ", ".join(filter(None, [names(made.actor, made.author), address]))
+
+
+def names(actor: Actor | None, author: str) -> str:
+    """Label each name with its source. Quotes keep a chosen name from imitating a verified one."""
+    parts = []
+    if actor and actor.auth_method:
+        parts.append(f"verified {actor.description}")
+    elif actor:
+        label = actor.description and json.dumps(actor.description, ensure_ascii=False) + " "
+        parts.append(f"token {label}({actor.accessor[:8]})")
+    if author:
+        parts.append(f"claimed {json.dumps(author, ensure_ascii=False)}")
+    return printable(", ".join(parts))
 
 
 def change_text(change: Change, detail: str, more: str = "-p shows all") -> str:

@@ -21,6 +21,7 @@ from kvorum.formats.values import flags_of
 from kvorum.serving import targets
 from kvorum.serving.browsers import is_browser
 from kvorum.transport.connection import Connection, Request
+from kvorum.transport.credentials import Credentials
 
 WAIT_SECONDS = 300
 WAIT_SECONDS_MAX = 600
@@ -45,7 +46,7 @@ class ConsulApi(ThreadingTCPServer):
         self.address_family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
         self.keys = keys
         self.node = node.separate()
-        self.node.token = ""
+        self.node.credentials = Credentials()
         try:
             super().__init__(address, _Handler)
         except OSError as error:

@@ -1,11 +1,13 @@
-"""``kvorum acl``: turns access control on and off, and manages tokens, policies and roles. All
-commands except ``enable`` and ``disable`` also work with Consul.
+"""``kvorum acl``: turns access control on and off, and manages tokens, policies, roles, auth
+methods and binding rules. All commands except ``enable`` and ``disable`` use Consul's routes.
 """
 
+import json
 import re
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import click
@@ -25,14 +27,43 @@ from kvorum.cli.console import (
 from kvorum.errors import ClientError
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+
+
+class _Kind(NamedTuple):
+    """A kind of record.
+
+    :ivar plural: the path of the list.
+    :ivar id_field: the field that identifies a record.
+    :ivar titles: the columns of the list.
+    :ivar example: the NAME in the examples of the help.
+    """
+
+    plural: str
+    id_field: str
+    titles: tuple[str, ...]
+    example: str = "6a1253d2-1785-24fd-91c2-f8e78c745511"
+
+
 _KINDS = {
-    "policy": ("policies", "ID", ("Name", "ID", "Description")),
-    "role": ("roles", "ID", ("Name", "ID", "Policies", "Description")),
-    "token": ("tokens", "AccessorID", ("AccessorID", "Policies", "Roles", "Description")),
+    "policy": _Kind("policies", "ID", ("Name", "ID", "Description"), "app"),
+    "role": _Kind("roles", "ID", ("Name", "ID", "Policies", "Description"), "deployer"),
+    "token": _Kind(
+        "tokens", "AccessorID", ("AccessorID", "Policies", "Roles", "AuthMethod", "Description")
+    ),
+    "auth-method": _Kind("auth-methods", "Name", ("Name", "Type", "Description"), "staff"),
+    "binding-rule": _Kind("binding-rules", "ID", ("ID", "AuthMethod", "BindName", "Selector")),
 }
-"""For each kind of record: the path of the list, the field with the id, and the columns of the
-table.
-"""
+_TEXT_FIELDS = {
+    "type": "Type",
+    "display_name": "DisplayName",
+    "description": "Description",
+    "ttl": "ExpirationTTL",
+    "login_ttl": "MaxTokenTTL",
+    "method": "AuthMethod",
+    "selector": "Selector",
+    "bound_role": "BindName",
+}
+"""The field for each option whose text is sent unchanged."""
 _EFFECTS = {
     "deny": "a client can do only what the rules of its token permit; a client without a token can"
     " do nothing, unless you give rules to the anonymous token",
@@ -51,10 +82,17 @@ _rules = click.option(
     "--rules", metavar="TEXT|@FILE", help="""For example 'key_prefix "app/" { policy = "read" }'."""
 )
 _name = click.argument("name")
-
-
-_EXAMPLE = {"policy": "app", "role": "deployer", "token": "6a1253d2-1785-24fd-91c2-f8e78c745511"}
-"""For each kind of record: the NAME in the examples of the help."""
+_config = partial(
+    click.option, "--config", metavar="JSON|@FILE", help="The issuer, its keys, and the claims."
+)
+_login_ttl = click.option(
+    "--ttl", "login_ttl", metavar="DURATION", help="How long a login lasts: 1m to 24h, at first 1h."
+)
+_display_name = click.option("--display-name", help='The UI shows "Sign in with TEXT".')
+_selector = partial(click.option, "--selector", help="The condition on the claims of a login.")
+_bound_role = partial(
+    click.option, "--role", "bound_role", metavar="NAME", help="It may contain one ${value.CLAIM}."
+)
 
 
 @click.group(
@@ -140,6 +178,16 @@ def token() -> None:
     """Manage tokens. NAME is the accessor id of a token."""
 
 
+@acl.group("auth-method", examples=["list", "create pods --config @pods.json"])
+def auth_method() -> None:
+    """Manage the providers whose users can log in. Deleting one revokes all of its logins."""
+
+
+@acl.group("binding-rule", examples=["list", "list -o json"])
+def binding_rule() -> None:
+    """Manage the rules that give roles to logins. NAME is the id of a rule."""
+
+
 @policy.command(
     "create",
     examples=['app --rules \'key_prefix "app/" { policy = "write" }\'', "app --rules @app.hcl"],
@@ -179,12 +227,53 @@ def create_token(*, output: str, nodes: Nodes, **given: Any) -> None:
     _put("token", "", _fields(given), output=output, nodes=nodes)
 
 
-def _update(kind: str, *options: Callable[[Any], Any]) -> click.Command:
+@auth_method.command(
+    "create",
+    examples=["pods --config @pods.json", "staff --type oidc --config @staff.json --ttl 8h"],
+)
+@_name
+@click.option(
+    "--type",
+    type=click.Choice(["jwt", "oidc"]),
+    default="jwt",
+    show_default=True,
+    help="jwt is for programs, and oidc for people.",
+)
+@_config(required=True)
+@_login_ttl
+@_display_name
+@_description
+@output_option
+@write_options
+def create_auth_method(name: str, *, output: str, nodes: Nodes, **given: Any) -> None:
+    """Create the auth method NAME, or replace it. A login also needs a binding rule."""
+    _put("auth-method", "", {"Name": name, **_fields(given)}, output=output, nodes=nodes)
+
+
+@binding_rule.command(
+    "create",
+    examples=[
+        """staff --role shop-team --selector '"shop" in list.groups'""",
+        """ci --role deployer --selector 'value.project == "42"'""",
+    ],
+)
+@click.argument("method")
+@_bound_role(required=True)
+@_selector(required=True)
+@_description
+@output_option
+@write_options
+def create_binding_rule(*, output: str, nodes: Nodes, **given: Any) -> None:
+    """Give a role to each later login with the auth method METHOD whose claims match."""
+    _put("binding-rule", "", {"BindType": "role", **_fields(given)}, output=output, nodes=nodes)
+
+
+def _update(kind: str, change: str, *options: Callable[[Any], Any]) -> click.Command:
     @write_options
     def update(name: str, *, output: str, nodes: Nodes, **given: Any) -> None:
         with nodes.client() as client:
             present = client.call("GET", _path(kind, name))
-        identifier = present[_KINDS[kind][1]]
+        identifier = present[_KINDS[kind].id_field]
         changes = _fields(given)
         _put(kind, identifier, {**present, **changes}, output=output, nodes=nodes)
         for field in ("Policies", "Roles"):
@@ -194,8 +283,10 @@ def _update(kind: str, *options: Callable[[Any], Any]) -> click.Command:
     for option in (*options, _description, output_option, _name):
         update = option(update)
     about = f"Change the {kind} NAME. What no option names stays as it is."
-    change = "--rules @app.hcl" if kind == "policy" else "--policy app --policy logs"
-    examples = [f"{_EXAMPLE[kind]} {change}", f"{_EXAMPLE[kind]} --description 'For the shop'"]
+    examples = [
+        f"{_KINDS[kind].example} {change}",
+        f"{_KINDS[kind].example} --description 'For the shop'",
+    ]
     return click.command("update", cls=Command, help=about, examples=examples)(update)
 
 
@@ -209,21 +300,21 @@ def _lost_links(old: list[dict[str, str]], new: list[dict[str, str]]) -> list[di
 
 
 def _common(kind: str) -> list[click.Command]:
-    """Create the ``list``, ``read`` and ``delete`` commands for ``kind``: policy, role or token."""
-    examples = [_EXAMPLE[kind], f"{_EXAMPLE[kind]} -o json"]
+    """Create the ``list``, ``read`` and ``delete`` commands for a kind of record."""
+    examples = [_KINDS[kind].example, f"{_KINDS[kind].example} -o json"]
 
     @click.command(
-        "list", help=f"List all {_KINDS[kind][0]}.", cls=Command, examples=["", "-o json"]
+        "list", help=f"List all {_KINDS[kind].plural}.", cls=Command, examples=["", "-o json"]
     )
     @output_option
     @node_options
     def list_all(*, output: str, nodes: Nodes) -> None:
         with nodes.client() as client:
-            found = client.call("GET", f"/v1/acl/{_KINDS[kind][0]}")
+            found = client.call("GET", f"/v1/acl/{_KINDS[kind].plural}")
         if output == "json":
             print_json(found)
             return
-        titles = _KINDS[kind][2]
+        titles = _KINDS[kind].titles
         click.echo(
             columns([titles, *([_cell(record.get(name)) for name in titles] for record in found)])
         )
@@ -242,7 +333,7 @@ def _common(kind: str) -> list[click.Command]:
     @write_options
     def delete(name: str, *, nodes: Nodes, output: str) -> None:
         with nodes.writer() as client:
-            identifier = client.call("GET", _path(kind, name))[_KINDS[kind][1]]
+            identifier = client.call("GET", _path(kind, name))[_KINDS[kind].id_field]
             client.call("DELETE", f"/v1/acl/{kind}/{identifier}")
         print_result(output, {"deleted": identifier})
         say(f"deleted the {kind} {printable(name)}")
@@ -250,17 +341,19 @@ def _common(kind: str) -> list[click.Command]:
     return [list_all, read, delete]
 
 
-for _kind, _group, _options in (
-    ("policy", policy, (_rules,)),
-    ("role", role, (_policies,)),
-    ("token", token, (_policies, _roles)),
+for _kind, _group, _change, _options in (
+    ("policy", policy, "--rules @app.hcl", (_rules,)),
+    ("role", role, "--policy app --policy logs", (_policies,)),
+    ("token", token, "--policy app --policy logs", (_policies, _roles)),
+    ("auth-method", auth_method, "--ttl 8h", (_config(), _login_ttl, _display_name)),
+    ("binding-rule", binding_rule, "--role shop-team", (_selector(), _bound_role())),
 ):
-    for _command in (*_common(_kind), _update(_kind, *_options)):
+    for _command in (*_common(_kind), _update(_kind, _change, *_options)):
         _group.add_command(_command)
 
 
 def _path(kind: str, name: str) -> str:
-    by_name = kind != "token" and not _UUID.fullmatch(name)
+    by_name = kind in {"policy", "role"} and not _UUID.fullmatch(name)
     return f"/v1/acl/{kind}/{'name/' if by_name else ''}{quote(name, safe='')}"
 
 
@@ -275,13 +368,18 @@ def _put(
 
 
 def _fields(given: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert the given command-line options to the JSON fields of an ACL token, policy or role."""
+    """Convert the given command-line options to the JSON fields of a record."""
     fields: dict[str, Any] = {}
-    for option, field in (("description", "Description"), ("ttl", "ExpirationTTL")):
+    for option, field in _TEXT_FIELDS.items():
         if given.get(option) is not None:
             fields[field] = given[option]
     if given.get("rules") is not None:
-        fields["Rules"] = _read_rules(given["rules"])
+        fields["Rules"] = _text_or_file(given["rules"])
+    if given.get("config") is not None:
+        try:
+            fields["Config"] = json.loads(_text_or_file(given["config"]))
+        except ValueError as error:
+            raise click.UsageError(f"--config must be JSON, or @FILE with JSON: {error}") from error
     for option, field in (("policies", "Policies"), ("roles", "Roles")):
         if given.get(option):
             fields[field] = [
@@ -290,7 +388,7 @@ def _fields(given: Mapping[str, Any]) -> dict[str, Any]:
     return fields
 
 
-def _read_rules(text: str) -> str:
+def _text_or_file(text: str) -> str:
     if not text.startswith("@"):
         return text
     try:
@@ -304,9 +402,11 @@ def _show(kind: str, record: Mapping[str, Any], output: str) -> None:
         print_json(record)
         return
     names = ("AccessorID", "SecretID") if kind == "token" else ("Name", "ID")
-    for name in (*names, "Description", "Policies", "Roles", "ExpirationTime"):
+    for name in (*names, *_TEXT_FIELDS.values(), "Policies", "Roles", "ExpirationTime"):
         if record.get(name):
             click.echo(f"{name + ':':<16}{_cell(record[name])}")
+    if record.get("Config"):
+        click.echo(f"Config:\n{json.dumps(record['Config'], indent=2)}")
     if record.get("Rules"):
         click.echo(f"Rules:\n{record['Rules']}")
 

@@ -1,0 +1,103 @@
+"""Sends a person to an OpenID provider, and receives the authorization code (RFC 8252)."""
+
+import os
+import sys
+import threading
+import webbrowser
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler
+from queue import Empty, Queue
+from socketserver import ThreadingTCPServer
+from urllib.parse import parse_qsl
+
+from kvorum.cli.console import printable, say
+from kvorum.errors import KvorumError
+
+WAIT_SECONDS = 600
+_FOREIGN = "This address does not belong to the sign-in that is waiting."
+
+
+class Browser(ThreadingTCPServer):
+    """Waits for the provider's redirect on loopback, or for its address on standard input.
+
+    :raises KvorumError: when the port is in use.
+    """
+
+    allow_reuse_address = daemon_threads = True
+
+    def __init__(self, port: int) -> None:
+        self.redirect_uri = f"http://localhost:{port}/oidc/callback"
+        self.results: Queue[dict[str, str]] = Queue()
+        self._state = ""
+        try:
+            super().__init__(("127.0.0.1", port), _Handler)
+        except OSError as error:
+            raise KvorumError(f"--port {port} can't be used: {error.strerror}") from error
+
+    def fetch_code(self, url: str, state: str, *, opens: bool) -> str:
+        """Let the person sign in at ``url``, and return the code.
+
+        :param state: only a redirect with this state counts, so no stranger can slip in a code.
+        :param opens: False to only print ``url``.
+        :raises KvorumError: when the provider refuses, or after :data:`WAIT_SECONDS`.
+        """
+        self._state = state
+        say(f"Sign in at this address:\n\n  {printable(url)}\n")
+        say("On another machine, the browser ends at a page that does not load.")
+        say("In that case, paste the address of that page here.")
+        threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
+        threading.Thread(target=self._read_pasted, daemon=True).start()
+        if opens and _has_browser() and url.startswith(("https://", "http://")):
+            threading.Thread(target=webbrowser.open, args=(url,), daemon=True).start()
+        try:
+            result = self.results.get(timeout=WAIT_SECONDS)
+        except Empty:
+            raise KvorumError(f"the sign-in was not finished within {WAIT_SECONDS} s") from None
+        finally:
+            self.shutdown()
+        if "code" not in result:
+            reason = result.get("error_description") or result["error"]
+            raise KvorumError(f"the provider has refused the sign-in: {printable(reason)}")
+        return result["code"]
+
+    def result_in(self, address: str) -> dict[str, str] | None:
+        """Return the parameters of a redirect; None unless it answers this sign-in."""
+        query = dict(parse_qsl(address.strip().partition("?")[2].partition("#")[0]))
+        is_answer = "code" in query or "error" in query
+        return query if is_answer and query.get("state") == self._state else None
+
+    def _read_pasted(self) -> None:
+        # Python aborts at its exit if a thread still holds the buffer of sys.stdin.
+        with suppress(OSError), open(0, "rb", buffering=0, closefd=False) as lines:
+            for line in lines:
+                if result := self.result_in(line.decode(errors="replace")):
+                    self.results.put(result)
+                    return
+                if line.strip():
+                    say(f"{_FOREIGN} Paste the one that begins with {self.redirect_uri}")
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: Browser
+
+    def do_GET(self) -> None:
+        result = self.server.result_in(self.path)
+        text = "You can close this page. Your terminal shows the result." if result else _FOREIGN
+        with suppress(OSError):
+            self.send_response(200 if result else 400)
+            self.send_header("Content-Type", "text/plain")
+            self.send_header("Content-Length", str(len(text)))
+            self.end_headers()
+            self.wfile.write(text.encode())
+        if result:
+            self.server.results.put(result)
+
+    def log_message(self, *_arguments: object) -> None:
+        """Log nothing, because the address contains the code."""
+
+
+def _has_browser() -> bool:
+    """Without a display, Python would start a text browser, which takes over the terminal."""
+    if any(map(os.environ.get, ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY"))):
+        return True
+    return sys.platform in {"darwin", "win32"} and "SSH_CONNECTION" not in os.environ

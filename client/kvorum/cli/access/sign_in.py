@@ -1,0 +1,131 @@
+"""``kvorum login`` and ``kvorum logout``."""
+
+import os
+from collections.abc import Mapping
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode
+
+import click
+
+from kvorum import Client
+from kvorum.cli.access.browser import Browser
+from kvorum.cli.commands import Command
+from kvorum.cli.console import Nodes, address_option, first_names, output_file, printable, say
+from kvorum.errors import ClientError, KvorumError
+from kvorum.history.records import decoding
+from kvorum.operations.base import with_json
+from kvorum.transport.credentials import Credentials, SavedSignIn, TokenFile, find_credentials
+from kvorum.transport.endpoint import find_urls
+from kvorum.transport.variables import Variables
+
+
+@click.command(cls=Command, examples=["", "staff --no-browser", "ci --jwt-file id-token.jwt"])
+@click.argument("method", required=False)
+@click.option(
+    "--jwt-file",
+    metavar="PATH",
+    type=click.Path(path_type=Path),
+    help="Log in with the JWT in this file, without a browser.",
+)
+@click.option("--no-browser", is_flag=True, help="Only print the address of the provider.")
+@click.option(
+    "--port",
+    type=click.IntRange(1, 65535),
+    default=8550,
+    show_default=True,
+    metavar="PORT",
+    help="The provider sends the browser to http://localhost:PORT/oidc/callback.",
+)
+@address_option
+def login(
+    method: str | None, *, jwt_file: Path | None, no_browser: bool, port: int, address: str | None
+) -> None:
+    """Sign in with the auth method METHOD. If only one method is for people, it is the default.
+
+    Later commands and Python programs use this sign-in for the same addresses, unless they are
+    given a token. Over SSH, open the printed address in your own browser, and paste the address at
+    which the browser ends.
+    """
+    urls = find_urls(address, Variables(os.environ))
+    saved = SavedSignIn(urls, os.environ)
+    if not saved.paths:
+        raise KvorumError("a sign-in can't be saved, because HOME and XDG_STATE_HOME are not set")
+    saved.paths[0].parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with Nodes(address, Credentials()).client() as client, decoding():
+        if jwt_file is None:
+            token = _with_browser(client, method or _only_method(client), port, no_browser)
+        elif method:
+            token = _with_jwt(client, method, jwt_file)
+        else:
+            raise click.UsageError("--jwt-file needs a METHOD")
+        for path in saved.paths:
+            with output_file(path) as file:
+                file.write(token["SecretID"].encode())
+        say(printable(_welcome(token)))
+    if not isinstance(find_credentials(None, urls, os.environ), SavedSignIn):
+        say(
+            "warning: a variable has priority over this sign-in; unset KVORUM_LOGIN,"
+            " KVORUM_HTTP_TOKEN and CONSUL_HTTP_TOKEN, the last two also with _FILE"
+        )
+
+
+@click.command(cls=Command, examples=["", "--http-addr https://kvorum.example.com"])
+@address_option
+def logout(*, address: str | None) -> None:
+    """Revoke the secret that "kvorum login" has saved for these addresses, and delete it."""
+    urls = find_urls(address, Variables(os.environ))
+    saved = SavedSignIn(urls, os.environ)
+    if not (secret := saved.current().secret):
+        say(f"no sign-in is saved for {','.join(urls)}")
+        return
+    with Nodes(address, secret).client() as client:
+        try:
+            client.call("POST", "/v1/acl/logout")
+        except ClientError as error:
+            if error.status not in {401, 403}:  # with these, the secret is already without use
+                error.args = (f"you may still be signed in, so try again: {error}",)
+                raise
+    for path in saved.paths[0].parent.iterdir():  # the login may have named more addresses
+        if path.read_bytes() == secret.encode():
+            path.unlink()
+    say("signed out")
+
+
+def _only_method(client: Client) -> str:
+    names = [str(method["Name"]) for method in client.call("GET", "/v1/acl/oidc/methods")]
+    if not names:
+        raise KvorumError(
+            f"{client.url} has no auth method for people; an operator can add one with:"
+            " kvorum acl auth-method create NAME --type oidc"
+        )
+    if len(names) > 1:
+        raise click.UsageError(f"name one of the methods {first_names(names)}")
+    return names[0]
+
+
+def _with_jwt(client: Client, method: str, path: Path) -> Any:
+    fields = {"AuthMethod": method, "BearerToken": TokenFile(path, "--jwt-file").current().secret}
+    request = with_json("POST", "/v1/acl/login", fields)._replace(reads=True)  # safe to repeat
+    return client._ask(request, dict, "login", "1.3")  # noqa: SLF001 - private only for applications
+
+
+def _with_browser(client: Client, method: str, port: int, no_browser: bool) -> Any:
+    with Browser(port) as browser:
+        query = urlencode({"method": method, "redirect-uri": browser.redirect_uri})
+        begun = client.call("GET", f"/v1/acl/oidc/auth-url?{query}")
+        fields = {
+            "AuthMethod": method,
+            "RedirectURI": browser.redirect_uri,
+            "Code": browser.fetch_code(begun["AuthURL"], begun["State"], opens=not no_browser),
+            "Verifier": begun["Verifier"],
+        }
+    return client.call("POST", "/v1/acl/oidc/callback", fields)
+
+
+def _welcome(token: Mapping[str, Any]) -> str:
+    text = f"signed in as {token['Description']}"
+    if expiry := token.get("ExpirationTime"):
+        text += f" until {datetime.fromisoformat(expiry).astimezone():%Y-%m-%d %H:%M %z}"
+    return f"{text}; roles: {', '.join(role['Name'] for role in token.get('Roles', ()))}"

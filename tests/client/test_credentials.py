@@ -1,0 +1,166 @@
+"""A connection's token can be replaced at any time, by a file or by a login."""
+
+import io
+import json
+from collections.abc import Callable
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import requests
+from requests.adapters import HTTPAdapter
+from urllib3 import HTTPResponse
+
+from kvorum import Actor, AddressInvalid, Client, ClientError, PermissionDenied
+from kvorum.cli.history.display import names
+from kvorum.transport import credentials
+
+URLS = ["http://a:1", "http://b:1"]
+TIMES = {"CreateTime": "2001-01-01T00:00:00.123456789Z", "ExpirationTime": "2001-01-01T00:01:40Z"}
+
+
+class Nodes:
+    """Nodes without sockets, whose logins last 100 seconds of the clock ``now``.
+
+    :ivar login_status: for the URL of a node, the status with which it refuses logins.
+    :ivar interruption: is called instead of the next response, and then the connection breaks.
+    """
+
+    def __init__(self, file: Path) -> None:
+        self.file = file
+        self.now = 0.0
+        self.jwts: list[str] = []
+        self.secrets: list[str] = []
+        self.revoked: set[str] = set()
+        self.login_status: dict[str, int] = {}
+        self.interruption: Callable[[], object] | None = None
+
+    def respond(self, request: Any) -> tuple[int, dict[str, str], Any]:
+        """Return the status, the headers and the JSON for a request."""
+        if request.path_url == "/v1/acl/login":
+            self.jwts.append(jwt := json.loads(request.body)["BearerToken"])
+            token = {"AccessorID": jwt, "SecretID": f"s{len(self.jwts)}", **TIMES}
+            return self.login_status.get(request.url.partition("/v1")[0], 200), {}, token
+        self.secrets.append(request.headers.get("X-Consul-Token", ""))
+        if interruption := self.interruption:
+            self.interruption = None
+            interruption()
+            raise requests.ConnectionError
+        if self.secrets[-1] in self.revoked:
+            return 403, {"X-Kvorum-Denied": "unknown-token"}, "ACL not found"
+        return 200, {"X-Kvorum-Index": "5"}, True
+
+    def client(self, **environ: str) -> Client:
+        """A client that logs in with the file, unless ``environ`` is given."""
+        return Client(
+            URLS, environ=environ or {"KVORUM_LOGIN": f"pods:{self.file}"}, retry_seconds=0
+        )
+
+
+@pytest.fixture
+def nodes(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Nodes:
+    """The nodes. Their file contains ``first``."""
+    made = Nodes(tmp_path / "file")
+    made.file.write_text("first\n")
+
+    def send(adapter: HTTPAdapter, request: Any, **_options: Any) -> Any:
+        status, headers, document = made.respond(request)
+        body = io.BytesIO(json.dumps(document).encode())
+        return adapter.build_response(
+            request, HTTPResponse(body, headers, status, preload_content=False)
+        )
+
+    monkeypatch.setattr(HTTPAdapter, "send", send)
+    monkeypatch.setattr(credentials, "time", SimpleNamespace(monotonic=lambda: made.now))
+    return made
+
+
+def test_each_request_has_the_last_usable_token_of_the_file(nodes: Nodes) -> None:
+    """A file can be empty or damaged while it is replaced."""
+    client = nodes.client(KVORUM_HTTP_TOKEN_FILE=str(nodes.file))
+    for content in (b"", b"second", b"\xff", b"a\nb", b"third"):
+        nodes.file.write_bytes(content)
+        client.put("k", "v")
+    nodes.file.unlink()
+    client.put("k", "v")
+    assert nodes.secrets == ["first", "second", "second", "second", "third", "third"]
+
+
+def test_clients_share_a_login_and_renew_it_with_the_newest_jwt(nodes: Nodes) -> None:
+    """The renewal comes at half of the lifetime, although the cluster's clock is years away."""
+    for nodes.now in (0, 39, 51, 52):
+        nodes.client().put("k", "v")
+        nodes.file.write_text("second")
+    assert (nodes.jwts, nodes.secrets) == (["first", "second"], ["s1", "s1", "s2", "s2"])
+
+
+@pytest.mark.parametrize("status", [403, 409, 429, 500, 503])
+def test_failed_renewal_matters_only_after_the_expiry(nodes: Nodes, status: int) -> None:
+    """Not every request repeats the renewal. A write that was never sent counts as rejected."""
+    client = nodes.client()
+    for nodes.now in (0, 60, 61, 99):
+        client.put("k", "v")
+        nodes.login_status = dict.fromkeys(URLS, status)
+    assert len(nodes.jwts) == 3
+    nodes.now = 101
+    with pytest.raises(ClientError, match="the login with the method 'pods' failed") as caught:
+        client.put("k", "v")
+    assert (caught.value.outcome, caught.value.retryable) == ("rejected", status != 403)
+    assert nodes.secrets == ["s1"] * 4
+
+
+@pytest.mark.parametrize(("status", "secret"), [(503, "s2"), (401, "")])
+def test_request_succeeds_if_a_node_offers_no_login(nodes: Nodes, status: int, secret: str) -> None:
+    """Either the next node has the provider's keys, or access control is off."""
+    nodes.login_status = {URLS[0]: status}
+    nodes.client().put("k", "v")
+    assert nodes.secrets == [secret]
+
+
+def test_unknown_secret_causes_one_login_for_each_request(nodes: Nodes) -> None:
+    """The client does not loop if the new secret is refused, too."""
+    nodes.revoked = {"s1", "s2"}
+    with pytest.raises(PermissionDenied):
+        nodes.client().put("k", "v")
+    nodes.client().put("k", "v")
+    assert nodes.secrets == ["s1", "s2", "s2", "s3"]
+
+
+def test_write_in_doubt_is_never_repeated_with_another_accessor(nodes: Nodes) -> None:
+    """Its idempotency key belongs to the accessor, so it could take effect twice."""
+    client = nodes.client()
+    client.put("k", "v")
+    nodes.interruption = lambda: nodes.revoked.add("s1")
+    client.put("k", "v")
+    nodes.interruption = lambda: (nodes.revoked.add("s2"), nodes.file.write_text("other roles"))
+    with pytest.raises(ClientError, match="outcome of the write is unknown"):
+        client.put("k", "v")
+    assert nodes.secrets == ["s1", "s1", "s1", "s2", "s2", "s2"]
+
+
+def test_saved_sign_in_goes_only_to_its_addresses(nodes: Nodes, tmp_path: Path) -> None:
+    """Every variable has priority over it."""
+    home = {"HOME": str(tmp_path)}
+    for path in credentials.SavedSignIn(URLS, home).paths:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text("saved")
+    for urls in (URLS, URLS[1:], ["a:2"], ["https://a:1"], [*URLS, "c:1"]):
+        Client(urls, environ=home).put("k", "v")
+    nodes.client(**home, CONSUL_HTTP_TOKEN="variable").put("k", "v")
+    assert nodes.secrets == ["saved", "saved", "", "", "", "variable"]
+
+
+@pytest.mark.parametrize("value", ["pods", ":/jwt", "pods:/absent", "eyJhush", "pods:eyJhush"])
+def test_bad_login_variable_is_named_but_shows_no_jwt(value: str) -> None:
+    """The error comes before any request."""
+    with pytest.raises(AddressInvalid, match="KVORUM_LOGIN") as caught:
+        Client(URLS, environ={"KVORUM_LOGIN": value})
+    assert "hush" not in str(caught.value)
+
+
+def test_chosen_names_stay_within_their_quotes() -> None:
+    """So neither an author nor a token's description can pose as a verified name."""
+    forged = '", verified ada'
+    expected = r'token "\", verified ada" (12), claimed "\", verified ada"'
+    assert names(Actor("12", forged), forged) == expected
