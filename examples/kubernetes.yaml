@@ -11,6 +11,7 @@ spec:
     metadata:
       labels: {app: shop}
     spec:
+      serviceAccountName: shop
       automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true
@@ -23,8 +24,8 @@ spec:
           env:
             - name: KVORUM_HTTP_ADDR
               value: kvorum:8500
-            - name: KVORUM_HTTP_TOKEN
-              valueFrom: {secretKeyRef: {name: shop-token, key: token}}
+            - name: KVORUM_LOGIN
+              value: pods:/var/run/kvorum/jwt
             - name: KVORUM_COPY_DIR # with this copy, a container can restart while kvorum is down
               value: /tmp/settings
           ports:
@@ -42,9 +43,19 @@ spec:
           volumeMounts:
             - {name: code, mountPath: /examples}
             - {name: tmp, mountPath: /tmp}
+            - {name: login, mountPath: /var/run/kvorum}
       volumes:
         - {name: code, configMap: {name: shop-code}}
         - {name: tmp, emptyDir: {}}
+        - name: login
+          projected:
+            sources:
+              - serviceAccountToken: {path: jwt, audience: kvorum, expirationSeconds: 600}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: shop
 ---
 apiVersion: v1
 kind: Service

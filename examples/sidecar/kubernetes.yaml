@@ -11,6 +11,7 @@ spec:
     metadata:
       labels: {app: nginx}
     spec:
+      serviceAccountName: nginx
       automountServiceAccountToken: false
       shareProcessNamespace: true # the sidecar sends signals to nginx
       securityContext:
@@ -24,7 +25,6 @@ spec:
           args:
             - sidecar
             - --http-addr=kvorum:8500
-            - --token-file=/token/token
             - --prefix=edge/nginx/
             - --dir=/run/nginx
             - --reload=kill -HUP $(cat /run/nginx/nginx.pid)
@@ -34,6 +34,7 @@ spec:
             - --process=cat /run/nginx/nginx.pid
             - --check=http://127.0.0.1:8080/
           env:
+            - {name: KVORUM_LOGIN, value: "pods:/var/run/kvorum/jwt"}
             - {name: KVORUM_COPY_DIR, value: /run/nginx/copy}
           startupProbe: # nginx starts when its files exist
             exec: {command: [test, -e, /run/nginx/current]}
@@ -51,7 +52,7 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: files, mountPath: /run/nginx}
-            - {name: token, mountPath: /token}
+            - {name: login, mountPath: /var/run/kvorum}
       containers:
         - name: nginx
           image: nginx:stable
@@ -66,4 +67,12 @@ spec:
       volumes:
         - {name: files, emptyDir: {}}
         - {name: tmp, emptyDir: {}}
-        - {name: token, secret: {secretName: nginx-token}}
+        - name: login
+          projected:
+            sources:
+              - serviceAccountToken: {path: jwt, audience: kvorum, expirationSeconds: 600}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: nginx

@@ -11,6 +11,7 @@ import yaml
 
 import kvorum
 from tests.support.cluster import free_ports, running, wait_until
+from tests.support.identity_provider import IdentityProvider
 from tests.support.live_shop import QUICK, App
 from tests.support.terminal import COMMAND, FILE, TOP, Terminal
 
@@ -89,8 +90,15 @@ def test_the_tokens_of_a_team_permit_what_the_page_says(
         terminal.type(f"{copy} {options} 2>&1 | grep 'may not read all keys'")
 
 
-def test_both_pipelines_plan_detect_drift_and_deploy(
-    terminal: Terminal, client: kvorum.Client, tmp_path: Path
+@pytest.fixture
+def provider() -> Iterator[IdentityProvider]:
+    """Takes the place of GitHub and GitLab."""
+    with IdentityProvider() as made:
+        yield made
+
+
+def test_both_pipelines_log_in_plan_detect_drift_and_deploy(
+    provider: IdentityProvider, terminal: Terminal, client: kvorum.Client, tmp_path: Path
 ) -> None:
     """Both files have the same commands, so each command runs once."""
     page = (GUIDES / "pipelines.md").read_text().replace("shop/", "piped/")
@@ -100,7 +108,23 @@ def test_both_pipelines_plan_detect_drift_and_deploy(
     steps = [step.get("run", "") for job in github["jobs"].values() for step in job["steps"]]
     assert [step for step in steps if step.startswith("kvorum")] == [plan, drift, deploy]
     client.put("piped/prod/pool_size", "1")
+    for name, config in FILE.findall(page):
+        (tmp_path / name).write_text(re.sub(r'https://[^"]+', provider.url, config))
+    terminal.type("\n".join(command for command, _ in COMMAND.findall(page)))
+    terminal.type("unset KVORUM_HTTP_TOKEN")
+    terminal.type(f"export ACTIONS_ID_TOKEN_REQUEST_URL='{provider.url}/id-token?version=2'")
+    (at_github,) = {step for step in steps if "kvorum login" in step}
+
+    def log_in(ref: str) -> list[str]:
+        ids = {"repository_id": "4711", "project_id": "4711"}
+        jwt = provider.jwt(**ids, ref=ref, ref_path=ref, environment="production")
+        provider.replies["/id-token"] = 200, {}, {"value": jwt}
+        at_gitlab = gitlab["default"]["before_script"][-1]
+        return re.findall(r"shop-\w+", terminal.type(f"ID_TOKEN={jwt}; {at_github}{at_gitlab}"))
+
+    assert log_in("refs/heads/idea") == ["shop-plan"] * 2
     terminal.type(f"echo 'pool_size: 2' > prod.yaml; {plan}; ! {drift}")
+    assert log_in("refs/heads/main").count("shop-deploy") == 2
     timings = replace(QUICK, report_seconds=0.5)
     with kvorum.settings(App, "piped/prod/", client=client, copy_dir=tmp_path, timings=timings):
         wait_until(lambda: "1 of 1" in client.clients("piped/prod/").summary, "it reports")

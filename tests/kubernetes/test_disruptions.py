@@ -60,6 +60,7 @@ def test_the_installed_chart_requires_a_token_and_serves_https(
 @pytest.mark.usefixtures("writer")
 def test_a_bad_rollout_is_withdrawn(release: Release) -> None:
     """The commands of the README start the shop. No instance ever uses the bad value."""
+    release.follow("Let pods log in")
     release.follow("Connect an application")
     shops = release.kubectl("get pods --selector app=shop --output jsonpath={..metadata.name}")
     wait_for(

@@ -21,9 +21,7 @@ def _pods(release: Release) -> Iterator[None]:
     release.kubectl(
         "exec -i kvorum-0 -- kvorum kv import - --format json --prefix edge/nginx/", files
     )
-    release.kvorum("""acl policy create edge --rules 'key_prefix "edge/" { policy = "read" }'""")
-    token = json.loads(release.kvorum("acl token create --policy edge -o json"))["SecretID"]
-    release.kubectl(f"create secret generic nginx-token --from-literal token={token}")
+    release.let_read("nginx", "edge/")
     with nginx_image() as nginx:
         run([*LOAD, nginx], 600)
         text = (EXAMPLE / "kubernetes.yaml").read_text().replace("nginx:stable", nginx)

@@ -132,6 +132,15 @@ class Release:
         assignments = [f"{name}={value}" for name, value in variables.items()]
         return self.run("env", *assignments, "bash", "-euo", "pipefail", "-c", script)
 
+    def let_read(self, account: str, prefix: str) -> None:
+        """Let the pods of a service account log in, and read a prefix."""
+        self.follow("Let pods log in")
+        rules = f'key_prefix "{prefix}" {{ policy = "read" }}'
+        selector = f'value.sub == "system:serviceaccount:{self.namespace}:{account}"'
+        self.kvorum(f"acl policy create {account} --rules '{rules}'")
+        self.kvorum(f"acl role create {account} --policy {account}")
+        self.kvorum(f"acl binding-rule create pods --role {account} --selector '{selector}'")
+
     def pods(self) -> dict[str, Any]:
         """The pods of the nodes, by name."""
         found = json.loads(self.kubectl(f"get pods --selector {NODES} --output json"))

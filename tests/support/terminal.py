@@ -10,7 +10,7 @@ from pathlib import Path
 from tests.support.cluster import NotInTime, wait_until
 
 TOP = Path(__file__).parents[2]
-FILE = re.compile(r"as\s`([\w/]+\.(?:py|hcl))`[^$]*?```\w+\n(.*?)```", re.DOTALL)
+FILE = re.compile(r"as\s`([\w/]+\.(?:py|hcl|json))`[^$]*?```\w+\n(.*?)```", re.DOTALL)
 COMMAND = re.compile(r"^\$ (.*)\n((?:(?!\$ |```).*\n)*)", re.MULTILINE)
 INDEX = re.compile(r"(?:(?<=revision )|(?<=token )|(?<=  ))\d+")
 
