@@ -54,7 +54,7 @@ def test_a_user_with_a_token_for_one_prefix_can_revert_on_a_phone_screen(
     assert "billing" not in tab.page.content()
     tab.follow("Older changes")
     tab.sees("created shop/test/added; changed shop/test/limit 120 → 0")
-    tab.type("Exact author", SCRIPT)
+    tab.type("Name contains", SCRIPT)
     tab.press("Filter")
     expect(tab.page.locator(".changes li")).to_have_count(1)
     tab.audit()

@@ -6,7 +6,9 @@ import { cluster, connect, watch } from "./cluster/connection.js";
 import { showContext, showSection, startFrame } from "./frame.js";
 import { findHistory } from "./history/record.js";
 import { get } from "./lib/api.js";
-import { h } from "./lib/dom.js";
+import { setVerified } from "./lib/author.js";
+import { fill, h } from "./lib/dom.js";
+import { isCallback, passResult } from "./lib/oidc.js";
 import { mayLeave, reload, setTitle, startRouter } from "./lib/router.js";
 import { shareToken, token } from "./lib/token.js";
 import { button, linkButton } from "./parts/form.js";
@@ -53,7 +55,10 @@ async function renderPage(name, visit) {
     return [FILTERED.includes(name) && signInHint(context), await page({ ...visit, context })];
   } catch (error) {
     if (error.status === 403 && !token()) return signInPage();
-    if (error.denied === "unknown-token") return signInPage({ expired: true });
+    if (error.denied === "unknown-token") {
+      if (context) showContext({ ...context, token: null });
+      return signInPage({ expired: true });
+    }
     return errorPage(error, visit.signal);
   } finally {
     // The other pages load afterwards, because they must open even if the node stops.
@@ -71,6 +76,7 @@ async function refreshContext() {
     // Another tab has passed its token in the meantime.
     if (secret !== token()) return refreshContext();
     context = { ...found, history };
+    setVerified(Boolean(found.token?.auth_method));
   } catch (error) {
     // Without its node, the UI can still show what it has recorded.
     if (error.status === 403 || !context) throw error;
@@ -101,7 +107,14 @@ function errorPage(error, signal) {
   ];
 }
 
-shareToken(() => mayLeave() && reload());
-startFrame();
-startRouter(renderPage);
-connect();
+if (isCallback()) {
+  const main = document.querySelector("main");
+  fill(main, pageHead("You can close this tab.", "The tab in which you began to sign in shows the result."));
+  main.ariaBusy = "false";
+  passResult();
+} else {
+  shareToken(() => mayLeave() && reload());
+  startFrame();
+  startRouter(renderPage);
+  connect();
+}

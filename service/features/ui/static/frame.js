@@ -1,11 +1,13 @@
 // What surrounds every page: the navigation, the search field, the banner and the footer.
 
+import { signOut } from "./access/sign-in.js";
 import { cluster, watch } from "./cluster/connection.js";
 import { addressOf, nodeMark } from "./cluster/nodes.js";
 import { here, withQuery } from "./lib/address.js";
 import { apiUrl } from "./lib/api.js";
 import { focus, h, patch } from "./lib/dom.js";
 import { go, mayLeave } from "./lib/router.js";
+import { button } from "./parts/form.js";
 import { separated } from "./parts/layout.js";
 import { mark, notice } from "./parts/notice.js";
 
@@ -66,7 +68,9 @@ export function showContext({ node, version, datacenter, acl, token, history }) 
   patch(find("#place"), `${node} in ${datacenter}`);
   patch(find("footer"),
     h("span", `${node} in ${datacenter}, kvorum ${version}`),
-    h("div.actions", acl.enabled && account, h("a", { href: apiUrl("openapi.json") }, "OpenAPI")));
+    h("div.actions",
+      acl.enabled && [account, Boolean(token?.auth_method) && button("Sign out", signOut, "plain")],
+      h("a", { href: apiUrl("openapi.json") }, "OpenAPI")));
 }
 
 function showCluster() {

@@ -55,7 +55,10 @@ function identity({ token: own, acl }) {
     ? "Where no rule applies, every client may read, change and delete keys, even without a token."
     : "Where no rule applies, requests are refused.";
   if (!token()) return pageHead("You have no token.", fallback, linkButton("Sign in", "sign-in"));
-  return pageHead(`You use the token “${own.description || own.accessor}”.`,
-    `Its policies: ${listed(own.policies) || "none"}. ${fallback}`,
+  const title = own.auth_method
+    ? `You are signed in as ${own.description}.`
+    : `You use the token “${own.description || own.accessor}”.`;
+  return pageHead(title,
+    `${own.auth_method ? "Your" : "Its"} policies: ${listed(own.policies) || "none"}. ${fallback}`,
     button("Sign out", signOut));
 }

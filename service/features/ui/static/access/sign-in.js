@@ -1,31 +1,35 @@
-// Asks for a token.
+// Signs the user in, at a provider or with a token, and out.
 
 import { here } from "../lib/address.js";
-import { get, nullIf } from "../lib/api.js";
+import { get, nullIf, send } from "../lib/api.js";
+import { isVerified } from "../lib/author.js";
 import { fill, h } from "../lib/dom.js";
-import { go } from "../lib/router.js";
+import { go, mayLeave } from "../lib/router.js";
 import { setToken, token } from "../lib/token.js";
 import { actions, button, field, form, input, submitButton } from "../parts/form.js";
 import { pageHead } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
+import { providerButtons } from "./providers.js";
 
 /** Whether signing in may show more. */
 export const isAnonymous = ({ acl }) => acl.enabled && !token();
 
 /** A line for a page that leaves out what the user may not read. The address stays the same. */
 export function signInHint(context) {
-  function ask() {
+  async function ask() {
     const main = document.querySelector("main");
-    fill(main, signInPage());
-    main.querySelector("input").focus();
+    fill(main, await signInPage());
+    main.querySelector("button, input").focus();
   }
   return isAnonymous(context) && h("p.hint.anonymous",
     "Without a token, this page may be incomplete. ", button("Sign in to see more", ask, "plain"));
 }
 
-export function signInPage({ expired = false } = {}) {
+export async function signInPage({ expired = false } = {}) {
+  const proceed = () => go(here() === "sign-in" ? "./" : here());
+  const providers = await providerButtons(proceed, "primary");
   // The field has no name, so even a form that the browser submits can't put the token in a URL.
-  const typed = input({ type: "password", required: true, autofocus: true });
+  const typed = input({ type: "password", required: true, autofocus: !providers });
   async function signIn() {
     const secret = typed.value.trim();
     const fitsInHeader = /^[ -~]+$/.test(secret);
@@ -34,21 +38,37 @@ export function signInPage({ expired = false } = {}) {
       return notice("bad", "This token is not known", "Use its secret, not its accessor.");
     }
     setToken(secret);
-    return go(here() === "sign-in" ? "./" : here());
+    return proceed();
+  }
+  const tokenForm = form(signIn,
+    field("Token secret", typed, "Your open tabs share the token, until you close the last."),
+    actions(providers ? h("button", "Sign in") : submitButton("Sign in"),
+      expired && button("Sign out", signOut)));
+  if (providers) {
+    return [
+      pageHead(expired ? "Your sign-in has ended." : "Sign in.",
+        "Access control is on. The page shows what you may see."),
+      h("div.narrow.sign-in", providers, h("details", h("summary", "Use a token instead"), tokenForm)),
+    ];
   }
   return [
     pageHead(expired ? "Your token has expired or was deleted." : "Sign in with a token.",
       "Access control is on. The page shows what your token may see."),
     h("div.narrow.sign-in",
-      form(signIn,
-        field("Token secret", typed, "Your open tabs share the token, until you close the last."),
-        actions(submitButton("Sign in"), expired && button("Sign out", signOut))),
+      tokenForm,
       h("p.quiet", "On a new cluster, ", h("code", "kvorum acl bootstrap"),
         " creates the first token.")),
   ];
 }
 
-export function signOut() {
+/** Forget the token. The secret of a login is also revoked; an ordinary token stays valid. */
+export async function signOut() {
+  if (!mayLeave()) return;
+  const unconfirmed = (error) =>
+    notice("warning", "This browser is signed out, but the cluster did not confirm it",
+      error.message, "A copy of the secret may work until it expires.");
+  const revoking = isVerified()
+    && send("POST", "acl/logout").catch(nullIf(403)).then(() => null, unconfirmed);
   setToken("");
-  go("./");
+  go("./", await revoking || undefined);
 }

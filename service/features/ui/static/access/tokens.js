@@ -21,7 +21,7 @@ export const tokenList = (tokens, mayWrite) =>
     table("tokens", COLUMNS, tokens.map((token) => row(token, mayWrite))));
 
 function row(token, mayWrite) {
-  const { AccessorID, ExpirationTime, Policies = [], Roles = [] } = token;
+  const { AccessorID, AuthMethod, ExpirationTime, Policies = [], Roles = [] } = token;
   const grants = [
     ...Policies.map(({ ID, Name }) => h("a", { href: `access/policies/${ID}` }, Name)),
     ...Roles.map(({ Name }) => `role ${Name}`),
@@ -30,7 +30,7 @@ function row(token, mayWrite) {
     h("a", { href: `access/tokens/${AccessorID}` }, tokenName(token)),
     grants.length > 0 ? separated(grants) : quiet("none"),
     h("code.quiet", AccessorID),
-    ExpirationTime ? moment(Date.parse(ExpirationTime)) : quiet("never"),
+    ExpirationTime ? moment(Date.parse(ExpirationTime)) : quiet(AuthMethod ? "with its logins" : "never"),
     mayWrite && !isBuiltIn(AccessorID)
       && actions(h("a.bad", { href: `access/tokens/${AccessorID}?do=delete` }, "Revoke…")),
   ];
@@ -43,7 +43,14 @@ export async function tokenPage(id, action, mayWrite) {
   const [token, policies] = await Promise.all([isNew ? {} : get(path), get("acl/policies")]);
   if (action === "delete" && !isNew) {
     return deleteRecordPage(path, "token", tokenName(token),
-      "This revokes the token. Programs that use it lose access.");
+      token.AuthMethod
+        ? "This revokes all secrets of this identity. It can log in again while a binding rule matches."
+        : "This revokes the token. Programs that use it lose access.");
+  }
+  if (token.AuthMethod) {
+    return pageHead(tokenName(token),
+      `The binding rules of the auth method ${token.AuthMethod} give this identity its roles.`,
+      mayWrite && linkButton("Revoke…", `access/tokens/${id}?do=delete`, "bad"));
   }
   const description = input({ value: token.Description, readonly: !mayWrite });
   const lifetime = select(LIFETIMES);

@@ -81,7 +81,7 @@ function filterForm(path, author) {
   return h("div.filter", form(() => go(changesHref(typedPath(), name.value.trim())),
     h("div.inline",
       field("Keys that begin with", prefix),
-      field("Exact author", name),
+      field("Name contains", name),
       h("button", "Filter"))));
 }
 

@@ -2,7 +2,7 @@
 
 import { keyHref, nameOf } from "../keys/paths.js";
 import { NO_NAME } from "../lib/author.js";
-import { h } from "../lib/dom.js";
+import { h, svg } from "../lib/dom.js";
 import { counted, moment, number, size } from "../lib/words.js";
 import { command, shellWord } from "../parts/command.js";
 import { facts, quiet } from "../parts/layout.js";
@@ -49,11 +49,22 @@ export const when = ({ Time }, style) =>
 
 const tokenName = ({ Description, Accessor }) => untrusted(Description || Accessor.slice(0, 8));
 
+/** The check mark is drawn, so no name can imitate it. */
+export const verifiedName = ({ Description, AuthMethod }) =>
+  h("span.verified", { title: `Verified by a login with the auth method ${AuthMethod}.` },
+    untrusted(Description),
+    svg("svg", { viewBox: "-7 -7 14 14", role: "img", "aria-label": "verified" },
+      svg("circle", { r: 6.5 }), svg("path", { d: "M-3 0l2 2.3L3-2.3" })));
+
+export const claimedName = (name) =>
+  h("q.explained", { title: `Not verified. ${UNVERIFIED}` }, untrusted(name));
+
 /** Any client can claim any author, so the name of its token always stands beside the author. */
 export function who({ Actor, Author, Address }) {
-  if (!Actor) return untrusted(Author || Address || "the cluster");
+  if (Actor?.AuthMethod) return verifiedName(Actor);
+  if (!Actor) return Author ? claimedName(Author) : untrusted(Address || "the cluster");
   if (!Author) return tokenName(Actor);
-  const names = [untrusted(Author), tokenName(Actor)];
+  const names = [claimedName(Author), tokenName(Actor)];
   const [first, second] = Author === NO_NAME ? names.toReversed() : names;
   return [first, quiet(" (", second, ")")];
 }
@@ -74,7 +85,10 @@ export function changeFacts(change) {
     ...(Summary && { Effect: summaryOf(change) }),
     ...(Prefix && { Folder: untrusted(Prefix) }),
     Time: when(change, "medium"),
-    ...(Actor && { Token: [tokenName(Actor), h("br"), h("small", `public id ${Actor.Accessor}`)] }),
+    ...(Actor && {
+      [Actor.AuthMethod ? "Verified" : "Token"]:
+        [who({ Actor }), h("br"), h("small", `public id ${Actor.Accessor}`)],
+    }),
     ...(Author && { Author: [others, h("br"), h("small", `Not verified. ${UNVERIFIED}`)] }),
     ...(Address && { Address }),
   });

@@ -68,13 +68,15 @@ async function revisionsInChanges(path, start) {
   return { revisions, next: null };
 }
 
-/** The query of /v1/changes for a path and an author. */
+/** The query of /v1/changes for a path, and for a part of a verified or claimed name. */
 export const filterOf = (path, author = "") =>
-  `prefix=${path}&author=${encodeURIComponent(author)}&${OPTIONS}`;
+  `prefix=${path}&by=${encodeURIComponent(author)}&${OPTIONS}`;
 
 /** Changes up to the index `start`, newest first. A large change has only its first part. */
 export async function readChanges(filter, start, limit) {
   const { changes, next } = await get(`changes?${filter}&start=${start ?? ""}&limit=${limit}`);
+  // A search for a name covers only a part of the history with each request.
+  if (next && changes.length === 0) return readChanges(filter, next, limit);
   return { changes, next: next && changes.at(-1).Index - 1 };
 }
 

@@ -1,7 +1,7 @@
 // What the pages about keys have in common.
 
 import { changeHref, when, who } from "../history/parts.js";
-import { NO_NAME, authorName, setAuthorName } from "../lib/author.js";
+import { NO_NAME, authorName, isVerified, setAuthorName } from "../lib/author.js";
 import { h, patch, svg } from "../lib/dom.js";
 import { counted, duration, moment, number, size } from "../lib/words.js";
 import { field, input } from "../parts/form.js";
@@ -86,7 +86,7 @@ export function reasonFields(control, need = "optional") {
   name.oninput = () => setAuthorName(name.value);
   return h("div.attribution",
     field(`Reason (${need})`, control, "The cluster records it with the change."),
-    field("Your name (optional)", name, "This browser remembers it."));
+    !isVerified() && field("Your name (optional)", name, "This browser remembers it."));
 }
 
 export const staleNotice = () =>

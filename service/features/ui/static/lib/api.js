@@ -1,7 +1,7 @@
 // Sends requests to the node's HTTP API.
 
 import { ROOT } from "./address.js";
-import { NO_NAME, authorName } from "./author.js";
+import { NO_NAME, authorName, isVerified } from "./author.js";
 import { toBytes, toLatin1 } from "./bytes.js";
 import { token } from "./token.js";
 
@@ -42,7 +42,9 @@ export async function open(method, path, options = {}) {
   const { json, secret = token(), changes = method !== "GET" } = options;
   const headers = new Headers(options.headers);
   if (secret) headers.set("X-Consul-Token", secret);
-  if (changes) headers.set("X-Change-Author", toLatin1(toBytes(authorName().trim() || NO_NAME)));
+  if (changes && !isVerified()) {
+    headers.set("X-Change-Author", toLatin1(toBytes(authorName().trim() || NO_NAME)));
+  }
   headers.set(CLUSTER, cluster && (changes || WITH_INDEX.test(path)) ? cluster : "*");
   if (json) headers.set("Content-Type", "application/json");
   const response = await fetch(apiUrl(path), {

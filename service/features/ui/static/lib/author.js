@@ -6,6 +6,14 @@ const ITEM = "kvorum author";
 export const NO_NAME = "web UI";
 
 let inMemory = "";
+let hasLogin = false;
+
+/** Whether a login has verified the user's name. The UI then neither asks for a name nor claims one. */
+export const isVerified = () => hasLogin;
+
+export function setVerified(value) {
+  hasLogin = value;
+}
 
 /** The name as the user has typed it; empty if there is none. */
 export function authorName() {

@@ -17,6 +17,12 @@ export function setToken(value) {
   keep(value);
 }
 
+/** Like `setToken`, but also for the tabs that have the same token, which may have expired. */
+export function replaceToken(value) {
+  if (secret) tabs.postMessage({ from: secret, to: value });
+  setToken(value);
+}
+
 /**
  * Exchange the token with the other tabs, and call `onChange` when one of them has changed it.
  * A tab without a token takes one. Signing out affects all tabs with the same token.

@@ -1,5 +1,6 @@
 // Messages with their next step. Each state has a shape, a colour and a word.
 
+import { providerButtons } from "../access/providers.js";
 import { h, svg } from "../lib/dom.js";
 
 const SHAPES = {
@@ -26,5 +27,14 @@ export function failure(error, title = "That did not work") {
     return notice("warning", "The change may or may not have happened", error.message, advice);
   }
   const help = error.status === 403 && h("a", { href: "access" }, "What may your token do?");
-  return notice("bad", title, error.message, help);
+  const message = notice("bad", title, error.message, help);
+  if (error.denied === "unknown-token") offerSignIn(message, title);
+  return message;
+}
+
+/** Let the user sign in without leaving the page, which may have unsaved changes. */
+async function offerSignIn(message, title) {
+  const show = (...parts) => message.replaceChildren(...notice(...parts).children);
+  const buttons = await providerButtons(() => show("good", "You are signed in", "Now try it again."));
+  if (buttons) show("bad", title, "Your sign-in has ended. What you have typed stays here.", buttons);
 }

@@ -1,7 +1,7 @@
 // The page of one rollout. It follows the rollout and its instances until the rollout has ended.
 
 import {
-  changeLink, differenceList, revertHref, untrusted, when, withPublicIds,
+  changeLink, claimedName, differenceList, revertHref, untrusted, verifiedName, when, withPublicIds,
 } from "../history/parts.js";
 import { differenceOf } from "../history/record.js";
 import { reasonInput } from "../keys/parts.js";
@@ -194,13 +194,14 @@ function difference({ Keys, Count, Purpose }) {
 }
 
 function factsOf(rollout) {
-  const { State, Index, Started, Ended, Author, Actor, Drill } = rollout;
+  const { State, Index, Started, Ended, Author, Actor, StartedBy, Drill } = rollout;
+  const name = StartedBy?.AuthMethod ? verifiedName(StartedBy) : Author && claimedName(Author);
   const token = (accessor) => accessor
     && [h("br"), h("small", { title: accessor }, `token with the public id ${accessor.slice(0, 8)}…`)];
   const written = [changeLink(Index), State === "withdrawn" && ", then reverted"];
   return facts({
     Started: [
-      when({ Time: Started }, "medium"), Author && [" by ", untrusted(Author)], token(Actor),
+      when({ Time: Started }, "medium"), name && [" by ", name], token(Actor),
     ],
     ...(Ended && { Ended: [when({ Time: Ended }, "medium"), token(rollout.Cause?.Actor)] }),
     "Bake time": period(toMs(rollout.Bake) / 1000),

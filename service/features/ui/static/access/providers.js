@@ -1,0 +1,25 @@
+// The buttons with which a person signs in at a provider.
+
+import { fill, h } from "../lib/dom.js";
+import { logIn, readMethods } from "../lib/oidc.js";
+import { replaceToken } from "../lib/token.js";
+import { actions, button } from "../parts/form.js";
+import { failure } from "../parts/notice.js";
+
+/** A button for each auth method for people; null if there is none. */
+export async function providerButtons(onSignedIn, kind) {
+  const methods = await readMethods();
+  const outcome = h("div.outcome", { role: "status" });
+  async function signIn(method) {
+    fill(outcome, h("p.quiet", "Continue in the tab that has opened."));
+    try {
+      replaceToken(await logIn(method));
+      if (outcome.isConnected) onSignedIn();
+    } catch ({ message }) {
+      fill(outcome, failure({ message }, "You are not signed in"));
+    }
+  }
+  const buttons = methods.map(({ Name, DisplayName }, place) =>
+    button(`Sign in with ${DisplayName}`, () => signIn(Name), place === 0 ? kind : undefined));
+  return methods.length > 0 ? h("div.providers", actions(buttons), outcome) : null;
+}
