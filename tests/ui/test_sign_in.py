@@ -24,16 +24,16 @@ ADA = "ada@example.com (staff)"
 BUTTON = "Sign in with Example SSO"
 
 
-@pytest.fixture(scope="module")
-def vault(api: Api, tmp_path_factory: pytest.TempPathFactory) -> Iterator[VaultProvider]:
-    """Vault, after the commands of the guide."""
+@contextmanager
+def following_the_guide(api: Api, home: Path) -> Iterator[VaultProvider]:
+    """Start Vault, and run the commands of the guide."""
     with vault_provider() as provider:
         page = (TOP / "docs/operations/login.md").read_text()
         page = page.replace("https://kvorum.example.com", api.url)
         page = page.replace("https://sso.example.com", provider.issuer)
         client_id, secret = provider.register(*re.findall(r'"(http[^"]*/callback)"', page))
         page = page.replace("CLIENT_ID", client_id).replace("CLIENT_SECRET", secret)
-        terminal = Terminal(home := tmp_path_factory.mktemp("operator"))
+        terminal = Terminal(home)
         terminal.type(f"export KVORUM_HTTP_ADDR={api.url} KVORUM_HTTP_TOKEN={MANAGEMENT}; cd")
         for name, text in FILE.findall(page):
             (home / name).write_text(text)
@@ -44,8 +44,23 @@ def vault(api: Api, tmp_path_factory: pytest.TempPathFactory) -> Iterator[VaultP
         yield provider
 
 
-@pytest.fixture(autouse=True)
-def _page_of_vault(tab: Tab, vault: VaultProvider) -> None:
+@pytest.fixture(scope="module")
+def vault(api: Api, tmp_path_factory: pytest.TempPathFactory) -> Iterator[VaultProvider]:
+    """The provider of the shared node."""
+    with following_the_guide(api, tmp_path_factory.mktemp("operator")) as provider:
+        yield provider
+
+
+@pytest.fixture
+def tab(tab: Tab, vault: VaultProvider) -> Tab:
+    """A tab that can sign in."""
+    add_page_of_vault(tab, vault)
+    return tab
+
+
+def add_page_of_vault(tab: Tab, vault: VaultProvider) -> None:
+    """Stand in for the page on which Ada would type her password."""
+
     def show(route: Route) -> None:
         link = f'<a href="{vault.sign_in(route.request.url)}">Continue as Ada</a>'
         # Large providers send this header, which cuts the tab off from its opener.
@@ -75,19 +90,19 @@ def revoke(tab: Tab) -> None:
 
 
 def test_change_has_a_verified_name_and_signing_out_revokes(tab: Tab, api: Api) -> None:
-    """The edit survives a second sign-in. A client that claims the same name gets no mark."""
+    """The edit survives further sign-ins. A client that claims the same name gets no mark."""
     api.by(ADA, "an imitation").put({"shop/greeting": b"old"})
     tab.open("keys/shop/greeting?do=edit")
     tab.audit()
     sign_in(tab)
     tab.type("Value", "new")
-    tab.press("Review the change")
-    tab.button("Save shop/greeting").wait_for()
-    revoke(tab)
-    tab.press("Save shop/greeting")
-    sign_in(tab)
-    tab.sees("You are signed in")
-    tab.press("Save shop/greeting")
+    for step in ("Review the change", "Save shop/greeting"):
+        tab.button(step).wait_for()
+        revoke(tab)
+        tab.press(step)
+        sign_in(tab)
+        tab.sees("You are signed in")
+        tab.press(step)
     tab.sees("Saved")
 
     tab.open("changes?prefix=shop/greeting&author=ada")

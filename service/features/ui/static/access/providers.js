@@ -1,5 +1,6 @@
 // The buttons with which a person signs in at a provider.
 
+import { setVerified } from "../lib/author.js";
 import { fill, h } from "../lib/dom.js";
 import { logIn, readMethods } from "../lib/oidc.js";
 import { replaceToken } from "../lib/token.js";
@@ -14,6 +15,7 @@ export async function providerButtons(onSignedIn, kind) {
     fill(outcome, h("p.quiet", "Continue in the tab that has opened."));
     try {
       replaceToken(await logIn(method));
+      setVerified(true);
       if (outcome.isConnected) onSignedIn();
     } catch ({ message }) {
       fill(outcome, failure({ message }, "You are not signed in"));

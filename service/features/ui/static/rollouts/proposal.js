@@ -68,6 +68,8 @@ export async function findWays(differences) {
     if (!plan.Instances) return { plan, isProtected, obstacle: "no instance would see a change" };
     return { plan, rule, isProtected, needsEmergency: isProtected, prefersTrial: true };
   } catch (error) {
+    // After a new sign-in, the review must not offer only the change without a trial.
+    if (error.denied === "unknown-token") throw error;
     const isLasting = isProblem(error, "no-instances", "values-not-kept")
       || LASTING.includes(error.status);
     return {
