@@ -162,7 +162,7 @@ def test_long_rollout_survives_new_keys_an_outage_and_a_killed_leader(
     variable = f"KVORUM_LOGIN=pods:{file}"
     programs = Programs(stack, with_acls, "long/", variable, tmp_path)
     apply = (
-        "apply --prefix long/ --set size=2 --steps 1 --bake 150s --confirm 150s --gate judge --yes"
+        "apply --prefix long/ --set size=2 --steps 1 --bake 75s --confirm 150s --gate judge --yes"
     )
     urls = ",".join(node.url for node in with_acls.nodes)
     pipeline = stack.enter_context(started(urls, *apply.split(), before=["env", variable]))
@@ -177,6 +177,9 @@ def test_long_rollout_survives_new_keys_an_outage_and_a_killed_leader(
     provider.rotate(keep_old=False)
     file.write_text(provider.jwt())
     outlast_a_secret()
+    for node in with_acls.nodes:  # a node without logins would learn the key only in ten minutes
+        with Client(node.url, environ={"KVORUM_LOGIN": f"pods:{file}"}) as client:
+            client.get("long/size")
     provider.is_down = True
     outlast_a_secret()
     with_acls.leader().kill()

@@ -56,8 +56,11 @@ def when(moment: datetime | None) -> str:
 
 def who(made: Attribution) -> str:
     """The author, the token and the address of a change; empty if none of them is known."""
-    address = made.address and printable(f"from {made.address}")
-    return ", ".join(filter(None, [names(made.actor, made.author), address]))
+    if made.address:
+        parts = [names(made.actor, made.author), f"from {made.address}"]
+    else:  # no client has sent this change, so the cluster has named its author
+        parts = [made.author, names(made.actor, "")]
+    return printable(", ".join(filter(None, parts)))
 
 
 def names(actor: Actor | None, author: str) -> str:

@@ -61,6 +61,8 @@ export const claimedName = (name) =>
 
 /** Any client can claim any author, so the name of its token always stands beside the author. */
 export function who({ Actor, Author, Address }) {
+  // Without a client's address, the cluster has made the change, and has named its author.
+  if (Author && !Address) return [untrusted(Author), Actor && quiet(" (", who({ Actor }), ")")];
   if (Actor?.AuthMethod) return verifiedName(Actor);
   if (!Actor) return Author ? claimedName(Author) : untrusted(Address || "the cluster");
   if (!Author) return tokenName(Actor);
