@@ -49,7 +49,7 @@ class Programs:
             f"lock locks/{prefix}job --ttl 40 -- cat",
             f"watch {prefix} -o json --since {self.admin.index}",
             f"gate judge --prefix {prefix} --interval 0.5 -- true",
-            f"exec --prefix {prefix} --name exec --env-prefix A --restart-delay 0 --check true -- cat",
+            f"exec --prefix {prefix} --env-prefix A --restart-delay 0 --check true -- cat",
             f"sidecar --prefix {prefix} --name sidecar --listen {self.sidecar} --check true",
         ]
         self.runs = {

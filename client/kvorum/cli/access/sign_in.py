@@ -12,7 +12,16 @@ import click
 from kvorum import Client
 from kvorum.cli.access.browser import Browser
 from kvorum.cli.commands import Command
-from kvorum.cli.console import Nodes, address_option, first_names, output_file, printable, say
+from kvorum.cli.console import (
+    Nodes,
+    address_option,
+    first_names,
+    output_file,
+    output_option,
+    print_result,
+    printable,
+    say,
+)
 from kvorum.errors import ClientError, KvorumError
 from kvorum.history.records import decoding
 from kvorum.operations.base import with_json
@@ -38,9 +47,16 @@ from kvorum.transport.variables import Variables
     metavar="PORT",
     help="The provider sends the browser to http://localhost:PORT/oidc/callback.",
 )
+@output_option
 @address_option
 def login(
-    method: str | None, *, jwt_file: Path | None, no_browser: bool, port: int, address: str | None
+    method: str | None,
+    *,
+    jwt_file: Path | None,
+    no_browser: bool,
+    port: int,
+    output: str,
+    address: str | None,
 ) -> None:
     """Sign in with the auth method METHOD. If only one method is for people, it is the default.
 
@@ -63,6 +79,7 @@ def login(
         for path in saved.paths:
             with output_file(path) as file:
                 file.write(token["SecretID"].encode())
+        print_result(output, {name: token[name] for name in token if name != "SecretID"})
         say(printable(_welcome(token)))
     if not isinstance(find_credentials(None, urls, os.environ), SavedSignIn):
         say(
@@ -72,12 +89,14 @@ def login(
 
 
 @click.command(cls=Command, examples=["", "--http-addr https://kvorum.example.com"])
+@output_option
 @address_option
-def logout(*, address: str | None) -> None:
+def logout(*, output: str, address: str | None) -> None:
     """Revoke the secret that "kvorum login" has saved for these addresses, and delete it."""
     urls = find_urls(address, Variables(os.environ))
     saved = SavedSignIn(urls, os.environ)
     if not (secret := saved.current().secret):
+        print_result(output, {"signed_out": False})
         say(f"no sign-in is saved for {','.join(urls)}")
         return
     with Nodes(address, secret).client() as client:
@@ -90,6 +109,7 @@ def logout(*, address: str | None) -> None:
     for path in saved.paths[0].parent.iterdir():  # the login may have named more addresses
         if path.read_bytes() == secret.encode():
             path.unlink()
+    print_result(output, {"signed_out": True})
     say("signed out")
 
 

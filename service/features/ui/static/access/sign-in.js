@@ -3,7 +3,7 @@
 import { here } from "../lib/address.js";
 import { get, nullIf, send } from "../lib/api.js";
 import { isVerified } from "../lib/author.js";
-import { fill, h } from "../lib/dom.js";
+import { fill, focus, h } from "../lib/dom.js";
 import { go, mayLeave } from "../lib/router.js";
 import { setToken, token } from "../lib/token.js";
 import { actions, button, field, form, input, submitButton } from "../parts/form.js";
@@ -19,7 +19,7 @@ export function signInHint(context) {
   async function ask() {
     const main = document.querySelector("main");
     fill(main, await signInPage());
-    main.querySelector("button, input").focus();
+    focus(main.querySelector("button, input"));
   }
   return isAnonymous(context) && h("p.hint.anonymous",
     "Without a token, this page may be incomplete. ", button("Sign in to see more", ask, "plain"));

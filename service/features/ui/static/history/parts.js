@@ -56,13 +56,15 @@ export const verifiedName = ({ Description, AuthMethod }) =>
     svg("svg", { viewBox: "-7 -7 14 14", role: "img", "aria-label": "verified" },
       svg("circle", { r: 6.5 }), svg("path", { d: "M-3 0l2 2.3L3-2.3" })));
 
+const actorName = (actor) => (actor.AuthMethod ? verifiedName(actor) : tokenName(actor));
+
 export const claimedName = (name) =>
   h("q.explained", { title: `Not verified. ${UNVERIFIED}` }, untrusted(name));
 
 /** Any client can claim any author, so the name of its token always stands beside the author. */
 export function who({ Actor, Author, Address }) {
   // Without a client's address, the cluster has made the change, and has named its author.
-  if (Author && !Address) return [untrusted(Author), Actor && quiet(" (", who({ Actor }), ")")];
+  if (Author && !Address) return [untrusted(Author), Actor && quiet(" (", actorName(Actor), ")")];
   if (Actor?.AuthMethod) return verifiedName(Actor);
   if (!Actor) return Author ? claimedName(Author) : untrusted(Address || "the cluster");
   if (!Author) return tokenName(Actor);
@@ -89,7 +91,7 @@ export function changeFacts(change) {
     Time: when(change, "medium"),
     ...(Actor && {
       [Actor.AuthMethod ? "Verified" : "Token"]:
-        [who({ Actor }), h("br"), h("small", `public id ${Actor.Accessor}`)],
+        [actorName(Actor), h("br"), h("small", `public id ${Actor.Accessor}`)],
     }),
     ...(Author && { Author: [others, h("br"), h("small", `Not verified. ${UNVERIFIED}`)] }),
     ...(Address && { Address }),
