@@ -1,7 +1,9 @@
 """A person signs in at a real provider, which is set up as ``docs/operations/login.md`` says."""
 
+import json
 import re
-from collections.abc import Iterator
+import shutil
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -10,8 +12,9 @@ import requests
 from playwright.sync_api import Route, expect
 
 from kvorum import Client, PermissionDenied
-from tests.support.cluster import REQUEST_SECONDS, free_ports
+from tests.support.cluster import REQUEST_SECONDS, free_ports, running, wait_until
 from tests.support.programs import Run, started
+from tests.support.s3_server import BUCKET, needs_s3_server, s3_server
 from tests.support.terminal import COMMAND, FILE, TOP, Terminal
 from tests.support.ui.shop import MANAGEMENT, WITH_ACL, Api
 from tests.support.ui.tab import Tab
@@ -189,3 +192,42 @@ def test_command_line_takes_a_pasted_address(
         run.wait_for_error("does not belong")
         run.write(redirect)
         assert run.end() == (0, ""), run.errors
+
+
+@needs_s3_server
+@pytest.mark.full_form
+@pytest.mark.timeout(600)
+@pytest.mark.skipif(not shutil.which("age"), reason="needs the program age")
+def test_people_sign_in_again_after_a_restore_from_an_encrypted_backup(
+    new_tab: Callable[..., Tab], tmp_path: Path
+) -> None:
+    """The node loses its disk. The method and the verified names return, but no secret does."""
+    terminal = Terminal(tmp_path)
+    key, place = tmp_path / "backup.key", f"s3://{BUCKET}/prod"
+    terminal.type(f"age-keygen -o {key}")
+    backups = {"TO": place, "EVERY": "2s", "KEY_FILE": str(key)}
+    settings = WITH_ACL | {f"KVORUM_BACKUP_{name}": value for name, value in backups.items()}
+    with s3_server(tmp_path / "s3") as aws, running(tmp_path, 1, settings | aws) as cluster:
+        api = Api(node := cluster.nodes[0], MANAGEMENT)
+        api.wait_for_token()
+        with following_the_guide(api, tmp_path) as vault:
+            add_page_of_vault(tab := new_tab(api.url), vault)
+            tab.open("")
+            sign_in(tab)
+            tab.sees(ADA, "footer")
+            Api(node, secret_of(tab)).put({"shop/greeting": b"hello"})
+            wait_until(lambda: "-keys-1." in str(api.call("GET", "cluster/status")), "a backup")
+            node.kill()
+            node.wipe()
+            cluster.start_all()
+            api.wait_for_token()
+
+            variables = aws | {"KVORUM_HTTP_ADDR": api.url, "KVORUM_HTTP_TOKEN": MANAGEMENT}
+            terminal.type("export " + " ".join(map("=".join, variables.items())))
+            listed = json.loads(terminal.type(f"kvorum snapshot list {place} -o json 2>/dev/null"))
+            (file,) = (backup["file"] for backup in listed if backup["keys"] == 1)
+            terminal.type(f"kvorum snapshot restore {file} --key-file {key} --yes")
+            tab.open("changes?prefix=shop/greeting")
+            tab.sees("Your sign-in has ended")
+            sign_in(tab)
+            tab.sees(ADA, ".changes .verified")
