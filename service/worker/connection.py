@@ -410,4 +410,5 @@ class Connection(ShortPathChannel):
 
 
 def _tell(method: str, target: str) -> None:
-    log.debug("request: %s %s", method, target.partition("?")[0])  # the query may contain a token
+    """Log the first three parts of a path. The rest and the query may contain a token."""
+    log.debug("request: %s %s", method, "/".join(target.partition("?")[0].split("/")[:4]))

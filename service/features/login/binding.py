@@ -35,7 +35,7 @@ def variables_of(claims: dict[str, Any], config: MethodConfig) -> Variables:
 
     :raises ValueError: when a mapped claim is an object, or a list in place of a value.
     """
-    if claims.get("email_verified") in (False, "false"):
+    if claims.get("email_verified", True) not in (True, "true"):
         claims = claims | {"email": None}  # the user may have typed any address
     variables: dict[str, str | list[str]] = {}
     for name, claim in config.variables.items():

@@ -40,6 +40,8 @@ ATTEMPTS = 10
 POLL_SECONDS = 5.0
 LIFETIME_MS_DEFAULT = 3_600_000
 NAME_CHARACTERS_MAX = 512
+_BRACKETS = str.maketrans("()", "[]")
+"""Only the auth method stands in parentheses, so a name can't imitate another method."""
 _LIMITS = {
     rows.TOO_MANY_LOGINS: f"this identity has {rows.LOGINS_MAX} logins, its limit",
     rows.TOO_MANY_IDENTITIES: f"the method has {rows.IDENTITIES_MAX} identities, its limit",
@@ -163,7 +165,9 @@ class Logins:
 
 def _verified_client(claims: dict[str, Any], config: MethodConfig) -> _Client:
     variables = binding.variables_of(claims, config)
-    name = str(variables.get("value.name") or claims["sub"])
+    # Some users choose their subject, so it must not pass for a mapped name.
+    unnamed = f"subject {claims['sub']}" if "value.name" in config.variables else claims["sub"]
+    name = str(variables.get("value.name") or unnamed)
     if len(name) > NAME_CHARACTERS_MAX:
         raise ValueError(f"its name has {len(name)} characters; the limit is {NAME_CHARACTERS_MAX}")
     return _Client(claims["sub"], name, variables)
@@ -183,7 +187,7 @@ def _prepare(
     # The name counts too: jobs of different people can have one subject.
     identity = json.dumps([name, client.subject, client.name, sorted(roles)]).encode()
     accessor = str(uuid.UUID(bytes=sha256(identity).digest()[:16]))
-    description = f"{escaped(client.name)} ({name})"
+    description = f"{escaped(client.name).translate(_BRACKETS)} ({name})"
     lifetime = lifetime_ms(method.stored)
     command = LogIn(
         method.seen_index, name, accessor, description, sorted(roles), secret_hash(secret), lifetime

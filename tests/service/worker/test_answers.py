@@ -237,9 +237,9 @@ def test_debug_log_has_one_line_per_request_without_tokens(
     however it is answered.
     """
     application = make()
-    asked = b"GET /a?token=secret HTTP/1.1\r\nHost: x\r\n\r\n"
+    asked = b"GET /v1/acl/token/secret?token=secret HTTP/1.1\r\nHost: x\r\n\r\n"
     answer(application, asked)
     assert caplog.text == ""
     caplog.set_level("DEBUG", "service.worker.connection")
     answer(application, asked)
-    assert [record.getMessage() for record in caplog.records] == ["request: GET /a"]
+    assert [record.getMessage() for record in caplog.records] == ["request: GET /v1/acl/token"]

@@ -110,8 +110,10 @@ def test_client_cannot_forge_a_verified_name(site: LoginSite) -> None:
     first = site.login()
     second = site.login(email="boss (staff)\n")
     assert last_actor(site, first)["Description"] == "ada@example.com (ci)"
-    assert last_actor(site, second)["Description"] == "boss (staff)\\n (ci)"
-    assert site.login(email="boss@example.com", email_verified=False)["Description"] == "ada (ci)"
+    assert last_actor(site, second)["Description"] == "boss [staff]\\n (ci)"
+    for unverified in (False, "False"):
+        login = site.login(email="boss@example.com", email_verified=unverified)
+        assert login["Description"] == "subject ada (ci)"
 
 
 def auth_url(redirect: str) -> str:
