@@ -104,7 +104,11 @@ def test_a_revert_conflict_names_the_later_change_and_suggests_a_command(
         client.revert(bad)
     assert caught.value.keys == ["c/a"]
     ran = kvorum("revert", bad, "--yes")
-    assert (ran.code, "by bob" in ran.err, f"revert {bad} --force" in ran.err) == (1, True, True)
+    assert (ran.code, 'claimed "bob' in ran.err, f"revert {bad} --force" in ran.err) == (
+        1,
+        True,
+        True,
+    )
     assert kvorum(*ran.err.splitlines()[-1].split()[1:], "--yes").code == 0
     assert values(client, "c/") == {"a": b"3", "b": b"1"}
 
