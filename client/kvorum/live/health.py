@@ -44,6 +44,7 @@ class Health:
     :param values: returns the values of the keys, which error messages must not reveal.
     :param changed: called when the process turns healthy or unhealthy, and when a check that was
         run ahead of schedule has passed.
+    :param checked: called after each check that counts, with whether it has passed.
     """
 
     def __init__(
@@ -53,11 +54,13 @@ class Health:
         *,
         values: Callable[[], Iterable[bytes]],
         changed: Callable[[], None],
+        checked: Callable[[bool], None] = lambda _: None,
     ) -> None:
         self._check = check
         self._timings = timings
         self._values = values
         self._changed = changed
+        self._checked = checked
         self._lock = threading.Lock()
         self._news = threading.Event()
         self._is_closed = False
@@ -202,10 +205,12 @@ class Health:
         with self._lock:
             was_failing = self._failures >= FAILURES_MIN
             if not problem and began >= self._applied_at:
+                self._checked(True)
                 self._failures = 0
                 self._passed_at = began
                 self._excused_until = -math.inf
             elif problem and time.monotonic() >= self._excused_until:
+                self._checked(False)
                 self._failures += 1
                 self._passed_at, self._problem = None, shortened(problem)
             is_failing = self._failures >= FAILURES_MIN

@@ -20,6 +20,16 @@ class Rejection(TypedDict):
     Rule: str
 
 
+class Failure(TypedDict):
+    """How a failure began. ``Seconds`` is its age, and the other numbers are revisions."""
+
+    Seconds: float
+    Index: int
+    Good: int
+    First: int
+    Rollout: str | None
+
+
 class TrialResult(TypedDict):
     """The rollout whose candidate the process runs or has rejected."""
 
@@ -59,6 +69,7 @@ class Report(TypedDict, total=False):
     Asked: list[str]
     Trial: TrialResult
     Check: CheckResult
+    Failure: Failure
     # Its end
     Goodbye: bool
     Stopped: bool

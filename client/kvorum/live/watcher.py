@@ -23,6 +23,7 @@ from kvorum.live.health import Health
 from kvorum.live.identity import Identity
 from kvorum.live.lifecycle import celery, hosts, process, threads, uwsgi
 from kvorum.live.lifecycle.ends import FINISHED, End
+from kvorum.live.lifecycle.onset import Onsets
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.remote import Remote
 from kvorum.live.report_fields import Rejection, Report
@@ -58,6 +59,7 @@ class _Run:
         self.watch: Watch | None = None
         self.just_read: Snapshot | None = None
         self.is_worker = hosts.is_worker()
+        self.onsets = Onsets()
 
     @property
     def is_over(self) -> bool:
@@ -102,6 +104,7 @@ class SettingsWatcher(Generic[T]):
         self._remote = Remote(client, self._prefixes)
         self._copy = DiskCache(copy_dir, self._remote.node.urls, prefixes.names, application.model)
         self._fatal: Rejected | None = None
+        self._first_revision = 0
         self._is_ahead = False
         self._late: list[Callable[[T, T], object]] = []
         self._follows = True
@@ -177,6 +180,7 @@ class SettingsWatcher(Generic[T]):
             self._fatal = start.fatal if start else None
             self.close(End(f"invalid settings: {self._fatal.problem}") if self._fatal else FINISHED)
             raise
+        self._first_revision = first.snapshot.revision
         self._switch = Switch(self._prefixes, self._application, first, rejected, self._changing)
         # A watch from stale keys would apply each of the missed changes, even the reverted ones.
         if first.source == "cluster" and not self._remote.has_read_stale:
@@ -266,6 +270,7 @@ class SettingsWatcher(Generic[T]):
             timings,
             values=lambda: self.state.keys.values(),  # noqa: PLW0108 - the state changes
             changed=lambda: run.reporter.wake(),  # noqa: PLW0108 - it is made next
+            checked=lambda passed: run.onsets.note_check(self.index, self.rollout, has_passed=passed),
         )
         run.reporter = Reporter(
             node, self._describe, run.receipts, run.health.hurry, timings, children=self._children
@@ -422,6 +427,10 @@ class SettingsWatcher(Generic[T]):
             "Rejected": _OLDER if self._is_ahead else rejected,
             "Unknown": verdict.unknown,
         }
+        applied = self._switch.verdict.stored.snapshot.revision
+        failure = run.onsets.describe(report, self._first_revision, applied, has_crashed=has_crashed)
+        if failure is not None:
+            report["Failure"] = failure
         self._application.amend(report)
         return report
 

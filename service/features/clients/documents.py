@@ -11,6 +11,7 @@ from service.api.openapi.annotations import note, one_of
 from service.domain.acl.authorizer import Authorizer, Range
 from service.domain.acl.rules import READ
 from service.features.clients import wording
+from service.features.clients.incidents import Incident, Incidents
 from service.features.clients.model import UNKNOWN_MAX, Fetcher
 from service.features.clients.states import (
     BEHIND,
@@ -74,6 +75,7 @@ class Instances(TypedDict):
     Unreachable: Annotated[list[str], note("The nodes whose clients are missing.")]
     Clients: list[Instance]
     Gates: Annotated[list[str], note("The names of the running gates.")]
+    Incident: Annotated[Incident | None, note("Null if no instance fails.")]
 
 
 class _Scope(NamedTuple):
@@ -91,10 +93,13 @@ class Listing:
 
     A listed process may use prefixes that the caller can't read. Its state is then judged only by
     the requested keys, and its reported index and messages are hidden.
+
+    :ivar failing: the listed processes that are unhealthy or lost, or reject their keys.
     """
 
     def __init__(self, who: Authorizer, keys: Range, revisions: Revisions) -> None:
         self.is_filtered = False
+        self.failing: list[LatestReport] = []
         self._who = who
         self._keys = keys
         self._revisions = revisions
@@ -106,10 +111,13 @@ class Listing:
         for seen in view.processes.values():
             report = seen.process.report
             if not report.goodbye and (scope := scope_of(report.prefixes)):
-                by_id[report.instance_id].append(self._process(seen, scope))
+                process = self._process(seen, scope)
+                by_id[report.instance_id].append(process)
+                if process.state == REJECTED or not process.healthy:
+                    self.failing.append(seen)
         return sorted(map(_joined, by_id.values()), key=_worst_first)
 
-    def document(self, view: ClusterReports) -> Instances:
+    def document(self, view: ClusterReports, incidents: Incidents) -> Instances:
         """Build the whole response, which also has the gates and the clients that only fetch."""
         instances = [*self.instances(view), *self._fetchers(view.fetchers)]
         index = self._revisions.of([self._keys])
@@ -124,6 +132,7 @@ class Listing:
             "Gates": sorted(
                 {gate.name for gate in gates if self._shared(ranges_of(gate.prefixes))}
             ),
+            "Incident": incidents.describe(self.failing),
         }
 
     def _shared(self, ranges: Iterable[Range]) -> list[Range]:

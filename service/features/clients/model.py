@@ -61,6 +61,23 @@ class HealthCheck(msgspec.Struct, rename="pascal", frozen=True, gc=False):
     problem: str = ""
 
 
+class Failure(msgspec.Struct, rename="pascal", frozen=True, gc=False):
+    """How the bad health or the crash of a process began, or else its rejection.
+
+    :param seconds: the time since it began.
+    :param index: the revision at which it began.
+    :param good: the last revision with which the process had worked; 0 if it never had.
+    :param first: the revision with which the process has started.
+    :param rollout: the rollout whose candidate the process was running.
+    """
+
+    seconds: Annotated[float, msgspec.Meta(ge=0)]
+    index: Number
+    good: Number = 0
+    first: Number = 0
+    rollout: RolloutId | None = None
+
+
 class Trial(msgspec.Struct, rename="pascal", frozen=True, gc=False):
     """Says that a process has applied the candidate of a rollout, or has rejected it."""
 
@@ -105,6 +122,7 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     :param stopped: beside ``goodbye``: whether a signal has asked for the end.
     :param unexplained: beside ``crash``: whether the process does not know why it ends.
     :param missing_line: the code or option with which the program would declare that it may end.
+    :param failure: None if the process works, or if its client is older than release 1.3.
     """
 
     name: str
@@ -130,6 +148,7 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     stopped: bool = False
     unexplained: bool = False
     missing_line: str = ""
+    failure: Failure | None = None
 
     @property
     def group_id(self) -> bytes:
@@ -246,6 +265,37 @@ class Store(msgspec.Struct):
     entries: list[Entry]
 
 
+class Onset(msgspec.Struct, frozen=True, gc=False):
+    """The beginning of a failure, with the fields of :class:`Failure`.
+
+    :param since_ms: its time, since 1970.
+    :param index: 0 if the process has not reported it.
+    """
+
+    since_ms: int
+    index: int = 0
+    good: int = 0
+    first: int = 0
+    rollout: str = ""
+
+    @property
+    def is_immediate(self) -> bool:
+        """Whether the process had worked until a change, and never with it."""
+        return 0 < self.good < self.index
+
+
+class Remembered(NamedTuple):
+    """The onset of a group's failure, which outlives the processes that have reported it.
+
+    :param key: identifies the group and the kind of failure.
+    :param seen_ms: when the group was last seen failing, since 1970.
+    """
+
+    key: bytes
+    onset: Onset
+    seen_ms: int
+
+
 class Page(msgspec.Struct):
     """One page of a node's records of its clients, kept encoded so that forwarding is cheap.
 
@@ -254,6 +304,7 @@ class Page(msgspec.Struct):
     :param heard: the same moment, on a clock that stops while the node can't receive reports.
     :param chunks: lists of client records, each encoded as MessagePack.
     :param next: the start of the next page; None for the last page.
+    :param remembered: on the first page, the onsets that the node remembers.
     """
 
     node: str
@@ -261,6 +312,7 @@ class Page(msgspec.Struct):
     heard: float
     chunks: list[bytes]
     next: int | None
+    remembered: list[Remembered] = []
 
 
 class AskSurvey(msgspec.Struct):

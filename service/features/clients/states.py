@@ -1,5 +1,6 @@
 """Merges all nodes' client reports, and rates each process: current, behind, rejected or lost."""
 
+import time
 from collections.abc import Iterable
 from sqlite3 import Connection
 from typing import NamedTuple
@@ -7,7 +8,7 @@ from typing import NamedTuple
 import msgspec
 
 from service.domain.acl.authorizer import Range
-from service.features.clients.model import LOST_SECONDS, Entry, Fetcher, Page, Process, Report
+from service.features.clients.model import LOST_SECONDS, Entry, Fetcher, Page, Process, Remembered, Report
 from service.features.history import past
 
 STATES = LOST, REJECTED, BEHIND, CURRENT = "lost", "rejected", "behind", "current"
@@ -49,6 +50,8 @@ class ClusterReports:
     :ivar processes: the newest status report of each process, by (token accessor, process id).
     :ivar gates: the same for the processes of gates, which ``processes`` leaves out.
     :ivar unreachable: the names of the nodes whose clients are missing.
+    :ivar remembered: the onsets of failures that the nodes remember.
+    :ivar now_ms: the time of the survey, since 1970.
     """
 
     def __init__(self, unreachable: list[str]) -> None:
@@ -56,9 +59,12 @@ class ClusterReports:
         self.gates: dict[tuple[str, str], LatestReport] = {}
         self.fetchers: list[Fetcher] = []
         self.unreachable = unreachable
+        self.remembered: list[Remembered] = []
+        self.now_ms = int(1000 * time.time())
 
     def add(self, page: Page) -> None:
         """Merge in a page of one node's client records, keeping each process's newest report."""
+        self.remembered += page.remembered
         for chunk in page.chunks:
             for entry in _ENTRIES.decode(chunk):
                 age = page.now - entry.received_at

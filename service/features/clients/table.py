@@ -6,7 +6,7 @@ from collections.abc import Callable, Hashable, Iterable
 import msgspec
 from msgspec.structs import replace
 
-from service.features.clients.model import LOST_SECONDS, Entry, Fetcher, Mark, Page, Process, digest
+from service.features.clients.model import LOST_SECONDS, Entry, Fetcher, Mark, Page, Process, Remembered, digest
 
 KEPT_SECONDS = 3600.0
 """How long a node keeps a lost process, and a goodbye."""
@@ -60,11 +60,13 @@ class Table:
 
     :param clock: returns the time in seconds.
     :ivar version: rises when a record comes or goes, and when a process reports another state.
+    :ivar remembered: the onsets of the failing groups of the whole cluster.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self.heard = ListeningClock(clock)
         self.version = 0
+        self.remembered: list[Remembered] = []
         self._heard_in: Counter[int] = Counter()  # the number of records from each second
         self._clock = clock
         self._shards: list[dict[Key, Entry]] = [{} for _ in range(SHARDS)]
@@ -163,7 +165,7 @@ class Table:
 
     def page(self, node: str, start: int) -> Page:
         """Encode about :data:`PAGE_BYTES` of client records, beginning at the shard ``start``."""
-        page = Page(node, self._clock(), self.heard(), [], None)
+        page = Page(node, self._clock(), self.heard(), [], None, [] if start else self.remembered)
         size = 0
         for number in range(start, SHARDS):
             if size >= PAGE_BYTES:
@@ -201,7 +203,7 @@ def _state(entry: Entry) -> object:
     """Return what a process has reported, without the parts that differ in each report."""
     if isinstance(entry, Fetcher):
         return None
-    return replace(entry.report, sequence=0, check=None), entry.report.is_failing
+    return replace(entry.report, sequence=0, check=None, failure=None), entry.report.is_failing
 
 
 def _owners(entry: Entry) -> tuple[Hashable, Hashable]:

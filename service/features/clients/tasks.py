@@ -11,7 +11,8 @@ from sqlite3 import Connection
 from raft.errors import NotLeader
 from service.agent.feature_context import FeatureContext
 from service.errors import StateUnreadable
-from service.features.clients import peers
+from service.features.clients import peers, samples
+from service.features.clients.onsets import Onsets
 from service.features.clients.model import (
     AskGoodbyes,
     AskSurvey,
@@ -41,6 +42,8 @@ SILENT_SECONDS = 15.0
 """After this time without a report, a node asks the others whether the process has moved."""
 GOODBYE_PAUSE_SECONDS = 0.2
 SWEPT_AT_ONCE = 2_000
+SAMPLE_SECONDS = 20.0
+"""Less than the time for which a node keeps the last report of a process that has left."""
 
 
 def register(context: FeatureContext) -> None:
@@ -49,15 +52,20 @@ def register(context: FeatureContext) -> None:
     context.answer_workers(Store, clients.store)
     context.answer_workers(AskSurvey, lambda _: clients.peers.survey())
     context.answer_workers(AskGoodbyes, clients.goodbyes)
+    context.answer_workers(samples.AskSamples, clients.day)
     context.answer_peers(peers.PATH, clients.peers.handle_peer)
     for task in (clients.keep_time, clients.keep_sweeping, clients.pass_goodbyes_on):
         context.add_task(task, permanent=True)
+    context.add_task(clients.keep_sampling)
     context.add_metrics(clients.numbers)
 
 
 async def view_of_cluster(context: FeatureContext) -> ClusterReports:
     """Ask all members for their clients. This function is for the tasks of other features."""
-    survey: Survey = await context.ask(AskSurvey())
+    return await _merged(await context.ask(AskSurvey()))
+
+
+async def _merged(survey: Survey) -> ClusterReports:
     view = ClusterReports(survey.unreachable)
     for page in survey.pages:
         view.add(page)
@@ -86,6 +94,7 @@ class Clients:
         self._counted: tuple[int, int] | None = None  # the table's version and the state's index
         self._states: Counter[str] = Counter()
         self._refused = 0
+        self._samples = samples.Samples()
 
     def numbers(self) -> dict[str, float]:
         """Return the metrics: client processes per state at the last count, and refused reports."""
@@ -143,6 +152,25 @@ class Clients:
         """Tell the other members which client processes have exited since the last call."""
         goodbyes, self._goodbyes = self._goodbyes, []
         await self.peers.compare(goodbyes=goodbyes)
+
+    async def day(self, request: samples.AskSamples) -> samples.Day:
+        """Return this node's samples of an application."""
+        return self._samples.day(request.prefix)
+
+    async def keep_sampling(self) -> None:
+        """Take samples on every node, so that they outlive a leader without entering the log."""
+        while True:
+            await asyncio.sleep(SAMPLE_SECONDS)
+            await self.sample()
+
+    async def sample(self) -> None:
+        """Count the instances of the whole cluster, and remember how their failures began."""
+        if not self._listens():  # instances can't report, so the records are old
+            return
+        view = await _merged(await self.peers.survey())
+        counts = await asyncio.to_thread(samples.count, view)
+        self._table.remembered = await asyncio.to_thread(lambda: Onsets(view).to_remember())
+        self._samples.add(view.now_ms, counts, is_complete=not view.unreachable)
 
     async def keep_sweeping(self) -> None:
         """Every few seconds, remove outdated client records and update the metrics."""

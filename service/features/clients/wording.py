@@ -2,6 +2,7 @@
 
 from collections import Counter
 
+from service.features.clients import suspects
 from service.features.clients.states import BEHIND, FETCHED, LOST, REJECTED, UNHEALTHY
 
 
@@ -39,3 +40,37 @@ def summary(start: str, states: Counter[str], reasons: Counter[str], unreachable
     if unreachable:
         parts.append(f"{', '.join(unreachable)} could not be asked, so clients may be missing")
     return "; ".join(parts)
+
+
+def incident(cause: str, count: int, delay_ms: int) -> str:
+    """Explain the cause of an incident.
+
+    :param count: the number of suspects.
+    :param delay_ms: the time from the last change to the failure; 0 if it is not known.
+    """
+    began = "before any change"
+    if delay_ms >= suspects.DELAY_MS_MAX:
+        began = f"{_duration(delay_ms)} after the preceding change"
+    elif not delay_ms:
+        began = "without a recent change"
+    return {
+        suspects.CHANGE: "The failure began after this change."
+        if count == 1
+        else f"The failure began after these {count} changes. Each of them may be the cause.",
+        suspects.ROLLOUT: "The failure began in the trial of a rollout, which has written no keys.",
+        suspects.HIDDEN: "The cause is not shown, because failing instances also use keys that"
+        " the token may not read.",
+        suspects.UNKNOWN: "The history does not show at which change the failure began.",
+        suspects.UNDONE: "The change at which the failure began is already undone.",
+        suspects.START: f"The failure began {began}, when the instances started."
+        " Check their release, and the settings that they read only at the start.",
+        suspects.NONE: f"The failure began {began}, so no change is a suspect.",
+    }[cause]
+
+
+def _duration(milliseconds: int) -> str:
+    minutes = milliseconds // 60_000
+    if minutes < 120:
+        return f"{minutes} minutes"
+    hours = minutes // 60
+    return f"{hours} hours" if hours < 48 else f"{hours // 24} days"

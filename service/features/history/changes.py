@@ -120,6 +120,33 @@ def _change_of(row: Sequence[Any]) -> Change:
     return change._replace(accessor=accessor, auth_method=method) if method else change
 
 
+def latest(connection: Connection, keys: Range, until: int) -> Iterator[Change]:
+    """Yield the changes of some keys up to the index ``until``, and restores, newest first.
+
+    Unlike :func:`parts`, this reads no values, and its cost does not depend on other keys.
+    """
+    while 0 < (index := past.last_change(connection, keys, until)) <= until:
+        if (change := find(connection, index)) is None:
+            return
+        condition, parameters = past.within([keys])
+        query = f"SELECT 1 FROM revisions WHERE at = :at AND {condition} LIMIT 1"
+        has_keys = connection.execute(query, parameters | {"at": index}).fetchall()
+        # The index of a key that is older than the history can belong to a change of other keys.
+        if not (has_keys or change.kind == "restore"):
+            return
+        yield change
+        until = index - 1
+
+
+def of_rollouts(connection: Connection, start_ms: int) -> list[Change]:
+    """List the notices of all rollouts since a time, newest first."""
+    query = (
+        f"SELECT {_CHANGE} FROM changes LEFT JOIN actors ON id = actor WHERE kind != '{rows.KEYS}'"
+        " AND kind = 'rollout' AND prefix IS NOT NULL AND stamp_ms >= ? ORDER BY at DESC"
+    )
+    return [Change(*row) for row in connection.execute(query, (start_ms,))]
+
+
 def is_trimmed(connection: Connection, change: Change) -> bool:
     """Whether the history's age or size limit has removed some of a change's revisions."""
     query = "SELECT count(*) < ? FROM revisions WHERE at = ?"

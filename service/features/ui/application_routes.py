@@ -2,7 +2,7 @@
 
 from collections import Counter, defaultdict
 from dataclasses import replace
-from itertools import islice
+from itertools import count, islice
 from sqlite3 import Connection
 from typing import Annotated, TypedDict
 
@@ -14,6 +14,7 @@ from service.api.services import local_rights, services
 from service.domain.acl.authorizer import Authorizer, Range
 from service.domain.acl.rules import READ
 from service.features.clients.documents import Instance, Listing
+from service.features.clients.incidents import Incident, Incidents
 from service.features.clients.queries import current_view
 from service.features.clients.states import BEHIND, CURRENT, UNHEALTHY, ClusterReports, Revisions
 from service.features.history import changes
@@ -24,6 +25,8 @@ from service.features.rollouts.documents import RolloutDocument, describe
 from service.features.schemas import rows as schemas
 
 APPLICATIONS_MAX = 2_000
+INCIDENTS_MAX = 10
+"""A wide outage must not slow the list down. ``/v1/clients`` explains any application."""
 
 blueprint = NativeBlueprint(__name__)
 
@@ -36,6 +39,7 @@ class Application(TypedDict):
     Instances: Annotated[dict[str, int], note("Counts by state, as in /v1/clients, or unhealthy.")]
     Reason: Annotated[str, note("Why an instance fails; text from the client.")]
     Change: Annotated[documents.Attribution | None, note("The last change of its keys.")]
+    Incident: Annotated[Incident | None, note(f"Only for the first {INCIDENTS_MAX} that fail.")]
 
 
 class Applications(TypedDict):
@@ -58,6 +62,8 @@ def list_applications(params: Params) -> JsonResponse[Applications]:
     def query(who: Authorizer, connection: Connection) -> Applications:
         reports = _by_prefix(view)
         revisions = Revisions(connection, cluster)
+        incidents = Incidents(who, connection, view, cluster)
+        failing = count()
         protected = tuple(protection.prefix for protection in protections.overlapping(connection))
         known = {
             *reports,
@@ -68,7 +74,9 @@ def list_applications(params: Params) -> JsonResponse[Applications]:
 
         def application(prefix: bytes) -> Application:
             keys = Range.below(prefix)
-            instances = Listing(who, keys, revisions).instances(reports[prefix])
+            listing = Listing(who, keys, revisions)
+            instances = listing.instances(reports[prefix])
+            is_explained = listing.failing and next(failing) < INCIDENTS_MAX
             change = changes.find(connection, revisions.of([keys]))
             # Only a management token may see the author of a restore.
             change = change if change and change.kind == "keys" else None
@@ -80,6 +88,7 @@ def list_applications(params: Params) -> JsonResponse[Applications]:
                     filter(None, (instance.reason or instance.crash for instance in instances)), ""
                 ),
                 Change=documents.attribution(change.index, change) if change else None,
+                Incident=incidents.describe(listing.failing) if is_explained else None,
             )
 
         active = rollouts.active(connection)

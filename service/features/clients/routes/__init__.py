@@ -2,8 +2,8 @@
 
 from flask import Blueprint
 
-from service.features.clients.routes import fetchers, listing, reports, settings
+from service.features.clients.routes import fetchers, listing, reports, settings, timeline
 
 blueprint = Blueprint("clients", __name__)
-for _part in (settings, reports, listing, fetchers):
+for _part in (settings, reports, listing, fetchers, timeline):
     blueprint.register_blueprint(_part.blueprint)

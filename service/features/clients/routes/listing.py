@@ -15,6 +15,7 @@ from service.api.services import services
 from service.domain.acl.authorizer import Authorizer, Range
 from service.domain.acl.rules import READ
 from service.features.clients.documents import Instances, Listing
+from service.features.clients.incidents import Incidents
 from service.features.clients.queries import current_view
 from service.features.clients.states import (
     Revisions,
@@ -47,9 +48,11 @@ def list_clients(
 
     def query(who: Authorizer, connection: Connection) -> JsonResponse[Instances]:
         check(who)
-        revisions = Revisions(connection, shared.backend.node_state.cluster_id)
+        cluster = shared.backend.node_state.cluster_id
+        revisions = Revisions(connection, cluster)
         listing = Listing(who, Range.only(name) if is_single else Range.below(name), revisions)
-        return JsonResponse(listing.document(view), [FILTERED] if listing.is_filtered else [])
+        document = listing.document(view, Incidents(who, connection, view, cluster))
+        return JsonResponse(document, [FILTERED] if listing.is_filtered else [])
 
     check(shared.permissions.local(environ))  # a refused client must not cause a survey
     view = current_view()

@@ -1,0 +1,76 @@
+"""Remembers when this process began to fail, so that the cluster can name the change at fault."""
+
+import math
+import time
+from typing import NamedTuple
+
+from kvorum.live.report_fields import Failure, Report
+
+RELAPSE_SECONDS = 300.0
+"""A process that fails again within this time, at the same revision, continues its failure."""
+
+
+class _Onset(NamedTuple):
+    moment: float
+    revision: int
+    good: int
+    rollout: str = ""
+
+
+class Onsets:
+    """Notes the beginnings of one process's failures."""
+
+    def __init__(self) -> None:
+        self._good = 0
+        self._streak: _Onset | None = None  # the first of the checks that have failed in a row
+        self._reported: _Onset | None = None
+        self._reported_at = -math.inf
+        self._reported_with = 0, ""
+        self._is_broken = False  # whether the last report had bad health or a crash
+        self._rejection: _Onset | None = None
+
+    def note_check(self, revision: int, rollout: str, *, has_passed: bool) -> None:
+        """Note the result of a health check, with the revision and the candidate in force."""
+        now = time.monotonic()
+        if has_passed:
+            self._good = revision
+            self._streak = None
+        elif self._streak is None:
+            is_soon = now - self._reported_at < RELAPSE_SECONDS
+            is_relapse = is_soon and self._reported_with == (revision, rollout)
+            self._streak = self._reported if is_relapse else _Onset(now, revision, self._good, rollout)
+
+    def describe(self, report: Report, first: int, applied: int, *, has_crashed: bool) -> Failure | None:
+        """Return the field ``Failure`` for a report; None if the process works.
+
+        :param first: the revision with which the process has started.
+        :param applied: the last revision whose callbacks have returned.
+        """
+        now = time.monotonic()
+        revision = report["Index"]
+        if not (rejected := report["Rejected"]):
+            self._rejection = None
+        elif self._rejection is None:
+            good = revision if report["Source"] == "cluster" else 0
+            self._rejection = _Onset(now, rejected["Index"], good)
+        onset = self._rejection
+        if has_crashed or ("Check" in report and report["Check"]["Failing"]):
+            trial = report.get("Trial")
+            rollout = trial["Rollout"] if trial and not trial["Rejected"] else ""
+            # Without a check, a process has worked if it has lived to see a change.
+            good = self._good or (applied if revision != first else 0)
+            is_known = self._is_broken and self._reported_with == (revision, rollout)
+            known = self._streak or (self._reported if is_known else None)
+            onset = self._reported = known or _Onset(now, revision, good, rollout)
+            self._reported_at = now
+            self._reported_with = revision, rollout
+        self._is_broken = onset is not self._rejection
+        if onset is None:
+            return None
+        return {
+            "Seconds": max(0.0, now - onset.moment),
+            "Index": onset.revision,
+            "Good": onset.good,
+            "First": first,
+            "Rollout": onset.rollout or None,
+        }
