@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from kvorum.live.typed import Settings, settings
     from kvorum.locks.lock import Lock
     from kvorum.once import Once
-    from kvorum.operations.clients import Instance, Instances
+    from kvorum.operations.clients import Incident, Instance, Instances, Suspect
     from kvorum.operations.protection import Protection
     from kvorum.operations.rollouts import Drill, Plan, Rollout, RolloutCause
     from kvorum.operations.schemas import Binding
@@ -74,6 +74,7 @@ __all__ = [
     "Entry",
     "Heartbeat",
     "HistoryGone",
+    "Incident",
     "Instance",
     "Instances",
     "Invalid",
@@ -92,6 +93,7 @@ __all__ = [
     "RolloutCause",
     "SchemaViolated",
     "Settings",
+    "Suspect",
     "Timings",
     "Undone",
     "Violation",
@@ -110,6 +112,8 @@ _LOADED_WHEN_USED = {
     "Disconnected": "kvorum.history.watch",
     "Entry": "kvorum.answers",
     "Heartbeat": "kvorum.history.watch",
+    "Incident": "kvorum.operations.clients",
+    "Suspect": "kvorum.operations.clients",
     "Instance": "kvorum.operations.clients",
     "Instances": "kvorum.operations.clients",
     "Invalid": "kvorum.live.errors",

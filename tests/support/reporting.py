@@ -13,6 +13,7 @@ from gevent import get_hub
 from raft.core.model import Member
 from service.domain.levels import FEATURE_LEVEL
 from service.features.clients.model import Store
+from service.features.clients.samples import AskSamples
 from service.features.clients.tasks import SWEEP_SECONDS, Clients
 from tests.support.api_worker import Worker
 
@@ -91,6 +92,8 @@ class Agents:
 
     def _ask(self, request: Any, response: Any) -> Any:
         request = msgspec.msgpack.decode(msgspec.msgpack.encode(request), type=type(request))
+        if isinstance(request, AskSamples):
+            return run(self.at.clients.day(request))
         is_store = isinstance(request, Store)
         result = run(self.at.store(request) if is_store else self.at.clients.peers.survey())
         return msgspec.msgpack.decode(msgspec.msgpack.encode(result), type=response)

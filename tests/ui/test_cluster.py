@@ -99,7 +99,7 @@ def test_election_replay_escapes_html_in_node_names(tab: Tab, api: Api) -> None:
     )
     tab.page.emulate_media(reduced_motion="reduce")
 
-    tab.open("")
+    tab.open("cluster")
     for part in (".nodes", ".cause", ".command", ".events", ".chart >> nth=0"):
         tab.sees(SCRIPT, part)
     tab.audit()

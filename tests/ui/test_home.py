@@ -45,10 +45,10 @@ def test_first_page_lists_trouble_first_and_only_what_the_token_may_read(
         limited.sees("1 application. No change is being rolled out.")
         anonymous = limited.page.request.get(f"{api.url}/v1/applications").json()
         assert not any(anonymous.values())
-    tab.follow("Earlier changes")
+    tab.follow("All changes")
     tab.sees("Scan faster", ".changes")
     tab.page.go_back()
-    tab.follow("Revert this change…")
+    tab.follow("Undo this change…")
     tab.page.get_by_role("button", name="Revert 1 key").press("Enter")
     tab.sees("Reverted")
     assert api.entry("warehouse/scanner/interval_seconds")["Value"] == b"30"

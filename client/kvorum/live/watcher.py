@@ -270,7 +270,9 @@ class SettingsWatcher(Generic[T]):
             timings,
             values=lambda: self.state.keys.values(),  # noqa: PLW0108 - the state changes
             changed=lambda: run.reporter.wake(),  # noqa: PLW0108 - it is made next
-            checked=lambda passed: run.onsets.note_check(self.index, self.rollout, has_passed=passed),
+            checked=lambda passed: run.onsets.note_check(
+                self.index, self.rollout, has_passed=passed
+            ),
         )
         run.reporter = Reporter(
             node, self._describe, run.receipts, run.health.hurry, timings, children=self._children
@@ -428,7 +430,9 @@ class SettingsWatcher(Generic[T]):
             "Unknown": verdict.unknown,
         }
         applied = self._switch.verdict.stored.snapshot.revision
-        failure = run.onsets.describe(report, self._first_revision, applied, has_crashed=has_crashed)
+        failure = run.onsets.describe(
+            report, self._first_revision, applied, has_crashed=has_crashed
+        )
         if failure is not None:
             report["Failure"] = failure
         self._application.amend(report)

@@ -1,8 +1,10 @@
 """Lists the running applications that use a prefix, and which revision of its keys each one has."""
 
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any
 
+from kvorum.history.records import Attribution, attribution_fields
 from kvorum.operations.base import Base
 from kvorum.paths import key_bytes
 from kvorum.transport.connection import Request
@@ -49,6 +51,43 @@ class Instance:
 
 
 @dataclass(frozen=True, slots=True)
+class Suspect(Attribution):
+    """A change that may have caused a failure.
+
+    :ivar keys: up to 100 of its keys that the failing instances use.
+    :ivar writable: whether the caller's token may write these keys.
+    """
+
+    keys: list[str]
+    writable: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Incident:
+    """Why instances are unhealthy or lost, or reject their keys.
+
+    :ivar cause: ``change``, ``rollout``, ``undone``, ``start``, ``none``, ``hidden`` or
+        ``unknown``. docs/guides/rollback.md explains them.
+    :ivar since: when the failure began; None if the token may not see this.
+    :ivar summary: the cause as a sentence.
+    :ivar suspects: for the cause ``change``, the possible changes, newest first.
+    :ivar more: whether a limit or the token's rights may hide further suspects.
+    :ivar last_change: without suspects, the last change before the failure, if it is known.
+    :ivar rollout: for the cause ``rollout``, its id.
+    :ivar rejected_keys: the rule that each rejected key breaks; text from the instances.
+    """
+
+    cause: str
+    since: datetime | None
+    summary: str
+    suspects: list[Suspect]
+    more: bool
+    last_change: Attribution | None
+    rollout: str
+    rejected_keys: dict[str, str]
+
+
+@dataclass(frozen=True, slots=True)
 class Instances:
     """The running applications that use the keys of a prefix, as :meth:`Client.clients` lists them.
 
@@ -57,6 +96,7 @@ class Instances:
     :ivar unreachable: the nodes that did not answer. Their applications are missing from the list.
     :ivar clients: the application instances, with those in the worst state first.
     :ivar gates: the names of the running gates, which can judge rollouts of these keys.
+    :ivar incident: None if no instance fails, or if the node is older than release 1.3.
     """
 
     index: int
@@ -64,6 +104,7 @@ class Instances:
     unreachable: list[str]
     clients: list[Instance]
     gates: list[str]
+    incident: Incident | None = None
 
 
 class Clients(Base):
@@ -81,7 +122,26 @@ class Clients(Base):
 def _instances(found: Any) -> Instances:
     clients = list(map(_instance, found["Clients"]))
     gates = found.get("Gates", [])
-    return Instances(found["Index"], found["Summary"], found["Unreachable"], clients, gates)
+    incident = _incident(found["Incident"]) if found.get("Incident") else None
+    return Instances(
+        found["Index"], found["Summary"], found["Unreachable"], clients, gates, incident
+    )
+
+
+def _incident(row: Any) -> Incident:
+    return Incident(
+        cause=row["Cause"],
+        since=row["Since"] and datetime.fromisoformat(row["Since"]),
+        summary=row["Summary"],
+        suspects=[
+            Suspect(**attribution_fields(change), keys=change["Keys"], writable=change["Writable"])
+            for change in row["Suspects"]
+        ],
+        more=row["More"],
+        last_change=row["LastChange"] and Attribution(**attribution_fields(row["LastChange"])),
+        rollout=row["Rollout"],
+        rejected_keys=row["RejectedKeys"],
+    )
 
 
 def _instance(row: Any) -> Instance:

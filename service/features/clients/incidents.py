@@ -10,7 +10,7 @@ from service.api.openapi.annotations import note, one_of
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ, WRITE
 from service.features.clients import wording
-from service.features.clients.onsets import Onsets, ProcessFailure
+from service.features.clients.onsets import REPORT_MS, Onsets, ProcessFailure
 from service.features.clients.states import ClusterReports, LatestReport
 from service.features.clients.suspects import (
     CAUSES,
@@ -115,9 +115,11 @@ class Incidents:
             report = seen.process.report
             for failure in self._onsets.failures(seen):
                 onset = failure.onset
-                rejection = failure.is_rejection and (report.index, report.rejected, seen.is_running())
-                revisions = onset.index, onset.good, onset.rollout
-                alike[report.prefixes, report.cluster, revisions, rejection].append(failure)
+                # Without a reported revision, only the time tells two onsets apart.
+                beginning = onset.index or onset.since_ms // REPORT_MS, onset.good, onset.rollout
+                rejection = report.index, report.rejected, seen.is_running()
+                details = rejection if failure.is_rejection else beginning
+                alike[report.prefixes, report.cluster, details].append(failure)
         return [
             min(failures, key=lambda failure: failure.onset.since_ms)
             for failures in sorted(alike.values(), key=len, reverse=True)

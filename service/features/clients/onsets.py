@@ -52,8 +52,10 @@ def failures_of(seen: LatestReport, now_ms: int) -> Iterator[ProcessFailure]:
             since_ms, failure.index, failure.good, failure.first, failure.rollout or ""
         )
     if report.rejected:
-        yield ProcessFailure(seen, True, reported if reported and not is_broken else Onset(heard_ms))
-    if is_broken or is_silent:
+        yield ProcessFailure(
+            seen, True, reported if reported and not is_broken else Onset(heard_ms)
+        )
+    if is_broken or (is_silent and not report.rejected):
         since_ms = heard_ms + (REPORT_MS if is_silent else 0)
         if report.is_failing:
             since_ms = heard_ms - int(1000 * (process.received_at - process.failed_from))
@@ -79,7 +81,7 @@ class Onsets:
                 if seen.age_seconds < RECENT_SECONDS:
                     self._recent[known.key].append(known)
                     self._failing.add(known.key)
-                else:
+                elif failure.onset.index:
                     older[known.key].append(known)
         self._of_group = {
             key: min((known.onset for known in group), key=_clearest_first)
@@ -90,7 +92,8 @@ class Onsets:
         """Yield the failures of a process in the view, with their own or their inherited onsets."""
         for failure in failures_of(seen, self._view.now_ms):
             is_witness = failure.onset.good or failure.onset.rollout
-            yield failure if is_witness else failure._replace(onset=self._of_group[failure.key])
+            inherited = None if is_witness else self._of_group.get(failure.key)
+            yield failure._replace(onset=inherited or failure.onset)
 
     def to_remember(self) -> list[Remembered]:
         """Return the onsets of the groups that have not recovered. Known groups keep their room."""

@@ -8,7 +8,15 @@ from typing import NamedTuple
 import msgspec
 
 from service.domain.acl.authorizer import Range
-from service.features.clients.model import LOST_SECONDS, Entry, Fetcher, Page, Process, Remembered, Report
+from service.features.clients.model import (
+    LOST_SECONDS,
+    Entry,
+    Fetcher,
+    Page,
+    Process,
+    Remembered,
+    Report,
+)
 from service.features.history import past
 
 STATES = LOST, REJECTED, BEHIND, CURRENT = "lost", "rejected", "behind", "current"

@@ -6,7 +6,16 @@ from collections.abc import Callable, Hashable, Iterable
 import msgspec
 from msgspec.structs import replace
 
-from service.features.clients.model import LOST_SECONDS, Entry, Fetcher, Mark, Page, Process, Remembered, digest
+from service.features.clients.model import (
+    LOST_SECONDS,
+    Entry,
+    Fetcher,
+    Mark,
+    Page,
+    Process,
+    Remembered,
+    digest,
+)
 
 KEPT_SECONDS = 3600.0
 """How long a node keeps a lost process, and a goodbye."""

@@ -12,7 +12,6 @@ from raft.errors import NotLeader
 from service.agent.feature_context import FeatureContext
 from service.errors import StateUnreadable
 from service.features.clients import peers, samples
-from service.features.clients.onsets import Onsets
 from service.features.clients.model import (
     AskGoodbyes,
     AskSurvey,
@@ -22,6 +21,7 @@ from service.features.clients.model import (
     Store,
     Survey,
 )
+from service.features.clients.onsets import Onsets
 from service.features.clients.states import (
     LOST,
     STATES,

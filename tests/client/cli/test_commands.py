@@ -243,7 +243,7 @@ def test_python_m_kvorum_runs_the_command_line(node: Any, spawn: Spawn) -> None:
 def test_clients_command_explains_an_instance_whose_processes_differ_in_revision(
     node: Any, kvorum: Run
 ) -> None:
-    """The note replaces the reason, and the hint begins at the revision in use."""
+    """The note replaces the reason. A node of release 1.2 sends no incident."""
     instance = {"Name": "a", "State": "lost", "Index": 9, "Reason": "x is missing", "Processes": 2}
     instance |= {
         "Source": "cluster",
@@ -260,7 +260,6 @@ def test_clients_command_explains_an_instance_whose_processes_differ_in_revision
     }
     ran = kvorum("clients", "app/")
     assert ran.out.endswith(b"2  1 of 2 processes lost\n")
-    assert ran.err.endswith(": kvorum log app/ --since 9\n")
     instance |= {"Reason": "", "Note": ""}
     ran = kvorum("clients", "app/")
     assert (ran.out.endswith(b"2  -\n"), ran.err) == (True, "")

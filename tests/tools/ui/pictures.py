@@ -199,8 +199,10 @@ def application(camera: Camera, api: Api) -> None:
         camera.take("application")
         tab.press("Review the draft")
         camera.take("review")
+    revision = api.revision(prefix)
+    failure = {"Seconds": 0, "Index": revision, "Good": revision - 1}
     failing = {"Failing": True, "Passed": None, "Problem": "no free connection to the database"}
-    with Fleet(api, prefix, ["cart-4", "cart-5"], Check=failing).running():
+    with Fleet(api, prefix, ["cart-4", "cart-5"], Check=failing, Failure=failure).running():
         camera.take("review-no-rollout", f"applications/{prefix}?do=review")
         camera.take("application-failing", f"applications/{prefix}")
         tab.follow("Undo this change…")

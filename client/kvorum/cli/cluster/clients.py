@@ -1,10 +1,10 @@
 """``kvorum clients``: which applications use which revision of their settings."""
 
-import shlex
+from collections.abc import Iterator
 
 import click
 
-from kvorum import Instance
+from kvorum import Incident, Instance
 from kvorum.cli.commands import Command
 from kvorum.cli.console import (
     Nodes,
@@ -15,6 +15,7 @@ from kvorum.cli.console import (
     say,
 )
 from kvorum.cli.history.common import as_json
+from kvorum.cli.history.display import heading, when
 
 _SOURCES = {"copy": "runs on its copy on disk", "history": "started from the history"}
 
@@ -37,6 +38,8 @@ def clients(*, prefix: str, output: str, nodes: Nodes) -> None:
     All processes with one name in one group are one instance. It has the state and revision of its
     worst process. A killed process looks alive for 30 seconds. It then stays lost for an hour, even
     if a new process has taken its name.
+
+    If instances fail, the output ends with the changes that may be the cause.
     """  # noqa: D301 - click needs the control character
     with nodes.client() as client:
         found = client.clients(prefix)
@@ -50,14 +53,26 @@ def clients(*, prefix: str, output: str, nodes: Nodes) -> None:
             click.echo("\n" + columns([head, *map(_row, found.clients)]))
         if found.gates:
             click.echo("\nrunning gates: " + printable(", ".join(found.gates)))
-        stuck = (instance for instance in found.clients if instance.state in {"rejected", "lost"})
-        if in_use := [instance.index for instance in stuck if instance.reason]:
-            # The newest revision is rejected, but an earlier change may be the cause.
-            since = ["--since", str(min(in_use))] if min(in_use) else []
-            command = shlex.join(filter(None, ["kvorum", "log", prefix, *since]))
-            say(f"\nto find the change that caused a rejection: {printable(command)}")
+        if found.incident:
+            click.echo("\n" + "\n".join(_explanation(found.incident)))
     if is_filtered:
         say("some instances also use keys that the token may not read, so details are missing")
+
+
+def _explanation(incident: Incident) -> Iterator[str]:
+    if incident.since:
+        yield f"Failing since {when(incident.since)}."
+    yield printable(incident.summary)
+    if incident.rollout:
+        yield f"Rollout: {printable(incident.rollout)}"
+    for suspect in incident.suspects:
+        yield ""
+        yield from heading(suspect)
+        yield f"Keys:   {printable(', '.join(suspect.keys))}"
+        if suspect.writable:
+            yield f"Undo:   kvorum revert {suspect.index}"
+    if incident.more and incident.cause != "hidden":
+        yield "There may be further suspects."
 
 
 def _row(instance: Instance) -> tuple[object, ...]:

@@ -38,9 +38,13 @@ class Onsets:
         elif self._streak is None:
             is_soon = now - self._reported_at < RELAPSE_SECONDS
             is_relapse = is_soon and self._reported_with == (revision, rollout)
-            self._streak = self._reported if is_relapse else _Onset(now, revision, self._good, rollout)
+            self._streak = (
+                self._reported if is_relapse else _Onset(now, revision, self._good, rollout)
+            )
 
-    def describe(self, report: Report, first: int, applied: int, *, has_crashed: bool) -> Failure | None:
+    def describe(
+        self, report: Report, first: int, applied: int, *, has_crashed: bool
+    ) -> Failure | None:
         """Return the field ``Failure`` for a report; None if the process works.
 
         :param first: the revision with which the process has started.

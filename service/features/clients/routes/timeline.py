@@ -73,7 +73,9 @@ def read_timeline(params: Params, *, prefix: bytes = b"") -> JsonResponse[Timeli
         return Timeline(
             Time=time_text(now_ms),
             Samples=[
-                Sample(Time=time_text(at_ms), Healthy=None if is_hidden else healthy, Failing=failing)
+                Sample(
+                    Time=time_text(at_ms), Healthy=None if is_hidden else healthy, Failing=failing
+                )
                 for at_ms, healthy, failing in totals(day.step, list(readable.values()))
                 if at_ms >= start_ms
             ],
@@ -94,5 +96,7 @@ def _changes_since(
     latest = changes.latest(connection, Range.below(prefix), past.now(connection))
     recent = takewhile(lambda change: change.stamp_ms >= start_ms, latest)
     of_keys = (change for change in recent if change.kind == rows.KEYS)
-    of_rollouts = filter(queries.select(who, prefix).includes, changes.of_rollouts(connection, start_ms))
+    of_rollouts = filter(
+        queries.select(who, prefix).includes, changes.of_rollouts(connection, start_ms)
+    )
     return [*islice(of_keys, CHANGES_MAX + 1), *islice(of_rollouts, CHANGES_MAX + 1)]

@@ -1,9 +1,10 @@
 // One application: its values, its instances, its rules and its history.
 
 import { followed } from "../history/follow.js";
-import { changeList, changesHref, effect } from "../history/list.js";
-import { isRecent, revertHref, when, who } from "../history/parts.js";
+import { changeList, changesHref } from "../history/list.js";
+import { untrusted } from "../history/parts.js";
 import { filterOf, readChanges } from "../history/record.js";
+import { explanation, since } from "../instances/incident.js";
 import { instancePanel } from "../instances/panel.js";
 import { canonical, folderHref, nameOf, pathOfExact } from "../keys/paths.js";
 import { schemaSentence } from "../keys/schema.js";
@@ -13,7 +14,7 @@ import { h, patch } from "../lib/dom.js";
 import { go, setTitle } from "../lib/router.js";
 import { listed } from "../lib/words.js";
 import { command, program, shellWord } from "../parts/command.js";
-import { actions, linkButton } from "../parts/form.js";
+import { linkButton } from "../parts/form.js";
 import { pageHead, section } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
 import { activeRollouts, rolloutNotice } from "../rollouts/parts.js";
@@ -24,6 +25,7 @@ import { draftOf } from "./draft.js";
 import { applicationHref, editOf, readSchema, readValues } from "./record.js";
 import { reviewPage } from "./review.js";
 import { ValueTable } from "./table.js";
+import { timeline } from "./timeline.js";
 
 const CHANGES_MAX = 8;
 
@@ -48,30 +50,35 @@ export async function applicationPage(visit) {
 }
 
 async function valuesPage(application, visit) {
-  const { path, schema, writable } = application;
+  const { path, schema } = application;
   const [filter, table, status] = [filterOf(path), new ValueTable(application), h("div.status")];
   const loadPast = () => Promise.all([readHistory(application), activeRollouts(path)]);
   function drawPast([page, rollouts]) {
-    const last = page.changes.find(({ Kind }) => Kind === "keys");
-    // Instances need time to recover after an undo, and a rollout undoes its change by itself.
-    const mayBeCause = last && isRecent(last) && !last.Reverts && rollouts.length === 0;
-    patch(status, rollouts.map(rolloutNotice), mayBeCause && suspect(last, writable));
+    patch(status, rollouts.map(rolloutNotice));
     return section("History", h("a", { href: changesHref(path) }, "All changes"), changeList(page));
   }
-  const [values, past, instances, rules] = await Promise.all([
+  const incident = h("div.incident");
+  function drawIncident(list) {
+    patch(incident, list?.Incident && incidentNotice(list));
+    table.markRejected(list?.Incident?.RejectedKeys ?? {});
+  }
+  const [values, past, instances, chart, rules] = await Promise.all([
     followed(visit, filter, () => readValues(path), (found) => table.render(found)),
     visit.context.history && followed(visit, filter, loadPast, drawPast),
-    instancePanel("prefix", path, visit.signal),
+    instancePanel("prefix", path, visit.signal, drawIncident),
+    timeline(path, visit.signal),
     readProtections(path).catch(console.warn),
   ]);
   return h("div.application",
     pageHead(nameOf(path), null,
       linkButton("Compare", applicationHref(path, { do: "compare" })),
       linkButton("Browse the keys", folderHref(path))),
+    incident,
     status,
     h("div.with-aside",
       values,
       h("div.about", instances, rules && protectionView(path, rules), schemaView(path, schema))),
+    chart,
     past);
 }
 
@@ -84,11 +91,11 @@ async function readHistory(application) {
   return page;
 }
 
-/** The style sheet shows this only while the panel shows a failing instance. */
-const suspect = (change, writable) =>
-  h("div.suspect", notice("bad", "Instances are failing. The last change may be the cause.",
-    [`${when(change)}: `, who(change), " ", effect(change)],
-    writable && actions(linkButton("Undo this change…", revertHref(change.Index), "primary"))));
+function incidentNotice({ Incident, Clients }) {
+  const reason = Clients.map(({ Reason, Crash }) => Reason || Crash).find(Boolean);
+  return notice("bad", `Instances have been failing${since(Incident)}`,
+    reason && untrusted(reason), explanation(Incident, "primary"));
+}
 
 function protectionView(path, rules) {
   const protect = (name, options) => command(`kvorum protect ${shellWord(name)} ${options}`);

@@ -7,7 +7,7 @@ import { go, reload } from "../lib/router.js";
 import { counted, number } from "../lib/words.js";
 import { actions, button, field, form, input, submitButton } from "../parts/form.js";
 import { quiet, table } from "../parts/layout.js";
-import { notice } from "../parts/notice.js";
+import { mark, notice } from "../parts/notice.js";
 import { concealed } from "../values/secrets.js";
 import { valueControl, valueText, withText } from "./control.js";
 import { applicationHref, editOf, ruleOf, shortName } from "./record.js";
@@ -19,6 +19,8 @@ export class ValueTable {
   #application;
   #draft;
   #stored;
+  #rejected = new Map();
+  #rejectionNotes = new Map();
   #rowsMax = FIRST_ROWS;
   #filter = input({ type: "search", placeholder: "Filter", "aria-label": "Filter the values" });
   #rows = h("div");
@@ -43,6 +45,19 @@ export class ValueTable {
     ];
   }
 
+  /** Mark the rows of the keys in `rules`. The fields stay, because the user may be typing. */
+  markRejected(rules) {
+    this.#rejected = new Map(Object.entries(rules).map(([key, rule]) => [pathOf(key), rule]));
+    for (const path of this.#rejectionNotes.keys()) this.#rejectionNote(path);
+  }
+
+  #rejectionNote(path) {
+    const [note, rule] = [this.#rejectionNotes.get(path) ?? h("div"), this.#rejected.get(path)];
+    this.#rejectionNotes.set(path, note);
+    patch(note, rule && h("small.rejection", mark("bad"), " Rejected: ", untrusted(rule)));
+    return note;
+  }
+
   #editOf(path) {
     const stored = this.#stored.get(path);
     return this.#draft.edits.get(path) ?? editOf(this.#application, path, stored, stored);
@@ -59,7 +74,8 @@ export class ValueTable {
     const { edits } = this.#draft;
     const paths =
       [...new Set([...this.#stored.keys(), ...edits.keys()])].filter((path) => this.#matches(path));
-    const shown = paths.filter((path, place) => place < this.#rowsMax || edits.has(path));
+    const shown = paths.filter((path, place) =>
+      place < this.#rowsMax || edits.has(path) || this.#rejected.has(path));
     const showAll = () => {
       this.#rowsMax = Infinity;
       this.#drawRows();
@@ -104,7 +120,7 @@ export class ValueTable {
       focus(this.#rows, { preventScroll: true });
     };
     draw();
-    return [nameCell(path, name, rule), [value, note], writable && action];
+    return [nameCell(path, name, rule), [value, this.#rejectionNote(path), note], writable && action];
   }
 
   #drawBar() {

@@ -13,16 +13,12 @@ import { textOf } from "../values/formats.js";
 import { concealed, lineMasks, looksSecret, partlyConcealed } from "../values/secrets.js";
 
 const DIFFERENCES_MAX = 20;
-const RECENT_MS = 6 * 3_600_000;
 const UNVERIFIED = "A client can send any name.";
 
 export const changeHref = (index) => `changes/${index}`;
 export const revertHref = (index) => `changes/${index}?do=revert`;
 
 export const changeLink = (index) => h("a", { href: changeHref(index) }, `change ${number(index)}`);
-
-/** Whether a change is new enough to be a likely cause of present trouble. */
-export const isRecent = ({ Time }) => Date.now() - Date.parse(Time) < RECENT_MS;
 
 /** A bare accessor looks like a secret, so this labels and shortens those in a text. */
 export const withPublicIds = (text) =>

@@ -19,8 +19,9 @@ const UNAVAILABLE = [403, 404, 501];
 /**
  * An element that follows the instances of a "key" or a "prefix" until `signal` fires.
  * It waits a moment for the first response, so that the page does not jump when that arrives.
+ * `onList` gets each new list, or null.
  */
-export async function instancePanel(kind, path, signal) {
+export async function instancePanel(kind, path, signal, onList = null) {
   const element = h("div.instances");
   let [list, isUnfolded] = [null, false];
   const draw = () => patch(element, list && view(kind, list, isUnfolded, toggle));
@@ -39,6 +40,7 @@ export async function instancePanel(kind, path, signal) {
       if (UNAVAILABLE.includes(error.status)) return null;
     } finally {
       draw();
+      onList?.(list);
     }
     return list?.Clients.length ? PAUSE_MS.usual : PAUSE_MS.empty;
   }

@@ -3,20 +3,19 @@
 import { isAnonymous, signInHint, signInPage } from "../access/sign-in.js";
 import { cluster, watch } from "../cluster/connection.js";
 import { changesHref } from "../history/list.js";
-import {
-  changeHref, isRecent, revertHref, untrusted, when, who, why,
-} from "../history/parts.js";
-import { instanceMarks } from "../instances/marks.js";
-import { nameOf, pathOfExact } from "../keys/paths.js";
+import { untrusted } from "../history/parts.js";
+import { explanation, since } from "../instances/incident.js";
+import { pathOfExact } from "../keys/paths.js";
 import { get, nullIf } from "../lib/api.js";
 import { h, patch } from "../lib/dom.js";
 import { poll, sleep } from "../lib/poll.js";
 import { reload } from "../lib/router.js";
 import { counted, listed, number } from "../lib/words.js";
-import { linkButton } from "../parts/form.js";
-import { pageHead, quiet, table } from "../parts/layout.js";
+import { input, linkButton } from "../parts/form.js";
+import { pageHead, separated } from "../parts/layout.js";
 import { mark, notice } from "../parts/notice.js";
-import { rolloutLink } from "../rollouts/parts.js";
+import { applicationTable, health, link, rowsOf, titleOf } from "./applications.js";
+import { firstSteps } from "./first-steps.js";
 import { overviewPage, problemNotice } from "./page.js";
 
 /** A long list costs the node more, so the page asks less often. */
@@ -24,23 +23,26 @@ const PAUSE_MS = { least: 2000, perApplication: 60 };
 const CLUSTER_FIRST_MS = 2000;
 const NOTICES_MAX = 5;
 const SHARED_LOSS_FROM = 3;
-const MARKS_MAX = 12;
-/** Thousands of marks are slow to draw, so a longer list has only bars. */
-const MARKED_ROWS_MAX = 50;
 const FAILING = ["unhealthy", "rejected", "lost"];
-const WORDS = {
-  unhealthy: "unhealthy",
-  rejected: "rejected a change",
-  lost: "lost",
-  behind: "behind",
-  current: "healthy",
-};
 
 export async function homePage(visit) {
   const { signal, context } = visit;
   const [head, state, body] = [h("div", { role: "status" }), h("div.problems"), h("div")];
   let [list, applications, isOld, isShown] = [null, [], false, false];
   const hasApplications = () => list?.Applications.length > 0;
+  const notices = h("div");
+  const filter = input({
+    type: "search",
+    placeholder: "Filter",
+    "aria-label": "Filter the applications",
+    value: visit.query.get("filter"),
+  });
+  const drawTable = () => patch(body, applicationTable(applications, filter.value), hints(list));
+  filter.oninput = () => {
+    const query = filter.value && `?filter=${encodeURIComponent(filter.value)}`;
+    history.replaceState(history.state, "", `./${query}`);
+    drawTable();
+  };
 
   function drawHead() {
     patch(head, headline(applications, list, isOld || cluster.lost));
@@ -62,7 +64,8 @@ export async function homePage(visit) {
     if (!hasApplications()) return PAUSE_MS.least;
     applications = ranked(list);
     drawHead();
-    patch(body, content(applications, list));
+    patch(notices, troubles(applications));
+    drawTable();
     return PAUSE_MS.least + PAUSE_MS.perApplication * applications.length;
   }
 
@@ -70,13 +73,16 @@ export async function homePage(visit) {
   const first = poll(signal, update);
   await (context.may.operator_read ? Promise.race([first, sleep(CLUSTER_FIRST_MS)]) : first);
   isShown = true;
-  if (!hasApplications()) return withoutApplications(visit);
+  if (!hasApplications()) return withoutApplications(visit, list !== null);
   watch(signal, drawHead);
-  return [signInHint(context), h("div.home", head, state, body)];
+  return [signInHint(context), h("div.home", head, state, notices, filter, body)];
 }
 
-function withoutApplications(visit) {
-  if (visit.context.may.operator_read) return overviewPage(visit);
+function withoutApplications(visit, isKnown) {
+  if (visit.context.may.operator_read) {
+    const [state, ...rest] = overviewPage(visit);
+    return [state, isKnown && firstSteps(visit.context), rest];
+  }
   if (isAnonymous(visit.context)) return signInPage();
   return pageHead("Your token sees no applications.",
     "An application is a prefix that has instances, a schema or a protection.",
@@ -104,11 +110,11 @@ function headline(applications, { Rollouts }, isOld) {
   }
   const failing = applications.filter(({ isFailing }) => isFailing);
   const subject = failing.length === 1
-    ? `${titleOf(failing[0])} is` : `${number(failing.length)} applications are`;
+    ? `${titleOf(failing[0])} is` : counted(rowsOf(failing).length, "application is", "applications are");
   const changing = Rollouts.length > 0
     ? counted(Rollouts.length, "change is", "changes are") : "No change is";
   return pageHead(failing.length > 0 ? `${subject} in trouble.` : "No application reports trouble.",
-    `${counted(applications.length, "application")}. ${changing} being rolled out.`);
+    `${counted(rowsOf(applications).length, "application")}. ${changing} being rolled out.`);
 }
 
 function clusterState({ overview, lost }) {
@@ -121,71 +127,35 @@ function clusterState({ overview, lost }) {
   ];
 }
 
-const content = (applications, { Unreachable, More }) => [
-  h("div", troubles(applications)),
-  table("applications", ["Application", "Instances", "Last change", "Rollout"],
-    applications.map((application) =>
-      row(application, applications.length > MARKED_ROWS_MAX ? 0 : MARKS_MAX))),
+const hints = ({ Unreachable, More }) => [
   Unreachable.length > 0
     && h("p.hint", `${listed(Unreachable)} could not be asked, so instances may be missing.`),
   More && h("p.hint", "There are more applications than this list can show."),
 ];
 
-const titleOf = ({ path }) => nameOf(path) || "All keys";
-const link = (application) =>
-  h("a", { href: `applications/${application.path}` }, titleOf(application));
-
-/** "2 unhealthy, 6 healthy". */
-const health = ({ Instances }) =>
-  Object.entries(WORDS).filter(([state]) => Instances[state])
-    .map(([state, word]) => `${number(Instances[state])} ${word}`).join(", ");
-
-/** If most applications have lost instances, one notice replaces those that would blame changes. */
+/** If most applications have lost instances, one notice replaces those without a suspect. */
 function troubles(applications) {
   const running = applications.filter((application) => health(application));
   const losing = running.filter(({ Instances }) => Instances.lost).length;
   const isShared = losing >= SHARED_LOSS_FROM && losing > running.length / 2;
-  const separate = running.filter(({ isFailing, Instances }) =>
-    (isShared ? Instances.unhealthy || Instances.rejected : isFailing));
+  const separate = running.filter(({ isFailing, Instances, Incident }) =>
+    (isShared && Incident?.Cause !== "change" ? Instances.unhealthy || Instances.rejected : isFailing));
+  // One change of a shared prefix gets one notice.
+  const bySuspects = Map.groupBy(separate, ({ Incident, path }) =>
+    Incident?.Suspects.map(({ Index }) => Index).join() || path);
   return [
     isShared && notice("bad",
       `${number(losing)} of ${number(running.length)} running applications have lost instances`,
       "They probably share one cause, so a change of one application is unlikely to be it.",
       "Check the network, the hosts and the tokens of the instances, and the cluster."),
-    separate.slice(0, NOTICES_MAX).map(trouble),
+    [...bySuspects.values()].slice(0, NOTICES_MAX).map(trouble),
   ];
 }
 
-function trouble(application) {
-  const { Reason, Change, Instances, rollouts: [rollout] } = application;
-  const remedy = rollout
-    ? h("p", "A change is being rolled out. ", rolloutLink(rollout.ID, "Follow rollout"))
-    : Change && [
-      h("p", "Last changed by ", who(Change), `, ${when(Change)}: `, why(Change)),
-      h("div.actions",
-        // Instances need a moment to recover after a revert. Undoing it would harm them again.
-        !Change.Reverts && (isRecent(Change) || Instances.rejected > 0)
-          && linkButton("Revert this change…", revertHref(Change.Index)),
-        linkButton("Earlier changes", changesHref(application.path))),
-    ];
-  return notice("bad", [link(application), `: ${health(application)}`],
-    Boolean(Reason) && untrusted(Reason), remedy);
-}
-
-function row(application, marksMax) {
-  const { Protected, Instances, Change, isFailing, rollouts } = application;
-  const instances = Object.entries(Instances)
-    .flatMap(([State, count]) => Array(count).fill({ State }));
-  return [
-    [link(application), Protected && h("small", "protected")],
-    instances.length === 0 ? quiet("No instances of its own") : [
-      instanceMarks(instances, marksMax),
-      h("small", { class: isFailing && "bad" }, health(application)),
-    ],
-    Change && [
-      h("a", { href: changeHref(Change.Index) }, why(Change)),
-      h("small", `${when(Change)}, `, who(Change)),
-    ],
-    rollouts.map(({ ID, Summary }) => [rolloutLink(ID, "Rollout"), h("small", untrusted(Summary))]),
-  ];
+function trouble(affected) {
+  const [{ Reason, Incident, path }] = affected;
+  const title = (application) => [link(application), `: ${health(application)}`];
+  return notice("bad", separated(affected.map(title), "; "),
+    [`Failing${since(Incident)}`, Boolean(Reason) && [": ", untrusted(Reason)]],
+    [Incident && explanation(Incident), h("p", h("a", { href: changesHref(path) }, "All changes"))]);
 }

@@ -1,0 +1,122 @@
+// The last day of an application: its healthy and failing instances, its changes and its rollouts.
+
+import { when, why } from "../history/parts.js";
+import { changeLine } from "../instances/incident.js";
+import { get } from "../lib/api.js";
+import { h, patch, svg } from "../lib/dom.js";
+import { poll } from "../lib/poll.js";
+import { counted, moment, number } from "../lib/words.js";
+import { section } from "../parts/layout.js";
+import { mark } from "../parts/notice.js";
+import { rolloutLink } from "../rollouts/parts.js";
+
+const PAUSE_MS = 15_000;
+const STEP_MS = 60_000;
+const SPANS_MS = { "24 hours": 86_400_000, hour: 3_600_000 };
+/** Changes that are closer than this share a mark, so that a finger can hit it. */
+const MARK_PX = 30;
+/** One failure among thousands of instances must be visible. */
+const HEIGHT_MIN_PERCENT = 4;
+const UNAVAILABLE = [403, 404, 501];
+
+/** An element that follows the timeline of a prefix until `signal` fires. */
+export async function timeline(path, signal) {
+  const element = h("div.timeline");
+  const state = { day: null, isOld: false, span: "24 hours", chosen: null };
+  function draw(changed = {}) {
+    Object.assign(state, changed);
+    const width = element.querySelector(".marks")?.clientWidth || innerWidth;
+    patch(element, state.day && view(state, width, draw));
+  }
+
+  async function update() {
+    try {
+      draw({ day: await get(`applications/timeline?prefix=${path}`), isOld: false });
+    } catch (error) {
+      draw(UNAVAILABLE.includes(error.status) ? { day: null } : { isOld: true });
+    }
+    return PAUSE_MS;
+  }
+  const resizing = new ResizeObserver(() => requestAnimationFrame(() => draw()));
+  resizing.observe(element);
+  signal.addEventListener("abort", () => resizing.disconnect());
+  await poll(signal, update);
+  return element;
+}
+
+function view({ day, isOld, span, chosen }, width, draw) {
+  const [endMs, spanMs] = [Date.parse(day.Time), SPANS_MS[span]];
+  const x = ({ Time }, laterMs = 0) =>
+    Math.min(100, 100 - (100 * (endMs - Date.parse(Time) - laterMs)) / spanMs);
+  const samples = day.Samples.filter((sample) => x(sample) >= 0);
+  const changes = day.Changes.filter((change) => x(change) >= 0);
+  const groups = nearby(changes, (change) => (x(change) * width) / 100);
+  const open = groups.find((group) => group.some(({ Index }) => Index === chosen));
+  const top = Math.max(1, ...samples.map(({ Healthy, Failing }) => Healthy + Failing));
+  const other = Object.keys(SPANS_MS).find((name) => name !== span);
+  const markOf = (group) => svg("foreignObject", { x: `${x(group[0])}%`, width: 26, height: 26 },
+    changeMark(group, group === open, () => draw({ chosen: group !== open && group[0].Index })));
+  return section(`The last ${span}`,
+    h("button.plain", { onclick: () => draw({ span: other }) }, `Show the last ${other}`),
+    h("p.legend",
+      h("span", mark("good"), " healthy"), h("span", mark("bad"), " failing"),
+      h("span", "A gap has no samples. A number opens changes; a square one has a rollout.")),
+    h("div.chart",
+      svg("svg.marks", groups.toReversed().map(markOf)),
+      h("div.scale", h("span", samples.length > 0 && number(top)), h("span", "0")),
+      plot(samples, changes, x, top),
+      h("div.times", [1, 0.5, 0].map((share) => h("span", moment(endMs - share * spanMs))))),
+    h("div", { role: "status" }, open && h("ul", open.map(changeRow))),
+    [
+      isOld && "The node did not send new samples, so the chart is out of date.",
+      day.Hidden && "Some instances also use keys that your token may not read, so no health is shown.",
+      day.More && "Only the newest changes are marked.",
+    ].map((text) => text && h("p.hint", text)));
+}
+
+/** Group the changes, which are sorted newest first, so that their marks don't overlap. */
+function nearby(changes, pixelOf) {
+  const groups = [];
+  for (const change of changes) {
+    const last = groups.at(-1);
+    if (last && pixelOf(last[0]) - pixelOf(change) < MARK_PX) last.push(change);
+    else groups.push([change]);
+  }
+  return groups;
+}
+
+function changeMark(group, isOpen, onclick) {
+  const label = `${counted(group.length, "change")} until ${when(group[0])}`;
+  return h("button", {
+    onclick,
+    title: label,
+    "aria-label": label,
+    "aria-expanded": String(isOpen),
+    class: group.some(({ Rollout }) => Rollout) && "of-rollout",
+  }, group.length);
+}
+
+const changeRow = (change) => h("li", change.Rollout
+  ? [rolloutLink(change.Rollout, "Rollout"), `, ${when(change)}: `, why({ ...change, Reason: "" })]
+  : changeLine(change));
+
+/** Each sample is a bar of its own minute, so a missing sample leaves a gap. */
+function plot(samples, changes, x, top) {
+  const bars = (heightOf) => samples.filter(heightOf).map((sample) => {
+    const height = Math.max(HEIGHT_MIN_PERCENT, (100 * heightOf(sample)) / top);
+    return `M${x(sample)} 100v${-height}H${x(sample, STEP_MS)}V100z`;
+  }).join("");
+  return svg("svg.plot", { role: "img", "aria-label": description(samples) },
+    svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
+      svg("path.grid", { d: "M0 0h100M0 100h100" }),
+      svg("path.healthy", { d: bars(({ Healthy, Failing }) => Healthy && Healthy + Failing) }),
+      svg("path.milestone", { d: changes.map((change) => `M${x(change)} 0V100`).join("") }),
+      svg("path.failing", { d: bars(({ Failing }) => Failing) })),
+    samples.length === 0 && svg("text.no-data", { x: "50%", y: "55%" }, "No samples of instances"));
+}
+
+function description(samples) {
+  const failing = samples.filter(({ Failing }) => Failing);
+  const last = failing.length > 0 ? `, most recently at ${when(failing.at(-1))}` : "";
+  return `Instances failed in ${failing.length} of ${counted(samples.length, "sampled minute")}${last}`;
+}

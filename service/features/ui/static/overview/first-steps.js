@@ -1,0 +1,33 @@
+// What the first page shows until the cluster has an application.
+
+import { apiUrl } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { command, program, shellWord } from "../parts/command.js";
+import { section } from "../parts/layout.js";
+
+const PROGRAM = `import dataclasses, signal, kvorum
+
+@dataclasses.dataclass
+class App:
+    pool_size: int
+
+settings = kvorum.settings(App, prefix="myapp/")
+print(settings.current)
+signal.pause()`;
+
+export function firstSteps({ acl }) {
+  const node = apiUrl("").replace(/\/v1\/$/, "");
+  return section("Connect your first application", null, h("ol.first-steps",
+    h("li",
+      h("h3", "1. Write a key"),
+      h("p", h("a", { href: "keys/?do=new" }, "Create it here"), ", or in a terminal.",
+        acl.enabled && [" There, also set ", h("code", "KVORUM_HTTP_TOKEN"), " to your token's secret."]),
+      command(`export KVORUM_HTTP_ADDR=${shellWord(node)}`),
+      command("kvorum kv put myapp/pool_size 20")),
+    h("li",
+      h("h3", "2. Start a program that reads it"),
+      h("p", "It then appears on this page. Any program can get the keys as environment variables:"),
+      command("kvorum exec --prefix myapp/ -- sleep 600"),
+      h("p", "A Python program can read them itself:"),
+      program(PROGRAM))));
+}

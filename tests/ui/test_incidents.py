@@ -1,0 +1,135 @@
+"""The first steps, the shared rows, the suspects and the chart of a day, in a real browser."""
+
+import os
+import shlex
+import subprocess
+import sys
+from collections.abc import Callable
+from contextlib import ExitStack
+from datetime import datetime, timedelta
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Route, expect
+
+from tests.support.cluster import running
+from tests.support.ui.fleet import Fleet
+from tests.support.ui.shop import MANAGEMENT, WITH_ACL, Api
+from tests.support.ui.tab import Tab
+
+pytestmark = pytest.mark.processes
+
+SETTINGS = WITH_ACL
+FAILING = {"Failing": True, "Problem": "no free connection to the database"}
+
+
+def change(api: Api, key: str, value: bytes, reason: str = "") -> int:
+    """Write a key, and return the index."""
+    api.by("maria@laptop", reason).put({key: value})
+    return api.revision(key)
+
+
+def test_the_first_steps_of_an_empty_cluster_work_as_shown(
+    new_tab: Callable[..., Tab], tmp_path: Path
+) -> None:
+    """Both programs appear on the page."""
+    with running(tmp_path, 1) as cluster, ExitStack() as stack:
+        Api(cluster.nodes[0]).wait_for_history()
+        tab = new_tab(cluster.nodes[0].url)
+        tab.open("")
+        tab.sees("Connect your first application")
+        tab.audit()
+        export, put, start, program = tab.page.locator(".first-steps code").all_text_contents()
+        environ = {"PATH": f"{Path(sys.executable).parent}:{os.defpath}", "HOME": str(tmp_path)}
+        subprocess.run(["sh", "-c", f"{export}; {put}"], env=environ, check=True)
+        for command in (start, shlex.join(["python", "-c", program])):
+            process = subprocess.Popen(["sh", "-c", f"{export}; exec {command}"], env=environ)
+            stack.callback(stack.enter_context(process).terminate)
+        tab.sees("2 healthy", "table.applications")
+
+
+def test_the_rejected_change_is_undone_and_the_harmless_one_stays(tab: Tab, api: Api) -> None:
+    """The way leads through the filter and a shared row."""
+    for prefix in ("cart/staging/", "prod/mail/", "staging/mail/"):
+        api.report(prefix, prefix, change(api, f"{prefix}retries", b"3"))
+    good = change(api, "cart/prod/retries", b"3")
+    change(api, "cart/prod/retries", b"many", "Try harder")
+    last = change(api, "cart/prod/banner", b"Sale", "A new banner")
+    rejected = {"Index": last, "Key": "retries", "Rule": "must be a whole number"}
+    with Fleet(api, "cart/prod/", ["cart-1", "cart-2"], Index=good, Rejected=rejected).running():
+        tab.keep_token(MANAGEMENT)
+        tab.open("")
+        expect(tab.page.locator("tbody th")).to_contain_text(["cart/", "mail/"])
+        tab.audit()
+        search = tab.page.get_by_label("Filter the applications")
+        search.fill("nothing")
+        tab.sees("No application matches")
+        search.fill("CART")
+        tab.page.reload()
+        expect(tab.page.locator("tbody th")).to_have_text(["cart/"])
+        tab.page.locator("tbody").get_by_role("link", name="cart/prod/").press("Enter")
+        tab.sees("retries", "tr:has(.rejection) th")
+        tab.sees("Try harder", ".suspects li")
+        tab.audit()
+        tab.follow("Undo this change…")
+    tab.page.get_by_role("button", name="Revert 1 key").press("Enter")
+    tab.sees("Reverted")
+    values = [api.entry(f"cart/prod/{name}")["Value"] for name in ("retries", "banner")]
+    assert values == [b"3", b"Sale"]
+
+
+def test_no_undo_is_offered_without_the_right_or_without_a_suspect(tab: Tab, api: Api) -> None:
+    """The token may only read shop/prod/."""
+    good = api.revision("shop/prod/")
+    change(api, "shop/prod/pool", b"1", "Save connections")
+    last = change(api, "shop/prod/timeout", b"1", "Fail sooner")
+    tab.keep_token(api.limited_token("readers")["SecretID"])
+    failure = {"Seconds": 0, "Index": last, "Good": good}
+    for text, fields in {
+        "Your token may not undo it": {"Failure": failure},
+        "no change is a suspect": {"Failure": failure | {"Index": good, "First": good}},
+    }.items():
+        with Fleet(api, "shop/prod/", ["web-1"], Check=FAILING, **fields).running():
+            tab.open("applications/shop/prod/")
+            tab.sees(text, ".incident")
+            expect(tab.page.get_by_role("link", name="Undo this change")).to_have_count(0)
+            tab.audit()
+
+
+def with_a_day(route: Route) -> None:
+    """Spread the node's changes over a day, and add 1,200 samples, of which 100 lack the health."""
+    day = route.fetch().json()
+
+    def ago(minutes: int) -> str:
+        return (datetime.fromisoformat(day["Time"]) - timedelta(minutes=minutes)).isoformat()
+
+    for place, made in enumerate(day["Changes"]):
+        made["Time"] = ago(30 + 300 * place)
+    day["Samples"] = []
+    for age in (*range(1400, 900, -1), *range(700, 0, -1)):
+        failing = 5 if 290 < age <= 330 else 0
+        healthy = None if 600 < age <= 700 else 8 - failing
+        day["Samples"].append({"Time": ago(age), "Healthy": healthy, "Failing": failing})
+    route.fulfill(json=day)
+
+
+def test_the_chart_has_gaps_and_its_marks_lead_to_changes_and_rollouts(tab: Tab, api: Api) -> None:
+    """Only the minutes with known health get a healthy bar."""
+    index = change(api, "search/shards", b"4", "More shards")
+    tab.keep_token(MANAGEMENT)
+    tab.page.route("**/applications/timeline?prefix=search/", with_a_day)
+    with Fleet(api, "search/", ["a", "b"]).running() as fleet:
+        rollout = fleet.roll_out(api, "shards", b"8", ["1"], "1h")
+        tab.open("applications/search/")
+        chart = tab.page.locator(".timeline")
+        assert chart.locator("path.healthy").get_attribute("d").count("M") == 1100
+        assert chart.locator("path.failing").get_attribute("d").count("M") == 40
+        chart.locator(".of-rollout").first.click()
+        expect(chart.locator("li a")).to_have_attribute("href", f"rollouts/{rollout}")
+        tab.audit()
+        tab.press("Show the last hour")
+        expect(chart.locator(".marks button")).to_have_count(1)
+        tab.press("Show the last 24 hours")
+        chart.locator(".marks button").first.press("Enter")
+        chart.get_by_role("link", name=f"Change {index}").press("Enter")
+        tab.sees("More shards", "h1")
