@@ -45,7 +45,7 @@ COMMANDS = {
         "reference-pages": (".pages.main", "the pages of settings, metrics and the Raft library"),
         "compatibility-page": (".pages.compatibility", "docs/reference/consul-compatibility.md"),
         "record-log": (".record_log.main", "the recorded log of a feature level, in tests/compat"),
-        "ui-first-page": ("ui.first_page", "time the first page beside another checkout"),
+        "ui-first-page": (".ui.first_page", "time the first page beside another checkout"),
         "ui-pictures": (".ui.pictures", "screenshots of every page of the web UI"),
     },
 }
