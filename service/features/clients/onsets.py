@@ -60,7 +60,7 @@ def failures_of(seen: LatestReport, now_ms: int) -> Iterator[ProcessFailure]:
         if report.is_failing:
             since_ms = heard_ms - int(1000 * (process.received_at - process.failed_from))
         good = report.index if process.was_healthy and report.check else 0
-        estimated = Onset(since_ms, good=good, rollout=rollout)
+        estimated = Onset(since_ms, good=good, first=report.index, rollout=rollout)
         yield ProcessFailure(seen, False, reported if reported and is_broken else estimated)
 
 

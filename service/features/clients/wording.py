@@ -48,7 +48,7 @@ def incident(cause: str, count: int, delay_ms: int) -> str:
     :param count: the number of suspects.
     :param delay_ms: the time from the last change to the failure; 0 if it is not known.
     """
-    began = "before any change"
+    began = "before any change of the initial keys"
     if delay_ms >= suspects.DELAY_MS_MAX:
         began = f"{_duration(delay_ms)} after the preceding change"
     elif not delay_ms:

@@ -63,6 +63,16 @@ def test_the_rejected_key_names_the_change_even_for_an_old_client(agents: Agents
     assert agents.listed()["Incident"]["RejectedKeys"] == {"app/db": f"{key} is odd"}
 
 
+def test_a_silent_instance_never_blames_the_initial_keys(
+    agents: Agents, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Their undo would delete the application's settings."""
+    agents.report("a", Index=agents.put("app/a"))
+    agents.wait(30)
+    monkeypatch.setattr(states, "time", SimpleNamespace(time=lambda: time.time() + 30))
+    assert verdict(agents) == ("none", [])
+
+
 def test_a_trial_or_another_cluster_blames_no_stored_change(agents: Agents) -> None:
     """Absurd numbers cause no error either."""
     index = agents.put("app/a")

@@ -1,6 +1,6 @@
 // The last day of an application: its healthy and failing instances, its changes and its rollouts.
 
-import { when, why } from "../history/parts.js";
+import { summaryOf, when } from "../history/parts.js";
 import { changeLine } from "../instances/incident.js";
 import { get } from "../lib/api.js";
 import { h, patch, svg } from "../lib/dom.js";
@@ -8,7 +8,6 @@ import { poll } from "../lib/poll.js";
 import { counted, moment, number } from "../lib/words.js";
 import { section } from "../parts/layout.js";
 import { mark } from "../parts/notice.js";
-import { rolloutLink } from "../rollouts/parts.js";
 
 const PAUSE_MS = 15_000;
 const STEP_MS = 60_000;
@@ -60,7 +59,7 @@ function view({ day, isOld, span, chosen }, width, draw) {
     h("button.plain", { onclick: () => draw({ span: other }) }, `Show the last ${other}`),
     h("p.legend",
       h("span", mark("good"), " healthy"), h("span", mark("bad"), " failing"),
-      h("span", "A gap has no samples. A number opens changes; a square one has a rollout.")),
+      h("span", "A gap has no samples. Marks count changes, and square marks include a rollout.")),
     h("div.chart",
       svg("svg.marks", groups.toReversed().map(markOf)),
       h("div.scale", h("span", samples.length > 0 && number(top)), h("span", "0")),
@@ -96,9 +95,8 @@ function changeMark(group, isOpen, onclick) {
   }, group.length);
 }
 
-const changeRow = (change) => h("li", change.Rollout
-  ? [rolloutLink(change.Rollout, "Rollout"), `, ${when(change)}: `, why({ ...change, Reason: "" })]
-  : changeLine(change));
+const changeRow = (change) =>
+  h("li", change.Rollout ? [summaryOf(change), `, ${when(change)}`] : changeLine(change));
 
 /** Each sample is a bar of its own minute, so a missing sample leaves a gap. */
 function plot(samples, changes, x, top) {

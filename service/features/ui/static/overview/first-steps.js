@@ -27,7 +27,7 @@ export function firstSteps({ acl }) {
     h("li",
       h("h3", "2. Start a program that reads it"),
       h("p", "It then appears on this page. Any program can get the keys as environment variables:"),
-      command("kvorum exec --prefix myapp/ -- sleep 600"),
+      command("kvorum exec --prefix myapp/ --env-prefix APP_ -- sleep 600"),
       h("p", "A Python program can read them itself:"),
       program(PROGRAM))));
 }

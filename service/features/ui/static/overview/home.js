@@ -135,11 +135,14 @@ const hints = ({ Unreachable, More }) => [
 
 /** If most applications have lost instances, one notice replaces those without a suspect. */
 function troubles(applications) {
-  const running = applications.filter((application) => health(application));
-  const losing = running.filter(({ Instances }) => Instances.lost).length;
+  const hasUnexplainedLoss = ({ Instances, Incident }) => Instances.lost && Incident?.Cause !== "change";
+  const running = rowsOf(applications.filter(health));
+  const losing = running.filter((members) => members.some(hasUnexplainedLoss)).length;
   const isShared = losing >= SHARED_LOSS_FROM && losing > running.length / 2;
-  const separate = running.filter(({ isFailing, Instances, Incident }) =>
-    (isShared && Incident?.Cause !== "change" ? Instances.unhealthy || Instances.rejected : isFailing));
+  const separate = applications.filter((application) => {
+    const { unhealthy, rejected } = application.Instances;
+    return isShared && hasUnexplainedLoss(application) ? unhealthy || rejected : application.isFailing;
+  });
   // One change of a shared prefix gets one notice.
   const bySuspects = Map.groupBy(separate, ({ Incident, path }) =>
     Incident?.Suspects.map(({ Index }) => Index).join() || path);
