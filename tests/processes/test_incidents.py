@@ -140,7 +140,7 @@ def test_incidents_get_their_suspects_also_after_the_leader_is_killed(
                 assert found["Cause"] == ("change" if suspects else "none"), prefix
             assert run(["clients", prefix, "--http-addr", api.url]) == 0
             ending = f"kvorum revert {suspects[0]}" if suspects else "no change is a suspect."
-            assert capfd.readouterr().out.endswith(f"{ending}\n")
+            assert capfd.readouterr().err.endswith(f"{ending}\n")
 
     survivors = cluster.followers()
     check(Api(cluster.leader()))

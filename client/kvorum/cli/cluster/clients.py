@@ -39,7 +39,7 @@ def clients(*, prefix: str, output: str, nodes: Nodes) -> None:
     worst process. A killed process looks alive for 30 seconds. It then stays lost for an hour, even
     if a new process has taken its name.
 
-    If instances fail, the output ends with the changes that may be the cause.
+    If instances fail, a message below the table names the changes that may be the cause.
     """  # noqa: D301 - click needs the control character
     with nodes.client() as client:
         found = client.clients(prefix)
@@ -54,7 +54,7 @@ def clients(*, prefix: str, output: str, nodes: Nodes) -> None:
         if found.gates:
             click.echo("\nrunning gates: " + printable(", ".join(found.gates)))
         if found.incident:
-            click.echo("\n" + "\n".join(_explanation(found.incident)))
+            say("\n" + "\n".join(_explanation(found.incident)))
     if is_filtered:
         say("some instances also use keys that the token may not read, so details are missing")
 
