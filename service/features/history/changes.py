@@ -144,7 +144,7 @@ def of_rollouts(connection: Connection, start_ms: int) -> list[Change]:
         f"SELECT {_CHANGE} FROM changes LEFT JOIN actors ON id = actor WHERE kind != '{rows.KEYS}'"
         " AND kind = 'rollout' AND prefix IS NOT NULL AND stamp_ms >= ? ORDER BY at DESC"
     )
-    return [Change(*row) for row in connection.execute(query, (start_ms,))]
+    return [_change_of(row) for row in connection.execute(query, (start_ms,))]
 
 
 def is_trimmed(connection: Connection, change: Change) -> bool:
