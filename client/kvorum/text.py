@@ -1,4 +1,4 @@
-"""Checks text, and makes it safe to show."""
+"""Checks text, makes it safe to show, and words counts."""
 
 
 def is_utf8(text: str) -> bool:
@@ -8,6 +8,11 @@ def is_utf8(text: str) -> bool:
     except UnicodeEncodeError:
         return False
     return True
+
+
+def counted(count: int, noun: str, plural: str = "") -> str:
+    """A number with its noun, such as "1 key" or "1,200 keys". ``plural`` is an irregular form."""
+    return f"{count:,} {noun if count == 1 else plural or noun + 's'}"
 
 
 def escaped(text: str) -> str:

@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from kvorum.cli.completion import KeyName, takes_key
 from kvorum.cli.consul_options import refuse_consul_options
 
 _OTHER_WORDS = {
@@ -29,7 +30,7 @@ _OTHER_WORDS = {
 
 
 class Command(click.Command):
-    """A command with the option ``--version`` and with examples.
+    """A command with the option ``--version``, with examples, and with the completion of keys.
 
     :param examples: the arguments of each example. The help writes the name of the command before
         them.
@@ -37,6 +38,8 @@ class Command(click.Command):
 
     def __init__(self, *given: Any, examples: Sequence[str] = (), **named: Any) -> None:
         super().__init__(*given, **named)
+        for parameter in filter(takes_key, self.params):
+            parameter.type = KeyName()
         self._examples = examples
         self._version = click.Option(
             ["--version"],

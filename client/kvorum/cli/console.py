@@ -16,6 +16,7 @@ from typing import IO, Any, NamedTuple, TypeVar, cast
 import click
 
 import kvorum
+from kvorum.cli.colors import in_color_of
 from kvorum.cli.quick_start import find_quick_start
 from kvorum.text import escaped
 from kvorum.transport.credentials import Credentials, TokenFile
@@ -93,9 +94,8 @@ class Nodes(NamedTuple):
         except (KeyError, OSError):  # the user of a container may have no name
             user = str(os.getuid())
         show_warnings()
-        reason = click.get_current_context().meta.get(_REASON) or ""
         author = f"{user}@{socket.gethostname()}"
-        return self.client(author=author, reason=reason, **options)
+        return self.client(author=author, reason=given_reason(), **options)
 
 
 def address_option(command: _Command) -> _Command:
@@ -162,6 +162,11 @@ def write_options(command: _Command) -> _Command:
         help='Why you make this change; "kvorum log" shows it.',
     )
     return reason(node_options(command))
+
+
+def given_reason() -> str:
+    """The text of the running command's ``--reason``; empty without one."""
+    return click.get_current_context().meta.get(_REASON) or ""
 
 
 emergency_option = click.option(
@@ -308,7 +313,9 @@ def first_names(names: Collection[str], most: int = 10) -> str:
 
 
 def columns(rows: Sequence[Sequence[object]]) -> str:
-    """Format rows as a table with aligned columns. Columns of numbers are aligned to the right."""
+    """Format rows as a table with aligned columns. Columns of numbers are aligned to the right.
+    The column with the title STATE has colors.
+    """
     cells = [["-" if cell is None or cell == "" else str(cell) for cell in row] for row in rows]
     widths = [max(len(row[i]) for row in cells) for i in range(len(cells[0]))]
     numeric = [
@@ -320,7 +327,11 @@ def columns(rows: Sequence[Sequence[object]]) -> str:
             cell.rjust(width) if right else cell.ljust(width)
             for cell, width, right in zip(row, widths, numeric, strict=True)
         )
-        lines.append("  ".join(padded).rstrip())
+        colored = (
+            text.replace(cell, in_color_of(cell, cell)) if title == "STATE" else text
+            for title, cell, text in zip(cells[0], row, padded, strict=True)
+        )
+        lines.append("  ".join(colored).rstrip())
     return "\n".join(lines)
 
 

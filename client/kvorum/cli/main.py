@@ -65,6 +65,16 @@ _COMMANDS = {
 """The module of each command below ``kvorum.cli``, and its help text. With these texts, ``kvorum
 --help`` does not import the commands. The commands of the server have no module here.
 """
+_TASKS = {
+    "Read and change keys": "kv apply rollout",
+    "Guard against bad changes": "schema protect gate",
+    "Find and undo a change": "clients log history diff watch revert rollback",
+    "Run programs": "exec sidecar lock",
+    "Control access": "login logout acl tls",
+    "Run a cluster": "dev server status healthcheck member reload kubernetes version",
+    "Look after the data": "snapshot check retention purge data",
+}
+"""The sections of the help, with their commands."""
 _PRIVATE = 0o077
 
 
@@ -74,7 +84,7 @@ class CommandsOnDemand(Group):
     """
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """The names of the installed commands, in the order in which the help shows them."""
+        """The names of the installed commands."""
         del ctx
         added = plugins.installed()
         known = [name for name in _COMMANDS if name in added or name not in plugins.OF_SERVER]
@@ -90,11 +100,17 @@ class CommandsOnDemand(Group):
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the list of commands with their help texts. If ``_COMMANDS`` contains the help text
-        of a command, the command is not imported.
+        """Write the commands by task, with their help texts. If ``_COMMANDS`` contains the help
+        text of a command, the command is not imported.
         """
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, self._about(ctx, name)) for name in self.list_commands(ctx)])
+        names = self.list_commands(ctx)
+        width = max(map(len, names))
+        unlisted = {name: (name.ljust(width), self._about(ctx, name)) for name in names}
+        sections = {task: commands.split() for task, commands in _TASKS.items()}
+        for task, commands in (sections | {"Other commands": names}).items():
+            if rows := [unlisted.pop(name) for name in commands if name in unlisted]:
+                with formatter.section(task):
+                    formatter.write_dl(rows)
 
     def _about(self, ctx: click.Context, name: str) -> str:
         if name in _COMMANDS:

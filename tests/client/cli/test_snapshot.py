@@ -70,7 +70,7 @@ def test_save_writes_the_archive_to_a_private_file(
         os.umask(before)
     assert path.read_bytes() == archive()
     assert path.stat().st_mode & 0o777 == 0o600
-    assert "saved: 1 keys at index 9" in capsys.readouterr().err
+    assert "saved: 1 key at index 9" in capsys.readouterr().err
 
 
 def test_save_warns_if_the_server_ignores_the_format(
@@ -159,7 +159,7 @@ def test_inspect_shows_the_acl_of_an_archive(
     assert found["left_out"] == ""
     assert run(["snapshot", "restore", str(REAL_ACL)]) == 2
     assert (
-        "with 1 keys (saved at index 22), and also replace all ACL tokens, policies and roles; add"
+        "with 1 key (saved at index 22), and also replace all ACL tokens, policies and roles; add"
         " --yes" in capsys.readouterr().err
     )
     assert sent == []
@@ -188,7 +188,7 @@ def test_restore_sends_the_file_after_confirmation(
     path.write_bytes(archive())
     assert run(["snapshot", "restore", str(path)]) == 2
     assert (
-        "replace the whole state with 1 keys (saved at index 9); add --yes"
+        "replace the whole state with 1 key (saved at index 9); add --yes"
         in capsys.readouterr().err
     )
     assert sent == []

@@ -30,7 +30,7 @@ from kvorum.cli.formats.options import read_source, source_options
 from kvorum.cli.formats.type_changes import type_warnings
 from kvorum.cli.history import display
 from kvorum.cli.history.common import as_json, word
-from kvorum.cli.history.display import BRIEF, FULL, counted
+from kvorum.cli.history.display import BRIEF, FULL
 from kvorum.cli.history.secrets import secrets_option
 from kvorum.errors import UNKNOWN
 from kvorum.formats.errors import ImportInvalid
@@ -38,12 +38,18 @@ from kvorum.formats.sources import Source
 from kvorum.formats.values import marked
 from kvorum.operations.rollouts import NewValues
 from kvorum.paths import as_folder
-from kvorum.text import is_utf8
+from kvorum.text import counted, is_utf8
 
 KEYS_MAX = 10_000
 REQUEST_BYTES_MAX = 8 * 1024 * 1024
 """The limits of a node. A larger input is refused before all its files are in memory."""
 _BYTES_FOR_EACH_KEY = 64
+
+repair_option = click.option(
+    "--repair",
+    is_flag=True,
+    help="The change repairs failing instances. They count once they were healthy with it.",
+)
 
 
 @click.command(
@@ -76,11 +82,7 @@ _BYTES_FOR_EACH_KEY = 64
     help="How long all instances are watched after the write. Default: the bake time.",
 )
 @click.option("--gate", "gates", multiple=True, metavar="NAME", help="A gate that must pass, too.")
-@click.option(
-    "--repair",
-    is_flag=True,
-    help="The change repairs failing instances. They count once they were healthy with it.",
-)
+@repair_option
 @click.option(
     "--drill",
     is_flag=True,
@@ -138,7 +140,7 @@ def apply(
         if bake is not None and not (steps or drill) and plan.steps is None:
             raise click.UsageError("--bake needs --steps")
         _show(plan, folder, FULL if dry_run else BRIEF, output, asks=not (yes or dry_run))
-        _show_concerns(plan, suggests_repair=not (repair or drill))
+        show_notes(plan, suggests_repair=not (repair or drill))
         unproven = list(_show_active(client, plan, keys, prune=prune))
         if unproven and steps and not (dry_run or plan.count):
             # A repeated job must not succeed with a change that is then reverted.
@@ -157,11 +159,16 @@ def apply(
             verb = "roll out a change of" if steps or plan.steps else "change"
             verb = "hurt one instance with" if drill else verb
             confirm(f"{verb} {counted(plan.count, 'key')} below {printable(folder)}")
-        with _unknown_outcome_explained(folder, drill=drill):
-            started: Rollout = client.apply(folder, keys, seen=plan.index, **how)
-        if started.steps:
-            say(f"rollout {word(started.id)} has started")
-        finish(follow(client, started), output)
+        finish(apply_and_follow(client, folder, keys, seen=plan.index, **how), output)
+
+
+def apply_and_follow(client: Client, folder: str, keys: NewValues, **how: Any) -> Rollout:
+    """Call :meth:`Client.apply` with the options ``how``, and return the rollout after its end."""
+    with _unknown_outcome_explained(folder, drill=how.get("drill", False)):
+        started: Rollout = client.apply(folder, keys, **how)
+    if started.steps:
+        say(f"rollout {word(started.id)} has started")
+    return follow(client, started)
 
 
 def _check_usage(prefix: str, steps: str | None, group: str | None, *, drill: bool) -> None:
@@ -276,6 +283,10 @@ def _show(plan: Plan, folder: str, detail: str, output: str, *, asks: bool) -> N
         click.echo("\n".join(lines), err=output == "json")
         if plan.count > display.KEYS_BRIEF_MAX:
             say(display.effect(plan.keys, plan.count))
+
+
+def show_notes(plan: Plan, *, suggests_repair: bool) -> None:
+    """Print what the user should know of a plan, besides its difference."""
     for id_ in plan.withdraws:
         say(f"note: rollout {word(id_)} is trying other values, so the plan withdraws it")
     if plan.hurts:
@@ -296,6 +307,7 @@ def _show(plan: Plan, folder: str, detail: str, output: str, *, asks: bool) -> N
             f" {counted(plan.instances, 'instance')}, so healthy only means running;"
             " add healthy= to kvorum.settings, or --check to kvorum exec"
         )
+    _show_concerns(plan, suggests_repair=suggests_repair)
 
 
 def _show_concerns(plan: Plan, *, suggests_repair: bool) -> None:

@@ -9,6 +9,8 @@ from contextlib import contextmanager
 import click
 
 from kvorum import Client, ClientError, Rollout
+from kvorum.cli.changes.rollout_bar import RolloutBar
+from kvorum.cli.colors import in_color_of
 from kvorum.cli.console import (
     DRILL_INCONCLUSIVE,
     DRILL_MISSED,
@@ -42,24 +44,12 @@ def follow(client: Client, rollout: Rollout) -> Rollout:
     :raises ClientError: with an unknown outcome, when the rollout can no longer be read.
     """
     name = word(rollout.id)
-    shown = list[str]()
-    stage = ("", 0)
-    quiet_until = 0.0
     advice = (
         f"to follow it, run: kvorum rollout show {name} --wait\n"
         f"to withdraw it, run: kvorum rollout withdraw {name}"
     )
     try:
-        while rollout.is_active:
-            lines = _progress(rollout)
-            is_due = stage != (rollout.state, rollout.step) or time.monotonic() >= quiet_until
-            if is_due and lines != shown:
-                say("\n".join(lines[1:] if lines[0] in shown and rollout.waiting else lines))
-                shown = lines
-                stage = (rollout.state, rollout.step)
-                quiet_until = time.monotonic() + QUIET_SECONDS
-            _pause()
-            rollout = _read_patiently(client, rollout.id)
+        rollout = _print_until_end(client, rollout)
     except (KeyboardInterrupt, Terminated):
         say(f"\nrollout {name} continues in the cluster\n{advice}")
         raise
@@ -71,7 +61,30 @@ def follow(client: Client, rollout: Rollout) -> Rollout:
     return rollout
 
 
-def _read_patiently(client: Client, id: str) -> Rollout:
+def _print_until_end(client: Client, rollout: Rollout) -> Rollout:
+    shown = list[str]()
+    stage = ("", 0)
+    quiet_until = 0.0
+    bar = RolloutBar()
+    try:
+        while rollout.is_active:
+            lines = _progress(rollout)
+            is_due = stage != (rollout.state, rollout.step) or time.monotonic() >= quiet_until
+            if is_due and lines != shown:
+                bar.hide()
+                say("\n".join(lines[1:] if lines[0] in shown and rollout.waiting else lines))
+                shown = lines
+                stage = (rollout.state, rollout.step)
+                quiet_until = time.monotonic() + QUIET_SECONDS
+            bar.show(rollout)
+            _pause()
+            rollout = _read_patiently(client, rollout.id, bar)
+    finally:
+        bar.hide()
+    return rollout
+
+
+def _read_patiently(client: Client, id: str, bar: RolloutBar) -> Rollout:
     """Read the state of a rollout, with retries during an election or an outage."""
     give_up_at = time.monotonic() + OUTAGE_SECONDS_MAX
     is_first = True
@@ -82,6 +95,7 @@ def _read_patiently(client: Client, id: str) -> Rollout:
             if not error.retryable or time.monotonic() >= give_up_at:
                 raise
             if is_first:
+                bar.hide()
                 say(f"trying again: {printable(str(error))}")
         is_first = False
         _pause()
@@ -93,17 +107,19 @@ def _pause() -> None:
 
 def _progress(rollout: Rollout) -> list[str]:
     """Say where a rollout is and what it waits for, or how it has ended."""
+    state = in_color_of(state_of(rollout), printable(state_of(rollout)))
     if not rollout.is_active:
         advice = [f"  {line}" for line in rollout.drill.advice] if rollout.drill else []
-        return list(map(printable, [f"{state_of(rollout)}: {rollout.summary}", *advice]))
+        return [f"{state}: {printable(rollout.summary)}", *map(printable, advice)]
     waiting = [printable(f"  waiting for {rollout.waiting}")] if rollout.waiting else []
     if rollout.drill:
         return [printable(rollout.summary), *waiting]
     if rollout.state == "confirming":
         watching = f"watching all instances for {printable(rollout.confirm)}"
-        return [f"confirming: change {rollout.index} wrote the keys; {watching}", *waiting]
+        return [f"{state}: change {rollout.index} wrote the keys; {watching}", *waiting]
     doing = f"trying on {names(rollout.instances)}" if rollout.instances else "choosing instances"
-    return [f"step {max(rollout.step, 1)} of {len(rollout.steps)}: {doing}", *waiting]
+    step = in_color_of(rollout.state, f"step {max(rollout.step, 1)} of {len(rollout.steps)}")
+    return [f"{step}: {doing}", *waiting]
 
 
 def state_of(rollout: Rollout) -> str:

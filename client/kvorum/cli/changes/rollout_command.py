@@ -21,6 +21,7 @@ from kvorum.cli.console import (
 from kvorum.cli.history import display
 from kvorum.cli.history.common import INDEX, count_option, print_array
 from kvorum.cli.history.secrets import secrets_option
+from kvorum.text import counted
 
 _id_argument = click.argument("number", type=INDEX, metavar="ID")
 
@@ -120,6 +121,6 @@ def _details(found: Rollout) -> Iterator[str]:
     }
     yield from (printable(f"{title:<9}{text}") for title, text in facts.items() if text)
     if found.keys is None:
-        yield f"  {display.counted(found.count, 'key')}; the difference is no longer kept"
+        yield f"  {counted(found.count, 'key')}; the difference is no longer kept"
     else:
         yield from display.differences(found.keys, found.count, display.FULL, "", found.prefix)

@@ -79,6 +79,8 @@ def _told(found: Mapping[str, Any], seconds: float) -> str:
     index = found["index"]
     match found["verdict"]:
         case "equal":
+            if len(found["nodes"]) == 1:
+                return f"the only node has no other state to compare with at index {index}"
             return f"all {len(found['nodes'])} nodes hold the same state at index {index}"
         case "different":
             return f"the nodes hold DIFFERENT states at index {index}"

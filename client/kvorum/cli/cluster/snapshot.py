@@ -42,6 +42,7 @@ from kvorum.cli.console import (
 )
 from kvorum.cli.progress import progress
 from kvorum.errors import KvorumError
+from kvorum.text import counted
 
 ANSWER_SECONDS = 900.0
 """The time to wait for the response to a save or a restore. A restore may replace millions of keys
@@ -131,7 +132,7 @@ def save(
     )
     place = "standard output" if is_standard_output(file) else file
     encrypted = ", encrypted" if key_file else ""
-    say(f"saved: {keys} keys at index {index} to {place}{encrypted}" + _without(found))
+    say(f"saved: {counted(keys, 'key')} at index {index} to {place}{encrypted}" + _without(found))
     if found.form != form:
         say(
             "warning: the snapshot has the format consul, without history and deadlines, because"
@@ -257,13 +258,17 @@ def restore(
         if not yes:
             acl = ", and also replace all ACL tokens, policies and roles" if has_acl else ""
             confirm(
-                f"replace the whole state with {keys} keys (saved at index {found.meta.index}){acl}"
+                f"replace the whole state with {counted(keys, 'key')}"
+                f" (saved at index {found.meta.index}){acl}"
             )
         stream.seek(0)
         with progress("restoring"):
             skipped = client.restore_snapshot(stream, form)
     print_result(output, {"file": file, "keys": keys, "ignored": skipped})
-    say(f"restored: {keys} keys from {file}" + (f"; ignored: {skipped}" if skipped else ""))
+    say(
+        f"restored: {counted(keys, 'key')} from {file}"
+        + (f"; ignored: {skipped}" if skipped else "")
+    )
 
 
 class Contents(NamedTuple):

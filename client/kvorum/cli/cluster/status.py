@@ -7,6 +7,7 @@ from typing import Any
 import click
 
 from kvorum import Client, ClientError
+from kvorum.cli.colors import in_color_of
 from kvorum.cli.commands import Command
 from kvorum.cli.console import (
     DEGRADED,
@@ -89,7 +90,8 @@ def status(nodes: Nodes, output: str) -> None:
     if output == "json":
         print_json({"verdict": verdict, **content, "problems": problems})
     else:
-        click.echo(printable(f"{verdict['summary']} {verdict['detail']}"))
+        summary = in_color_of(verdict["state"], printable(verdict["summary"]))
+        click.echo(f"{summary} {printable(verdict['detail'])}")
         if is_cut_off:
             click.echo("This node is not ready, because it can't connect to its leader.")
         _show_problems(problems, warnings)

@@ -13,13 +13,13 @@ from datetime import datetime
 from difflib import unified_diff
 from itertools import islice
 
-import click
-
+from kvorum.cli.colors import styled
 from kvorum.cli.console import printable
 from kvorum.cli.history.secrets import masks_for
 from kvorum.formats.secrets import HIDDEN
 from kvorum.formats.values import describe_flags
 from kvorum.history.records import Actor, Attribution, Change, Content, Difference
+from kvorum.text import counted
 
 NAMES, BRIEF, FULL = "names", "brief", "full"
 """How much of a difference is shown."""
@@ -34,11 +34,6 @@ _AGES = (("day", 86_400), ("hour", 3_600), ("minute", 60), ("second", 1))
 _MARKS = {"created": "+", "deleted": "-", "changed": "~"}
 _PLAIN = re.compile(r'"[\w.:/@%+-]+"')
 _COLORS = {"+": "green", "-": "red", "@": "cyan"}
-
-
-def counted(count: int, noun: str) -> str:
-    """A number with its noun, such as "1 key" or "1,200 keys"."""
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 def when(moment: datetime | None) -> str:
@@ -88,7 +83,7 @@ def change_text(change: Change, detail: str, more: str = "-p shows all") -> str:
 
 def heading(made: Attribution, suffix: str = "") -> Iterator[str]:
     """The lines that say when a change was made, by whom and why."""
-    yield f"{_styled(f'change {made.index}', 'yellow')}  {when(made.time)}{suffix}"
+    yield f"{styled(f'change {made.index}', 'yellow')}  {when(made.time)}{suffix}"
     for title, text in (("By:", who(made)), ("Reason:", made.reason), ("Action:", made.summary)):
         if text:
             yield f"{title:<8}{printable(text)}"
@@ -155,7 +150,7 @@ def difference(
         if side
     ]
     values = " -> ".join(
-        _styled(text[1:-1] if folder and _PLAIN.fullmatch(text) else text, color)
+        styled(text[1:-1] if folder and _PLAIN.fullmatch(text) else text, color)
         for text, color in sides
     )
     change = f" (flags {describe_flags(old.flags)} -> {describe_flags(new.flags)})"
@@ -208,7 +203,7 @@ def _compared(old: str, new: str, masks: dict[str, str], detail: str, more: str)
             for line in _masked(_unified(sides[0], sides[1], 1), masks)
         )
     for line in islice(lines, None if detail == FULL else LINES_BRIEF_MAX):
-        yield _styled(_line(line), _COLORS.get(line[0]))
+        yield styled(_line(line), _COLORS.get(line[0]))
     if rest := sum(1 for _ in lines):
         yield f"… and {counted(rest, 'more line')}; {more}"
 
@@ -241,7 +236,3 @@ def _equal_lines(old: list[str], new: list[str]) -> int:
 def _line(text: str) -> str:
     """Escape control characters and backslashes in ``text``, so that it prints as one line."""
     return printable(text.replace("\\", "\\\\"))
-
-
-def _styled(text: str, color: str | None) -> str:
-    return text if color is None or os.environ.get("NO_COLOR") else click.style(text, fg=color)

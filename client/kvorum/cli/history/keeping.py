@@ -17,7 +17,7 @@ from kvorum.cli.console import (
     yes_option,
 )
 from kvorum.cli.history.common import INDEX, as_json, word
-from kvorum.cli.history.display import counted
+from kvorum.text import counted
 
 _UNITS = {"": 1, "k": 2**10, "m": 2**20, "g": 2**30, "t": 2**40}
 _SIZE = re.compile(r"([0-9]{1,15}) ?([kmgt]?)(?:i?b)?")

@@ -8,6 +8,7 @@ import click
 
 from kvorum import Change, Client, Content, Difference, Disconnected, Revision
 from kvorum.cli.commands import Command
+from kvorum.cli.completion import KeyName
 from kvorum.cli.console import (
     FAILED,
     FILTERED,
@@ -134,7 +135,7 @@ def history(
     examples=["shop/ --from '1h ago'", "--from 812^ --to 812", "shop/staging/ shop/prod/"],
 )
 @click.argument("prefix", default="")
-@click.argument("other", required=False)
+@click.argument("other", required=False, type=KeyName())
 @click.option("--from", "--since", "since", type=MOMENT, help="The moment of the old values.")
 @click.option("--to", "until", type=MOMENT, help="The moment of the new values. Default: now.")
 @click.option("--name-only", is_flag=True, help="Show no values.")

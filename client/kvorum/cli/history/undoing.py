@@ -11,11 +11,15 @@ from itertools import islice
 import click
 
 from kvorum import Change, Client, ClientError, Conflict, Undone
+from kvorum.cli.changes.apply_command import repair_option
+from kvorum.cli.changes.following import finish
+from kvorum.cli.changes.protected_undo import ProtectedUndo
 from kvorum.cli.commands import Command
 from kvorum.cli.console import (
     Nodes,
     confirm,
     emergency_option,
+    given_reason,
     output_option,
     printable,
     say,
@@ -24,8 +28,9 @@ from kvorum.cli.console import (
 )
 from kvorum.cli.history import display
 from kvorum.cli.history.common import INDEX, MOMENT, MOMENTS, as_json, explained, word
-from kvorum.cli.history.display import BRIEF, FULL, counted
+from kvorum.cli.history.display import BRIEF, FULL
 from kvorum.cli.history.secrets import secrets_option
+from kvorum.text import counted
 
 _CHANGED_SINCE = "changed-since"
 _KEYS_EXPLAINED_MAX = 5
@@ -38,32 +43,65 @@ _dry_run_option = click.option(
 @click.argument("index", type=INDEX, metavar="INDEX")
 @click.option("--force", is_flag=True, help="Also overwrite keys that have changed again since.")
 @emergency_option
+@repair_option
 @_dry_run_option
 @secrets_option
 @yes_option
 @output_option
 @write_options
 def revert(
-    *, index: int, force: bool, emergency: bool, dry_run: bool, yes: bool, output: str, nodes: Nodes
+    *,
+    index: int,
+    force: bool,
+    emergency: bool,
+    repair: bool,
+    dry_run: bool,
+    yes: bool,
+    output: str,
+    nodes: Nodes,
 ) -> None:
     """Undo the change INDEX, and keep all later changes. "kvorum log" shows the index of each
     change.
 
     The command first shows the difference, and asks. All keys are put back in one new change, which
     can itself be reverted.
+
+    Below a protected prefix, only the latest change is reverted at once. The revert of an older one
+    is a rollout, with the exit codes of "apply".
     """
     with nodes.writer() as client, explained():
         change = next(
             (change for change in islice(client.changes(until=index), 1) if change.index == index),
             None,
         )
-        with _advised(partial(_revert_advice, client, index, change)):
-            plan = client.revert(index, dry_run=True, force=force, emergency=emergency)
-            if change is not None:
-                say("\n".join(display.heading(change)) + "\n")
-            if _agreed(plan, f"revert change {index}", dry_run=dry_run, yes=yes, output=output):
-                done = client.revert(index, force=force, emergency=emergency)
-                _report(done, f"reverted change {index}", output)
+        advice = partial(_revert_advice, client, index, change)
+        with _advised(advice):
+            plan, is_protected = _plan_revert(client, index, force=force, emergency=emergency)
+        if change is not None:
+            say("\n".join(display.heading(change)) + "\n")
+        trial = ProtectedUndo(client, plan, repair=repair) if is_protected and plan.count else None
+        if trial:
+            trial.announce()
+        if not _agreed(plan, f"revert change {index}", dry_run=dry_run, yes=yes, output=output):
+            return
+        if trial:
+            finish(trial.roll_out(given_reason() or f"Reverted change {index}"), output)
+            return
+        with _advised(advice):
+            done = client.revert(index, force=force, emergency=emergency)
+        _report(done, f"reverted change {index}", output)
+
+
+def _plan_revert(
+    client: Client, index: int, *, force: bool, emergency: bool
+) -> tuple[Undone, bool]:
+    """Return the dry run of a revert, and whether a protection refuses to write it at once."""
+    try:
+        return client.revert(index, dry_run=True, force=force, emergency=emergency), False
+    except ClientError as error:
+        if emergency or error.kind != "protected":
+            raise
+    return client.revert(index, dry_run=True, force=force, emergency=True), True
 
 
 @click.command(

@@ -25,6 +25,7 @@ from kvorum.cli.console import (
 from kvorum.cli.progress import progress
 from kvorum.formats.errors import ExportInvalid
 from kvorum.formats.targets import FORMATS, loss, write_directory, write_stream
+from kvorum.text import counted
 
 
 @click.command("export", cls=Command, examples=["--to backup.json", "app/ --format yaml"])
@@ -95,7 +96,7 @@ def export_command(
         complain(f"left out: {key!r} is not UTF-8; only kvorum snapshot save can save such a key")
     if is_partial:
         say(f"warning: this export is partial: {FILTERED}")
-    say(f"exported: {count} keys" + (f" to {target}" if to_file else ""))
+    say(f"exported: {counted(count, 'key')}" + (f" to {target}" if to_file else ""))
     if to_file:
         result = {"keys": count, "to": str(target), "left_out": left_out, "partial": is_partial}
         print_result(output, result)

@@ -34,6 +34,7 @@ from kvorum.formats.errors import ImportInvalid
 from kvorum.formats.sources import Source
 from kvorum.formats.values import marked
 from kvorum.paths import as_folder
+from kvorum.text import counted
 
 
 @click.command(
@@ -168,7 +169,8 @@ def _report(source: Source, tally: Tally, seconds: float, output: str) -> None:
     told = ", ".join(f"{counts[name]} {name.replace('_', ' ')}" for name in shown)
     changes = ", as one change" if tally.atomic and not tally.deleted else ", as separate changes"
     say(
-        f"{len(source.records)} keys: {told}; {tally.bytes_written} bytes in {seconds:.1f} s"
+        f"{counted(len(source.records), 'key')}: {told};"
+        f" {counted(tally.bytes_written, 'byte')} in {seconds:.1f} s"
         + (changes if tally.written > 1 else "")
     )
 

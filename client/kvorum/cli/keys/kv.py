@@ -36,9 +36,10 @@ from kvorum.cli.console import (
 )
 from kvorum.cli.consul_options import refuse_consul_options
 from kvorum.cli.history.common import MOMENT, MOMENTS, explained, word
-from kvorum.cli.history.display import counted, is_short
+from kvorum.cli.history.display import is_short
 from kvorum.cli.history.secrets import is_hidden
 from kvorum.paths import as_folder
+from kvorum.text import counted
 
 FLAGS_MAX = 2**64 - 1
 INDEX_MAX = 2**64 - 1
@@ -362,7 +363,7 @@ def _delete_tree(client: Client, prefix: str, yes: bool, once: Once | None, outp
     if not yes:
         _confirm(prefix, names)
     client.delete_tree(prefix, once=once)
-    say(f"deleted: {len(names)} keys that began with {printable(prefix)}")
+    say(f"deleted: {counted(len(names), 'key')} that began with {printable(prefix)}")
     print_result(output, {"prefix": prefix, "deleted": len(names)}, str(len(names)))
 
 
@@ -382,7 +383,7 @@ def _confirm(prefix: str, names: list[str]) -> None:
             f"{len(strays)} of them are not below {printable(prefix)}/: {shown}"
             + (", …" if len(strays) > _STRAYS_SHOWN else "")
         )
-    confirm(f"delete {len(names)} keys that begin with {printable(prefix)}")
+    confirm(f"delete {counted(len(names), 'key')} with the prefix {printable(prefix)}")
 
 
 def _condition_not_met(key: str, cas: int | None) -> None:

@@ -14,6 +14,7 @@ import requests
 
 from kvorum.addresses import Address
 from kvorum.answers import OUTCOME_HEADER
+from kvorum.cli.durations import seconds_of
 from kvorum.cli.sidecar.http_handler import HttpHandler
 from kvorum.cli.sidecar.served_keys import ServedKeys
 from kvorum.errors import ClientError, KvorumError, Unreachable
@@ -26,8 +27,6 @@ from kvorum.transport.credentials import Credentials
 WAIT_SECONDS = 300
 WAIT_SECONDS_MAX = 600
 _KV = "/v1/kv/"
-_UNITS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1, "m": 60, "h": 3600}
-_DURATION = re.compile(rf"([0-9]+(?:\.[0-9]+)?)({'|'.join(_UNITS)})")
 _NOT_ESCAPED = punctuation.replace("#", "")
 _NOT_FORWARDED = re.compile(r"(?i)host|connection|keep-alive|expect|content-length|.*-encoding")
 
@@ -189,9 +188,8 @@ def _end_to_end(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 def _wait_seconds(text: str) -> float:
-    if _DURATION.sub("", text) not in {"", "0"}:
+    if (seconds := seconds_of(text)) is None:
         raise ValueError(f"wait is {text!r}; expected a duration such as 30s or 5m")
-    seconds = sum(float(number) * _UNITS[unit] for number, unit in _DURATION.findall(text))
     return min(seconds or WAIT_SECONDS, WAIT_SECONDS_MAX)
 
 

@@ -1,0 +1,60 @@
+"""Turns a revert into a rollout, where a protection refuses to write the old values at once."""
+
+from os.path import commonprefix
+
+from kvorum import Client, ClientError, Rollout, Undone
+from kvorum.cli.changes.apply_command import apply_and_follow, show_notes
+from kvorum.cli.changes.following import advised
+from kvorum.cli.console import printable, say
+from kvorum.text import is_utf8
+
+_WITHOUT_TRIAL = "to revert without a trial, add --emergency and --reason"
+
+
+class ProtectedUndo:
+    """The rollout of the old values.
+
+    :param undone: the dry run of the revert.
+    :param repair: whether the rollout is declared as a repair.
+    """
+
+    def __init__(self, client: Client, undone: Undone, *, repair: bool) -> None:
+        self._client = client
+        self._undone = undone
+        self._repair = repair
+        self._keys = {difference.key: difference.new for difference in undone.keys}
+        shared = commonprefix(list(self._keys))  # noqa: RUF071 - keys are no file paths
+        self._folder = shared[: shared.rfind("/") + 1]
+
+    def announce(self) -> None:
+        """Say that the revert needs a rollout, and print the notes of its plan.
+
+        :raises ClientError: when no rollout can start.
+        """
+        say("note: the keys are protected, so this revert needs a rollout")
+        try:
+            self._check_keys()
+            with advised(self._folder):
+                plan = self._client.plan(self._folder, self._keys, repair=self._repair)
+        except ClientError as error:
+            error.args = (f"{error}\n{_WITHOUT_TRIAL}",)
+            raise
+        if plan.steps:
+            say(printable(f"note: its steps are {', '.join(plan.steps)}; {_WITHOUT_TRIAL}"))
+        show_notes(plan, suggests_repair=not self._repair)
+
+    def roll_out(self, reason: str) -> Rollout:
+        """Start the rollout, and return it after its end.
+
+        :raises Conflict: when a key in its folder has changed since the dry run.
+        """
+        how = {"seen": self._undone.index, "repair": self._repair, "reason": reason}
+        with advised(self._folder):
+            return apply_and_follow(self._client, self._folder, self._keys, **how)
+
+    def _check_keys(self) -> None:
+        if len(self._keys) < self._undone.count:
+            listed = f"{len(self._keys):,} of its {self._undone.count:,} keys"
+            raise ClientError(f"the revert is too large: its preview has only {listed}")
+        if not self._folder or not all(map(is_utf8, self._keys)):
+            raise ClientError("a rollout needs keys in one folder, with names in UTF-8")

@@ -1,0 +1,65 @@
+"""The progress bar of a rollout, with the remaining time. Only a terminal shows it."""
+
+import math
+import sys
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING
+
+from kvorum import Rollout
+from kvorum.cli.durations import seconds_of
+
+if TYPE_CHECKING:
+    from rich.progress import Progress
+
+
+class RolloutBar:
+    """A bar in the last line of standard error. Hide it before you print anything."""
+
+    def __init__(self) -> None:
+        self._shown: Progress | None = None
+
+    def show(self, rollout: Rollout) -> None:
+        """Draw the bar of an active rollout, or update it. A drill has no planned end."""
+        if rollout.drill or not sys.stderr.isatty():
+            return
+        left, total = planned_seconds(rollout, datetime.now(UTC))
+        text = f"at least {timedelta(seconds=math.ceil(left))} left" if left else "still waiting"
+        bar = self._shown = self._shown or _new_bar()
+        bar.update(bar.task_ids[0], description=text, total=total, completed=total - left)
+        bar.start()
+        bar.refresh()
+
+    def hide(self) -> None:
+        """Remove the bar from the terminal."""
+        if self._shown:
+            self._shown.stop()
+            self._shown = None
+
+
+def planned_seconds(rollout: Rollout, now: datetime) -> tuple[float, float]:
+    """Return the bake and confirm time that an active rollout has left, and that it has in all.
+    Both are lower bounds, because a rollout also waits for its instances and gates.
+    """
+    bake = seconds_of(rollout.bake) or 0
+    confirm = seconds_of(rollout.confirm) or bake
+    stages = [bake] * len(rollout.steps) + [confirm]
+    place = -1 if rollout.index else min(max(rollout.step, 1), len(rollout.steps)) - 1
+    elapsed = max(0, (now - (rollout.step_started or now)).total_seconds())
+    if rollout.stage == "batches":  # the last step has had its time
+        elapsed = bake
+    return sum(stages[place:]) - min(elapsed, stages[place]), sum(stages)
+
+
+def _new_bar() -> "Progress":
+    from rich.console import Console  # noqa: PLC0415 - slow to import, and only needed on a terminal
+    from rich.progress import BarColumn, Progress  # noqa: PLC0415 - as above
+
+    bar = Progress(
+        BarColumn(complete_style="cyan", finished_style="cyan"),
+        "{task.description}",
+        console=Console(stderr=True),
+        transient=True,
+        auto_refresh=False,
+    )
+    bar.add_task("")
+    return bar

@@ -1,0 +1,26 @@
+"""Colors for a terminal. ``click.echo`` removes them from all other output."""
+
+import os
+
+import click
+
+_STATE_COLORS = {
+    **dict.fromkeys(("done", "current", "healthy"), "green"),
+    **dict.fromkeys(("trying", "confirming"), "cyan"),
+    **dict.fromkeys(("unconfirmed", "behind", "degraded", "electing", "starting"), "yellow"),
+    **dict.fromkeys(("withdrawn", "rejected", "unhealthy", "lost", "no-quorum"), "red"),
+    "drill running": "cyan",
+    "drill caught": "green",
+    "drill inconclusive": "yellow",
+    "drill missed": "red",
+}
+
+
+def styled(text: str, color: str | None) -> str:
+    """Give a text one of click's colors, unless the variable ``NO_COLOR`` is set."""
+    return text if color is None or os.environ.get("NO_COLOR") else click.style(text, fg=color)
+
+
+def in_color_of(state: str, text: str) -> str:
+    """Give a text the color of the state of a rollout, an instance or a cluster."""
+    return styled(text, _STATE_COLORS.get(state))

@@ -1,0 +1,13 @@
+"""Reads the durations of the HTTP API."""
+
+import re
+
+_UNITS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1, "m": 60, "h": 3600}
+_PART = re.compile(rf"([0-9]+(?:\.[0-9]+)?)({'|'.join(_UNITS)})")
+
+
+def seconds_of(text: str) -> float | None:
+    """Convert a duration such as ``1m30s`` to seconds; None if the text is no duration."""
+    if _PART.sub("", text) not in {"", "0"}:
+        return None
+    return sum(float(number) * _UNITS[unit] for number, unit in _PART.findall(text))
