@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 
 from kvorum.cli.console import columns, printable
+from kvorum.text import counted
 from raft.core.model import Configuration, EntryKind
 from raft.storage.inspection import StoredEntry
 from service.domain.codec import decode
@@ -122,7 +123,8 @@ def _log_lines(found: Inspection) -> Iterator[tuple[str, str]]:
     if hard is not None:
         told = f"term {hard.term}, vote {hard.vote or 'none'}, commit index {hard.commit}"
     yield "hard state", told
-    yield "log", f"format {log.format_version}, {log.entry_count} entries, {log.entry_bytes} bytes"
+    entries = counted(log.entry_count, "entry", "entries")
+    yield "log", f"format {log.format_version}, {entries}, {log.entry_bytes} bytes"
     told = UNREAD if boundary is None else f"index {boundary.index}, term {boundary.term}"
     yield "  boundary", told
     told = f"{log.first_index} to {log.last_index}, the last of term {log.last_term}"
@@ -149,7 +151,10 @@ def _state_lines(found: Inspection) -> Iterator[tuple[str, str]]:
     yield "state", told
     if state.digest is not None:
         yield "  applied", f"index {state.digest.index}, term {state.digest.term}"
-        yield "  holds", f"{state.digest.keys} keys, {state.tombstones} tombstones"
+        yield (
+            "  holds",
+            f"{counted(state.digest.keys, 'key')}, {counted(state.tombstones, 'tombstone')}",
+        )
         yield "  digest", state.digest.sha256
 
 

@@ -51,8 +51,17 @@ def prepare(settings: Settings) -> None:
     _announce(settings)
 
 
-def _announce(s: Settings) -> None:
+def _first_start(s: Settings) -> str:
+    """Say how the node finds its cluster if it has no data yet."""
+    if s.discover:
+        return f"looks for its cluster at the DNS name {s.discover}"
+    if s.join:
+        return f"joins the cluster of {', '.join(s.join_targets)}"
     members = ", ".join(f"{member.name} at {member.address}" for member in s.members)
+    return f"has the initial members {members}"
+
+
+def _announce(s: Settings) -> None:
     _log.info(
         "kvorum %s starts node %s in datacenter %s",
         version("kvorum-server"),
@@ -64,11 +73,7 @@ def _announce(s: Settings) -> None:
     if s.api_tls_bind:
         _log.info("clients with TLS: https://%s", s.api_tls_bind)
     _log.info("peers: %s (bound to %s)", s.peer_advertise, s.peer_bind)
-    _log.info(
-        "data: %s; initial members: %s; cache: %s",
-        s.data_dir,
-        members,
-        "Redis" if s.redis_url else "off",
-    )
+    _log.info("data: %s; without data, the node %s", s.data_dir, _first_start(s))
+    _log.info("cache: %s", "off until the Redis of redis_url answers" if s.redis_url else "off")
     if s.worker_class:
         _log.warning("the setting worker_class is deprecated and ignored; remove it")

@@ -8,6 +8,7 @@ from typing import Annotated
 
 import msgspec
 
+from kvorum.text import counted
 from service.api.openapi.annotations import one_of
 from service.ipc.report import NodeReport
 
@@ -141,7 +142,7 @@ def behind(name: str, entries: int) -> Problem:
         "behind",
         BEHIND,
         name,
-        f"{name} is behind by {entries:,} entries",
+        f"{name} is behind by {counted(entries, 'entry', 'entries')}",
         f"The leader sends {name} what it has missed.",
         f"Nothing to do while the number falls. Otherwise check the disk and network of {name}.",
     )

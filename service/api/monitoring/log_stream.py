@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 
 from gevent.event import Event
 
+from kvorum.text import counted
 from service.api.http.errors import RequestRefused
 from service.errors import BackendError
 from service.ipc.client import AgentClient
@@ -55,7 +56,8 @@ class Follower:
         lines, self._lines = self._lines, deque()
         missed, self._missed = self._missed, 0
         if missed:
-            text = f"{missed} lines are missing, because the client reads too slowly"
+            lines = counted(missed, "line is", "lines are")
+            text = f"{lines} missing, because the client reads too slowly"
             lines.append(Logged(logging.WARNING, time.time_ns() // 1_000_000, __name__, text))
         return "".join(self._form(line) + "\n" for line in lines).encode("utf-8", "replace")
 

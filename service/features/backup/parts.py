@@ -11,6 +11,7 @@ from kvorum.archive import state_bin
 from kvorum.archive.errors import unreadable
 from kvorum.archive.msgpack import Unpacker
 from kvorum.archive.state_bin import Header, Record
+from kvorum.text import counted
 from service.api.go.numbers import parse_duration
 from service.domain.codec import encode
 from service.domain.commands import RestorePart
@@ -111,7 +112,8 @@ class Parts:
     @property
     def summary(self) -> str:
         """Describe the content of the archive for the log."""
-        return f"{self._keys} keys and {self._acl.count} records of the ACL in {self.count} parts"
+        content = f"{counted(self._keys, 'key')} and {counted(self._acl.count, 'record')}"
+        return f"{content} of the ACL in {counted(self.count, 'part')}"
 
     def read_state(self, read: Callable[[int], bytes]) -> None:
         """Decode ``state.bin``.

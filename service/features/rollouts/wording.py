@@ -125,10 +125,11 @@ def summary(rollout: Rollout) -> str:
 
 def _sentence(cause: str | Cause) -> str:
     why = reason(cause).removesuffix(".")
-    # A name stays as it is.
-    if why.startswith(("a ", "it ", "its ", "no ", "nothing ", "someone ", "the ")):
-        return why[:1].upper() + why[1:]
-    return why
+    if isinstance(cause, str):  # below feature level 6, only the sentence is stored
+        is_name = not why.startswith(("a restore ", "it ", "its ", "no ", "someone ", "the "))
+    else:
+        is_name = why.startswith((f"{cause.instance} ", f"{cause.author} "))
+    return why if is_name else why[:1].upper() + why[1:]
 
 
 def _drill_summary(rollout: Rollout, trial_ms: int) -> str:

@@ -19,6 +19,8 @@ from service.api.services import local_rights, request_params, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.records import ANONYMOUS_ID
 from service.domain.acl.rules import LEVELS, READ, WRITE, Rule
+from service.errors import BackendError
+from service.features.schemas.secrets import Pattern, secret_keys
 from service.features.ui import documents
 from service.store.rows.grants import find_by_accessor
 
@@ -48,6 +50,7 @@ def context() -> documents.Context:
             "acl_read": who.may(READ, "acl"),
             "acl_write": who.may(WRITE, "acl"),
         },
+        "secret_keys": [list(pattern) for pattern in _secret_keys(who)],
     }
 
 
@@ -73,6 +76,13 @@ def explain(*, key: bytes = b"", accessor: str = "") -> documents.Access:
     if accessor and found.token is None:
         raise Problem(400, f"no valid token has the accessor id {accessor!r}")
     return _decision(found, key, permissions.default_policy)
+
+
+def _secret_keys(who: Authorizer) -> list[Pattern]:
+    try:
+        return services().access.reads.in_transaction(partial(secret_keys, who), Freshness(False))
+    except BackendError:  # the pages about the cluster must open on a node without a state
+        return [()]
 
 
 def _grants(accessor: str, freshness: Freshness) -> Grants:

@@ -86,6 +86,7 @@ class Overview(TypedDict):
     nodes: list[Node]
     problems: list[Problem]
     events: list[ClusterEvent]
+    events_since_ms: int
     traffic: Traffic
 
 
@@ -184,6 +185,10 @@ class Context(TypedDict):
     acl: AclSwitch
     token: Token | None
     may: Rights
+    secret_keys: Annotated[
+        list[list[str | None]],
+        note("The keys that schemas mark as secret, split at slashes. null matches any name."),
+    ]
 
 
 class MatchingRule(TypedDict):

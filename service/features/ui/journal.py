@@ -96,6 +96,15 @@ def merge(events: Iterable[Event]) -> list[Event]:
     return merged[-EVENTS_KEPT:]
 
 
+def known_since_ms(merged: list[Event], started_at_ms: int, now_ms: int) -> int:
+    """The time from which the result of :func:`merge` has all events.
+
+    :param started_at_ms: the start of the oldest journal. A restart empties a node's journal.
+    """
+    oldest_kept_ms = merged[0].at_ms if len(merged) >= EVENTS_KEPT else 0
+    return max(now_ms - KEPT_MS, started_at_ms, oldest_kept_ms)
+
+
 def _news(event: Event) -> tuple[tuple[object, ...], object]:
     """Return an event's subject and the subject's new state, to detect duplicate events."""
     match event.kind:

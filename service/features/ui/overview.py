@@ -9,6 +9,7 @@ import msgspec
 
 from service.api.cluster import diagnosis
 from service.api.cluster.diagnosis import BEHIND, DOWN, Problem, listed, spell
+from service.features.ui.journal import known_since_ms
 from service.features.ui.model import STEP_MS, Event, Survey, Surveyed
 from service.ipc.traffic import BOUNDS_SECONDS, Histogram, Traffic
 from service.settings import Settings
@@ -90,6 +91,7 @@ class Overview:
             "nodes": [self._node(member) for member in self.members],
             "problems": found,
             "events": [flat(event) for event in self._survey.events],
+            "events_since_ms": self._events_since_ms(),
             "traffic": {
                 "step_ms": STEP_MS,
                 "points": [_point(*step) for step in self._survey.traffic.items()],
@@ -184,6 +186,11 @@ class Overview:
         }
         if len(versions) > 1:
             yield diagnosis.mixed_versions(sorted(versions))
+
+    def _events_since_ms(self) -> int:
+        own = self._survey.own
+        starts = [member.vitals.started_at_ms for member in self.members if member.vitals]
+        return known_since_ms(self._survey.events, min([own.started_at_ms, *starts]), own.at_ms)
 
     def _verdict(self, found: list[Problem]) -> tuple[str, str, str]:
         """The state of the cluster as a word, as a sentence, and with more detail."""

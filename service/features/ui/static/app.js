@@ -14,6 +14,7 @@ import { shareToken, token } from "./lib/token.js";
 import { button, linkButton } from "./parts/form.js";
 import { pageHead } from "./parts/layout.js";
 import { failure } from "./parts/notice.js";
+import { learnSecrets } from "./values/declared-secrets.js";
 
 /** The open page gets this time to be drawn. */
 const PRELOAD_MS = 500;
@@ -77,6 +78,7 @@ async function refreshContext() {
     if (secret !== token()) return refreshContext();
     context = { ...found, history };
     setVerified(Boolean(found.token?.auth_method));
+    learnSecrets(found);
   } catch (error) {
     // Without its node, the UI can still show what it has recorded.
     if (error.status === 403 || !context) throw error;

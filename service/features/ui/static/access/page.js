@@ -10,10 +10,12 @@ import { pageHead, section } from "../parts/layout.js";
 import { accessCheck } from "./check.js";
 import { policyList, policyPage } from "./policies.js";
 import { signOut } from "./sign-in.js";
+import { teamTokenPage } from "./team.js";
 import { tokenList, tokenPage } from "./tokens.js";
 
 export async function accessPage({ rest, query, context }) {
   if (!context.acl.enabled) return switchedOff();
+  if (rest === "team") return teamTokenPage(context);
   const { acl_read: mayRead, acl_write: mayWrite } = context.may;
   const [, kind, id] = rest.match(/^(tokens|policies)\/([\w-]+)$/) ?? [];
   if (kind) return (kind === "tokens" ? tokenPage : policyPage)(id, query.get("do"), mayWrite);

@@ -11,13 +11,15 @@ import { notice } from "../parts/notice.js";
 import { deleteRecordPage, isBuiltIn, saveRecord } from "./records.js";
 
 const COLUMNS = ["Token", "Policies", "Accessor", "Expires", "Actions"];
-const LIFETIMES = [["", "Never"], ["1h", "In an hour"], ["8h", "In 8 hours"], ["24h", "In a day"],
+export const LIFETIMES = [["", "Never"], ["1h", "In an hour"], ["8h", "In 8 hours"], ["24h", "In a day"],
   ["720h", "In 30 days"], ["8760h", "In a year"]];
 
 export const tokenName = ({ Description, AccessorID }) => Description || AccessorID.slice(0, 8);
 
 export const tokenList = (tokens, mayWrite) =>
-  section("Tokens", mayWrite && linkButton("New token", "access/tokens/new"),
+  section("Tokens",
+    mayWrite && actions(
+      linkButton("New token for a team", "access/team"), linkButton("New token", "access/tokens/new")),
     table("tokens", COLUMNS, tokens.map((token) => row(token, mayWrite))));
 
 function row(token, mayWrite) {

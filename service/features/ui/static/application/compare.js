@@ -9,9 +9,8 @@ import { counted } from "../lib/words.js";
 import { actions, button, field, form, input, linkButton, submitButton } from "../parts/form.js";
 import { pageHead, section, separated, table } from "../parts/layout.js";
 import { failure, notice } from "../parts/notice.js";
-import {
-  applicationHref, applicationPaths, editOf, readSchema, readValues, shortName,
-} from "./record.js";
+import { isDeclaredSecret } from "../values/declared-secrets.js";
+import { applicationHref, applicationPaths, editOf, readValues, shortName } from "./record.js";
 import { sideBySide } from "./review.js";
 
 const SUGGESTIONS_MAX = 8;
@@ -52,14 +51,13 @@ async function relatives(path) {
 
 async function comparison(application, other) {
   const { path } = application;
-  const [own, found, schema] =
-    await Promise.all([readValues(path), readValues(other), readSchema(other)]);
+  const [own, found] = await Promise.all([readValues(path), readValues(other)]);
   if (found.length === 0) return section(`${nameOf(other)} has no keys that you may read`);
   const ours = new Map(own);
   const theirs = new Map(found.map(([key, content]) => [path + key.slice(other.length), content]));
   const all = [...new Set([...ours.keys(), ...theirs.keys()])].sort().map((key) => {
-    const edit = editOf(application, key, ours.get(key), theirs.get(key));
-    edit.secret ||= editOf({ schema }, other + key.slice(path.length)).secret;
+    const edit = editOf(key, ours.get(key), theirs.get(key));
+    edit.secret ||= isDeclaredSecret(other + key.slice(path.length));
     return edit;
   });
   const differences = all.filter(({ before, after }) => !isSame(before, after));

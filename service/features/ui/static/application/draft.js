@@ -42,6 +42,8 @@ class Draft {
   edits = new Map();
   /** The paths of the edits that a reload has dropped. */
   dropped = new Set();
+  /** The reason that the review proposes. */
+  reason = "";
   #item;
 
   constructor(item) {
@@ -65,6 +67,7 @@ class Draft {
   clear() {
     this.edits.clear();
     this.dropped.clear();
+    this.reason = "";
     this.store();
   }
 

@@ -6,24 +6,23 @@ import { untrusted } from "../history/parts.js";
 import { filterOf, readChanges } from "../history/record.js";
 import { explanation, since } from "../instances/incident.js";
 import { instancePanel } from "../instances/panel.js";
-import { canonical, folderHref, nameOf, pathOfExact } from "../keys/paths.js";
-import { schemaSentence } from "../keys/schema.js";
+import { canonical, folderHref, nameOf } from "../keys/paths.js";
 import { accessTo, listFolder } from "../keys/store.js";
 import { ApiError } from "../lib/api.js";
 import { h, patch } from "../lib/dom.js";
 import { go, setTitle } from "../lib/router.js";
 import { listed } from "../lib/words.js";
-import { command, program, shellWord } from "../parts/command.js";
 import { linkButton } from "../parts/form.js";
 import { pageHead, section } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
 import { activeRollouts, rolloutNotice } from "../rollouts/parts.js";
 import { readProtections } from "../rollouts/proposal.js";
-import { shortTime } from "../rollouts/record.js";
 import { comparePage } from "./compare.js";
 import { draftOf } from "./draft.js";
-import { applicationHref, editOf, readSchema, readValues } from "./record.js";
+import { protectionPage, protectionView } from "./protection.js";
+import { applicationHref, readSchema, readValues } from "./record.js";
 import { reviewPage } from "./review.js";
+import { schemaPage, schemaView } from "./schema.js";
 import { ValueTable } from "./table.js";
 import { timeline } from "./timeline.js";
 
@@ -39,7 +38,9 @@ export async function applicationPage(visit) {
     throw new ApiError(`Your token may not read ${nameOf(path)}.`, { status: 403 });
   }
   const draft = draftOf(path, context.token?.accessor);
-  const application = { path, draft, schema, writable };
+  const application = { path, draft, schema, writable, isOperator: context.may.operator_write };
+  if (query.get("do") === "protect") return protectionPage(application);
+  if (query.get("do") === "schema") return schemaPage(application);
   if (query.get("do") === "compare") return comparePage(application, query.get("with") ?? "");
   return [
     draft.dropped.size > 0 && notice("warning", "The reload has dropped a part of your draft",
@@ -50,9 +51,9 @@ export async function applicationPage(visit) {
 }
 
 async function valuesPage(application, visit) {
-  const { path, schema } = application;
+  const { path, writable } = application;
   const [filter, table, status] = [filterOf(path), new ValueTable(application), h("div.status")];
-  const loadPast = () => Promise.all([readHistory(application), activeRollouts(path)]);
+  const loadPast = () => Promise.all([readChanges(filter, null, CHANGES_MAX), activeRollouts(path)]);
   function drawPast([page, rollouts]) {
     patch(status, rollouts.map(rolloutNotice));
     return section("History", h("a", { href: changesHref(path) }, "All changes"), changeList(page));
@@ -77,18 +78,10 @@ async function valuesPage(application, visit) {
     status,
     h("div.with-aside",
       values,
-      h("div.about", instances, rules && protectionView(path, rules), schemaView(path, schema))),
+      h("div.about", instances,
+        rules && protectionView(application, rules), schemaView(application, rules ?? []))),
     chart,
     past);
-}
-
-/** The latest changes, without the values that the schema calls secrets. */
-async function readHistory(application) {
-  const page = await readChanges(filterOf(application.path), null, CHANGES_MAX);
-  for (const key of page.changes.flatMap(({ Keys }) => Keys)) {
-    if (editOf(application, pathOfExact(key.Key)).secret) key.New &&= undefined;
-  }
-  return page;
 }
 
 function incidentNotice({ Incident, Clients }) {
@@ -96,26 +89,3 @@ function incidentNotice({ Incident, Clients }) {
   return notice("bad", `Instances have been failing${since(Incident)}`,
     reason && untrusted(reason), explanation(Incident, "primary"));
 }
-
-function protectionView(path, rules) {
-  const protect = (name, options) => command(`kvorum protect ${shellWord(name)} ${options}`);
-  const ruleView = ({ Prefix, Steps, Bake, Confirm, Gates }) => [
-    h("p", `${Prefix} changes only by a rollout, or in an emergency. This command sets its rule:`),
-    protect(Prefix, [
-      `--steps ${Steps.join(",")} --bake ${shortTime(Bake)} --confirm ${shortTime(Confirm)}`,
-      ...Gates.map((name) => `--gate ${shellWord(name)}`),
-    ].join(" ")),
-  ];
-  return section("Protection", null, rules.length > 0 ? rules.map(ruleView) : [
-    h("p", "A write can reach all instances at once. This command allows only rollouts, ",
-      "so programs that write or lock these keys directly are then refused:"),
-    protect(nameOf(path), "--steps 1,25%"),
-  ]);
-}
-
-const schemaView = (path, schema) =>
-  section("Schema", null,
-    h("p", schema ? [schemaSentence(schema), " To replace it:"] : "To check values before a write:"),
-    command(`kvorum schema set ${shellWord(schema?.Prefix ?? nameOf(path))} schema.json`),
-    schema && h("details",
-      h("summary", "Show the schema"), program(JSON.stringify(schema.Schema, null, 2))));

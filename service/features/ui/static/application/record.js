@@ -1,6 +1,7 @@
 // Reads the values and the schema of an application.
 //
-// An "application" is `{ path, draft, schema, writable }`. Its schema is a response of /v1/schema.
+// An "application" is `{ path, draft, schema, writable, isOperator }`.
+// Its schema is a response of /v1/schema.
 
 import { exactName, nameOf, pathOf, pathOfExact } from "../keys/paths.js";
 import { schemaOf } from "../keys/schema.js";
@@ -9,6 +10,7 @@ import { listFolder } from "../keys/store.js";
 import { withQuery } from "../lib/address.js";
 import { ApiError, get, nullIf } from "../lib/api.js";
 import { fromBase64 } from "../lib/bytes.js";
+import { isDeclaredSecret } from "../values/declared-secrets.js";
 
 const REFERENCES_MAX = 10;
 
@@ -54,8 +56,6 @@ export function ruleOf({ schema }, path) {
   return exactName(path).slice(schema.Prefix.length).split("/").reduce(child, resolve(schema.Schema));
 }
 
-/** A difference that also knows whether the schema calls its key a secret. */
-export function editOf(application, path, before = null, after = null) {
-  const { writeOnly, format } = ruleOf(application, path);
-  return { path, before, after, secret: writeOnly || format === "password" };
-}
+/** A difference that remembers whether its key is a secret, even after the user has signed out. */
+export const editOf = (path, before = null, after = null) =>
+  ({ path, before, after, secret: isDeclaredSecret(path) });

@@ -2,6 +2,7 @@
 
 import { differenceView, isSecret, keyLink, textIn } from "../history/parts.js";
 import { isSame } from "../history/record.js";
+import { reasonInput } from "../keys/parts.js";
 import { nameOf } from "../keys/paths.js";
 import { readKey } from "../keys/store.js";
 import { h } from "../lib/dom.js";
@@ -43,6 +44,7 @@ export async function reviewPage(application) {
   const release = await releaseForm({
     differences,
     label: `Save ${keys}`,
+    reason: reasonInput(draft.reason),
     hasSchema: Boolean(schema),
     accepted: () => draft.clear(),
     done: () => go(applicationHref(path), notice("good", `Saved ${keys}`)),

@@ -60,7 +60,7 @@ export class ValueTable {
 
   #editOf(path) {
     const stored = this.#stored.get(path);
-    return this.#draft.edits.get(path) ?? editOf(this.#application, path, stored, stored);
+    return this.#draft.edits.get(path) ?? editOf(path, stored, stored);
   }
 
   #matches(path) {

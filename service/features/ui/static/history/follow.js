@@ -3,9 +3,10 @@
 // The tab asks for the first change since its last question. A stream of /v1/watch would occupy
 // another of the browser's six connections, and would send every value of a busy cluster.
 
-import { request } from "../lib/api.js";
+import { get, request } from "../lib/api.js";
 import { fill, focus, h } from "../lib/dom.js";
 import { reload } from "../lib/router.js";
+import { learnSecrets } from "../values/declared-secrets.js";
 import { indexOf } from "./record.js";
 
 const INTERVAL_MS = 2000;
@@ -33,6 +34,8 @@ export async function followed({ signal, context }, filter, load, draw) {
       });
     if (body?.changes.length !== 0 || Date.now() - loadedAt > RELOAD_MS) {
       const fresh = await load();
+      // A new value may belong to a new schema.
+      learnSecrets(await get("ui/context"));
       if (isInUse(element)) return;
       if (fingerprint(fresh) !== fingerprint(data)) redraw(element, () => draw(fresh));
       [data, loadedAt] = [fresh, Date.now()];

@@ -4,7 +4,7 @@ import { isAnonymous, signInPage } from "../access/sign-in.js";
 import { nameOf, pathInQuery, pathOf } from "../keys/paths.js";
 import { h } from "../lib/dom.js";
 import { go } from "../lib/router.js";
-import { counted, duration, number } from "../lib/words.js";
+import { counted, duration } from "../lib/words.js";
 import { field, form, input, linkButton } from "../parts/form.js";
 import { pageHead, section, separated } from "../parts/layout.js";
 import { failure } from "../parts/notice.js";
@@ -94,7 +94,7 @@ export function changeList({ changes }) {
 /** `revert` is the index of a later change that has reverted this one. */
 function row(change, revert) {
   const { Index, Kind, Reason, Summary, Time, Emergency, Rollout } = change;
-  const name = `Change ${number(Index)}`;
+  const name = `Change ${Index}`;
   function showAge({ target }) {
     target.title = `${duration(Math.max(1000, Date.now() - Date.parse(Time)))} ago`;
   }

@@ -3,7 +3,7 @@
 import { isAnonymous, signInPage } from "../access/sign-in.js";
 import { h } from "../lib/dom.js";
 import { setTitle } from "../lib/router.js";
-import { counted, number } from "../lib/words.js";
+import { counted } from "../lib/words.js";
 import { linkButton } from "../parts/form.js";
 import { pageHead } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
@@ -25,7 +25,7 @@ export async function changesPage(visit) {
     return pageHead("This change is not in the history.",
       "It is too old, or your token may not read its keys.", linkButton("All changes", "changes"));
   }
-  setTitle(`Change ${number(change.Index)}`);
+  setTitle(`Change ${change.Index}`);
   const hasKeys = change.Kind === "keys";
   return hasKeys && query.get("do") === "revert" ? revertPage(change) : changePage(change, hasKeys);
 }

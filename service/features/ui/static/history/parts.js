@@ -3,11 +3,12 @@
 import { keyHref, nameOf } from "../keys/paths.js";
 import { NO_NAME } from "../lib/author.js";
 import { h, svg } from "../lib/dom.js";
-import { counted, moment, number, size } from "../lib/words.js";
+import { counted, moment, size } from "../lib/words.js";
 import { command, shellWord } from "../parts/command.js";
 import { facts, quiet } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
 import { rolloutHref } from "../rollouts/record.js";
+import { isDeclaredSecret } from "../values/declared-secrets.js";
 import { diffView } from "../values/diff-view.js";
 import { textOf } from "../values/formats.js";
 import { concealed, lineMasks, looksSecret, partlyConcealed } from "../values/secrets.js";
@@ -18,7 +19,7 @@ const UNVERIFIED = "A client can send any name.";
 export const changeHref = (index) => `changes/${index}`;
 export const revertHref = (index) => `changes/${index}?do=revert`;
 
-export const changeLink = (index) => h("a", { href: changeHref(index) }, `change ${number(index)}`);
+export const changeLink = (index) => h("a", { href: changeHref(index) }, `change ${index}`);
 
 /** A bare accessor looks like a secret, so this labels and shortens those in a text. */
 export const withPublicIds = (text) =>
@@ -80,7 +81,7 @@ export function changeFacts(change) {
   const others =
     h("a", { href: `changes?author=${encodeURIComponent(Author)}` }, untrusted(Author));
   return facts({
-    Change: number(Index),
+    Change: Index,
     Reason: Reason ? untrusted(Reason) : quiet("No reason given"),
     ...(Summary && { Effect: summaryOf(change) }),
     ...(Prefix && { Folder: untrusted(Prefix) }),
@@ -99,8 +100,11 @@ export const keyLink = (path) => h("a.key", { href: keyHref(path) }, nameOf(path
 /** The text of a content; null if it is absent, binary or not kept. */
 export const textIn = (content) => (content?.value ? textOf(content.value) : null);
 
+/** Whether pages hide this text of a key. */
+export const holdsSecret = (path, text) => isDeclaredSecret(path) || looksSecret(nameOf(path), text);
+
 export const isSecret = ({ path, before, after, secret }) =>
-  secret || [before, after].some((content) => looksSecret(nameOf(path), textIn(content)));
+  secret || [before, after].some((content) => holdsSecret(path, textIn(content)));
 
 /** What the text of a content can't show. */
 function remark(content, other) {
@@ -124,7 +128,7 @@ export function differenceView(difference, beforeTitle, afterTitle) {
   const view = (masks) =>
     diffView(title(beforeTitle, before, after), old, title(afterTitle, after, before), fresh, masks);
   if (!(old || fresh) || !isSecret(difference)) return h("div", view());
-  const masks = secret ? null : lineMasks(nameOf(path), [old, fresh]);
+  const masks = secret || isDeclaredSecret(path) ? null : lineMasks(nameOf(path), [old, fresh]);
   return h("div",
     masks ? partlyConcealed(view(masks), view()) : concealed("Show the difference", view()));
 }

@@ -5,7 +5,6 @@ import { keyHref, nameOf } from "../keys/paths.js";
 import { writeKey } from "../keys/store.js";
 import { fill, h } from "../lib/dom.js";
 import { go, reload } from "../lib/router.js";
-import { number } from "../lib/words.js";
 import { actions, linkButton } from "../parts/form.js";
 import { section } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
@@ -46,7 +45,7 @@ export function revisionSection({ entry, access, history }, context, choice) {
       h("span", revision.Time ? why(revision) : "The oldest known value"),
       h("small",
         h("span", revision.Type === "delete" && "deleted by ", signature(revision)),
-        Boolean(revision.Time) && h("span", `change ${number(revision.Index)}`))));
+        Boolean(revision.Time) && h("span", `change ${revision.Index}`))));
 
   function choose(place, byUser) {
     buttons.forEach((button, other) => {

@@ -56,11 +56,13 @@ function view(kind, list, isUnfolded, toggle) {
     && `${listed(Unreachable)} could not be asked, so clients may be missing.`;
   if (Clients.length === 0) {
     return kind === "key" && h("p.hint", `No instance reports on ${keys}. `, missing
-      || ["See ", h("code", "docs/tutorial.md"), " in kvorum's documentation."]);
+      || ["A program reports if it reads its keys with ", h("code", "kvorum.settings"),
+        " in Python, or if you start it with ", h("code", "kvorum exec --prefix FOLDER -- PROGRAM"), "."]);
   }
   const reporting = Clients.filter(({ State }) => State !== "fetched");
   const groups = groupsOf(Clients.map(withShownState), isUnfolded);
-  const isComplete = groups.reduce((sum, { named }) => sum + named.length, 0) === Clients.length;
+  const namedCount = groups.reduce((sum, { named }) => sum + named.length, 0);
+  const unfold = namedCount > 0 ? "Show more names" : "List them by name";
   return h("section", { "aria-label": "Who runs what", class: isOld && "outdated" },
     reporting.length > 0 && [
       h("small", `Instances that use ${keys}`),
@@ -73,8 +75,8 @@ function view(kind, list, isUnfolded, toggle) {
       missing,
       isFiltered && "Some also use keys that your token may not read, so details are missing.",
     ].map((text) => text && h("p.hint", text))),
-    (isUnfolded || !isComplete)
-      && button(isUnfolded ? "Show fewer names" : "Show more names", toggle, "plain"));
+    (isUnfolded || namedCount < Clients.length)
+      && button(isUnfolded ? "Show fewer names" : unfold, toggle, "plain"));
 }
 
 /** Bad health and a trial matter more than the revision that an instance uses. */
@@ -130,7 +132,7 @@ function row(client, withReason) {
   const { Name, State, Index, Reason, Processes, Source, Note, Rollout, Group, Crash } = client;
   const verb = { lost: "last used", fetched: "fetched", rejected: "keeps" }[State] ?? "uses";
   const details = [
-    Index > 0 && `${verb} revision ${number(Index)}`,
+    Index > 0 && `${verb} revision ${Index}`,
     Source === "copy" && "from its copy on disk",
     Processes > 1 && !Note && `${number(Processes)} processes`,
     client.OptedOut && "takes no part in rollouts",

@@ -1,5 +1,6 @@
 // Changes a value in steps: write, review the difference, save or roll out, and resolve a conflict.
 
+import { holdsSecret } from "../history/parts.js";
 import { toBytes } from "../lib/bytes.js";
 import { fill, focus, h } from "../lib/dom.js";
 import { go, protectDraft } from "../lib/router.js";
@@ -9,10 +10,11 @@ import { failure, notice } from "../parts/notice.js";
 import { activeRollouts, rolloutNotice } from "../rollouts/parts.js";
 import { releaseForm } from "../rollouts/release.js";
 import { codeView } from "../values/code-view.js";
+import { isDeclaredSecret } from "../values/declared-secrets.js";
 import { diffView } from "../values/diff-view.js";
 import { merge, withoutEnd } from "../values/diff.js";
 import { guessFormat, textOf } from "../values/formats.js";
-import { concealed, looksSecret } from "../values/secrets.js";
+import { concealed } from "../values/secrets.js";
 import { TextField } from "../values/text-field.js";
 import { countdown, pathHead, reasonInput } from "./parts.js";
 import { folderHref, keyHref, nameOf, pathOf } from "./paths.js";
@@ -27,7 +29,9 @@ export function editPage(entry, context) {
   }
   const edit = new Edit(entry, () => entry.path, context);
   edit.field.area.autofocus = true;
-  return [pathHead(entry.path), edit.render(keyHref(entry.path))];
+  const editor = h("div", edit.render(keyHref(entry.path)));
+  const isHidden = entry.value.length > 0 && isDeclaredSecret(entry.path);
+  return [pathHead(entry.path), isHidden ? concealed("Show the value to edit it", editor) : editor];
 }
 
 export function newKeyPage(folder, context) {
@@ -223,7 +227,7 @@ class Edit {
       : `Not saved: ${conflictOf(this.#base, theirs)}`;
     const comparison = diffView(THEIRS, shownText(theirs), "Your version", mine);
     // A user who creates a key has not asked to see the value of an existing one.
-    const hides = !this.#base.version && looksSecret(nameOf(theirs.path), shownText(theirs));
+    const hides = !this.#base.version && holdsSecret(theirs.path, shownText(theirs));
     this.#show(
       notice("warning", title, `Nothing is lost. ${advice} You review the result first.`),
       merged === null ? (hides ? concealed("Show both values", comparison) : comparison) : [

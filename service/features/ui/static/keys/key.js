@@ -1,10 +1,11 @@
 // One key: its value first, and beside it what else is known about it.
 
+import { holdsSecret } from "../history/parts.js";
 import { restoreHref, signature } from "../history/revisions.js";
 import { withQuery } from "../lib/address.js";
 import { get } from "../lib/api.js";
 import { fill, h } from "../lib/dom.js";
-import { number, size } from "../lib/words.js";
+import { size } from "../lib/words.js";
 import { copyButton } from "../parts/command.js";
 import { actions, button, linkButton } from "../parts/form.js";
 import { facts } from "../parts/layout.js";
@@ -12,7 +13,7 @@ import { rolloutNotice } from "../rollouts/parts.js";
 import { codeView, hexView } from "../values/code-view.js";
 import { withoutEnd } from "../values/diff.js";
 import { FORMATS, guessFormat, indentJson, textOf } from "../values/formats.js";
-import { concealed, looksSecret } from "../values/secrets.js";
+import { concealed } from "../values/secrets.js";
 import { countdown, keyCount, pathHead, staleNotice } from "./parts.js";
 import { folderHref, keyHref, lastName, nameOf } from "./paths.js";
 import { ruleView } from "./schema.js";
@@ -48,8 +49,8 @@ export function keyPage({ entry, access, history, instances, rollouts, schema },
           ...(entry.deadline && { Expires: countdown(entry.deadline) }),
           Changed: newest?.Time
             ? ["by ", signature(newest)]
-            : `in change ${number(entry.version)}`,
-          Created: `in change ${number(entry.created)}`,
+            : `in change ${entry.version}`,
+          Created: `in change ${entry.created}`,
           Flags: entry.flags,
           Lock: session ? lockHolder(session) : "none",
         }),
@@ -93,7 +94,7 @@ export function valueView(entry) {
     fill(view, indent.checked ? codeView(indentJson(text), format) : asStored());
   const canIndent = format === "json" && indentJson(text) !== text.trimEnd();
   return h("div",
-    looksSecret(nameOf(entry.path), text) ? concealed("Show the value", view) : view,
+    holdsSecret(entry.path, text) ? concealed("Show the value", view) : view,
     actions(
       format && copyButton("Copy value", text),
       button("Download", () => download(entry), "plain"),

@@ -1,13 +1,13 @@
 // What the pages about keys have in common.
 
-import { changeHref, when, who } from "../history/parts.js";
+import { changeHref, holdsSecret, when, who } from "../history/parts.js";
 import { NO_NAME, authorName, isVerified, setAuthorName } from "../lib/author.js";
 import { h, patch, svg } from "../lib/dom.js";
 import { counted, duration, moment, number, size } from "../lib/words.js";
 import { field, input } from "../parts/form.js";
 import { pageHead, quiet, table } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
-import { concealed, looksSecret } from "../values/secrets.js";
+import { concealed } from "../values/secrets.js";
 import { canonical, folderHref, keyHref, lastName, trailOf } from "./paths.js";
 
 /** The top of a page whose title is a path. Each folder in the path is a link. */
@@ -30,7 +30,7 @@ const oneLine = (text) =>
 
 function preview(row) {
   const code = h("code", oneLine(row.preview));
-  return row.secret || looksSecret(row.key, row.preview) ? concealed("Show", code) : code;
+  return holdsSecret(row.path, row.preview) ? concealed("Show", code) : code;
 }
 
 const folderIcon = () =>
@@ -78,7 +78,7 @@ export function countdown({ atMs, remainingMs }) {
   return [element, `, at ${moment(atMs, "medium")}`];
 }
 
-export const reasonInput = () => input({ maxlength: 200 });
+export const reasonInput = (value = "") => input({ maxlength: 200, value });
 
 /** The fields for what the history records with a change: the reason, and the user's name. */
 export function reasonFields(control, need = "optional") {

@@ -33,7 +33,7 @@ export function schemaSentence({ Prefix, Mode }) {
     ` ${effect} values that don't match.`];
 }
 
-function violationLines(violations, tone) {
+export function violationLines(violations, tone) {
   const line = ({ Key, Rule }) =>
     h("p.marked.violation", mark(tone), untrusted(`${nameOf(pathOfExact(Key))} ${Rule}`));
   const rest = violations.length - VIOLATIONS_MAX;

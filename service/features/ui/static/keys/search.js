@@ -1,13 +1,13 @@
 // Finds keys by a part of their name or value. The node searches in steps.
 
-import { editOf } from "../application/record.js";
 import { deletedSection } from "../history/deleted.js";
-import { get, nullIf } from "../lib/api.js";
+import { get } from "../lib/api.js";
 import { fill, h, patch } from "../lib/dom.js";
 import { counted } from "../lib/words.js";
 import { button } from "../parts/form.js";
 import { pageHead } from "../parts/layout.js";
 import { failure } from "../parts/notice.js";
+import { isDeclaredSecret } from "../values/declared-secrets.js";
 import { keyTable, staleNotice } from "./parts.js";
 import { nameOf, pathOf } from "./paths.js";
 
@@ -33,7 +33,7 @@ export function searchPage({ query, signal, context }) {
         if (next === null || rows.length >= enough || signal.aborted) break;
         const page =
           await get(`ui/search?values&q=${pathOf(wanted)}&start=${next}&limit=${PAGE_ROWS}`);
-        rows.push(...await withoutSecrets(page.entries, wanted));
+        rows.push(...withoutSecrets(page.entries, wanted));
         next = page.next;
         patch(results, page.stale && staleNotice(), rows.length > 0 && keyTable(rows, label));
       }
@@ -50,15 +50,7 @@ export function searchPage({ query, signal, context }) {
   return [pageHead(`Keys with “${wanted}”`, lead), results, end, deleted];
 }
 
-/** The node knows secrets by their looks. This also hides those that only a schema declares. */
-async function withoutSecrets(rows, wanted) {
-  const read = (path) => get(`${path}?consistency=available`);
-  const bound = rows.length > 0 ? (await read("schemas").catch(nullIf(501)))?.Schemas ?? [] : [];
-  const covers = ({ Prefix }, { key }) => key.startsWith(Prefix);
-  const needed = bound.filter((binding) => rows.some((row) => covers(binding, row)));
-  const schemas = await Promise.all(needed.map(({ Prefix }) => read(`schema/${pathOf(Prefix)}`)));
-  const isSecret = (row) =>
-    schemas.some((schema) => covers(schema, row) && editOf({ schema }, row.path).secret);
-  return rows.map((row) => ({ ...row, secret: isSecret(row) }))
-    .filter(({ key, secret }) => !secret || key.toLowerCase().includes(wanted.toLowerCase()));
-}
+/** A match in the value would tell a part of a secret. The node skips those that look secret. */
+const withoutSecrets = (rows, wanted) =>
+  rows.filter(({ key, path }) =>
+    !isDeclaredSecret(path) || key.toLowerCase().includes(wanted.toLowerCase()));

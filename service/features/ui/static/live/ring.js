@@ -2,7 +2,6 @@
 
 import { activityOf } from "../cluster/nodes.js";
 import { h, svg } from "../lib/dom.js";
-import { number } from "../lib/words.js";
 
 const RING = { width: 205, height: 170 }; // The two radii of an ellipse.
 const NODE_RADIUS = 40;
@@ -34,7 +33,7 @@ export function ring(scene, flights) {
   const pairs = nodes.flatMap((node, index) => nodes.slice(0, index).map((other) => [node, other]));
   return svg("svg.ring", { viewBox, role: "img", "aria-label": `Term ${term}. ${states}` },
     svg("g", pairs.map((pair) => link(pair, places, leader))),
-    svg("text.term", { y: -14 }, `Term ${number(term)}`),
+    svg("text.term", { y: -14 }, `Term ${term}`),
     svg("text.caption", { y: 12 }, leader ? `${leader} leads` : "no leader"),
     svg("g", withoutCovered(flights).map((flight) => message(flight, places))),
     svg("g", nodes.map((node) => disc(node, places.get(node.name), scene))));

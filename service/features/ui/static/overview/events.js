@@ -40,10 +40,10 @@ export function lastOutage(events) {
     + ` ${duration(outage.duration_ms)}.`;
 }
 
-export function eventList(events, showsAll) {
+export function eventList(events, sinceMs, showsAll) {
   const shown = showsAll ? events : events.slice(-RECENT_MAX);
   const row = ({ at_ms, text }) => h("li", h("div", h("time", moment(at_ms, "medium")), text));
-  return section("Events of the last 24 hours", h("a", { href: "live" }, "Watch it live"),
+  return section(`Events since ${moment(sinceMs)}`, h("a", { href: "live" }, "Watch it live"),
     events.length > 0 ? h("ol.events", shown.toReversed().map(row)) : h("p.empty", "None."),
     shown.length < events.length
       && h("p.hint", h("a", { href: "cluster?events=all" }, `Show all ${events.length} events`)));

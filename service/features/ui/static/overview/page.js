@@ -35,7 +35,10 @@ function drawState(overview) {
 
 function drawPast(overview, showsAllEvents) {
   const events = toldEvents(overview);
-  return [charts(overview, milestonesOf(events)), eventList(events, showsAllEvents)];
+  return [
+    charts(overview, milestonesOf(events)),
+    eventList(events, overview.events_since_ms, showsAllEvents),
+  ];
 }
 
 function headline(overview, events) {

@@ -1,5 +1,6 @@
 // The last step of every editor: a rollout where one is possible, or else a write at once.
 
+import { untrusted } from "../history/parts.js";
 import { reasonFields, reasonInput } from "../keys/parts.js";
 import { schemaRefusal, schemaWarning } from "../keys/schema.js";
 import { focus, h } from "../lib/dom.js";
@@ -119,10 +120,12 @@ function trialFields({ plan, rule, isProtected }) {
   const steps = input({ value: plan.Steps?.join(", ") ?? usual, readonly: isProtected });
   const bake = input({ value: shortTime(plan.Bake ?? BAKE) });
   const confirm = input({ placeholder: rule ? shortTime(rule.Confirm) : "The bake time" });
+  const repair = h("input", { type: "checkbox" });
   const read = () => ({
     Steps: steps.value.match(/[^\s,]+/g) ?? [""],
     Bake: bake.value.trim(),
     Confirm: confirm.value.trim() || undefined,
+    Repair: repair.checked || undefined,
   });
   const view = [
     h("p.narrow", h("strong", `${counted(plan.Instances, "instance")} can try this change. `),
@@ -134,8 +137,18 @@ function trialFields({ plan, rule, isProtected }) {
       field("Steps", steps, "Instances in each step, in total."),
       field("Bake time", bake, "How long each step lasts."),
       field("Confirm time", confirm, "How long to watch after the write.")),
+    h("div.field.repair",
+      h("label.choice", repair, "This change repairs failing instances"),
+      h("small", failedLately(plan),
+        "In a repair, instances may go on failing until the change has made them healthy.")),
   ];
   return { view, read };
+}
+
+function failedLately({ Failing = [] }) {
+  const others = Failing.length > 1 ? " and others" : "";
+  return Failing.length > 0
+    && h("strong", untrusted(Failing[0]), `${others} failed within the last minute. `);
 }
 
 const uncheckedNotice = ({ Unchecked, Instances }) =>

@@ -17,20 +17,24 @@ import { facts, pageHead } from "../parts/layout.js";
 import { failure, notice } from "../parts/notice.js";
 import { labelOf, prefixLink } from "./parts.js";
 import { culpritOf, endRollout, isActive, readRollout, rolloutsHref, toMs } from "./record.js";
+import { editAgain, hasWholeChange } from "./retry.js";
 import { track } from "./track.js";
 
 const PAUSE_MS = 1000;
 
 /** `rollout` has its `Keys`. */
-export async function rolloutPage(rollout, { signal }) {
+export async function rolloutPage(rollout, { signal, context }) {
   const path = pathOfExact(rollout.Keys?.[0]?.Key ?? rollout.Prefix);
-  const mayWrite = isActive(rollout) && (await accessTo(path).catch(() => ({ write: true }))).write;
-  return new LiveRollout(rollout, mayWrite, signal).element;
+  const { write: mayWrite } = await accessTo(path).catch(() => ({ write: true }));
+  const retry = hasWholeChange(rollout)
+    && ((ended) => editAgain({ ...ended, Keys: rollout.Keys }, context.token?.accessor));
+  return new LiveRollout(rollout, mayWrite, retry, signal).element;
 }
 
 class LiveRollout {
   #rollout;
   #mayWrite;
+  #retry;
   #signal;
   /** The response of /v1/clients. Without one, the marks come from the rollout alone. */
   #list = null;
@@ -41,7 +45,8 @@ class LiveRollout {
   #track = h("div");
   #facts = h("div");
 
-  constructor(rollout, mayWrite, signal) {
+  constructor(rollout, mayWrite, retry, signal) {
+    this.#retry = retry;
     [this.#rollout, this.#mayWrite, this.#signal] = [rollout, mayWrite, signal];
     this.element = h("div.rollout", this.#head, this.#outcome, this.#track,
       h("div.with-aside", difference(rollout), this.#facts));
@@ -80,7 +85,7 @@ class LiveRollout {
     const isLive = isActive(rollout);
     if (rollout.State !== "trying") this.#outcome.querySelector("form")?.remove();
     setTitle(`${labelOf(rollout).word}: rollout ${rollout.ID}`);
-    patch(this.#head, head(rollout, this.#mayWrite && isLive ? this.#buttons() : []),
+    patch(this.#head, head(rollout, this.#mayWrite ? this.#buttons() : []),
       isLive && this.#isOld && notice("warning", "This may be out of date",
         "The node sends no news. The cluster drives the rollout, so it does not need this page."));
     const missing = isLive ? this.#list?.Unreachable : null;
@@ -94,6 +99,11 @@ class LiveRollout {
   }
 
   #buttons() {
+    if (!isActive(this.#rollout)) {
+      const retry = ({ detail }) => detail > 1 || this.#retry(this.#rollout);
+      const canRetry = this.#rollout.State === "withdrawn" && this.#retry;
+      return canRetry ? [button("Edit and try again", retry, "primary")] : [];
+    }
     const isWritten = this.#rollout.State === "confirming";
     // The second click of a double click would hit the button of the next state.
     const run = (verb) => ({ detail }) => detail > 1 || this.#isBusy || this.#end(verb);
@@ -204,6 +214,7 @@ function factsOf(rollout) {
       when({ Time: Started }, "medium"), name && [" by ", name], token(Actor),
     ],
     ...(Ended && { Ended: [when({ Time: Ended }, "medium"), token(rollout.Cause?.Actor)] }),
+    ...(rollout.Repair && { Kind: "a repair" }),
     "Bake time": period(toMs(rollout.Bake) / 1000),
     ...(!Drill && { "Confirm time": period(toMs(rollout.Confirm ?? rollout.Bake) / 1000) }),
     Keys: Index > 0 ? ["written in ", written] : `${Ended || Drill ? "never" : "not yet"} written`,

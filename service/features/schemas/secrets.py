@@ -1,0 +1,113 @@
+"""Finds the keys that schemas mark as secret, with ``writeOnly`` or the format ``password``.
+
+The web UI hides their values from a glance. In doubt, a key counts as secret: conditions are not
+evaluated, and a rule for unnamed properties or items applies to all of them.
+"""
+
+from collections.abc import Iterator
+from functools import lru_cache
+from sqlite3 import Connection
+from typing import Any
+from urllib.parse import unquote
+
+import msgspec
+
+from kvorum.formats.values import escape
+from service.domain.acl.authorizer import Authorizer
+from service.domain.acl.rules import READ
+from service.features.schemas import rows
+
+Pattern = tuple[str | None, ...]
+"""The parts of a key between its slashes. None matches any part. The keys below it match, too."""
+
+PARTS_MAX = 5_000
+CHARACTERS_MAX = 8_000
+"""If a schema has more parts, or if its patterns have more characters, all its keys are secret."""
+_OF_SAME_KEY = ("allOf", "anyOf", "oneOf", "then", "else", "contentSchema")
+_OF_ANY_CHILD = (
+    *("additionalProperties", "unevaluatedProperties"),
+    *("items", "prefixItems", "contains", "unevaluatedItems"),
+)
+
+
+def secret_keys(who: Authorizer, connection: Connection) -> list[Pattern]:
+    """List the patterns of all schemas. They name only keys and folders that ``who`` may read."""
+    found: list[Pattern] = []
+    for prefix in filter(who.ranges, rows.checks(connection).prefixes):
+        binding = rows.find(connection, prefix)
+        if not binding or not (b'"writeOnly"' in binding.schema or b'"password"' in binding.schema):
+            continue
+        folder = prefix.decode(errors="replace").split("/")[:-1]
+        patterns = [(*folder, *pattern) for pattern in patterns_of(binding.schema)]
+        if not who.may_on_all(READ, prefix):
+            patterns = [_readable_start(who, pattern) for pattern in patterns]
+        found += filter(None, patterns)
+    return found
+
+
+def _readable_start(who: Authorizer, pattern: Pattern) -> Pattern:
+    """Shorten a pattern for a token that may not read its schema; empty if it reads no match."""
+    names = [str(name) for name in pattern[: (*pattern, None).index(None)]]
+    if who.ranges("/".join([*names, ""]).encode()):
+        return tuple(names)
+    while names and not who.may(READ, "key", "/".join(names).encode()):
+        names.pop()  # a key above it can hold the secret in a document
+    return tuple(names)
+
+
+@lru_cache(maxsize=rows.SCHEMAS_MAX)
+def patterns_of(schema: bytes) -> tuple[Pattern, ...]:
+    """Return the secret keys of a schema, relative to its prefix.
+
+    :param schema: JSON. If it is unusable, the only pattern is the empty one, which matches all.
+    """
+    found: dict[Pattern, None] = {}
+    characters = 0
+    try:
+        root = msgspec.json.decode(schema)
+        for count, (pattern, is_secret) in enumerate(_walk(root, root, (), ())):
+            if is_secret:
+                found[pattern] = None
+                characters += len(str(pattern))
+            if count > PARTS_MAX or characters > CHARACTERS_MAX:
+                return ((),)
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        return ((),)
+    return tuple(found)
+
+
+def _walk(
+    root: Any, part: Any, pattern: Pattern, followed: tuple[str, ...]
+) -> Iterator[tuple[Pattern, bool]]:
+    """Yield the keys that each part of a schema describes, and whether it makes them secret."""
+    if not isinstance(part, dict):
+        yield pattern, False
+        return
+    reference = part.get("$ref")
+    is_endless = reference in followed
+    is_secret = is_endless or part.get("writeOnly") is True or part.get("format") == "password"
+    yield pattern, is_secret
+    if is_secret:
+        return
+    if reference:
+        yield from _walk(root, _target(root, reference), pattern, (*followed, reference))
+    for step, inner in _inner_parts(part):
+        yield from _walk(root, inner, (*pattern, *step), followed)
+
+
+def _inner_parts(part: dict[str, Any]) -> Iterator[tuple[Pattern, Any]]:
+    for keyword in (*_OF_SAME_KEY, *_OF_ANY_CHILD):
+        given = part.get(keyword, [])
+        for inner in given if isinstance(given, list) else [given]:
+            yield () if keyword in _OF_SAME_KEY else (None,), inner
+    yield from (((), inner) for inner in part.get("dependentSchemas", {}).values())
+    yield from (((None,), inner) for inner in part.get("patternProperties", {}).values())
+    yield from (((escape(name),), inner) for name, inner in part.get("properties", {}).items())
+
+
+def _target(root: Any, reference: str) -> Any:
+    """Follow a JSON Pointer (RFC 6901)."""
+    for token in unquote(reference).split("/")[1:]:
+        name = token.replace("~1", "/").replace("~0", "~")
+        root = root[int(name) if isinstance(root, list) else name]
+    return root

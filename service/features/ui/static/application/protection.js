@@ -1,0 +1,72 @@
+// Shows, sets and removes the protection of an application.
+
+import { nameOf, pathOfExact } from "../keys/paths.js";
+import { get, nullIf, send } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { listed } from "../lib/words.js";
+import { actions, field, input, linkButton } from "../parts/form.js";
+import { pageHead, section } from "../parts/layout.js";
+import { notice } from "../parts/notice.js";
+import { shortTime } from "../rollouts/record.js";
+import { applicationHref } from "./record.js";
+import { missingRight, refusedPage, ruleForms } from "./rule-form.js";
+
+const USUAL = { Steps: ["1", "25%"], Bake: "2m", Confirm: "", Gates: [] };
+
+/** `rules` are those at, above and below the application's prefix. */
+export function protectionView(application, rules) {
+  const { path } = application;
+  const isOwn = ({ Prefix }) => pathOfExact(Prefix) === path;
+  function ruleView({ Prefix, Steps, Bake, Confirm, Gates }) {
+    const folder = pathOfExact(Prefix);
+    return h("p",
+      folder === path ? nameOf(path) : h("a", { href: applicationHref(folder) }, nameOf(folder)),
+      ` changes only by a rollout, or in an emergency. Steps: ${Steps.join(", ")}.`,
+      ` Bake time: ${shortTime(Bake)}. Confirm time: ${shortTime(Confirm)}.`,
+      Gates.length > 0 && ` Each step must pass ${listed(Gates)}.`);
+  }
+  const refusal = missingRight(application, true);
+  const label = rules.some(isOwn) ? "Change the protection…" : "Set a protection…";
+  return section("Protection", null,
+    rules.length > 0 ? rules.map(ruleView) : h("p", "A write can reach all instances at once."),
+    refusal ? h("p", refusal) : actions(linkButton(label, applicationHref(path, { do: "protect" }))));
+}
+
+export async function protectionPage(application) {
+  const { path } = application;
+  const [title, refusal] = [`Protection of ${nameOf(path)}`, missingRight(application, true)];
+  if (refusal) return refusedPage(title, path, refusal);
+  const read = () => get(`protection/${path}`).catch(nullIf(404));
+  const stored = await read();
+  const { Steps, Bake, Confirm, Gates } = stored ?? USUAL;
+  const steps = input({ required: true, autofocus: true, value: Steps.join(", ") });
+  const bake = input({ required: true, value: shortTime(Bake) });
+  const confirm = input({ value: shortTime(Confirm), placeholder: "The bake time" });
+  const gates = input({ value: Gates.join(", ") });
+
+  async function write(headers) {
+    const json = {
+      Steps: itemsIn(steps),
+      Bake: bake.value.trim(),
+      Confirm: confirm.value.trim() || undefined,
+      Gates: itemsIn(gates),
+    };
+    const { Unprotected } = await send("PUT", `protection/${path}`, { json, headers });
+    return Unprotected.length > 0 && notice("warning", "Saved the protection, but it has a gap",
+      `The instances also read ${listed(Unprotected)}, where a write still needs no rollout.`);
+  }
+  return [
+    pageHead(title, "Protected keys change only by a rollout, or in an emergency."
+      + " Programs that write or lock them directly are refused."),
+    ruleForms({ kind: "protection", path, stored, read, write },
+      h("div.trial-fields",
+        field("Steps", steps, "Instances in each step, in total."),
+        field("Bake time", bake, "The shortest time of a step."),
+        field("Confirm time", confirm, "The shortest watch after the write.")),
+      field("Gates (optional)", gates,
+        ["Checks that each step must pass, with commas between their names. ",
+          h("code", "kvorum gate"), " runs one."])),
+  ];
+}
+
+const itemsIn = ({ value }) => value.split(",").map((item) => item.trim()).filter(Boolean);

@@ -1,0 +1,59 @@
+// What the forms for a protection and for a schema have in common.
+
+import { reasonFields, reasonInput } from "../keys/parts.js";
+import { nameOf } from "../keys/paths.js";
+import { headersFor } from "../keys/store.js";
+import { ApiError, send } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { go } from "../lib/router.js";
+import { actions, confirmByName, form, linkButton, submitButton } from "../parts/form.js";
+import { pageHead } from "../parts/layout.js";
+import { notice } from "../parts/notice.js";
+import { applicationHref } from "./record.js";
+
+/** A sentence about the right that the token lacks to change a rule; false if it lacks none. */
+export function missingRight({ path, writable, isOperator }, needsOperator) {
+  const lacking = [
+    !writable && `the right to write ${nameOf(path)}`,
+    needsOperator && !isOperator && 'the rule operator = "write"',
+  ].filter(Boolean);
+  return lacking.length > 0 && `To change this, your token needs ${lacking.join(", and ")}.`;
+}
+
+export const refusedPage = (title, path, sentence) =>
+  pageHead(title, sentence, linkButton("Back to the values", applicationHref(path)));
+
+/**
+ * The forms that save and remove the rule of a prefix.
+ *
+ * @param {object} rule
+ * @param {"protection" | "schema"} rule.kind
+ * @param {string} rule.path
+ * @param {any} rule.stored The rule that the page has opened, or null.
+ * @param {() => Promise<any>} rule.read Reads it again.
+ * @param {(headers: any) => Promise<any>} rule.write Saves the fields, and may return a warning.
+ */
+export function ruleForms({ kind, path, stored, read, write }, ...fields) {
+  const [reason, back] = [reasonInput(), applicationHref(path)];
+
+  async function change(verb, request) {
+    // The API has no conditional update, so this check leaves a short gap.
+    if (JSON.stringify(await read()) !== JSON.stringify(stored)) {
+      throw new ApiError("It was changed while you were editing. Reload the page.", { status: 409 });
+    }
+    const warning = await request(headersFor(reason.value.trim()));
+    // The user may have left the page while the request was on its way.
+    return reason.isConnected && go(back, warning || notice("good", `${verb} the ${kind}`));
+  }
+
+  async function remove(headers) {
+    await send("DELETE", `${kind}/${path}`, { headers });
+  }
+  const label = `Remove the ${kind}`;
+  return [
+    form(() => change("Saved", write), fields, reasonFields(reason),
+      actions(submitButton(`Save the ${kind}`), linkButton("Cancel", back))),
+    stored && h("details.more", h("summary", `${label}…`),
+      confirmByName({ name: nameOf(path), label, back, submit: () => change("Removed", remove) })),
+  ];
+}

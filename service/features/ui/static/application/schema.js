@@ -1,0 +1,74 @@
+// Shows, sets and removes the schema of an application.
+
+import { nameOf, pathOfExact } from "../keys/paths.js";
+import { schemaSentence, violationLines } from "../keys/schema.js";
+import { nullIf, open, send } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { protectDraft } from "../lib/router.js";
+import { program } from "../parts/command.js";
+import { VERBATIM, actions, field, linkButton, select } from "../parts/form.js";
+import { pageHead, section } from "../parts/layout.js";
+import { notice } from "../parts/notice.js";
+import { readProtections } from "../rollouts/proposal.js";
+import { indentJson } from "../values/formats.js";
+import { applicationHref } from "./record.js";
+import { missingRight, refusedPage, ruleForms } from "./rule-form.js";
+
+const MODES = [["enforce", "Refuse it"], ["warn", "Save it with a warning"]];
+const EXAMPLE = `{
+  "type": "object",
+  "properties": {
+    "pool_size": {"type": "integer", "minimum": 1},
+    "log_level": {"enum": ["debug", "info", "warning"]},
+    "pin": {"type": "string", "writeOnly": true}
+  }
+}`;
+
+export function schemaView(application, protections) {
+  const { path, schema } = application;
+  const refusal = missingRight(application, protections.length > 0);
+  const href = applicationHref(schema ? pathOfExact(schema.Prefix) : path, { do: "schema" });
+  return section("Schema", null,
+    h("p", schema ? schemaSentence(schema) : "A schema checks each value before it is written."),
+    schema && h("details",
+      h("summary", "Show the schema"), program(JSON.stringify(schema.Schema, null, 2))),
+    refusal
+      ? h("p", refusal)
+      : actions(linkButton(schema ? "Change the schema…" : "Set a schema…", href)));
+}
+
+export async function schemaPage(application) {
+  const { path } = application;
+  const title = `Schema of ${nameOf(path)}`;
+  const refusal = missingRight(application, (await readProtections(path)).length > 0);
+  if (refusal) return refusedPage(title, path, refusal);
+  const read = () => readAsText(path).catch(nullIf(404));
+  const stored = await read();
+  const area = h("textarea", { ...VERBATIM, "aria-label": "JSON Schema", rows: 10, autofocus: true },
+    stored?.text ?? EXAMPLE);
+  const mode = select(MODES, stored?.mode);
+  import("../values/editor.js").then(({ decorate }) => decorate(area, () => "json"), console.warn);
+  protectDraft(() => area.value !== area.defaultValue);
+
+  async function write(headers) {
+    const { Violations } =
+      await send("PUT", `schema/${path}?mode=${mode.value}`, { body: area.value, headers });
+    return Violations.length > 0 && notice("warning", "Saved the schema, but the keys don't match it",
+      "The stored values stay as they are.", violationLines(Violations, "warning"));
+  }
+  return [
+    pageHead(title, !stored && "The text is an example. Replace its properties with your keys."),
+    ruleForms({ kind: "schema", path, stored, read, write },
+      field("JSON Schema", h("div.editor", area),
+        ["Each key is a property, and each folder an object. ", h("code", '"writeOnly": true'),
+          " marks a secret, which these pages hide."]),
+      field("If a value does not match", mode)),
+  ];
+}
+
+/** The schema is cut out of the response, because parsing it would round its large numbers. */
+async function readAsText(path) {
+  const response = indentJson(await (await open("GET", `schema/${path}`)).text());
+  const [, nested] = response.match(/\n {2}"Schema": (.*?)(,\n {2}"|\n\})/s);
+  return { text: nested.replaceAll("\n  ", "\n"), mode: JSON.parse(response).Mode };
+}

@@ -1,0 +1,32 @@
+// Brings the change of a withdrawn rollout back into the draft of its application.
+
+import { draftOf } from "../application/draft.js";
+import { applicationHref, applicationPaths, editOf } from "../application/record.js";
+import { untrusted, withPublicIds } from "../history/parts.js";
+import { differenceOf } from "../history/record.js";
+import { nameOf, pathOfExact } from "../keys/paths.js";
+import { go } from "../lib/router.js";
+import { listed } from "../lib/words.js";
+import { notice } from "../parts/notice.js";
+
+/** Whether a rollout still has all its values. A part of a change could do harm. */
+export const hasWholeChange = ({ Keys, Count }) =>
+  Count > 0 && Keys?.length === Count
+  && Keys.every(({ Old, New }) => Old !== undefined && New !== undefined);
+
+/** `owner` is the accessor of the user's token. */
+export async function editAgain({ ID, Prefix, Keys, Purpose, Summary }, owner) {
+  const folder = pathOfExact(Prefix);
+  const path = (await applicationPaths()).findLast((known) => folder.startsWith(known)) ?? folder;
+  const draft = draftOf(path, owner);
+  const kept = [];
+  for (const { path: key, before, after } of Keys.map(differenceOf)) {
+    if (draft.edits.has(key)) kept.push(nameOf(key));
+    else draft.set(editOf(key, before, after));
+  }
+  draft.reason ||= Purpose;
+  return go(applicationHref(path),
+    notice("warning", `Your draft has the change of rollout ${ID}, which was withdrawn`,
+      untrusted(withPublicIds(Summary)),
+      kept.length > 0 && `Your draft already had ${listed(kept)}, and keeps your version.`));
+}

@@ -1,0 +1,221 @@
+"""Daily work needs no command line: a team's token and rules, a second try, a repair."""
+
+import json
+from collections.abc import Callable
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.support.ui.fleet import Fleet
+from tests.support.ui.shop import MANAGEMENT, WITH_ACL, Api
+from tests.support.ui.tab import Tab
+
+pytestmark = pytest.mark.processes
+
+SETTINGS = WITH_ACL
+NewTab = Callable[..., Tab]
+SCHEMA = {"properties": {"size": {"type": "integer", "maximum": 2**63 - 1}}}
+
+
+@pytest.fixture
+def admin(tab: Tab) -> Tab:
+    """A tab with a management token."""
+    tab.keep_token(MANAGEMENT)
+    return tab
+
+
+@pytest.fixture
+def limited(new_tab: NewTab, api: Api) -> NewTab:
+    """Opens a tab whose token has one right for one prefix."""
+
+    def make(level: str, prefix: str) -> Tab:
+        rules = f'key_prefix "{prefix}" {{ policy = "{level}" }}'
+        name = level + prefix.replace("/", "-")
+        api.call("PUT", "acl/policy", {"Name": name, "Rules": rules})
+        tab = new_tab(api.url)
+        tab.keep_token(api.call("PUT", "acl/token", {"Policies": [{"Name": name}]})["SecretID"])
+        return tab
+
+    return make
+
+
+def test_a_team_gets_a_token_a_schema_and_a_protection(admin: Tab, api: Api) -> None:
+    """The way needs only links. An unrelated policy with the same name gives no rights."""
+    api.call("PUT", "acl/policy", {"Name": "pay-write", "Rules": 'acl = "write"'})
+    admin.open("access")
+    admin.follow("New token for a team")
+    admin.type("Description", "Payments")
+    admin.type("Prefix", "pay/*")
+    admin.press("Create the token")
+    admin.sees("is not the name of a folder")
+    admin.type("Prefix", "pay")
+    admin.page.get_by_label("Read and change").check()
+    admin.audit()
+    admin.press("Create the token")
+    admin.sees("It has the policy pay-write-2")
+    admin.audit()
+    (token,) = (row for row in api.call("GET", "acl/tokens") if row["Description"] == "Payments")
+    for key, may in ("pay/size", True), ("payroll", False):
+        assert (
+            api.call("GET", f"ui/access?key={key}&accessor={token['AccessorID']}")["write"] is may
+        )
+
+    admin.follow("Set up pay/")
+    admin.follow("Set a schema…")
+    admin.audit()
+    admin.type("JSON Schema", '{"type": "colour"}')
+    admin.press("Save the schema")
+    admin.sees("the schema can't be used")
+    api.put({"pay/size": b"large"})
+    admin.type("JSON Schema", json.dumps(SCHEMA))
+    admin.press("Save the schema")
+    admin.sees("pay/size must be")
+    admin.follow("Set a protection…")
+    admin.type("Gates", "errors, latency")
+    admin.audit()
+    admin.press("Save the protection")
+    admin.sees("Steps: 1, 25%. Bake time: 2m. Confirm time: 2m. Each step must pass errors and")
+    admin.audit()
+
+
+def test_rules_are_changed_and_removed_only_with_the_right(
+    admin: Tab, limited: NewTab, api: Api
+) -> None:
+    """A change keeps what the user has not edited, and never replaces a colleague's change."""
+    api.call("PUT", "schema/mail/", SCHEMA)
+    api.call("PUT", "protection/mail/", {"Steps": [1]})
+    team = limited("write", "mail/")
+    for address in "", "?do=schema", "?do=protect":
+        team.open(f"applications/mail/{address}")
+        team.sees('your token needs the rule operator = "write"')
+        expect(team.page.locator("main [href*='do=schema'], main .primary")).to_have_count(0)
+    team.audit()
+    team.open("access/team")
+    team.sees('your token needs the rule acl = "write"')
+
+    admin.open("applications/mail/?do=protect")
+    rule = api.call("PUT", "protection/mail/", {"Steps": [2], "Confirm": "1h", "Gates": ["errors"]})
+    admin.press("Save the protection")
+    admin.sees("It was changed while you were editing")
+    admin.follow("Cancel")
+    admin.follow("Change the protection…")
+    admin.type("Bake time", "5m")
+    admin.press("Save the protection")
+    admin.sees("Saved the protection")
+    assert api.call("GET", "protection/mail/").items() <= (rule | {"Bake": "5m0s"}).items()
+    remove(admin, "protection")
+
+    team.open("applications/mail/?do=schema")
+    team.page.get_by_label("If a value does not match").select_option("warn")
+    team.press("Save the schema")
+    team.sees("only warns of")
+    assert api.call("GET", "schema/mail/")["Schema"] == SCHEMA
+    remove(team, "schema")
+
+
+def remove(tab: Tab, kind: str) -> None:
+    """Remove a rule of ``mail/``, beginning at the page of this application."""
+    tab.follow(f"Change the {kind}…")
+    tab.page.get_by_text(f"Remove the {kind}…").press("Enter")
+    tab.type("to confirm", "mail/")
+    tab.audit()
+    tab.press(f"Remove the {kind}")
+    tab.sees(f"Set a {kind}…")
+
+
+def test_a_withdrawn_change_returns_to_the_draft(admin: Tab, limited: NewTab, api: Api) -> None:
+    """The draft of the whole application gets the value and the reason. A reader gets no offer."""
+    api.put({"cart/db/size": b"20", "cart/title": b"Cart"})
+    with Fleet(api, "cart/", ["a"]).running() as fleet:
+        author = api.by("maria", "Fewer connections")
+        rollout = fleet.roll_out(author, "db/size", b"2", ["1"], "1h", Prefix="cart/db/")
+        admin.open(f"rollouts/{rollout}")
+        fleet.problem = "the pool is exhausted"
+        admin.sees("Withdrawn", "h1")
+        fleet.problem = ""
+        admin.audit()
+        admin.press("Edit and try again")
+        admin.sees("a turned unhealthy", "main > .notice")
+        expect(admin.page.get_by_role("textbox", name="db/size")).to_have_value("2")
+        admin.audit()
+        admin.sees("List them by name")
+        admin.type("db/size", "10")
+        admin.press("Review the draft")
+        admin.press("Start the rollout")
+        admin.sees("Step 1 of 1", "h1")
+        admin.sees("Fewer connections")
+        expect(admin.page.locator(".diff :is(del, ins)")).to_have_text(["20", "10"])
+    reader = limited("read", "cart/")
+    reader.open(f"rollouts/{rollout}")
+    reader.sees("Withdrawn", "h1")
+    expect(reader.button("Edit and try again")).to_have_count(0)
+    reader.follow("cart/db/")
+    reader.sees("your token needs the right to write cart/db/")
+    reader.sees("Your token may not change these values")
+
+
+def test_the_review_starts_a_repair(admin: Tab, api: Api) -> None:
+    """The review names a failing instance, and the rollout is declared as a repair."""
+    api.put({"sick/size": b"1"})
+    check = {"Failing": True, "Passed": None, "Problem": "too small"}
+    with Fleet(api, "sick/", ["web-1", "web-2"], Check=check).running():
+        admin.open("applications/sick/")
+        admin.type("size", "5")
+        admin.press("Review the draft")
+        admin.sees("web-1 and others failed within the last minute")
+        admin.page.get_by_label("This change repairs").check()
+        admin.audit()
+        admin.press("Start the rollout")
+        admin.sees("a repair", ".facts")
+
+
+def test_every_page_hides_what_a_schema_marks_as_secret(limited: NewTab, api: Api) -> None:
+    """This also holds for old values, in a document, and if the token may not read the schema."""
+    inner = {"properties": {"pin": {"writeOnly": True}}}
+    api.call("PUT", "schema/bank/", {"properties": {"eu": inner, "eu2": inner}})
+    for value in b"zebra1", b"zebra2":
+        api.put({"bank/eu/pin": value, "bank/eu2": b'{"pin": "%s"}' % value, "bank/eu/a": b"plain"})
+    change = api.revision("bank/")
+    with Fleet(api, "bank/eu/", ["teller"]).running() as fleet:
+        rollout = fleet.roll_out(api, "pin", b"zebra3", ["1"], "1h")
+    tab = limited("write", "bank/eu")
+    tab.open("search?q=zebra")
+    tab.sees("Found 0 keys")
+    pages = {
+        "keys/bank/eu/": "plain",
+        "keys/bank/eu/pin": "Show the difference",
+        "keys/bank/eu/pin?do=edit": "Show the value to edit it",
+        "keys/bank/eu/pin?do=delete": "Delete",
+        "keys/bank/?do=delete": "bank",
+        "search?q=bank": "plain",
+        "applications/bank/eu/": "hidden",
+        "changes": "bank/eu/pin",
+        f"changes/{change}": "hidden",
+        f"changes/{change}?do=revert": "hidden",
+        f"rollouts/{rollout}": "hidden",
+        "keys/bank/eu2": "hidden",
+    }
+    for address, text in pages.items():
+        tab.open(address)
+        tab.sees(text)
+        assert "zebra" not in tab.page.content(), address
+    tab.press("Show the value")
+    tab.sees("zebra2")
+
+
+def test_ids_hints_and_times_can_be_used_as_shown(admin: Tab, api: Api) -> None:
+    """An id has no separators, a hint is on its page, and the events say since when they count."""
+    api.put({"plain/size": b"1"})
+    page = api.call("GET", "changes?prefix=plain/")
+    page["changes"][0]["Index"] = 1013
+    admin.page.route("**/v1/changes?*", lambda route: route.fulfill(json=page))
+    admin.open("changes")
+    admin.follow("Change 1013")
+    admin.sees("Change1013", ".facts")
+    admin.open("keys/plain/size")
+    admin.sees("kvorum exec --prefix")
+    admin.audit()
+    admin.follow("Cluster")
+    admin.sees("Events since")
+    overview = api.call("GET", "cluster/overview")
+    assert overview["at_ms"] - 86_400_000 < overview["events_since_ms"]
