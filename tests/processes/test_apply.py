@@ -10,17 +10,22 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
 from pathlib import Path
+from types import SimpleNamespace
 from typing import NamedTuple
 
 import pytest
+from click.shell_completion import ShellComplete
 
 import kvorum as library
 from kvorum import Client, Once
 from kvorum.cli.changes import apply_command, following
-from kvorum.cli.main import run
+from kvorum.cli.history import undoing
+from kvorum.cli.main import cli, run
 from tests.support import prometheus
 from tests.support.cluster import free_ports, running, wait_until
 from tests.support.live_shop import QUICK, App
+from tests.support.ui.fleet import Fleet
+from tests.support.ui.shop import Api
 
 pytestmark = pytest.mark.processes
 ROOT = Path(__file__).parents[2]
@@ -385,3 +390,45 @@ def test_the_example_gate_withdraws_a_change_that_raises_the_errors(
     assert (ran.code, values(client, "gated/")) == (15, {"pool_size": b"20"})
     assert 'withdrawn: The gate errors failed: "' in ran.out
     assert "errors with the change, and " in ran.out
+
+
+def test_tab_completes_keys_one_folder_at_a_time(client: Client, url: str) -> None:
+    """It offers no name that a shell would run, and nothing if the node is missing."""
+    for key in "tab/db/host", "tab/db/port", "tab/size", "tab/$(reboot)":
+        client.put(key, "1")
+
+    def offered(line: str) -> list[str]:
+        *words, start = line.split()
+        completer = ShellComplete(cli, {}, "kvorum", "_KVORUM_COMPLETE")
+        return [item.value for item in completer.get_completions(words, start)]
+
+    for command in "kv get", "log", "rollback", "diff a/", f"apply --addr {url} --prefix":
+        assert offered(f"{command} tab/") == ["tab/db/", "tab/size"]
+    assert offered("kv put tab/d") == ["tab/db/", "tab/db/host", "tab/db/port"]
+    assert offered("kv put key tab/") == offered("kv get tab/x") == []
+    assert offered(f"kv get --addr 127.0.0.1:{free_ports(1)[0]} tab/") == []
+
+
+def test_the_revert_of_an_older_protected_change_is_a_rollout(
+    kvorum: Run, client: Client, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It keeps later changes, even one that arrives during the question."""
+    client.apply("kept/", {"kept/size": "1"})
+    older = client.apply("kept/", {"kept/size": "2", "kept/db/new": "x"}).index
+    client.apply("kept/", {"kept/banner": "sale"})
+    client.protect("kept/", [1], bake="1s")
+    refused = kvorum("revert", older, "--yes")
+    assert (refused.code, "add --emergency and --reason" in refused.err) == (1, True)
+
+    def interfere(_action: str) -> None:
+        client.apply("kept/", {"kept/banner": "late"}, emergency=True, reason="test")
+
+    monkeypatch.setattr(undoing, "confirm", interfere)
+    with Fleet(Api(SimpleNamespace(url=url)), "kept/", ["a"]).running():
+        assert "its steps are 1" in kvorum("revert", older, "--dry-run").err
+        assert "run the command again" in kvorum("revert", older).err
+        ran = kvorum("revert", older, "--yes", "-o", "json")
+    assert ran.code == 0, ran.err
+    rollout = json.loads(ran.out)
+    assert (rollout["Steps"], rollout["Purpose"]) == (["1"], f"Reverted change {older}")
+    assert [entry.value for entry in client.entries("kept/")] == [b"late", b"1"]

@@ -179,6 +179,10 @@ def test_every_page_hides_what_a_schema_marks_as_secret(limited: NewTab, api: Ap
     with Fleet(api, "bank/eu/", ["teller"]).running() as fleet:
         rollout = fleet.roll_out(api, "pin", b"zebra3", ["1"], "1h")
     tab = limited("write", "bank/eu")
+    stranger = limited("read", "bank/us/")
+    with stranger.page.expect_response("**/v1/ui/context") as context:
+        stranger.open("access")
+    assert context.value.json()["secret_keys"] == []
     tab.open("search?q=zebra")
     tab.sees("Found 0 keys")
     pages = {

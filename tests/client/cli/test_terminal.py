@@ -9,6 +9,9 @@ from typing import Any
 
 import pytest
 
+from tests.client.cli.test_apply import rollout
+from tests.support.cluster import PATIENCE_SECONDS, wait_until
+
 ON_A_TERMINAL = "import os, pty, sys; sys.exit(os.waitstatus_to_exitcode(pty.spawn(sys.argv[1:])))"
 COLOUR = re.compile(rb"\x1b\[[0-9;]*3[0-9][0-9;]*m")
 
@@ -46,3 +49,18 @@ def test_a_value_without_a_line_end_gets_one_on_a_terminal(node: Any) -> None:
     node.store("k", b"value")
     output, _err = on_a_terminal("kv", "get", "k").communicate(timeout=30)
     assert output == b"value\r\n"
+
+
+@pytest.mark.slow
+def test_a_rollout_shows_its_remaining_time_and_a_colored_state(node: Any) -> None:
+    """The time is that of the stages ahead. A pipe gets neither (see test_apply)."""
+    times = {"Bake": "2m0s", "Confirm": "10m0s", "StepStarted": "2020-01-01T00:00:00Z"}
+    node.documents["/v1/rollouts/812"] = rollout("trying", **times)
+    process = on_a_terminal("rollout", "show", "812", "--wait", NO_COLOR="")
+    try:
+        wait_until(lambda: len(node.requests) > 1, "a second read of the rollout")
+    finally:
+        node.documents["/v1/rollouts/812"] = rollout("withdrawn")
+        output, _err = process.communicate(timeout=PATIENCE_SECONDS)
+    assert b"at least 0:12:00 left" in output
+    assert b"\x1b[31mwithdrawn\x1b[0m: " in output

@@ -1,0 +1,29 @@
+"""Which keys a schema marks as secret."""
+
+import json
+from typing import Any
+
+import pytest
+
+from service.features.schemas.secrets import Pattern, patterns_of
+
+SECRET = {"writeOnly": True}
+DOUBLING = {str(level): {"allOf": [{"$ref": f"#/$defs/{level + 1}"}] * 2} for level in range(50)}
+
+
+@pytest.mark.parametrize(
+    ("schema", "patterns"),
+    [
+        ({"properties": {"a/b": SECRET, "size": {"writeOnly": False}}}, [("a~2Fb",)]),
+        ({"properties": {"pin": {"anyOf": [True, {"format": "password"}]}}}, [("pin",)]),
+        ({"items": {"$ref": "#/$defs/a"}, "$defs": {"a": SECRET}}, [(None,)]),
+        ({"patternProperties": {"^a": {"properties": {"pin": SECRET}}}}, [(None, "pin")]),
+        ({"properties": {"data": {"contentSchema": {"items": SECRET}}}}, [("data", None)]),
+        ({"properties": {"next": {"$ref": "#"}}}, [("next", "next")]),
+        ({"$ref": "#/$defs/0", "$defs": DOUBLING | {"50": {}}}, [()]),
+        ({"properties": 7}, [()]),
+    ],
+)
+def test_each_mark_is_found_with_bounded_work(schema: Any, patterns: list[Pattern]) -> None:
+    """What is endless, too costly or unusable counts as secret."""
+    assert list(patterns_of(json.dumps(schema).encode())) == patterns
