@@ -158,7 +158,10 @@ def test_the_review_starts_a_repair(admin: Tab, api: Api) -> None:
     """The review names a failing instance, and the rollout is declared as a repair."""
     api.put({"sick/size": b"1"})
     check = {"Failing": True, "Passed": None, "Problem": "too small"}
-    with Fleet(api, "sick/", ["web-1", "web-2"], Check=check).running():
+    with (
+        Fleet(api, "sick/", ["web-1", "web-2"], Check=check).running(),
+        Fleet(api, "sick/", ["web-3"]).running(),
+    ):
         admin.open("applications/sick/")
         admin.type("size", "5")
         admin.press("Review the draft")
@@ -167,6 +170,31 @@ def test_the_review_starts_a_repair(admin: Tab, api: Api) -> None:
         admin.audit()
         admin.press("Start the rollout")
         admin.sees("a repair", ".facts")
+
+
+def test_a_draft_starts_a_drill(limited: NewTab, api: Api) -> None:
+    """The harmful value is never written, and does not stay in the draft. A reader is refused."""
+    api.put({"fire/size": b"20"})
+    api.call("PUT", "protection/fire/", {"Steps": [1, 2], "Bake": "1h"})
+    team = limited("write", "fire/")
+    with Fleet(api, "fire/", ["hose"]).running() as fleet:
+        fleet.problem = "no water"
+        team.open("applications/fire/?do=drill")
+        team.sees("Your draft is empty")
+        team.follow("Back to the values")
+        team.type("size", "0")
+        team.audit()
+        team.follow("Use it in a drill")
+        team.sees("hurts one instance, such as hose")
+        team.audit()
+        team.press("Start the drill")
+        team.sees("Drill caught", "h1")
+    expect(team.button("Edit and try again")).to_have_count(0)
+    team.follow("fire/")
+    expect(team.page.get_by_role("textbox", name="size")).to_have_value("20")
+    reader = limited("read", "fire/")
+    reader.open("applications/fire/?do=drill")
+    reader.sees("A drill needs the right to write fire/")
 
 
 def test_every_page_hides_what_a_schema_marks_as_secret(limited: NewTab, api: Api) -> None:

@@ -40,6 +40,9 @@ PAGES = {
     "locks": "locks",
     "access": "access",
     "token": "access/tokens/new",
+    "team-token": "access/team",
+    "protection-form": "applications/shop/prod/?do=protect",
+    "schema-form": "applications/shop/prod/?do=schema",
     "policy": "access/policies/new",
 }
 

@@ -19,6 +19,7 @@ import { activeRollouts, rolloutNotice } from "../rollouts/parts.js";
 import { readProtections } from "../rollouts/proposal.js";
 import { comparePage } from "./compare.js";
 import { draftOf } from "./draft.js";
+import { drillPage } from "./drill.js";
 import { protectionPage, protectionView } from "./protection.js";
 import { applicationHref, readSchema, readValues } from "./record.js";
 import { reviewPage } from "./review.js";
@@ -39,6 +40,7 @@ export async function applicationPage(visit) {
   }
   const draft = draftOf(path, context.token?.accessor);
   const application = { path, draft, schema, writable, isOperator: context.may.operator_write };
+  if (query.get("do") === "drill") return drillPage(application);
   if (query.get("do") === "protect") return protectionPage(application);
   if (query.get("do") === "schema") return schemaPage(application);
   if (query.get("do") === "compare") return comparePage(application, query.get("with") ?? "");
@@ -73,6 +75,7 @@ async function valuesPage(application, visit) {
   return h("div.application",
     pageHead(nameOf(path), null,
       linkButton("Compare", applicationHref(path, { do: "compare" })),
+      writable && linkButton("Drill", applicationHref(path, { do: "drill" })),
       linkButton("Browse the keys", folderHref(path))),
     incident,
     status,

@@ -4,7 +4,7 @@ import { nameOf, pathOfExact } from "../keys/paths.js";
 import { get, nullIf, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { listed } from "../lib/words.js";
-import { actions, field, input, linkButton } from "../parts/form.js";
+import { actions, field, input, itemsIn, linkButton } from "../parts/form.js";
 import { pageHead, section } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
 import { shortTime } from "../rollouts/record.js";
@@ -68,5 +68,3 @@ export async function protectionPage(application) {
           h("code", "kvorum gate"), " runs one."])),
   ];
 }
-
-const itemsIn = ({ value }) => value.split(",").map((item) => item.trim()).filter(Boolean);

@@ -71,7 +71,7 @@ export const sideBySide = (edit) =>
     (content && isSecret(edit) ? concealed("Show", valueText(content)) : valueText(content)));
 
 /** Short values share a table. Longer ones are compared line by line. */
-function draftView(application, differences) {
+export function draftView(application, differences) {
   const isShort = (content) => /^.{0,120}$/.test(textIn(content) ?? "");
   const { short, long } = Object.groupBy(differences,
     ({ before, after }) => (isShort(before) && isShort(after) ? "short" : "long"));

@@ -5,7 +5,7 @@ import { keyHref, pathOf } from "../keys/paths.js";
 import { fill, focus, h, patch } from "../lib/dom.js";
 import { go, reload } from "../lib/router.js";
 import { counted, number } from "../lib/words.js";
-import { actions, button, field, form, input, submitButton } from "../parts/form.js";
+import { actions, button, field, form, input, linkButton, submitButton } from "../parts/form.js";
 import { quiet, table } from "../parts/layout.js";
 import { mark, notice } from "../parts/notice.js";
 import { concealed } from "../values/secrets.js";
@@ -132,7 +132,9 @@ export class ValueTable {
     };
     patch(this.#bar, size > 0 && [
       h("p", h("strong", `${counted(size, "edit")} in your draft.`), quiet(" Nothing is saved yet.")),
-      actions(submitButton("Review the draft"), button("Discard", discard)),
+      actions(submitButton("Review the draft"),
+        linkButton("Use it in a drill", applicationHref(this.#application.path, { do: "drill" })),
+        button("Discard", discard)),
     ]);
   }
 

@@ -8,6 +8,9 @@ export const VERBATIM = { autocomplete: "off", autocapitalize: "off", spellcheck
 
 export const input = (attributes) => h("input", { ...VERBATIM, ...attributes });
 
+/** The items of a field, which has commas between them. */
+export const itemsIn = ({ value }) => value.split(",").map((item) => item.trim()).filter(Boolean);
+
 /** A list of choices. `options` contains pairs of value and label. */
 export const select = (options, chosen) =>
   h("select",

@@ -19,7 +19,7 @@ export const folderOf = (differences) =>
   trailOf(differences[0]?.path).findLast((folder) =>
     folder.endsWith("/") && differences.every(({ path }) => path.startsWith(folder))) ?? "";
 
-function propose(differences, fields, reason) {
+export function propose(differences, fields, reason) {
   const Keys = differences.map(({ path, after }) =>
     ({ Key: exactName(path), New: after && toBase64(after.value), Flags: after?.flags }));
   const body = exactJson({ Prefix: exactName(folderOf(differences)), Keys, ...fields });

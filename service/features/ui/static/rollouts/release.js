@@ -99,7 +99,7 @@ function obstacleView({ isUndo, isRepeated }, { obstacle }, wantsTrial) {
   if (!wantsTrial) return h("p.hint", `No rollout is possible: ${reason}`);
   return h("div.obstacle", { role: "alert" }, notice("warning",
     isRepeated ? "Checked again: still no rollout can start" : "No rollout can start just now",
-    reason[0].toUpperCase() + reason.slice(1),
+    reason.replace(/^[a-z](?=[a-z]* )/, (first) => first.toUpperCase()), // A prefix keeps its case.
     isUndo ? "If this change causes the trouble, revert it for all instances at once."
       : "Without a rollout, the change reaches all instances untried, and nothing withdraws it."));
 }
@@ -108,7 +108,7 @@ const verdictOf = ({ plan }, { warnings, hasSchema }) =>
   schemaWarning(plan?.Warnings ?? warnings)
   || (plan && hasSchema && h("p.marked", mark("good"), "The schema allows the result."));
 
-const explain = (differences) => (error) => {
+export const explain = (differences) => (error) => {
   if (error.problem?.violations) return schemaRefusal(error.problem.violations);
   const newest = h("a", { href: newestHref(folderOf(differences)) }, "Look at the newest rollout");
   return [failure(error), error.uncertain && h("p", newest)];
@@ -137,10 +137,10 @@ function trialFields({ plan, rule, isProtected }) {
       field("Steps", steps, "Instances in each step, in total."),
       field("Bake time", bake, "How long each step lasts."),
       field("Confirm time", confirm, "How long to watch after the write.")),
-    h("div.field.repair",
-      h("label.choice", repair, "This change repairs failing instances"),
-      h("small", failedLately(plan),
-        "In a repair, instances may go on failing until the change has made them healthy.")),
+    h("fieldset",
+      h("label.choice", repair, h("span", "This change repairs failing instances ",
+        h("small", failedLately(plan),
+          "In a repair, instances may go on failing until the change has made them healthy.")))),
   ];
   return { view, read };
 }

@@ -26,7 +26,8 @@ const PAUSE_MS = 1000;
 export async function rolloutPage(rollout, { signal, context }) {
   const path = pathOfExact(rollout.Keys?.[0]?.Key ?? rollout.Prefix);
   const { write: mayWrite } = await accessTo(path).catch(() => ({ write: true }));
-  const retry = hasWholeChange(rollout)
+  // The change of a drill is meant to do harm.
+  const retry = !rollout.Drill && hasWholeChange(rollout)
     && ((ended) => editAgain({ ...ended, Keys: rollout.Keys }, context.token?.accessor));
   return new LiveRollout(rollout, mayWrite, retry, signal).element;
 }

@@ -1,0 +1,63 @@
+// Starts a drill with the draft. The values are harmful, so this page has no way to save them.
+
+import { untrusted } from "../history/parts.js";
+import { reasonFields, reasonInput } from "../keys/parts.js";
+import { nameOf } from "../keys/paths.js";
+import { h } from "../lib/dom.js";
+import { go } from "../lib/router.js";
+import { actions, field, form, input, itemsIn, linkButton } from "../parts/form.js";
+import { pageHead } from "../parts/layout.js";
+import { failure, notice } from "../parts/notice.js";
+import { propose, submitChange } from "../rollouts/proposal.js";
+import { rolloutHref, shortTime } from "../rollouts/record.js";
+import { explain } from "../rollouts/release.js";
+import { applicationHref } from "./record.js";
+import { draftView } from "./review.js";
+
+export async function drillPage(application) {
+  const { path } = application;
+  return [
+    pageHead(`Drill in ${nameOf(path)}`,
+      "A drill gives a bad change to one instance, to see what notices it. No key is written.",
+      linkButton("Back to the values", applicationHref(path))),
+    await drillForm(application).catch((error) => failure(error, "No drill can start")),
+  ];
+}
+
+async function drillForm(application) {
+  const { path, draft, writable } = application;
+  const { differences } = draft;
+  if (!writable) return notice("bad", `A drill needs the right to write ${nameOf(path)}`);
+  if (differences.length === 0) {
+    return notice("unknown", "Your draft is empty",
+      "Edit a value so that it is valid but harmful. Then choose “Use it in a drill”.");
+  }
+  const plan = await propose(differences, { Drill: true, DryRun: true });
+  const bake = input({ required: true, value: shortTime(plan.Bake ?? "2m") });
+  const [group, gates, reason] = [input({ placeholder: "Any group" }), input(), reasonInput()];
+
+  async function start() {
+    const fields = {
+      Drill: true,
+      Bake: bake.value.trim(),
+      Group: group.value.trim() || undefined,
+      Gates: itemsIn(gates),
+    };
+    // A drill overwrites nothing, so a colleague's change is no conflict.
+    const values = differences.map((edit) => ({ ...edit, before: undefined }));
+    const { ID } = await submitChange(values, fields, reason.value.trim());
+    draft.clear();
+    return reason.isConnected && go(rolloutHref(ID));
+  }
+  return h("div.release", form(() => start().catch(explain(differences)),
+    draftView(application, differences),
+    h("div.obstacle",
+      notice("warning", ["This really hurts one instance, such as ", untrusted(plan.Hurts)],
+        plan.Instances === 1 && "It is the only instance, so no other one can take over its work.")),
+    h("div.trial-fields",
+      field("Bake time", bake, "How long to wait for a failure."),
+      plan.Groups > 1 && field("Group", group, "The group of the instance."),
+      field("Gates (optional)", gates, "A protection adds its own.")),
+    reasonFields(reason),
+    actions(h("button.danger", "Start the drill"))));
+}
