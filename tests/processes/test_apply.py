@@ -18,8 +18,7 @@ from click.shell_completion import ShellComplete
 
 import kvorum as library
 from kvorum import Client, Once
-from kvorum.cli.changes import apply_command, following
-from kvorum.cli.history import undoing
+from kvorum.cli.changes import apply_command, following, undoing
 from kvorum.cli.main import cli, run
 from tests.support import prometheus
 from tests.support.cluster import free_ports, running, wait_until

@@ -56,8 +56,8 @@ class Follower:
         lines, self._lines = self._lines, deque()
         missed, self._missed = self._missed, 0
         if missed:
-            lines = counted(missed, "line is", "lines are")
-            text = f"{lines} missing, because the client reads too slowly"
+            amount = counted(missed, "line is", "lines are")
+            text = f"{amount} missing, because the client reads too slowly"
             lines.append(Logged(logging.WARNING, time.time_ns() // 1_000_000, __name__, text))
         return "".join(self._form(line) + "\n" for line in lines).encode("utf-8", "replace")
 

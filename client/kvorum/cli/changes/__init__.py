@@ -1,1 +1,1 @@
-"""Commands for safe changes: schemas, apply and rollouts."""
+"""Commands for safe changes: schemas, apply, rollouts and undo."""

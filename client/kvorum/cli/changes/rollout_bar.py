@@ -2,7 +2,8 @@
 
 import math
 import sys
-from datetime import UTC, datetime, timedelta
+import time
+from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from kvorum import Rollout
@@ -22,7 +23,7 @@ class RolloutBar:
         """Draw the bar of an active rollout, or update it. A drill has no planned end."""
         if rollout.drill or not sys.stderr.isatty():
             return
-        left, total = planned_seconds(rollout, datetime.now(UTC))
+        left, total = _planned_seconds(rollout, time.time_ns() / 1e9)
         text = f"at least {timedelta(seconds=math.ceil(left))} left" if left else "still waiting"
         bar = self._shown = self._shown or _new_bar()
         bar.update(bar.task_ids[0], description=text, total=total, completed=total - left)
@@ -36,7 +37,7 @@ class RolloutBar:
             self._shown = None
 
 
-def planned_seconds(rollout: Rollout, now: datetime) -> tuple[float, float]:
+def _planned_seconds(rollout: Rollout, now: float) -> tuple[float, float]:
     """Return the bake and confirm time that an active rollout has left, and that it has in all.
     Both are lower bounds, because a rollout also waits for its instances and gates.
     """
@@ -44,7 +45,7 @@ def planned_seconds(rollout: Rollout, now: datetime) -> tuple[float, float]:
     confirm = seconds_of(rollout.confirm) or bake
     stages = [bake] * len(rollout.steps) + [confirm]
     place = -1 if rollout.index else min(max(rollout.step, 1), len(rollout.steps)) - 1
-    elapsed = max(0, (now - (rollout.step_started or now)).total_seconds())
+    elapsed = max(0, now - rollout.step_started.timestamp()) if rollout.step_started else 0
     if rollout.stage == "batches":  # the last step has had its time
         elapsed = bake
     return sum(stages[place:]) - min(elapsed, stages[place]), sum(stages)

@@ -1,1 +1,1 @@
-"""The commands that read the history, follow it, and undo changes."""
+"""The commands that read the history, follow it, and limit it."""
