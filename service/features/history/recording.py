@@ -12,7 +12,7 @@ from service.domain.acl.records import TOKENS, Token, row_id
 from service.domain.commands import Command, origin_of
 from service.domain.effects import effects
 from service.domain.stored_texts import changes as texts
-from service.features.history import rows, times
+from service.features.history import rows, shares, times
 from service.store.changes import Notice
 from service.store.registry import Entries
 from service.store.rows import acl as acl_rows
@@ -26,7 +26,7 @@ _REASONS = {
 }
 """The reasons of changes that no client has asked for."""
 
-_NO_ACTOR = 0
+_NO_ACTOR = -1
 """Becomes NULL. The driver needs much longer for a parameter that is None."""
 
 Actor = tuple[int, str, str]
@@ -52,11 +52,15 @@ def observe(transaction: Transaction, entries: Entries) -> Iterator[None]:
     }
     before = {key: _fingerprint(connection, key) for key in _keys_written_twice(command)}
     known = len(transaction.notices)
+    has_writers = transaction.level >= rows.ONE_WRITER_LEVEL
     yield
     transaction.open()  # writes the collected puts
     for key, fingerprint in before.items():
         _keep_net_effect(connection, first, key, fingerprint)
-    ids = {accessor: actor[0] for accessor, actor in actors.items()} | {"": _NO_ACTOR}
+    ids = {accessor: actor[0] for accessor, actor in actors.items()}
+    # Only a command that does not name its keys can be the end of a TTL or a session.
+    needs_writer = not origins[0].actor and effects(command).keys is None
+    ids[""] = shares.NO_TOKEN if has_writers and not needs_writer else _NO_ACTOR
     found = [
         (index, at_ms, ids[origin.actor], origin.author, origin.address, origin.reason)
         for (index, at_ms, _), origin in zip(entries, origins, strict=True)
@@ -75,9 +79,17 @@ def observe(transaction: Transaction, entries: Entries) -> Iterator[None]:
     if notices and notices[0].kind == "restore":
         _distrust_archive(connection)
         first = 0
+        has_writers = False
     for actor in actors.values():
         connection.execute(_ADD_ACTOR, actor)
+    if has_writers:
+        if needs_writer:
+            shares.assign(connection, first, first)
+        shares.count(connection, first, entries[-1][0])
+        return
     connection.execute(_COUNT_BYTES, (first,))
+    if transaction.level >= rows.ONE_WRITER_LEVEL:  # after an upgrade or a restore
+        shares.start_over(connection)
 
 
 def _begin(connection: Connection, index: int, stamp_ms: int) -> None:

@@ -3,20 +3,24 @@
 :mod:`service.features.history.retention` decides what is removed.
 """
 
-import math
 from collections.abc import Sequence
 from sqlite3 import Connection
-from typing import NamedTuple
+
+from msgspec import json
 
 from service.features.history import rows, shares
-from service.features.history.rows import CHANGE_BYTES, KEYS, REVISION_BYTES
+from service.features.history.rows import CHANGE_BYTES, KEYS
+from service.store.disk import engine
 
 SPARED = 10
 """This many of a key's newest revisions go last. Its older revisions are its *surplus*."""
 WINDOW = "id > :after AND id <= :last"
 """The revisions that a cursor passes in one step."""
-_IS_SURPLUS = f"number <= (SELECT number FROM heads WHERE heads.key = revisions.key) - {SPARED}"
 WITHOUT_REVISIONS = "NOT EXISTS (SELECT 1 FROM revisions WHERE revisions.at = changes.at)"
+FIRST_OF_OTHER_KIND = (
+    f"SELECT at, stamp_ms FROM changes WHERE kind != '{KEYS}' AND {WITHOUT_REVISIONS}"
+    " ORDER BY at LIMIT 1"
+)
 _FORGOTTEN = "removed CROSS JOIN heads USING (key, at) WHERE deleted"
 """The deleted keys that have no revision left."""
 _RAISE_FLOOR = f"""UPDATE history SET floor = at, floor_ms = stamp_ms FROM changes
@@ -28,12 +32,12 @@ _REMOVAL = (
        ON CONFLICT (key) DO UPDATE SET trimmed = excluded.trimmed""",
     f"DELETE FROM heads WHERE key IN (SELECT key FROM {_FORGOTTEN})",
     # SQLite gives the ids of the newest rows to later rows, so the cursors must stay before them.
-    """UPDATE history SET bytes = bytes - size, trimmed = max(trimmed, at),
+    """UPDATE history SET trimmed = max(trimmed, at),
            swept = min(swept, last), aged = min(aged, last)
-       FROM (SELECT coalesce(sum(size), 0) AS size, coalesce(max(at), 0) AS at FROM removed),
+       FROM (SELECT coalesce(max(at), 0) AS at FROM removed),
            (SELECT coalesce(max(id), 0) AS last FROM revisions)""",
 )
-_REMOVAL_FROM_SHARES = (
+_REMOVAL_AT_LEVEL_5 = (
     "DELETE FROM charges WHERE EXISTS (SELECT 1 FROM charges) AND id IN (SELECT id FROM removed)",
     """UPDATE writers SET surplus_values = min(surplus_values, last),
            oldest_values = min(oldest_values, last), surplus_records = min(surplus_records, last),
@@ -43,108 +47,62 @@ _REMOVAL_FROM_SHARES = (
 )
 
 
-class Selection(NamedTuple):
-    """The revisions that trimming may consider: those in ``source`` with ids up to ``last``.
+def begin_choice(connection: Connection) -> None:
+    """Provide the empty temporary table ``removed``, for the revisions that one step trims.
 
-    :ivar source: SQL for a table with a WHERE clause.
-    :ivar change_bytes: SQL for the bytes that each revision is charged for its change's metadata.
+    ``record`` and ``value`` are bytes in the share of ``writer``. Only
+    :mod:`service.features.history.share_trimming` uses the last three columns.
     """
-
-    source: str = "revisions WHERE 1"
-    last: float = math.inf
-    change_bytes: str = "40"  # about the size of a change without a reason
-
-
-_ALL_ROWS = Selection()
+    connection.execute(
+        "CREATE TEMP TABLE IF NOT EXISTS removed (id INTEGER PRIMARY KEY, at, key, deleted,"
+        " writer, record, value, change_bytes, previous, newer)"
+    )
+    connection.execute("DELETE FROM removed")
 
 
-def surplus_of(*conditions: str) -> list[str]:
-    """Extend each SQL condition so that it excludes every key's newest :data:`SPARED` revisions."""
-    return [f"{condition} AND {_IS_SURPLUS}" for condition in conditions]
+def choose(connection: Connection, conditions: Sequence[str], after: int, last: int) -> None:
+    """Fill the table ``removed`` with the revisions that meet any of some SQL conditions.
 
-
-def earlier(window: str, condition: str) -> str:
-    """Return an SQL condition that matches the predecessors of some revisions of keys.
-
-    :param window: an SQL condition that selects the revisions to start from.
-    :param condition: SQL that tests a predecessor under the alias ``older``. The search through a
-        key's revisions stops at the first one that fails this test.
+    :param after: the value of ``:after`` in the conditions, as ``last`` is that of ``:last``.
     """
-    step = f"""SELECT older.id, older.key, older.previous FROM {{}} AS newer CROSS JOIN revisions
-        AS older ON older.at = newer.previous AND older.key = newer.key WHERE {condition}"""
-    first = step.format(f"(SELECT key, previous FROM revisions WHERE {window})")
-    found = f"found (id, key, previous) AS ({first} UNION ALL {step.format('found')})"
-    return f"id IN (WITH RECURSIVE {found} SELECT id FROM found)"
-
-
-def next_rows(
-    connection: Connection, after: int, size_max: int, limit: int, among: Selection = _ALL_ROWS
-) -> tuple[int, int]:
-    """Find the next batch of revisions to trim, after the id ``after``.
-
-    The batch has at most ``limit`` rows. Only a single row may exceed ``size_max`` bytes.
-
-    :returns: the number of revisions in the batch, and the id of the last one.
-    """
-    while True:
-        count, last, size = connection.execute(
-            "SELECT count(*), max(id), total(size) FROM"
-            f" (SELECT id, {REVISION_BYTES} + {among.change_bytes} AS size FROM {among.source}"
-            " AND id > ? AND id <= ? ORDER BY id LIMIT ?)",
-            (after, among.last, limit),
-        ).fetchone()
-        if size <= size_max or count <= 1:
-            return count, last or 0
-        limit = max(1, int(count * size_max / size))
+    begin_choice(connection)
+    writer = shares.payers(connection).of_revision
+    for condition in conditions:
+        connection.execute(
+            "INSERT INTO removed (id, at, key, deleted, writer, record, value)"
+            f" SELECT id, at, key, deleted, {writer}, {rows.RECORD_BYTES}, length(old)"
+            f" FROM revisions WHERE {condition}",
+            {"after": after, "last": last},
+        )
 
 
 def drop_values(connection: Connection, condition: str, parameters: dict[str, object]) -> int:
     """Remove the old values of the revisions that meet an SQL condition. Return their number."""
     where = f"WHERE old IS NOT NULL AND {condition}"
-    shares.add_revisions(connection, f"revisions {where}", parameters, "0", "-length(old)")
-    connection.execute(
-        "UPDATE history SET bytes = bytes"
-        f" - (SELECT coalesce(sum(length(old)), 0) FROM revisions {where})",
-        parameters,
-    )
+    writer = shares.payers(connection).of_revision
+    sizes = f"SELECT {writer} AS writer, 0 AS record, length(old) AS value FROM revisions {where}"
+    shares.add(connection, f"{sizes} {shares.UNMERGED}", parameters, sign=-1)
     return connection.execute(f"UPDATE revisions SET old = NULL {where}", parameters).rowcount
 
 
-def remove_revisions(
-    connection: Connection,
-    conditions: Sequence[str],
-    after: int,
-    last: int,
-    writer: int | None = None,
-) -> None:
-    """Delete the revisions that meet any SQL condition, and mark their keys' history as incomplete.
+def remove_chosen(connection: Connection, writer: int | None = None) -> None:
+    """Delete the revisions in the table ``removed``, and mark their keys' history as incomplete.
 
-    :param after: the value of ``:after`` in the conditions, as ``last`` is that of ``:last``.
-    :param writer: the id of the token whose history is trimmed. With None, removing a deleted key's
-        last revision marks the earlier history of all keys as incomplete.
+    :param writer: the writer whose history is trimmed. With None, removing a deleted key's last
+        revision marks the earlier history of all keys as incomplete.
     """
-    connection.execute(
-        "CREATE TEMP TABLE IF NOT EXISTS removed"
-        " (id INTEGER PRIMARY KEY, at, key, deleted, size, record)"
-    )
-    for condition in conditions:
-        connection.execute(
-            f"INSERT INTO removed SELECT id, at, key, deleted, {REVISION_BYTES},"
-            f" {rows.RECORD_BYTES} FROM revisions WHERE {condition}",
-            {"after": after, "last": last},
-        )
     if writer is None:
         connection.execute(_RAISE_FLOOR)
     else:
         shares.forget(connection, writer, connection.execute(f"SELECT key, at FROM {_FORGOTTEN}"))
-    shares.add_revisions(connection, "removed WHERE 1", {}, "-record", "record - size")
-    for statement in _REMOVAL + (_REMOVAL_FROM_SHARES if rows.has_shares(connection) else ()):
+    shares.add(connection, "SELECT writer, record, value FROM removed", {}, sign=-1)
+    has_charges = engine.level(connection) == rows.SHARES_LEVEL
+    for statement in _REMOVAL + (_REMOVAL_AT_LEVEL_5 if has_charges else ()):
         connection.execute(statement)
     delete_changes(
         connection,
         f"at IN (SELECT at FROM removed) AND kind = '{KEYS}' AND (keys = 1 OR {WITHOUT_REVISIONS})",
     )
-    connection.execute("DELETE FROM removed")
 
 
 def remove_change(connection: Connection, index: int, stamp_ms: int) -> None:
@@ -157,14 +115,15 @@ def remove_change(connection: Connection, index: int, stamp_ms: int) -> None:
 
 def delete_changes(connection: Connection, condition: str, **parameters: int) -> None:
     """Delete the changes that meet an SQL condition, and the ``actors`` rows left unused."""
-    shares.add_changes(connection, condition, parameters, -1)
-    size, actors = connection.execute(
-        f"SELECT coalesce(sum({CHANGE_BYTES}), 0), json_group_array(DISTINCT actor) FROM changes"
-        f" WHERE {condition}",
-        parameters,
-    ).fetchone()
-    connection.execute(f"DELETE FROM changes WHERE {condition}", parameters)
-    connection.execute("UPDATE history SET bytes = bytes - ?", (size,))
+    changes = f"FROM changes WHERE {condition}"
+    writer = shares.payers(connection).of_change
+    sizes = f"SELECT {writer} AS writer, {CHANGE_BYTES} AS record, 0 AS value {changes}"
+    sizes += f" {shares.UNMERGED}"
+    actors = json.encode(shares.add(connection, sizes, parameters, sign=-1)).decode()
+    if engine.level(connection) < rows.ONE_WRITER_LEVEL:  # a change may be in no share
+        query = f"SELECT json_group_array(DISTINCT actor) {changes}"
+        (actors,) = connection.execute(query, parameters).fetchone()
+    connection.execute(f"DELETE {changes}", parameters)
     connection.execute(
         "DELETE FROM actors WHERE id IN (SELECT value FROM json_each(?))"
         " AND NOT EXISTS (SELECT 1 FROM changes WHERE actor = actors.id)",

@@ -10,12 +10,15 @@ values are small. Keys with many revisions are trimmed first. Feature level 4 do
 per token, and always removes whole revisions.
 """
 
+from itertools import chain
 from sqlite3 import Connection
+from typing import NamedTuple
 
-from service.features.history import removal, rows, shares
-from service.features.history.removal import WINDOW, WITHOUT_REVISIONS
-from service.features.history.rows import KEYS, Ledger
+from service.features.history import old_levels, removal, rows, shares
+from service.features.history.removal import FIRST_OF_OTHER_KIND, WINDOW
+from service.features.history.rows import Ledger
 from service.features.history.share_trimming import Share
+from service.store.disk import engine
 
 VALUES_PER_RECORD = 3
 """A writer loses only values while they need this many times the space of its records. If all
@@ -25,6 +28,8 @@ ROWS_MAX, BYTES_MAX = 4_096, 32 * 1024 * 1024
 """About this much is removed by one entry, so that other writes don't wait long. All nodes need the
 same numbers, so a change needs a new feature level.
 """
+COUNTED_ROWS_MAX = 4 * ROWS_MAX
+"""One entry adds about this many earlier revisions to the shares."""
 _STEP_ROWS = 16
 """The fixed cost of a step, counted as rows."""
 SLACK_BYTES, SLACK_MS = 512 * 1024, 1_000
@@ -36,25 +41,26 @@ _REPLACED = f"""id IN (
     CROSS JOIN revisions AS older ON older.at = newer.previous AND older.key = newer.key
     UNION SELECT id FROM revisions WHERE {WINDOW} AND deleted
 )"""
-_FIRST_OF_OTHER_KIND = (
-    f"SELECT at, stamp_ms FROM changes WHERE kind != '{KEYS}' AND {WITHOUT_REVISIONS}"
-    " ORDER BY at LIMIT 1"
-)
+_USAGES = f"""
+    SELECT id, record_bytes + value_bytes AS size, value_bytes - {VALUES_PER_RECORD} * record_bytes
+    FROM writers ORDER BY size DESC, id
+"""
 _OLD_ATTACHMENTS = (
     "SELECT at FROM (SELECT at, stamp_ms FROM attachments ORDER BY at LIMIT 32) WHERE stamp_ms < ?"
 )
 
 
 def is_due(now_ms: int, connection: Connection, *, urgent: bool = False) -> bool:
-    """Whether the history exceeds its age or size limit, and so needs trimming.
+    """Whether the history exceeds its age or size limit, or its shares are not counted yet.
 
     :param urgent: ignore a small excess, such as a short burst of writes can cause.
     """
     ledger = rows.read_ledger(connection)
     before_ms = max(0, now_ms - ledger.days * DAY_MS - (SLACK_MS if urgent else 0))
-    other = connection.execute(_FIRST_OF_OTHER_KIND).fetchone()
+    other = connection.execute(FIRST_OF_OTHER_KIND).fetchone()
     return (
         ledger.bytes > ledger.bytes_max + (SLACK_BYTES if urgent else 0)
+        or shares.backlog(connection) > 0
         or (other is not None and other[1] < before_ms)
         or _last_older(connection, ledger.aged, before_ms, 1) > 0
         or (
@@ -69,6 +75,10 @@ def trim(connection: Connection, now_ms: int) -> None:
 
     :param now_ms: the time in milliseconds since 1970; 0 to ignore the age.
     """
+    if shares.backlog(connection):
+        shares.count_backlog(connection, COUNTED_ROWS_MAX)
+        if shares.backlog(connection):
+            return  # the largest share is still unknown
     _trim_by_age(connection, now_ms - rows.read_ledger(connection).days * DAY_MS)
     ledger = rows.read_ledger(connection)
     if ledger.bytes > ledger.bytes_max and rows.has_shares(connection):
@@ -86,10 +96,11 @@ def _trim_by_age(connection: Connection, before_ms: int) -> None:
     if _last_older(connection, aged, before_ms, 1):
         last = _last_older(connection, aged, before_ms, ROWS_MAX)
         connection.execute("UPDATE history SET aged = ?", (last,))
-        removal.remove_revisions(connection, [_REPLACED], aged, last)
+        removal.choose(connection, [_REPLACED], aged, last)
+        removal.remove_chosen(connection)
         removal.drop_values(connection, WINDOW, {"after": aged, "last": last})
     for _ in range(ROWS_MAX // _STEP_ROWS):
-        other = connection.execute(_FIRST_OF_OTHER_KIND).fetchone()
+        other = connection.execute(FIRST_OF_OTHER_KIND).fetchone()
         if other is None or other[1] >= before_ms:
             return
         removal.remove_change(connection, *other)
@@ -112,25 +123,36 @@ def _last_older(connection: Connection, after: int, before_ms: int, limit: int) 
     return int(last or 0)
 
 
+class _Usage(NamedTuple):
+    """The bytes in a writer's share, and how many of them it loses as values."""
+
+    writer: int
+    size: int
+    spare_value_bytes: int
+
+
 def _trim_shares(connection: Connection, bytes_max: int) -> None:
     """Trim the tokens that use the most history, until it fits or one batch of work is done."""
-    end = shares.count(connection, 4 * ROWS_MAX)
+    has_charges = engine.level(connection) < rows.ONE_WRITER_LEVEL
+    end = old_levels.charge(connection, COUNTED_ROWS_MAX) if has_charges else 0
     budget = ROWS_MAX
     target = bytes_max
     connection.execute("DELETE FROM writers WHERE id AND NOT record_bytes")
     while budget > 0:
-        found = connection.execute(
-            "SELECT id, record_bytes + value_bytes AS size,"
-            f" value_bytes - {VALUES_PER_RECORD} * record_bytes FROM writers ORDER BY size DESC, id"
-        ).fetchall()
-        sizes = [size for _, size, _ in found] + [0]
+        found = [_Usage(*row) for row in connection.execute(_USAGES)]
+        tokens = [[usage] for usage in found] if has_charges else _by_token(found)
+        sizes = [*map(_size, tokens), 0, 0]
         target = max(target, sum(sizes) - BYTES_MAX)
         # The largest share must not fall far below the second one.
         excess = min(sum(sizes) - target, sizes[0] - sizes[1] * 15 // 16)
         if excess <= 0:
             return
-        for writer, _, spare_value_bytes in found:
-            share = Share(connection, writer, end, budget, is_alone=not sizes[1])
+        for writer, _, spare_value_bytes in chain.from_iterable(tokens):
+            share = (
+                old_levels.ChargedShare(connection, writer, end, budget, is_alone=not sizes[1])
+                if has_charges
+                else Share(connection, writer, budget)
+            )
             work = share.trim_values(min(excess, spare_value_bytes)) if spare_value_bytes > 0 else 0
             work = work or share.trim_records(excess)
             if work:
@@ -138,28 +160,22 @@ def _trim_shares(connection: Connection, bytes_max: int) -> None:
         budget -= work + _STEP_ROWS
 
 
+def _by_token(usages: list[_Usage]) -> list[list[_Usage]]:
+    """Join each token's own changes with the ends of its values. The largest sum comes first."""
+    tokens: dict[int, list[_Usage]] = {}
+    for usage in usages:
+        tokens.setdefault(shares.token_of(usage.writer), []).append(usage)
+    return sorted(tokens.values(), key=_size, reverse=True)
+
+
+def _size(usages: list[_Usage]) -> int:
+    return sum(usage.size for usage in usages)
+
+
 def _trim_at_level_4(connection: Connection, ledger: Ledger) -> None:
     target = max(ledger.bytes_max, ledger.bytes - BYTES_MAX)
     budget = ROWS_MAX
     while budget > 0 and ledger.bytes > target:
-        budget -= _trim_step_at_level_4(connection, ledger, ledger.bytes - target, budget)
+        work = old_levels.trim_any_writer(connection, ledger, ledger.bytes - target, budget)
+        budget -= work + _STEP_ROWS
         ledger = rows.read_ledger(connection)
-
-
-def _trim_step_at_level_4(connection: Connection, ledger: Ledger, excess: int, limit: int) -> int:
-    """Trim about ``excess`` bytes of any writer's history. Return the work done, in rows."""
-    count, last = removal.next_rows(connection, ledger.swept, excess, limit)
-    if count:
-        connection.execute("UPDATE history SET swept = ?", (last,))
-        spared = removal.earlier(WINDOW, "older.id <= :after")
-        surplus = removal.surplus_of(spared, WINDOW)
-        removal.remove_revisions(connection, surplus, ledger.swept, last)
-        return count + _STEP_ROWS
-    other = connection.execute(_FIRST_OF_OTHER_KIND).fetchone()
-    (oldest,) = connection.execute("SELECT min(at) FROM revisions").fetchone()
-    if other is not None and (oldest is None or other[0] < oldest):
-        removal.remove_change(connection, *other)
-        return _STEP_ROWS
-    count, last = removal.next_rows(connection, 0, excess, limit)
-    removal.remove_revisions(connection, [WINDOW], 0, last)
-    return count + _STEP_ROWS

@@ -12,6 +12,8 @@ can imitate that, because every release accepts only a UUID as an accessor.
 """
 SHARES_LEVEL = 5
 """The feature level from which each writer has a share, and the times are in order."""
+ONE_WRITER_LEVEL = 6
+"""The feature level from which one writer pays for a change and for all its revisions."""
 STRIDE = 8
 KEYS = "keys"
 """The kind of the changes that consist of revisions."""

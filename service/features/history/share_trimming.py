@@ -1,10 +1,10 @@
 """Shrinks the history by removing what one *writer* (a token) has written.
 
-The table ``writers`` has four cursors per writer, which move from its oldest revision to its
+The table ``trim_cursors`` has four cursors per writer, which move from its oldest revision to its
 newest. A revision is *surplus* if its key has many newer ones. The cursor ``surplus_values``
 removes the old values of surplus revisions. Once it is at the end, ``oldest_values`` removes the
 old values of any revision. ``surplus_records`` and ``oldest_records`` remove whole revisions in the
-same way.
+same way. A cursor is an index and a key, so a huge change is trimmed in parts.
 
 A revision can become surplus after a cursor has passed it. So each step also checks the earlier
 revisions of the keys that it passes.
@@ -14,12 +14,49 @@ import math
 from sqlite3 import Connection
 
 from service.features.history import removal, shares
-from service.features.history.removal import WINDOW, WITHOUT_REVISIONS
-from service.features.history.rows import CHANGE_BYTES, KEYS
+from service.features.history.removal import SPARED, WITHOUT_REVISIONS
+from service.features.history.rows import CHANGE_BYTES, KEYS, RECORD_BYTES, REVISION_BYTES
 
-_ROW_BYTES_MIN = 40
-_LISTED = "id IN (SELECT value FROM json_each(:ids))"
-_PART_OF_CHANGE = f"(SELECT ({CHANGE_BYTES}) / keys FROM changes WHERE at = revisions.at)"
+_OWN = """changes CROSS JOIN revisions ON revisions.at = changes.at AND actor = :writer
+    AND changes.at >= :at AND revisions.key >= iif(changes.at = :at, :key, x'')"""
+"""A writer's revisions, from a cursor on."""
+_IN_ORDER = "ORDER BY changes.at, revisions.key"
+_PART_OF_CHANGE = f"({CHANGE_BYTES}) / max(keys, 1)"
+_SAMPLE = f"""SELECT max(size) FROM
+    (SELECT {REVISION_BYTES} + {_PART_OF_CHANGE} AS size FROM {_OWN} {_IN_ORDER} LIMIT 16)"""
+"""Estimates the size of the next revisions, so that most steps read their rows only once."""
+_CHOOSE = f"""
+    INSERT INTO removed SELECT id, revisions.at, key, deleted, actor, {RECORD_BYTES}, length(old),
+        {_PART_OF_CHANGE}, iif(previous > trimmed, previous, 0), heads.number - revisions.number
+    FROM {{}} LEFT JOIN heads USING (key)
+"""
+"""``previous`` becomes 0 if that revision is gone. ``newer`` counts the key's later revisions."""
+_TAKE = f"{_CHOOSE.format(_OWN)} {_IN_ORDER} LIMIT :limit"
+_LAST_TAKEN = "SELECT at, key FROM removed WHERE id = last_insert_rowid()"
+
+
+def _choose_earlier(condition: str) -> str:
+    """Return the statement that adds the predecessors of the revisions in ``removed`` to it.
+
+    :param condition: SQL that tests a predecessor under the alias ``older``. The search through a
+        key's revisions stops at the first one that fails this test.
+    """
+    step = f"""SELECT older.id, older.key, older.previous FROM {{}} AS later CROSS JOIN revisions
+        AS older ON older.at = later.previous AND older.key = later.key
+        WHERE later.previous AND older.id NOT IN (SELECT id FROM removed) AND {condition}"""
+    found = f"found AS ({step.format('removed')} UNION ALL {step.format('found')})"
+    chosen = _CHOOSE.format("revisions CROSS JOIN changes USING (at)")
+    return f"{chosen} WHERE id IN (WITH RECURSIVE {found} SELECT id FROM found)"
+
+
+_EARLIER = {
+    "surplus_values": _choose_earlier(
+        "(older.old IS NOT NULL OR older.old_flags IS NULL)"
+        " AND (SELECT actor FROM changes WHERE at = older.at) = :writer"
+    ),
+    "surplus_records": _choose_earlier("true"),
+    "oldest_records": _choose_earlier("true"),
+}
 
 
 class Share:
@@ -28,64 +65,31 @@ class Share:
     Each method removes at most about ``excess`` bytes. It returns the number of rows that it has
     examined; 0 if there was nothing to remove.
 
-    :param end: the id of the newest revision that may be trimmed.
     :param limit: the most revisions to look at.
-    :param is_alone: whether there is no other writer, which allows faster queries.
     """
 
-    def __init__(
-        self, connection: Connection, writer: int, end: int, limit: int, *, is_alone: bool
-    ) -> None:
+    def __init__(self, connection: Connection, writer: int, limit: int) -> None:
         self._connection = connection
         self._writer = writer
-        self._end = end
         self._limit = limit
-        self._is_alone = is_alone
-        # Three forms of SQL for the writer's revisions: a test of one, all, and those of a step.
-        self._is_own = f"coalesce((SELECT writer FROM charges WHERE id = older.id), 0) = {writer:d}"
-        self._own = f"charges CROSS JOIN revisions USING (id) WHERE writer = {writer:d}"
-        self._window = f"id IN (SELECT id FROM charges WHERE writer = {writer:d} AND {WINDOW})"
-        if is_alone:
-            self._is_own = "1"
-            self._own = "revisions WHERE 1"
-            self._window = WINDOW
-        elif not writer:  # the writer 0 has no charges
-            free = "id NOT IN (SELECT id FROM charges)"
-            self._own = f"revisions WHERE {free}"
-            self._window = f"{WINDOW} AND {free}"
 
     def trim_values(self, excess: int) -> int:
         """Remove up to about ``excess`` bytes of old values, but keep the record of each change."""
-        count, after, last = self._advance("surplus_values", excess)
-        is_kept = "(older.old IS NOT NULL OR older.old_flags IS NULL)"
-        spared = removal.earlier(
-            self._window, f"older.id <= :after AND {self._is_own} AND {is_kept}"
-        )
-        conditions = removal.surplus_of(spared, self._window)
-        if not count:
+        if not (count := self._choose("surplus_values", excess)):
             change = "UPDATE attachments SET value_bytes = 0"
             if self._trim_attachment(change, "value_bytes", self._next_index("oldest_values")):
                 return 1
-            count, after, last = self._advance("oldest_values", excess)
-            conditions = [self._window]
-        for condition in conditions:
-            # The search is most of the work, and drop_values would run it three times.
-            query = f"SELECT json_group_array(id) FROM revisions WHERE {condition}"
-            (ids,) = self._connection.execute(query, {"after": after, "last": last}).fetchone()
-            removal.drop_values(self._connection, _LISTED, {"ids": ids})
+            count = self._choose("oldest_values", excess)
+        removal.drop_values(self._connection, "id IN (SELECT id FROM removed)", {})
         return count
 
     def trim_records(self, excess: int) -> int:
         """Delete a batch of this token's revisions, and all older revisions of the same keys."""
-        count, after, last = self._advance("surplus_records", excess)
-        earlier = removal.earlier(self._window, f"(older.id <= :after OR NOT {self._is_own})")
-        conditions = removal.surplus_of(earlier, self._window)
-        if not count:
+        if not (count := self._choose("surplus_records", excess)):
             if self._trim_other_kind(self._next_index("oldest_records")):
                 return 1
-            count, after, last = self._advance("oldest_records", excess)
-            conditions = [self._window] if self._is_alone else [earlier, self._window]
-        removal.remove_revisions(self._connection, conditions, after, last, self._writer)
+            count = self._choose("oldest_records", excess)
+        removal.remove_chosen(self._connection, self._writer)
         return count
 
     def _trim_other_kind(self, before: float) -> bool:
@@ -126,33 +130,60 @@ class Share:
         return self._connection.execute(statement, (self._writer, before)).rowcount
 
     def _next_index(self, cursor: str) -> float:
-        """Return the index of this token's next revision to trim; infinity if there is none.
-
-        :param cursor: the column of the table ``writers`` that says how far trimming has come.
-        """
-        after = f"SELECT {cursor} FROM writers WHERE id = ?"
-        query = f"SELECT at FROM {self._own} AND id > ({after}) ORDER BY id LIMIT 1"
-        found = self._connection.execute(query, (self._writer,)).fetchone()
+        """Return the index of this writer's next revision to trim; infinity if there is none."""
+        query = f"SELECT changes.at, revisions.key FROM {_OWN} {_IN_ORDER} LIMIT 1"
+        found = self._connection.execute(query, self._position(cursor)).fetchone()
+        # The cursor passes the changes without revisions, so that no later step reads them again.
+        end = "SELECT coalesce(max(at), 0) + 1, x'' FROM changes"
+        self._move(cursor, *(found or self._connection.execute(end).fetchone()))
         return int(found[0]) if found else math.inf
 
-    def _advance(self, cursor: str, excess: int) -> tuple[int, int, int]:
-        """Select this token's next revisions to trim, about ``excess`` bytes, and move past them.
+    def _choose(self, cursor: str, excess: int) -> int:
+        """Move a cursor over about ``excess`` bytes, and put what it trims into ``removed``.
 
-        :param cursor: the column of the table ``writers`` that holds the last processed revision
-            id.
-        :returns: the number of selected revisions, and the cursor's old and new value.
+        :returns: the number of revisions that the cursor has passed.
         """
         connection = self._connection
-        where = f"WHERE id = {self._writer:d}"
-        after, end = connection.execute(
-            f"SELECT {cursor}, min(?, (SELECT coalesce(max(id), 0) FROM revisions))"
-            f" FROM writers {where}",
-            (self._end,),
-        ).fetchone()
-        among = removal.Selection(self._own, end)
-        if cursor == "oldest_records":  # only here is the exact size worth its time
-            among = among._replace(change_bytes=_PART_OF_CHANGE)
-        limit = min(self._limit, excess // _ROW_BYTES_MIN + 1)  # more rows can't fit
-        count, last = removal.next_rows(connection, after, excess, limit, among)
-        connection.execute(f"UPDATE writers SET {cursor} = ? {where}", (last or end,))
-        return count, after, last
+        removal.begin_choice(connection)
+        if self._next_index(cursor) == math.inf:
+            return 0
+        count = self._take(cursor, excess)
+        if cursor in _EARLIER:
+            connection.execute(_EARLIER[cursor], {"writer": self._writer})
+        if cursor in {"surplus_values", "surplus_records"}:
+            connection.execute("DELETE FROM removed WHERE newer < ?", (SPARED,))
+        return count
+
+    def _take(self, cursor: str, excess: int) -> int:
+        """Put the next revisions into ``removed``, move the cursor, and return their number.
+
+        Only a single revision may exceed ``excess`` bytes.
+        """
+        connection = self._connection
+        position = self._position(cursor)
+        (row_bytes,) = connection.execute(_SAMPLE, position).fetchone()
+        limit = min(self._limit, excess // row_bytes)
+        while True:
+            count = connection.execute(_TAKE, position | {"limit": max(1, limit)}).rowcount
+            query = "SELECT total(record + change_bytes) + total(value) FROM removed"
+            (size,) = connection.execute(query).fetchone()
+            if size <= excess or count <= 1:
+                break
+            limit = count * excess // int(size)
+            removal.begin_choice(connection)
+        index, key = connection.execute(_LAST_TAKEN).fetchone()
+        self._move(cursor, index, key + b"\0")
+        return count
+
+    def _position(self, cursor: str) -> dict[str, object]:
+        """Return the parameters that make :data:`_OWN` begin at a cursor."""
+        query = f"SELECT {cursor}_at, {cursor}_key FROM trim_cursors WHERE writer = ?"
+        index, key = self._connection.execute(query, (self._writer,)).fetchone() or (0, b"")
+        return {"writer": self._writer, "at": index, "key": key}
+
+    def _move(self, cursor: str, index: int, key: bytes) -> None:
+        self._connection.execute(
+            f"INSERT INTO trim_cursors (writer, {cursor}_at, {cursor}_key) VALUES (?1, ?2, ?3)"
+            f" ON CONFLICT DO UPDATE SET {cursor}_at = ?2, {cursor}_key = ?3",
+            (self._writer, index, key),
+        )

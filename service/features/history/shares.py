@@ -1,16 +1,26 @@
 """Counts how much of the history each writer uses, and records which keys have lost history.
 
-A *writer* is the id of a token in the table ``actors``, or 0 for all changes without a token. Usage
-is counted only when the history is trimmed, so counting does not slow down writes.
+Each change has one *writer*, in its column ``actor``, which pays for it and for all its revisions.
+The writer is the id of a token in the table ``actors``. No token asks for the end of a TTL or of a
+session, so the token that wrote the deleted values pays. Such a change has the complement of this
+token's id (``~id``), because the history must not say that the token has made the change.
+
+New changes are counted with their batch. After an upgrade or a restore, the trims first count the
+*backlog* of earlier changes, in parts. For level 5, see ``old_levels.py``.
 """
 
-from collections.abc import Iterable, Mapping
+import math
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby
 from operator import itemgetter
 from os.path import commonprefix
 from sqlite3 import Connection
+from typing import NamedTuple
 
-from service.features.history.rows import CHANGE_BYTES, RECORD_BYTES, has_shares
+from msgspec import json
+
+from service.features.history.rows import CHANGE_BYTES, ONE_WRITER_LEVEL, RECORD_BYTES, SHARES_LEVEL
+from service.store.disk import engine
 
 FORGOTTEN_MAX, FORGOTTEN_BYTES_MAX = 512, 256
 """The number of prefixes for each writer, and their length."""
@@ -18,82 +28,145 @@ ADD = """ON CONFLICT (id) DO UPDATE SET record_bytes = record_bytes + excluded.r
     value_bytes = value_bytes + excluded.value_bytes"""
 INSERT = "INSERT INTO writers (id, record_bytes, value_bytes)"
 
-_UNKNOWN_WRITER = -1
-"""Pays for a deleted value whose writer is no longer known. If the writer 0 paid, a token could
-push out the history from before access control, by letting such values expire.
+UNMERGED = "LIMIT -1 OFFSET 0"
+"""Keeps SQLite from merging a query into :func:`add`, where it would sort whole values."""
+
+NO_TOKEN, UNKNOWN, SEVERAL = 0, 1, 2
+"""The writers that are not tokens. The last two pay for the end of values whose writer is no longer
+known, and of values of several writers. If ``NO_TOKEN`` paid, a token could push out the history
+from before access control, by letting values expire.
 """
-_COUNTED = "(SELECT counted FROM writers WHERE id = 0)"
-_NEW = "at > :after AND at <= :last"
-# No token asks for the end of a TTL or a session, so the writer of the old value pays for it.
-_CHARGE = f"""
-    INSERT INTO charges SELECT id, coalesce(
-        actor,
-        (SELECT coalesce(actor, 0) FROM changes WHERE at = previous),
-        iif(deleted, {_UNKNOWN_WRITER}, 0)
-    ) AS writer
-    FROM revisions CROSS JOIN changes USING (at)
-    WHERE EXISTS (SELECT 1 FROM actors) AND {_NEW} AND writer
+_BACKLOG = "SELECT coalesce(max(modify_index), 0) FROM table_indexes WHERE name = 'uncounted'"
+_PAYS_FOR_END = f"""coalesce((
+    SELECT coalesce(~actors.id, {NO_TOKEN}) FROM changes AS written
+    LEFT JOIN actors ON actors.id = written.actor WHERE written.at = {{}}
+), iif(EXISTS (SELECT 1 FROM actors), {UNKNOWN}, {NO_TOKEN}))"""
+"""The writer that pays for the end of the value that was written at an index."""
+_ASSIGN = f"""
+    UPDATE changes SET actor = (
+        SELECT CASE WHEN min(deleted) IS NOT 1 THEN {NO_TOKEN}
+            WHEN min(writer) = max(writer) THEN min(writer) ELSE {SEVERAL} END
+        FROM (SELECT deleted, iif(deleted, {_PAYS_FOR_END.format("previous")}, NULL) AS writer
+            FROM revisions WHERE revisions.at = changes.at)
+    ) WHERE at BETWEEN ? AND ? AND actor IS NULL
+"""
+_SIZES = f"""
+    SELECT actor AS writer, {CHANGE_BYTES} + coalesce(sum({RECORD_BYTES}), 0) AS record,
+        sum(length(old)) AS value
+    FROM changes LEFT JOIN revisions USING (at) WHERE at BETWEEN :first AND :last GROUP BY at
 """
 
 
-def count(connection: Connection, limit: int) -> int:
-    """Add the sizes of about ``limit`` new history rows to the usage of the tokens that wrote them.
+def token_of(writer: int) -> int:
+    """Return a number that is the same for a token's own changes and for the ends of its values."""
+    return max(writer, ~writer)
 
-    :returns: the id of the newest revision that is now included in the usage.
+
+def group_by_writer(connection: Connection, keys: Sequence[bytes]) -> list[list[bytes]]:
+    """Divide existing keys into groups that may expire in one change. The order stays."""
+    if not keys or engine.level(connection) < ONE_WRITER_LEVEL:
+        return [list(keys)]
+    writer = _PAYS_FOR_END.format("(SELECT at FROM heads WHERE key = unhex(listed.value))")
+    query = f"SELECT json_group_array({writer} ORDER BY listed.key) FROM json_each(?) AS listed"
+    listed = json.encode([key.hex() for key in keys]).decode()
+    (writers,) = connection.execute(query, (listed,)).fetchone()
+    groups: dict[int, list[bytes]] = {}
+    for key, found in zip(keys, json.decode(writers), strict=True):
+        groups.setdefault(found, []).append(key)
+    return list(groups.values())
+
+
+def assign(connection: Connection, first: int, last: int) -> None:
+    """Give a writer to each change without a token, from the index ``first`` up to ``last``."""
+    connection.execute(_ASSIGN, (first, last))
+
+
+def count(connection: Connection, first: int, last: int) -> None:
+    """Add the new changes from the index ``first`` up to ``last`` to the shares and to the size."""
+    add(connection, _SIZES, {"first": first, "last": last})
+
+
+def start_over(connection: Connection) -> None:
+    """Take all changes out of the shares, and make them the backlog."""
+    connection.execute("DELETE FROM charges")
+    connection.execute("DELETE FROM writers")
+    sizes = "SELECT writer, sum(record_bytes), sum(value_bytes) FROM attachments GROUP BY writer"
+    connection.execute(f"{INSERT} {sizes}")
+    _store_backlog(connection, before=math.inf)
+
+
+def backlog(connection: Connection) -> int:
+    """Return the index up to which the changes are not in the shares yet; 0 if all of them are."""
+    return int(connection.execute(_BACKLOG).fetchone()[0])
+
+
+def count_backlog(connection: Connection, limit: int) -> None:
+    """Add the newest changes of the backlog to the shares, with about ``limit`` revisions."""
+    last = backlog(connection)
+    start = "coalesce((SELECT at FROM {} WHERE at <= ?1 ORDER BY at DESC LIMIT 1 OFFSET ?2), 0)"
+    query = f"SELECT max({start.format('changes')}, {start.format('revisions')})"
+    (first,) = connection.execute(query, (last, limit)).fetchone()
+    assign(connection, first, last)
+    add(connection, _SIZES, {"first": first, "last": last}, is_in_size=True)
+    _store_backlog(connection, before=first)
+
+
+def _store_backlog(connection: Connection, before: float) -> None:
+    newest = "SELECT 'uncounted', coalesce(max(at), 0) FROM changes WHERE at > 0 AND at < ?"
+    connection.execute(f"REPLACE INTO table_indexes {newest}", (before,))
+
+
+class Payers(NamedTuple):
+    """SQL for the writer whose share contains a row. It gives NULL if no share contains the row."""
+
+    of_revision: str
+    of_change: str
+
+
+def payers(connection: Connection) -> Payers:
+    """Return who pays for the rows of ``revisions`` and ``changes``, at the state's level."""
+    level = engine.level(connection)
+    if level >= ONE_WRITER_LEVEL:
+        actor = f"iif(at > ({_BACKLOG}), actor, NULL)" if backlog(connection) else "actor"
+        return Payers(f"(SELECT {actor} FROM changes WHERE at = revisions.at)", actor)
+    if level < SHARES_LEVEL:
+        return Payers("NULL", "NULL")
+    counted = "iif(at <= (SELECT counted FROM writers WHERE id = 0), coalesce({}, 0), NULL)"
+    charged = "(SELECT writer FROM charges WHERE id = revisions.id)"
+    return Payers(counted.format(charged), counted.format("actor"))
+
+
+def add(
+    connection: Connection,
+    sizes: str,
+    parameters: Mapping[str, object],
+    *,
+    sign: int = 1,
+    is_in_size: bool = False,
+) -> list[int]:
+    """Add bytes to the shares and to the history's size. Return the writers of these shares.
+
+    :param sizes: a query with the columns ``writer``, ``record`` and ``value``. The last two are
+        the bytes of metadata and of old values. A row without a writer changes only the size.
+    :param sign: -1 to subtract the bytes.
+    :param is_in_size: whether the history's size already contains the bytes.
     """
-    connection.execute("INSERT OR IGNORE INTO writers (id) VALUES (0)")
-    after, *ends = connection.execute(
-        """SELECT counted, (SELECT max(counted, coalesce(max(at), 0)) FROM changes),
-            (SELECT at FROM changes WHERE at > counted ORDER BY at LIMIT 1 OFFSET :limit),
-            (SELECT at FROM revisions WHERE at > counted ORDER BY at LIMIT 1 OFFSET :limit)
-        FROM writers WHERE id = 0""",
-        {"limit": limit},
+    # The result is one row, because the thread releases the interpreter lock for each row.
+    sums, size = connection.execute(
+        f"""SELECT json_group_array(json_array(writer, record, value))
+            FILTER (WHERE writer IS NOT NULL), sum(record + value)
+        FROM (
+            SELECT writer, {sign} * sum(record) AS record, {sign} * coalesce(sum(value), 0) AS value
+            FROM ({sizes}) GROUP BY writer
+        )""",
+        parameters,
     ).fetchone()
-    new = {"after": after, "last": min(end for end in ends if end is not None)}
-    connection.execute("UPDATE writers SET counted = :last WHERE id = 0", new)
-    connection.execute(_CHARGE, new)
-    add_revisions(connection, f"revisions WHERE {_NEW}", new, RECORD_BYTES, "length(old)")
-    add_changes(connection, _NEW, new, 1)
-    last = "SELECT max(at) FROM revisions WHERE at <= :last"
-    query = f"SELECT coalesce(max(id), 0) FROM revisions WHERE at = ({last})"
-    return int(connection.execute(query, new).fetchone()[0])
-
-
-def add_revisions(
-    connection: Connection, source: str, parameters: Mapping[str, object], record: str, value: str
-) -> None:
-    """Adjust each token's history usage for the revisions in ``source``.
-
-    Revisions that :func:`count` has not reached yet are skipped.
-
-    :param source: a table with a WHERE clause.
-    :param record: SQL for the bytes of metadata to add per revision; negative to subtract.
-    :param value: SQL for the bytes of the old value to add per revision; negative to subtract.
-    """
-    rows = f"SELECT id, {record} AS record, {value} AS value FROM {source} AND +at <= {_COUNTED}"
-    # Without OFFSET, SQLite merges the queries, and sorts whole values instead of their lengths.
-    _add(connection, f"({rows} LIMIT -1 OFFSET 0) LEFT JOIN charges USING (id)", parameters)
-
-
-def add_changes(
-    connection: Connection, condition: str, parameters: Mapping[str, object], sign: int
-) -> None:
-    """Add the sizes of the matching changes to the history usage of the tokens that made them.
-
-    :param sign: 1 to add the sizes, or -1 to subtract them.
-    """
-    rows = f"SELECT actor AS writer, {sign} * ({CHANGE_BYTES}) AS record, 0 AS value FROM changes"
-    _add(connection, f"({rows} WHERE {condition} AND +at <= {_COUNTED})", parameters)
-
-
-def _add(connection: Connection, source: str, parameters: Mapping[str, object]) -> None:
-    if has_shares(connection):
-        writer = "coalesce(writer, 0)"
-        add = f"{INSERT} SELECT {writer}, sum(record), coalesce(sum(value), 0) FROM {source}"
-        # The rows often have one writer, and sorting them into groups would double the time.
-        if_one_writer = f"{add} HAVING min({writer}) = max({writer}) {ADD}"
-        if not connection.execute(if_one_writer, parameters).rowcount:
-            connection.execute(f"{add} GROUP BY 1 {ADD}", parameters)
+    if writers := [writer for writer, _, _ in json.decode(sums)]:
+        listed = "SELECT value ->> 0, value ->> 1, value ->> 2 FROM json_each(?) WHERE true"
+        connection.execute(f"{INSERT} {listed} {ADD}", (sums,))
+    if size and not is_in_size:
+        connection.execute("UPDATE history SET bytes = bytes + ?", (size,))
+    return writers
 
 
 def forget(connection: Connection, writer: int, keys: Iterable[tuple[bytes, int]]) -> None:

@@ -24,7 +24,14 @@ from sqlalchemy import (
 )
 
 from service.features.history import restoring, shares
-from service.features.history.rows import KEYS, LEVEL, SHARES_LEVEL, STRIDE, Ledger
+from service.features.history.rows import (
+    KEYS,
+    LEVEL,
+    ONE_WRITER_LEVEL,
+    SHARES_LEVEL,
+    STRIDE,
+    Ledger,
+)
 from service.store.tables import Archived, OnRestore, StateTable, strict_table
 
 changes = strict_table(
@@ -34,7 +41,7 @@ changes = strict_table(
     Column("kind", Text, nullable=False),
     # The number of its revisions. If fewer are left, the change was trimmed in part.
     Column("keys", Integer, nullable=False),
-    Column("actor", Integer),
+    Column("actor", Integer),  # the writer; see service.features.history.shares
     Column("author", Text, nullable=False),
     Column("address", Text, nullable=False),
     Column("reason", Text, nullable=False),
@@ -102,13 +109,20 @@ def _numbers(name: str, key: str, *columns: str) -> Table:
     return strict_table(name, Column(key, Integer, primary_key=True), *others)
 
 
-writers = _numbers(
-    *("writers", "id", "record_bytes", "value_bytes"),
-    "counted",  # only for the writer 0: the index up to which all shares are counted
-    *("surplus_values", "oldest_values", "surplus_records", "oldest_records"),  # cursors of trims
+_CURSORS = ("surplus_values", "oldest_values", "surplus_records", "oldest_records")
+writers = _numbers("writers", "id", "record_bytes", "value_bytes", "counted", *_CURSORS)
+"""The shares. Only level 5 uses the columns after the bytes."""
+trim_cursors = strict_table(
+    "trim_cursors",
+    Column("writer", Integer, primary_key=True),
+    *(
+        Column(f"{cursor}_{part}", kind, nullable=False, server_default=text(start))
+        for cursor in _CURSORS
+        for part, kind, start in (("at", Integer, "0"), ("key", LargeBinary, "x''"))
+    ),
 )
 charges = _numbers("charges", "id", "writer")
-"""Who pays for a counted revision. The revisions of the writer 0 have no row."""
+"""Who pays for a counted revision at level 5, unless the writer 0 does. Empty at later levels."""
 Index("charges_of_writers", charges.c.writer)
 attachments = _numbers("attachments", "at", "writer", "stamp_ms", "record_bytes", "value_bytes")
 """What another feature keeps under the rules of the history. Its triggers follow these rows."""
@@ -130,6 +144,11 @@ _ATTACHED = {
     "attachment_added": _counting("INSERT", "NEW", "NEW.record_bytes", "NEW.value_bytes"),
     "attachment_changed": _counting("UPDATE", "NEW", "0", "NEW.value_bytes - OLD.value_bytes"),
     "attachment_removed": _counting("DELETE", "OLD", "-OLD.record_bytes", "-OLD.value_bytes"),
+}
+_WRITER_REMOVED = {
+    "writer_removed": (
+        "AFTER DELETE ON writers BEGIN DELETE FROM trim_cursors WHERE writer = OLD.id; END"
+    )
 }
 
 
@@ -185,4 +204,5 @@ TABLES = [
     _table(forgotten, level=SHARES_LEVEL, archived=restoring.FORGOTTEN),
     StateTable(attachments, SHARES_LEVEL, OnRestore.EMPTY, triggers=_ATTACHED),
     *(StateTable(table, SHARES_LEVEL, OnRestore.EMPTY) for table in (writers, charges, own_times)),
+    StateTable(trim_cursors, ONE_WRITER_LEVEL, OnRestore.EMPTY, triggers=_WRITER_REMOVED),
 ]

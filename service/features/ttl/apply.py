@@ -9,11 +9,6 @@ from service.store.apply import conditions, kv
 from service.store.registry import StatePart
 from service.store.transaction import Transaction
 
-KEYS_MAX = 256
-"""The number of keys that one entry deletes at most, so that other writes don't wait long. All
-nodes need the same number, so a change needs a new feature level.
-"""
-
 
 def put(transaction: Transaction, index: int, stamp_ms: int, command: KvExpiring) -> WriteResult:
     """Set a key. If this succeeds, the key's deadline is the entry's time stamp plus the TTL."""
@@ -36,7 +31,7 @@ def expire(transaction: Transaction, index: int, stamp_ms: int, command: ExpireK
     an earlier entry has renewed it.
     """
     _check_level(transaction)
-    for key in rows.due(transaction.open(), min(command.until_ms, stamp_ms), KEYS_MAX):
+    for key in rows.due(transaction.open(), min(command.until_ms, stamp_ms))[0]:
         transaction.delete(index, stamp_ms, key)
     return True
 

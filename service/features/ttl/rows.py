@@ -2,9 +2,15 @@
 
 from sqlite3 import Connection
 
+from service.features.history.shares import group_by_writer
+
 TABLE = "deadlines"
 LEVEL = 3
 """The feature level that creates the table."""
+KEYS_MAX = 256
+"""The number of keys that one entry deletes at most, so that other writes don't wait long. All
+nodes need the same number, so a change needs a new feature level.
+"""
 
 
 def add(connection: Connection, key: bytes, at_ms: int) -> None:
@@ -18,10 +24,15 @@ def earliest(connection: Connection) -> int | None:
     return at_ms
 
 
-def due(connection: Connection, until_ms: int, limit: int) -> list[bytes]:
-    """Return up to ``limit`` keys that expire at or before ``until_ms``, the earliest first."""
+def due(connection: Connection, until_ms: int) -> list[list[bytes]]:
+    """Return up to :data:`KEYS_MAX` keys that expire at or before ``until_ms``, the earliest first.
+
+    :returns: at least one group of keys. Each group needs an entry of its own, because only one
+        token's share of the history pays for a change.
+    """
     query = "SELECT key FROM deadlines WHERE at_ms <= ? ORDER BY at_ms, key LIMIT ?"
-    return [key for (key,) in connection.execute(query, (until_ms, limit))]
+    keys = [key for (key,) in connection.execute(query, (until_ms, KEYS_MAX))]
+    return group_by_writer(connection, keys)
 
 
 def has_deadline(connection: Connection, key: bytes) -> bool:

@@ -22,8 +22,9 @@ async def expire(context: FeatureContext) -> float | None:
         return None
     if (wait_ms := earliest_ms + GATHER_MS - now_ms) > 0:
         return wait_ms / 1000
-    (result,) = await context.propose(ExpireKeys(now_ms))
-    return None if failure(result) else 0
+    groups = context.read(partial(rows.due, until_ms=now_ms))
+    results = await context.propose(*[ExpireKeys(now_ms)] * len(groups))
+    return None if any(map(failure, results)) else 0
 
 
 def register(context: FeatureContext) -> None:

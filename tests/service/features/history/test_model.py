@@ -25,6 +25,7 @@ from service.features.history.retention import DAY_MS
 from tests.support.api_worker import Worker
 from tests.support.form import by_form
 from tests.support.history_model import Keys, Model, content_of, difference_of, differences
+from tests.support.history_shares import check_shares
 from tests.support.replicas import Replicas
 
 KEYS = ["a/1", "a/2", "a/b/1", "b/1", "b/busy"]
@@ -386,11 +387,7 @@ class Run:
         for node in self.nodes.workers:
             self.nodes.catch_up(node)
         assert len({node.agent.machine.digest() for node in self.nodes.workers}) == 1
-        sizes = self.query(
-            f"SELECT total({rows.REVISION_BYTES}) FROM revisions"
-            f" UNION ALL SELECT total({rows.CHANGE_BYTES}) FROM changes"
-        )
-        assert self.read(rows.read_ledger).bytes == sum(size for (size,) in sizes)
+        self.read(check_shares)
         assert not self.query(
             "SELECT at FROM changes WHERE kind = 'keys' EXCEPT SELECT at FROM revisions"
         )

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Callable
+from itertools import pairwise
 from types import SimpleNamespace
 from typing import Any
 
@@ -12,7 +13,10 @@ from service.domain import codec
 from service.domain.acl.authorizer import Range
 from service.domain.commands import (
     Command,
+    ExpireKeys,
     KvDelete,
+    KvDeleteTree,
+    KvExpiring,
     KvLock,
     KvPut,
     RaiseLevel,
@@ -24,8 +28,9 @@ from service.domain.entries import Session
 from service.domain.history import Revert, SetRetention, TrimHistory
 from service.domain.origin import Origin
 from service.domain.rollouts import EndRollout, Instance, NewValue, StartRollout
-from service.features.history import past, retention, rows, tasks, undo
+from service.features.history import changes, past, retention, rows, tasks, undo
 from service.features.history.retention import DAY_MS
+from service.features.ttl import tasks as ttl_tasks
 from tests.support.state_node import Node
 
 NOW_MS = time.time_ns() // 1_000_000
@@ -48,8 +53,8 @@ def query(node: Node, text: str) -> list[Any]:
 def context_of(node: Node, *, clock_agrees: bool = True) -> Any:
     """What the leader's tasks need."""
 
-    async def propose(command: Command) -> tuple[bytes, ...]:
-        return apply(node, command)
+    async def propose(*commands: Command) -> tuple[bytes, ...]:
+        return apply(node, *commands)
 
     return SimpleNamespace(
         read=lambda read: node.reader.tables(read)[0],
@@ -64,11 +69,11 @@ def lead(node: Node, *, clock_agrees: bool = True) -> None:
         pass
 
 
-@pytest.fixture
-def node(make_node: Callable[[str], Node]) -> Node:
+@pytest.fixture(params=[rows.SHARES_LEVEL, rows.ONE_WRITER_LEVEL])
+def node(make_node: Callable[[str], Node], request: pytest.FixtureRequest) -> Node:
     """A node whose history has begun."""
     made = make_node("node")
-    apply(made, RaiseLevel(rows.SHARES_LEVEL))
+    apply(made, RaiseLevel(request.param))
     return made
 
 
@@ -115,6 +120,20 @@ def test_one_history_cleanup_command_deletes_a_limited_number_of_revisions(
     apply(node, *(KvPut(b"k", b"%d" % number) for number in range(500)), SetRetention(bytes_max=0))
     apply(node, TrimHistory(0))
     assert query(node, "SELECT count(*) FROM revisions") == [(400,)]
+
+
+def test_a_huge_change_is_trimmed_in_parts(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    """No entry removes the whole deletion of a large folder."""
+    apply(node, *(KvPut(b"%d" % number, b"") for number in range(500)), SetRetention(bytes_max=0))
+    lead(node)
+    monkeypatch.setattr(retention, "ROWS_MAX", 100)
+    apply(node, KvDeleteTree(b""))
+    left = [500]
+    for _ in range(20):
+        apply(node, TrimHistory(0))
+        left += query(node, "SELECT count(*) FROM revisions")[0]
+    assert left[-1] == 0
+    assert max(before - after for before, after in pairwise(left)) <= 100
 
 
 GREEDY = Origin("greedy")
@@ -206,6 +225,46 @@ def test_flood_of_expired_lock_values_evicts_no_history_of_other_writers(node: N
         apply(node, *commands)
         lead(node)
     assert query(node, "SELECT old FROM revisions WHERE old IS NOT NULL") == [(b"old",)]
+
+
+@pytest.mark.parametrize("size", [0, 2_000])
+@pytest.mark.parametrize("victim", [Origin("modest"), Origin()], ids=["token", "no token"])
+def test_flood_of_expiring_keys_evicts_no_expiries_of_other_writers(
+    node: Node, victim: Origin, size: int
+) -> None:
+    """The keys of both expire at the same moments. The victim needs over a third of the space."""
+    apply(node, SetRetention(bytes_max=100_000))
+    for turn in range(20):
+        writes = [KvPut(b"a/%d/%d" % (turn, n), bytes(size), origin=GREEDY) for n in range(60)]
+        writes.append(KvPut(b"b/%d" % turn, bytes(1_800), origin=victim))
+        apply(node, *(KvExpiring(write, 1_000) for write in writes), days_ago=1)
+        asyncio.run(ttl_tasks.expire(context_of(node)))
+        assert not query(node, "SELECT key FROM kv")
+        lead(node)
+    assert query(node, "SELECT count(*), count(old) FROM revisions WHERE key > x'62'") == [(40, 20)]
+    assert query(node, "SELECT bytes > 90000 FROM history") == [(True,)]
+
+
+def test_an_expiry_does_not_name_the_token_that_pays_for_it(node: Node) -> None:
+    """The token has written the value, but has not deleted it."""
+    apply(node, KvExpiring(KvPut(b"k", b"", origin=GREEDY), 1_000), days_ago=1)
+    apply(node, ExpireKeys(NOW_MS))
+    change, _ = node.reader.tables(lambda state: changes.find(state, 3))
+    assert change is not None
+    assert not change.accessor
+
+
+def test_a_session_with_values_of_two_tokens_is_not_charged_to_the_modest_one(node: Node) -> None:
+    """The greedy token locks large values with the other token's session."""
+    modest = Origin("modest")
+    apply(node, SetRetention(bytes_max=50_000))
+    apply(node, KvPut(b"k", b"old", origin=modest), KvPut(b"k", b"new", origin=modest))
+    own_lock = KvLock(TxnOperation("lock", b"a", session=SESSION.id), modest)
+    *locking, expiry = FLOODS["ended sessions"](b"b", 0)
+    for _ in range(10):
+        apply(node, *locking, own_lock, expiry)
+        lead(node)
+    assert (b"old",) in query(node, "SELECT old FROM revisions")
 
 
 def test_size_limit_drops_old_values_but_keeps_their_change_records(node: Node) -> None:

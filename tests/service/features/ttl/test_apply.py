@@ -17,7 +17,7 @@ from service.domain.commands import (
 from service.domain.conditions import Condition
 from service.domain.entries import Row, Session
 from service.errors import CommandInvalid
-from service.features.ttl import apply
+from service.features.ttl import rows
 from tests.support.state_node import STAMP_MS, Node
 
 SESSION = "11111111-aaaa-4aaa-8aaa-111111111111"
@@ -138,7 +138,7 @@ def test_a_locked_key_expires(node: Node) -> None:
 def test_expiry_deletes_the_earliest_keys_in_batches(node: Node) -> None:
     """The next entry continues."""
     start(node)
-    puts = [KvExpiring(KvPut(b"%d" % at, b""), 9_000 - at) for at in range(apply.KEYS_MAX + 1)]
+    puts = [KvExpiring(KvPut(b"%d" % at, b""), 9_000 - at) for at in range(rows.KEYS_MAX + 1)]
     at(node, 0, *puts)
     expire(node, 9_000)
     assert deadlines(node) == {b"0": 9_000}

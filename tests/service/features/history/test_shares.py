@@ -1,0 +1,86 @@
+"""The shares of the history stay exact through random writes, an upgrade, restores and trims."""
+
+from collections.abc import Callable
+from random import Random
+
+import pytest
+
+from service.domain import codec, commands
+from service.domain.commands import Command, KvPut, RaiseLevel, Txn, TxnOperation
+from service.domain.entries import Session
+from service.domain.history import Purge, SetRetention, TrimHistory
+from service.domain.origin import Origin
+from service.features.history import retention, rows
+from tests.support.form import by_form
+from tests.support.history_shares import check_shares
+from tests.support.state_node import Node
+
+SESSION = Session("11111111-aaaa-4aaa-8aaa-111111111111", "", "n", 0, "delete", "", 0, None, None)
+STAMP_STEP_MS = retention.DAY_MS // 8
+GAPS = """SELECT key FROM revisions JOIN heads USING (key) GROUP BY key
+    HAVING count(*) != heads.number - min(revisions.number) + 1"""
+
+
+def random_command(dice: Random) -> Command:
+    """A write of one of several tokens or of none, or a command of the cluster."""
+    origin = Origin(dice.choice(["", "a", "b", "b", "c"]), reason="r" * dice.choice([0, 5, 200]))
+    key, *others = [b"k/%d" % (dice.random() ** 3 * 40) for _ in range(dice.randint(2, 12))]
+    value = dice.randbytes(dice.choice([0, 1, 9, 2_000 if origin.actor == "c" else 90]))
+    put = KvPut(key, value, origin=origin)
+    verbs = ["set"] * 9 + ["delete"]
+    txn = Txn([TxnOperation(dice.choice(verbs), other, value) for other in others], origin)
+    once = commands.Once(
+        str(dice.randrange(300)), b"", dice.choice([put, txn]), b"", None, 500, 9000
+    )
+    usual: list[Command] = [put, txn, once, commands.Permitted(dice.choice([0, 0, 1]), put)]
+    usual += [commands.KvExpiring(put, 1_000), TrimHistory(2**60)]
+    rare: list[Command] = [
+        commands.KvDeleteTree(b"k/1", origin),
+        commands.ExpireKeys(2**60),
+        commands.SessionCreate(SESSION),
+        commands.KvLock(TxnOperation("lock", key, value, session=SESSION.id), origin),
+        commands.SessionDestroy(SESSION.id),
+        Purge(key, tree=False, origin=origin),
+    ]
+    return dice.choice(usual * 3 + rare)
+
+
+def apply(node: Node, log: list[Command], batch_entries: int) -> None:
+    """Apply commands. A node with short batches is the leader, which needs the results."""
+    entries = [
+        (index, 1, codec.stamp(codec.encode(command), index * STAMP_STEP_MS))
+        for index, command in enumerate(log, node.machine.applied_index + 1)
+    ]
+    node.machine.on_failed = lambda failed: pytest.fail(failed.reason)
+    for start in range(0, len(entries), batch_entries):
+        node.machine.apply(entries[start : start + batch_entries], awaited=batch_entries < 10)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(by_form(full=12, short=4)))
+def test_shares_equal_a_recount_after_an_upgrade_under_load(
+    make_node: Callable[[str], Node], monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    """Writes and purges go on while the backlog is counted. The batches have no effect."""
+    monkeypatch.setattr(retention, "COUNTED_ROWS_MAX", 20)
+    dice = Random(seed)
+    leader = make_node("leader")
+    follower = make_node("follower")
+    follower.machine._connection.execute("PRAGMA reverse_unordered_selects = 1")
+    beginnings: list[list[Command]] = [
+        [RaiseLevel(4 if seed % 4 == 3 else 5), SetRetention(bytes_max=10_000 << seed % 5)],
+        [RaiseLevel(rows.ONE_WRITER_LEVEL)],
+        [],
+        [commands.RestoreBegin("r"), commands.RestoreCommit("r", 0, 1, 1, last_index=5_000)],
+    ]
+    for beginning in beginnings:
+        log = [*beginning, *(random_command(dice) for _ in range(300)), *[TrimHistory(0)] * 50]
+        apply(leader, log, 1 + seed % 3)
+        apply(follower, log, 100)
+        assert leader.machine.digest() == follower.machine.digest()
+        state = leader.machine._connection
+        assert not retention.is_due(0, state)
+        assert not state.execute(GAPS).fetchall()
+        if leader.machine.level >= rows.ONE_WRITER_LEVEL:
+            assert check_shares(state) >= 3
+            assert not state.execute("SELECT 1 FROM charges").fetchall()

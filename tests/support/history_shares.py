@@ -1,0 +1,26 @@
+"""Compares the shares of the history with a recount."""
+
+from sqlite3 import Connection
+
+from service.features.history import rows, shares
+
+_RECOUNT = f"""
+    SELECT actor, sum(record), total(value) FROM (
+        SELECT actor, {rows.CHANGE_BYTES} AS record, 0 AS value FROM changes
+        UNION ALL SELECT actor, {rows.RECORD_BYTES}, length(old)
+            FROM revisions LEFT JOIN changes USING (at)
+        UNION ALL SELECT writer, record_bytes, value_bytes FROM attachments
+    ) GROUP BY actor ORDER BY actor
+"""
+_SHARES = """
+    SELECT id, record_bytes, value_bytes FROM writers WHERE record_bytes OR value_bytes ORDER BY id
+"""
+
+
+def check_shares(connection: Connection) -> int:
+    """Assert that each share and the history's size are exact. Return the number of shares."""
+    recount = connection.execute(_RECOUNT).fetchall()
+    assert not shares.backlog(connection)
+    assert connection.execute(_SHARES).fetchall() == recount
+    assert rows.read_ledger(connection).bytes == sum(record + value for _, record, value in recount)
+    return len(recount)
