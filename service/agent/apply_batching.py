@@ -21,9 +21,9 @@ from service.domain.plain_puts import keys_of_puts
 from service.ipc.protocol import Interest, Subscribe
 
 GATHER_SECONDS = 0.4
-STREAM_ENTRIES = 200
+STREAM_KEYS = 200
 STREAM_GAP_SECONDS = 0.1
-"""A stream is more than :data:`STREAM_ENTRIES` entries without a gap of this length. Gathering
+"""A stream is more than :data:`STREAM_KEYS` written keys without a gap of this length. Gathering
 fewer writes would save little, and would still delay them for ``?stale`` reads.
 """
 RANGES_MAX = 256
@@ -105,14 +105,14 @@ class ApplyBatching:
         before, self._last = self._last, self._clock()
         if self._last - before >= STREAM_GAP_SECONDS:
             self._streamed = 0
-        self._streamed += len(entries)
         command = EntryKind.COMMAND
         keys = keys_of_puts([entry.data if entry.kind is command else b"" for entry in entries])
+        self._streamed += len(keys or entries)
         if keys is None:
             return 0.0 if self._subscribed else usual
         for watched in self._watched.values():
             if watched.includes_any(keys):
                 return 0.0
-        if self._streamed <= STREAM_ENTRIES:
+        if self._streamed <= STREAM_KEYS:
             return usual
         return GATHER_SECONDS

@@ -1,5 +1,6 @@
 """Predicts the results of writes before the writes are applied to the state. This is possible for
-unconditional puts and deletions, because they always succeed.
+unconditional puts and deletions, because they always succeed. If such a write has an idempotency
+key, neither the state nor an earlier entry that is not applied yet may have this key.
 
 The Raft library (:class:`raft.runtime.server.RaftServer`) requests the predictions as soon as log
 entries are committed. So the clients of these writes get their responses before the entries are
@@ -10,15 +11,21 @@ This module also records in shared memory which keys each entry changes
 key. See docs/design/consensus.md.
 """
 
+from collections import OrderedDict
 from collections.abc import Callable, Sequence
+from sqlite3 import Connection
 
 from raft import Entry, EntryKind
 from service.domain.codec import decode
-from service.domain.commands import Command, Permitted
+from service.domain.commands import Checked, Command, Once, Permitted
 from service.domain.effects import NO_CHECKS, Checks, effects
-from service.domain.results import WriteResult, encode
-from service.errors import CommandInvalid, CommandUnknown
+from service.domain.results import OnceResult, Verdict, WriteResult, encode
+from service.errors import CommandInvalid, CommandUnknown, StateUnreadable
 from service.ipc.shared_memory import LeasePage
+from service.store.apply.idempotency import BLIND_PUTS_LEVEL
+from service.store.disk import engine
+from service.store.reader import Reader
+from service.store.rows import idempotency
 
 Seen = Callable[[], tuple[int, int]]
 
@@ -33,6 +40,7 @@ class EarlyResults:
     :param offset_seen: returns the applied index, and the number that is added to log indexes
         before clients see them.
     :param checks: returns the key prefixes whose values must match a schema.
+    :param state: reads the used idempotency keys. Without it, no write with one is predicted.
     """
 
     def __init__(
@@ -41,7 +49,11 @@ class EarlyResults:
         acl_seen: Seen,
         offset_seen: Seen,
         checks: Callable[[], Checks] = lambda: NO_CHECKS,
+        state: Reader | None = None,
     ) -> None:
+        self._state = state
+        self._pending: OrderedDict[str, int] = OrderedDict()
+        """The idempotency keys of unapplied entries, each with its last log index, in order."""
         self._checks = checks
         self._page = page
         self._acl_seen = acl_seen
@@ -64,6 +76,9 @@ class EarlyResults:
         applied, offset = self._offset_seen()
         checks = self._checks()
         acl_as_of, acl_index = self._acl_seen()
+        while self._pending and next(iter(self._pending.values())) <= applied:
+            self._pending.popitem(last=False)
+        if_unused: dict[str, tuple[int, bytes]] = {}
         for index, _, kind, data in entries:
             command = _command(data) if kind is EntryKind.COMMAND else None
             if index != self._last + 1:
@@ -77,6 +92,9 @@ class EarlyResults:
                 results.append(None)
                 continue
             write = command.command if type(command) is Permitted else command
+            once = write.command if type(write) is Checked else write
+            if type(once) is Once and self._note_key(index, once) and once is write:
+                write = once.command
             found = effects(write)
             if found.changes_acl:
                 self._acl_unknown_until = index
@@ -89,8 +107,44 @@ class EarlyResults:
             certain = found.always_succeeds and permitted and applied >= self._unknown_until
             certain = certain and not (checks.prefixes and checks.stops(command))
             certain = certain and (not checks.protected or checks.protected_name(write) is None)
-            results.append(encode(WriteResult(ok=True, index=index + offset)) if certain else None)
+            at = index + offset
+            result = encode(WriteResult(ok=True, index=at)) if certain else None
+            if result and type(once) is Once:
+                first = OnceResult(at, Verdict.FIRST, result, once.memo, at)
+                if_unused[once.key] = len(results), encode(first)
+                result = None
+            results.append(result)
+        for key in self._unused(list(if_unused), applied):
+            position, result = if_unused[key]
+            results[position] = result
         return results
+
+    def _note_key(self, index: int, once: Once) -> bool:
+        """Note an entry's idempotency key as pending. Return whether its write is certain to be
+        carried out, provided that the state does not know the key.
+        """
+        is_pending = self._pending.pop(once.key, None) is not None
+        self._pending[once.key] = index
+        if not idempotency.is_well_formed(once.key) or min(once.entries_max, once.bytes_max) <= 0:
+            self._unknown_until = index  # no worker sends such a command
+        return not is_pending and once.since is None
+
+    def _unused(self, keys: list[str], applied: int) -> set[str]:
+        """Return those idempotency keys that the state lacks at the index ``applied`` or later."""
+
+        def read(connection: Connection) -> set[str]:
+            level = engine.level(connection)
+            if level < BLIND_PUTS_LEVEL:  # the stored result has a ModifyIndex
+                return set()
+            return idempotency.unused(connection, keys, level)
+
+        if not keys or self._state is None:
+            return set()
+        try:
+            unused, as_of = self._state.tables(read)
+        except (StateUnreadable, TimeoutError):
+            return set()
+        return unused if as_of >= applied else set()
 
 
 def _command(data: bytes) -> Command | None:

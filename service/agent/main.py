@@ -379,6 +379,7 @@ class Agent:
             comparison=self._comparison,
             failures=self._failures,
             features=self._registrations,
+            state=self._state,
         )
         try:
             code, others = await lifecycle.run(store)

@@ -46,6 +46,7 @@ from service.ipc.membership import Health
 from service.process.gc_tuning import return_free_memory
 from service.process.polling import until_next
 from service.settings.rules import seeds
+from service.store.reader import Reader
 
 log = logging.getLogger(__name__)
 
@@ -88,6 +89,7 @@ class RaftLifecycle:
         comparison: StateComparison,
         failures: FailedCommands,
         features: Registrations,
+        state: Reader,
     ) -> None:
         self._node = node
         self._settings = reloading.settings
@@ -101,6 +103,7 @@ class RaftLifecycle:
         self._comparison = comparison
         self._failures = failures
         self._features = features
+        self._state = state
         self._levels = FeatureLevels(node.machine, self._call)
         self._delays = LockDelays(node.machine.store)
         self._expiry = SessionExpiry(node.machine.store)
@@ -172,6 +175,7 @@ class RaftLifecycle:
                 lambda: node.machine.store.acl_seen,
                 lambda: node.machine.store.offset_seen,
                 lambda: node.machine.store.checks,
+                self._state,
             ),
             measure=node.measure,
             on_unknown=partial(_await_upgrade, node, workers),

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from service.domain.codec import decode
-from service.domain.commands import Checked, Command, Once, Permitted
+from service.domain.commands import Checked, Command, KvPut, Once, Permitted
 from service.domain.effects import effects
 from service.domain.results import Result, Unchecked, WriteResult
 from service.errors import CommandInvalid, CommandUnknown
@@ -70,12 +70,16 @@ def execute(
     for group in groups:
         first = entries[group.start][0] + transaction.offset
         stamped = [(index, *item) for index, item in enumerate(group.commands, first)]
+        transaction.needs_results = awaited or bool(group.idempotency_keys)
         with ExitStack() as observed:
             for observer in registry.observers:
                 observed.enter_context(observer(transaction, stamped))
             transaction.look_up(list(dict.fromkeys(group.compared)))
             checks = transaction.checks
+            may_skip = not (awaited or checks.prefixes or checks.protected)
             for position, entry in enumerate(stamped, group.start):
+                if may_skip and _put_plainly(transaction, entry[0], entry[2]):
+                    continue
                 stopped = checks.prefixes and checks.stops(entry[2])
                 result = Unchecked() if stopped else registry.apply(transaction, *entry)
                 if awaited:  # the results of a long batch can be large
@@ -83,6 +87,20 @@ def execute(
         if group.changes_checks:
             transaction.checks = registry.checks(transaction.open())
     return results
+
+
+def _put_plainly(transaction: Transaction, index: int, command: Command) -> bool:
+    """Apply a permitted put without a condition, and return True. Otherwise do nothing.
+
+    For a put that no schema or protection can refuse, and whose result is not needed, this has the
+    effect of :meth:`Registry.apply`, with a third of the calls.
+    """
+    if type(command) is Permitted and command.seen_index == transaction.acl_found:
+        command = command.command
+    if type(command) is not KvPut or command.cas is not None:
+        return False
+    transaction.put(index, command.key, command.value, command.flags)
+    return True
 
 
 @dataclass(slots=True)

@@ -54,6 +54,7 @@ class Transaction:
         :meth:`commit` takes a log index; all other methods take data indexes.
     :param checks: the key prefixes whose values must match a schema.
     :ivar idempotency_keys: the idempotency keys of all commands in the batch.
+    :ivar needs_results: False if the results of the present commands are neither sent nor stored.
     :ivar touched: keys whose rows are unchanged, but that are reported as changed, because a
         feature has changed its own data about them.
     :ivar notices: descriptions, for the change history, of changes to other things than keys.
@@ -82,6 +83,7 @@ class Transaction:
         self.timers: list[Timer] = []
         self.notices: list[Notice] = []
         self.idempotency_keys: Sequence[str] = ()
+        self.needs_results = True
         self.replaced = False
         self.level = level
         self.offset = offset
@@ -209,9 +211,13 @@ class Transaction:
         return self._requests
 
     def set_all(self, index: int, operations: Sequence[TxnOperation]) -> list[Row]:
-        """Apply ``set`` operations on distinct keys. Return the resulting rows, without values."""
+        """Apply ``set`` operations on distinct keys. Return the resulting rows, without values,
+        if :attr:`needs_results` is set.
+        """
         for operation in operations:
             self.put(index, operation.key, operation.value, operation.flags)
+        if not self.needs_results:
+            return []
         self._flush()
         return key_rows.without_values(self._connection, operations)
 

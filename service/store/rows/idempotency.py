@@ -113,6 +113,23 @@ def find(connection: Connection, key: str, owner: str = "") -> Remembered | None
     return Remembered(*found) if found else None
 
 
+def is_well_formed(key: str) -> bool:
+    """Whether a worker can have sent this idempotency key. Any other could be another row's id."""
+    return key.isascii() and key.isprintable()
+
+
+def unused(connection: Connection, keys: Sequence[str], level: int) -> set[str]:
+    """Return those idempotency keys that the state certainly does not know, for any token."""
+    if not is_well_formed("".join(keys)):
+        return set()
+    new = set(keys)
+    listed = json.encode(keys).decode()
+    for table in _tables(level):
+        (used,) = connection.execute(_USED.format(table), (listed,)).fetchone()
+        new.difference_update(json.decode(used))
+    return new
+
+
 def _tables(level: int) -> list[str]:
     return [TABLE, evicted_requests.TABLE] if level >= evicted_requests.LEVEL else [TABLE]
 
@@ -145,14 +162,7 @@ class Requests:
     def __init__(self, connection: Connection, keys: Sequence[str], level: int) -> None:
         self._notes_evicted = level >= evicted_requests.LEVEL
         self._connection = connection
-        self._new: set[str] = set()
-        # Only a damaged command has other characters. Its key could be the id of another row.
-        if (joined := "".join(keys)).isascii() and joined.isprintable():
-            self._new = set(keys)
-            listed = json.encode(keys).decode()
-            for table in _tables(level):
-                (used,) = connection.execute(_USED.format(table), (listed,)).fetchone()
-                self._new.difference_update(json.decode(used))
+        self._new = unused(connection, keys, level)
         self._newest: _Newest | None = None
         self._rows: list[tuple[object, ...]] = []
         self._index_min = self._start_min = 0

@@ -9,7 +9,7 @@ import pytest
 from raft import Entry, EntryKind
 from raft.runtime.backlog import ENTRIES_MAX, Backlog
 from service.agent import apply_batching as module
-from service.agent.apply_batching import RANGES_MAX, STREAM_ENTRIES, ApplyBatching
+from service.agent.apply_batching import RANGES_MAX, STREAM_KEYS, ApplyBatching
 from service.domain import codec, commands
 from service.domain.commands import Command, KvPut, Permitted
 from service.ipc.protocol import Interest, Subscribe
@@ -34,7 +34,7 @@ def streaming(monkeypatch: pytest.MonkeyPatch) -> ApplyBatching:
     """The rules of a node in the middle of a stream of puts."""
     monkeypatch.setattr(module, "GATHER_SECONDS", NEVER)
     batching = ApplyBatching(lambda: 0.0)
-    batching.delay([PUT] * STREAM_ENTRIES, USUAL)
+    batching.delay([PUT] * STREAM_KEYS, USUAL)
     return batching
 
 
@@ -42,8 +42,15 @@ def test_only_a_steady_stream_of_writes_is_batched() -> None:
     """The first writes, and the writes after a pause, have the usual delay."""
     times: Iterator[float] = iter([5.0, 5.01, 6.0])
     batching = ApplyBatching(lambda: next(times))
-    delays = [batching.delay([PUT] * count, USUAL) for count in (STREAM_ENTRIES, 1, 1)]
+    delays = [batching.delay([PUT] * count, USUAL) for count in (STREAM_KEYS, 1, 1)]
     assert delays == [USUAL, module.GATHER_SECONDS, USUAL]
+
+
+def test_a_few_large_transactions_are_a_stream() -> None:
+    """A stream is measured in keys."""
+    sets = entry(commands.Txn([commands.TxnOperation("set", b"%d" % key) for key in range(64)]))
+    batching = ApplyBatching(lambda: 0.0)
+    assert [batching.delay([sets] * 2, USUAL) for _ in range(2)] == [USUAL, module.GATHER_SECONDS]
 
 
 @pytest.mark.parametrize(

@@ -89,6 +89,15 @@ BUGS: tuple[Bug, ...] = (
         "pause",
     ),
     Bug(
+        "reused-as-new",
+        Promise.ONCE,
+        "The leader acknowledges a reused Idempotency-Key early, as if the key were new.",
+        "service/agent/early_results.py",
+        "return idempotency.unused(connection, keys, level)",
+        "return set(keys)",
+        "kill",
+    ),
+    Bug(
         "watch-gap",
         Promise.WATCH,
         "A resumed watch starts at the present, and not at its last event.",

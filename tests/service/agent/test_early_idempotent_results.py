@@ -1,0 +1,113 @@
+"""The leader acknowledges a write with an idempotency key early only if its result is certain."""
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from random import Random
+
+import pytest
+
+from raft import Entry, EntryKind
+from service.agent.early_results import EarlyResults
+from service.domain import codec, commands
+from service.domain.commands import Command, KvPut, Once, Permitted, RaiseLevel
+from service.domain.levels import FEATURE_LEVEL
+from service.domain.origin import Origin
+from service.domain.rollouts import SetProtection, Trial
+from service.errors import StateUnreadable
+from service.ipc.shared_memory import LeasePage
+from tests.support.form import by_form
+from tests.support.state_node import Node
+
+
+@pytest.fixture
+def node(make_node: Callable[[str], Node]) -> Node:
+    """An empty state."""
+    return make_node("leader")
+
+
+@pytest.fixture
+def predict(node: Node) -> Iterator[EarlyResults]:
+    """The predictions of this node."""
+    store = node.machine
+    with closing(LeasePage()) as page:
+        seen = (lambda: store.acl_seen, lambda: store.offset_seen, lambda: store.checks)
+        yield EarlyResults(page, *seen, node.reader)
+
+
+def entries_of(log: Sequence[Command], first: int) -> list[Entry]:
+    """Number and encode commands."""
+    return [
+        Entry(index, 1, EntryKind.COMMAND, codec.stamp(codec.encode(command), 1))
+        for index, command in enumerate(log, first)
+    ]
+
+
+def random_command(dice: Random) -> Command:
+    """Usually a write whose idempotency key may be new, pending, stored, evicted or forgotten."""
+    if dice.random() < 0.02:
+        schema = commands.SetSchema(b"a/", dice.choice([None, b"{}"]))
+        protection = SetProtection(b"b/", dice.choice([None, Trial(["1"], 1000, 1000)]))
+        return dice.choice([schema, protection])
+    origin = Origin(dice.choice(["", "x", "y"]))
+    key = dice.choice([b"a/1", b"b/1", b"c", b"d"])
+    put = KvPut(key, dice.choice([b"", b"v"]), cas=dice.choice([None] * 5 + [0]), origin=origin)
+    others: list[commands.KeyCommand] = [
+        commands.KvDelete(key, origin=origin),
+        commands.KvDeleteTree(key, origin),
+        commands.KvExpiring(put, 1_000),
+        commands.Txn([commands.TxnOperation("set", key)], origin),
+    ]
+    once = Once(
+        str(dice.randrange(dice.choice([20, 400]))) + dice.choice([""] * 80 + ["\nx"]),
+        digest=dice.choice([b"1", b"2"]),
+        command=dice.choice([put, dice.choice(others)]),
+        memo=dice.choice([b"", b"memo"]),
+        since=dice.choice([None] * 9 + [1]),
+        entries_max=dice.choice([100] * 80 + [1, 2**63 - 1]),
+        bytes_max=dice.choice([3_000] * 80 + [0, 2**63 - 1]),
+    )
+    wrapped: list[Command] = [Permitted(1, once), Permitted(0, commands.Checked(0, once))]
+    return dice.choice([once, Permitted(0, once), dice.choice(wrapped)])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(by_form(full=20, short=2)))
+def test_each_early_result_equals_the_applied_one(
+    node: Node, predict: EarlyResults, seed: int
+) -> None:
+    """The state lags behind, its level rises, and other leaders commit some of the entries."""
+    dice = Random(seed)
+    log: list[Command] = []
+    for level in range(3, FEATURE_LEVEL + 1):
+        log += [RaiseLevel(level), *(random_command(dice) for _ in range(400))]
+    entries = entries_of(log, 1)
+    predicted: list[bytes | None] = []
+    applied: list[bytes] = []
+    while len(applied) < len(entries):
+        committed = entries[len(predicted) :][: dice.randint(1, 12)]
+        predicted += [None] * len(committed) if dice.random() < 0.1 else predict(committed)
+        batch = entries[len(applied) : len(predicted)][: dice.choice([0, 5, 50])]
+        applied += node.machine.apply([(entry.index, 1, entry.data) for entry in batch])
+    for command, early, result in zip(log, predicted, applied, strict=True):
+        assert early in {None, result}, command
+    assert sum(early is not None for early in predicted) > 50
+
+
+def test_only_the_first_use_of_a_key_is_predicted_and_only_with_a_readable_state(
+    node: Node, predict: EarlyResults, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A repetition waits for the state, whether or not the first attempt is applied."""
+
+    def once(key: str) -> Once:
+        return Once(key, b"", KvPut(b"k", b"v"), b"", None, 100, 10_000)
+
+    def fail(_read: object) -> None:
+        raise StateUnreadable("the state is being repaired")
+
+    applied = entries_of([RaiseLevel(FEATURE_LEVEL), once("stored")], 1)
+    node.machine.apply([(entry.index, 1, entry.data) for entry in applied])
+    found = predict(entries_of([once("stored"), once("new"), once("new")], 3))
+    found += predict(entries_of([once("new"), once("other")], 6))
+    monkeypatch.setattr(node.reader, "tables", fail)
+    found += predict(entries_of([once("third")], 8))
+    assert [bool(result) for result in found] == [False, True, False, False, True, False]
