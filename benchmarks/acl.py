@@ -18,6 +18,29 @@ SETTINGS = MappingProxyType(
         "KVORUM_ACL_INITIAL_MANAGEMENT": TOKEN,
     }
 )
+TEAMS = MappingProxyType({b"t%02d-" % team: f"{TOKEN[:-4]}{team:04}" for team in range(20)})
+"""Maps the beginning of the names of a team's keys, within :data:`FOLDERS`, to the team's token."""
+FOLDERS = ("bench/", "checked/")
+
+
+def token_for(name: bytes) -> str:
+    """Return the token that writes a key: its team's, or else :data:`TOKEN`."""
+    return TEAMS.get(name.rpartition(b"/")[2][:4], TOKEN)
+
+
+def create_teams(url: str) -> None:
+    """Give each team a token for only its own keys, at a node of kvorum or Consul.
+
+    :raises OSError: when a request fails.
+    """
+    put = partial(requests.put, headers=HEADERS, timeout=30)
+    for start, secret in TEAMS.items():
+        name = start.decode()
+        rules = [f'key_prefix "{folder}{name}" {{ policy = "write" }}' for folder in FOLDERS]
+        policy = {"Name": name, "Rules": "\n".join(rules)}
+        put(f"{url}/v1/acl/policy", json=policy).raise_for_status()
+        token = {"AccessorID": f"a{secret[1:]}", "SecretID": secret, "Policies": [{"Name": name}]}
+        put(f"{url}/v1/acl/token", json=token).raise_for_status()
 
 
 def wait_until_enforced(url: str) -> None:

@@ -1,6 +1,7 @@
 """Encodes the same requests for each system, as bytes that are ready to be sent.
 
 Every write has a new value, because some servers respond sooner to a write that changes nothing.
+A team's key is written with this team's token (:mod:`benchmarks.acl`).
 """
 
 import itertools
@@ -23,10 +24,10 @@ READS_FOR_EACH_WRITE = 9
 _DRAWS = 100_000
 _SEED = 1
 _ANY_VALUE = bytes(VALUE_BYTES)
-_TOKEN = b"X-Consul-Token: %b\r\n" % acl.TOKEN.encode()
-CLIENT_HEADERS = (
-    "".join(f"{name}: {text}\r\n" for name, text in default_headers().items()).encode() + _TOKEN
-)
+_TOKEN_LINE = b"X-Consul-Token: %b\r\n"
+_TOKEN = _TOKEN_LINE % acl.TOKEN.encode()
+_USUAL_HEADERS = "".join(f"{name}: {text}\r\n" for name, text in default_headers().items()).encode()
+CLIENT_HEADERS = _USUAL_HEADERS + _TOKEN
 """The header lines that our Python client has in every request."""
 
 Requests = Iterator[bytes]
@@ -47,6 +48,14 @@ def _drawn(things: list[bytes]) -> Iterator[bytes]:
 def _in_turn(things: list[bytes]) -> Iterator[bytes]:
     """All things again and again, in one random order."""
     return itertools.cycle(random.Random(_SEED).sample(things, len(things)))
+
+
+def _token_line(name: bytes) -> bytes:
+    return _TOKEN_LINE % acl.token_for(name).encode()
+
+
+def _by_team(names: Names) -> list[Names]:
+    return [list(own) for _, own in itertools.groupby(names, acl.token_for)]
 
 
 def http(line: bytes, headers: bytes = _TOKEN, body: bytes = b"") -> bytes:
@@ -79,7 +88,7 @@ class Dialect(ABC):
 
     @abstractmethod
     def transaction(self, writes: Iterable[tuple[bytes, bytes]]) -> bytes:
-        """A transaction that writes these names and values."""
+        """A transaction that writes these names, which belong to one team, and values."""
 
     @abstractmethod
     def outcome(self, data: bytes) -> bool | None:
@@ -87,9 +96,10 @@ class Dialect(ABC):
 
     def fill(self, names: Names) -> Requests:
         """Write each key once."""
-        writes = zip(names, values(), strict=False)
-        while some := list(itertools.islice(writes, TRANSACTION_OPERATIONS)):
-            yield self.transaction(some)
+        for own in _by_team(names):
+            writes = zip(own, values(), strict=False)
+            while some := list(itertools.islice(writes, TRANSACTION_OPERATIONS)):
+                yield self.transaction(some)
 
     def put(self, names: Names) -> Requests:
         """Write random keys."""
@@ -114,9 +124,10 @@ class Dialect(ABC):
         return map(next, itertools.cycle(turns))
 
     def txn(self, names: Names) -> Requests:
-        """Write 64 different keys in each transaction."""
-        writes = zip(_in_turn(names), values(), strict=False)
-        while True:
+        """Write 64 different keys in each transaction. The teams take turns."""
+        new_values = values()
+        teams = [zip(_in_turn(own), new_values, strict=False) for own in _by_team(names)]
+        for writes in itertools.cycle(teams):
             yield self.transaction(itertools.islice(writes, TRANSACTION_OPERATIONS))
 
 
@@ -125,7 +136,7 @@ class Consul(Dialect):
 
     def write(self, name: bytes, value: bytes) -> bytes:
         """A PUT without further headers."""
-        return http(b"PUT /v1/kv/" + name, body=value)
+        return http(b"PUT /v1/kv/" + name, _token_line(name), value)
 
     def read(self, name: bytes, query: bytes = b"") -> bytes:
         """A GET without further headers."""
@@ -138,8 +149,9 @@ class Consul(Dialect):
     def transaction(self, writes: Iterable[tuple[bytes, bytes]]) -> bytes:
         """A JSON encoder would take a fifth of a processor."""
         operation = b'{"KV":{"Verb":"set","Key":"%b","Value":"%b"}}'
+        writes = list(writes)
         body = b",".join([operation % (name, b64encode(value)) for name, value in writes])
-        return http(b"PUT /v1/txn", body=b"[%b]" % body)
+        return http(b"PUT /v1/txn", _token_line(writes[0][0]), b"[%b]" % body)
 
     def outcome(self, data: bytes) -> bool | None:
         """Whether the status is 2xx."""
@@ -151,15 +163,18 @@ class Kvorum(Consul):
 
     def real_put(self, names: Names) -> Requests:
         """Each write has an author, its own reason, and a UUID of version 7 as idempotency key."""
-        headers = CLIENT_HEADERS + (
-            b"Idempotency-Key: %08x-%04x-7%03x-8%03x-%012x\r\n"
+        headers = _USUAL_HEADERS + (
+            b"%bIdempotency-Key: %08x-%04x-7%03x-8%03x-%012x\r\n"
             b"X-Change-Author: deploy@build-7\r\nX-Change-Reason: Raise the limit for ticket %d\r\n"
         )
         head = http(b"PUT /v1/kv/%b", headers, _ANY_VALUE)[:-VALUE_BYTES]
+        tokens = {name: _token_line(name) for name in names}
         bits = random.getrandbits
         for ticket, name, value in zip(itertools.count(1), _drawn(names), values()):
             high, low = divmod(time.time_ns() // 1_000_000, 1 << 16)
-            yield head % (name, high, low, bits(12), bits(12), bits(48), ticket) + value
+            yield (
+                head % (name, tokens[name], high, low, bits(12), bits(12), bits(48), ticket) + value
+            )
 
 
 class Etcd(Dialect):

@@ -21,6 +21,7 @@ METHOD = """\
   faster than a socket for each. Except for `?stale`, its reads are linearizable.
 * Requests choose among 10,000 keys, and every write has a new value of 128 bytes. In the rows with
   an idempotency key, kvorum gets the headers of our Python client, and the peers get a plain write.
+* Twenty teams write, each with a token for only its own 500 keys. All reads use one token.
 * The reads that miss the cache ask for 50,000 keys in turn. kvorum's metrics confirm the misses.
 * At a fixed rate, each latency counts from the intended send time.
 * New instances connect at once, and read the same prefix. At kvorum, each instance then reports,

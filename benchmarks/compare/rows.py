@@ -8,12 +8,14 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
+from benchmarks import acl
 from benchmarks.compare import instances
 from benchmarks.compare.dialects import TRANSACTION_OPERATIONS, Dialect, Names, Requests, http
 from benchmarks.compare.load import quantile
 from benchmarks.compare.systems import System, Void, settle
 
-KEYS = [b"bench/k%d" % number for number in range(10_000)]
+KEYS = [b"bench/%b%d" % (team, number) for team in acl.TEAMS for number in range(500)]
+KEYS_OF_ONE_TOKEN = [b"single/k%d" % number for number in range(10_000)]
 MANY_KEYS = [b"many/k%d" % number for number in range(50_000)]
 """Their responses need more than three times the size of kvorum's response cache."""
 FOLDERS = [b"teams/t%d/" % number for number in range(50)]
@@ -102,6 +104,7 @@ _REAL = "PUT with idempotency key, author and reason"
 ROWS = {
     "put1": Row("PUT", 1),
     "put64": Row("PUT", 64),
+    "single64": Row("PUT with only one token", 64, names=KEYS_OF_ONE_TOKEN),
     "put256": Row("PUT", 256),
     "real1": Row(_REAL, 1, _real, baseline=PLAIN),
     "real64": Row(_REAL, 64, _real, baseline=PLAIN),

@@ -190,6 +190,8 @@ def started(name: str, directory: Path) -> Iterator[System]:
             acl.wait_until_enforced(node.url)
         if system.is_kvorum:  # new nodes have a history only after they have agreed on their level
             wait_until(lambda: system.get("/v1/settings?prefix=a/"), f"{name} has a history")
+        if system.cluster.token:
+            acl.create_teams(system.cluster.leader().url)
         yield system
     finally:
         system.cluster.kill_all()

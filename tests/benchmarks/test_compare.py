@@ -62,6 +62,17 @@ def test_a_benchmark_write_has_the_same_headers_as_the_python_client() -> None:
     assert ({key.version for key in keys}, len(set(keys))) == ({7}, 100)
 
 
+@pytest.mark.parametrize("name", ["put64", "real64", "txn64", "schema64"])
+def test_twenty_teams_write_only_their_own_keys(name: str) -> None:
+    """With a single token, the benchmark would hide what the shares of the history cost."""
+    used = set()
+    for request in islice(ROWS[name].requests(dialects.Kvorum(), KEYS), 400):
+        (team,) = set(re.findall(rb"/(t\d\d-)", request))
+        assert headers_of(request)["X-Consul-Token"] == acl.TEAMS[team]
+        used.add(team)
+    assert len(used) == 20
+
+
 def test_fill_and_scan_requests_cover_every_key_exactly_once() -> None:
     """A scan returns to a key only after all others, so a smaller cache can't keep it."""
     dialect = dialects.Consul()
