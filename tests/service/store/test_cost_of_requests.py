@@ -1,0 +1,200 @@
+"""The work for a written or read key must not drift: SQLite's steps and Python's calls are counted.
+
+Two tokens write, the history and the idempotency table are full, and the trims count too. The
+counts repeat exactly, but only with the same versions. With others, the comparison is skipped.
+After an intended change, ``pytest -s`` prints the figures for :data:`RECORDED`.
+"""
+
+import sys
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from itertools import count
+from pathlib import Path
+from random import Random
+from sqlite3 import Connection
+from types import FrameType, SimpleNamespace
+from typing import Any
+
+import pytest
+
+from raft import Entry, EntryKind
+from service.agent.early_results import EarlyResults
+from service.domain import codec
+from service.domain.commands import Command, KvPut, Once, Permitted, RaiseLevel, Txn, TxnOperation
+from service.domain.history import SetRetention, TrimHistory
+from service.domain.levels import FEATURE_LEVEL
+from service.domain.origin import Origin
+from service.domain.plain_puts import keys_of_puts
+from service.features.history import retention
+from service.ipc.shared_memory import LeasePage, LeaseView
+from service.store.dbapi import dbapi2
+from service.store.disk import engine
+from service.worker.response import EncodedResponse
+from tests.support.api_worker import Worker
+from tests.support.state_node import STAMP_MS, Node
+
+pytestmark = pytest.mark.slow
+
+RECORDED = {
+    "put": {"steps": 644.06, "calls": 33.63},
+    "idempotent put": {"steps": 794.97, "calls": 62.45},
+    "transaction": {"steps": 459.94, "calls": 4.48},
+    "uncached read": {"steps": 36.0, "calls": 45.0},
+}
+TOLERANCE = 1.03
+RECORDED_WITH = {"steps": "SQLite 3.53.4", "calls": "cpython-311"}
+RUNNING_WITH = {"steps": f"SQLite {dbapi2.sqlite_version}", "calls": sys.implementation.cache_tag}
+LOCKED_DRIVER = "pysqlite3==0.6.1"
+
+TOP = Path(__file__).parents[3]
+KEYS = 4_096
+BATCH_KEYS = 256
+TRANSACTION_KEYS = 64
+HISTORY_BYTES = 2 * 1024 * 1024
+IDEMPOTENCY_BYTES = 256 * 1024
+
+
+@contextmanager
+def counting(counts: Counter[str], connections: Sequence[Connection]) -> Iterator[None]:
+    """Count the steps of some connections, and the calls of the service's functions."""
+    steps = count()
+    service = str(TOP / "service")
+
+    def note(frame: FrameType, event: str, _argument: object) -> None:
+        if event == "call" and frame.f_code.co_filename.startswith(service):
+            counts["calls"] += 1
+
+    for connection in connections:
+        # This handler always returns 0, and needs no frame of Python.
+        connection.set_progress_handler(map((0).__mul__, steps).__next__, 1)
+    before = sys.getprofile()
+    sys.setprofile(note)
+    try:
+        yield
+    finally:
+        sys.setprofile(before)
+        for connection in connections:
+            connection.set_progress_handler(None, 0)
+        counts["steps"] += next(steps)
+
+
+def writes(kind: str) -> Iterator[Command]:
+    """Yield the writes of two tokens, each with 200 keys."""
+    dice = Random(1)
+    for number in count():
+        team = dice.choice("ab")
+        keys = [f"bench/{team}{key}".encode() for key in dice.sample(range(200), keys_in(kind))]
+        value = b"%0128d" % number
+        origin = Origin(team * 36, address="127.0.0.1")
+        if kind == "transaction":
+            yield Permitted(0, Txn([TxnOperation("set", key, value) for key in keys], origin))
+        elif kind == "put":
+            yield Permitted(0, KvPut(keys[0], value, origin=origin))
+        else:
+            origin = Origin(team * 36, "", f"Raise the limit for {number}", "deploy", "127.0.0.1")
+            put = KvPut(keys[0], value, origin=origin)
+            limits = 10_000_000, IDEMPOTENCY_BYTES
+            yield Permitted(0, Once(f"{number:036}", bytes(32), put, b"", None, *limits))
+
+
+def keys_in(kind: str) -> int:
+    """The number of keys in one write."""
+    return TRANSACTION_KEYS if kind == "transaction" else 1
+
+
+def cost_of_writes(kind: str, node: Node, page: LeasePage) -> Counter[str]:
+    """Count how writes are encoded, admitted, predicted, gathered, applied and trimmed."""
+    machine = node.machine
+    stream = writes(kind)
+    predict = EarlyResults(
+        page, lambda: machine.acl_seen, lambda: machine.offset_seen, state=node.reader
+    )
+
+    def commit(commands: Sequence[Command], *, awaited: bool = False) -> bool:
+        """Return whether a leader can gather these commands."""
+        entries = [
+            Entry(index, 1, EntryKind.COMMAND, codec.admit(codec.encode(command), STAMP_MS))
+            for index, command in enumerate(commands, machine.applied_index + 1)
+        ]
+        is_predicted = None not in predict(entries)
+        keys = keys_of_puts([entry.data for entry in entries])
+        machine.apply([(entry.index, 1, entry.data) for entry in entries], awaited=awaited)
+        return is_predicted and bool(keys)
+
+    def write_and_trim() -> bool:
+        for number in range(KEYS // BATCH_KEYS):
+            batch = [next(stream) for _ in range(BATCH_KEYS // keys_in(kind))]
+            # One node in three is the leader, which may need the results.
+            assert commit(batch, awaited=number % 3 == 0) or kind == "transaction"
+        was_full = retention.is_due(0, machine._connection)
+        while retention.is_due(0, machine._connection):
+            commit([TrimHistory(0)])
+        return was_full
+
+    commit([RaiseLevel(FEATURE_LEVEL), SetRetention(bytes_max=HISTORY_BYTES)])
+    while not write_and_trim():
+        pass
+    counts: Counter[str] = Counter()
+    with counting(counts, [machine._connection]):
+        write_and_trim()
+    return counts
+
+
+def cost_of_reads(directory: Path, page: LeasePage) -> Counter[str]:
+    """Count how a worker serves reads that miss its cache."""
+    connections = []
+    open_reader = engine.open_reader
+
+    def open_counted(path: Path, **options: bool) -> Connection:
+        connections.append(open_reader(path, **options))
+        return connections[-1]
+
+    names = [b"bench/%d" % number for number in range(KEYS + 1)]
+    first, *heads = [b"GET /v1/kv/%b HTTP/1.1\r\nHost: bench\r\n\r\n" % name for name in names]
+    caller: Any = SimpleNamespace(since=0, client="127.0.0.1")
+    counts: Counter[str] = Counter()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(engine, "open_reader", open_counted)
+        with closing(Worker(directory)) as worker:
+            worker.raise_level()
+            fill = Txn([TxnOperation("set", name, bytes(128)) for name in names])
+            worker.agent.apply(codec.stamp(codec.encode(fill), STAMP_MS))
+            page.publish(2**62, 1)
+            worker.client.lease = LeaseView(page.path)
+            worker.fast.lookup_cached(first)
+            worker.fast.handle_short(first, caller)
+            with counting(counts, connections):
+                for head in heads:
+                    assert isinstance(worker.fast.handle_short(head, caller), EncodedResponse)
+    return counts
+
+
+@pytest.fixture(scope="module", params=RECORDED)
+def cost(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> tuple[str, Counter[str]]:
+    """A kind of request, and its counts for :data:`KEYS` keys."""
+    kind = request.param
+    directory = tmp_path_factory.mktemp("cost")
+    with closing(LeasePage()) as page:
+        if kind == "uncached read":
+            return kind, cost_of_reads(directory, page)
+        with closing(Node(directory)) as node:
+            return kind, cost_of_writes(kind, node, page)
+
+
+@pytest.mark.parametrize("unit", RECORDED_WITH)
+def test_a_key_needs_no_more_work_than_recorded(cost: tuple[str, Counter[str]], unit: str) -> None:
+    """No count is more than 3 % above its recorded figure."""
+    kind, counts = cost
+    found = counts[unit] / KEYS
+    print(f"{kind}: {found:.2f} {unit} with {RUNNING_WITH[unit]}")  # noqa: T201 - to record it
+    if RUNNING_WITH[unit] != RECORDED_WITH[unit]:
+        pytest.skip(f"the {unit} were recorded with {RECORDED_WITH[unit]}")
+    assert 0 < found <= TOLERANCE * RECORDED[kind][unit]
+
+
+def test_the_steps_were_recorded_with_the_locked_sqlite() -> None:
+    """A new version of the driver needs new figures. Otherwise it would turn the comparison off."""
+    assert f"{LOCKED_DRIVER} " in (TOP / "requirements/dev.lock").read_text()
