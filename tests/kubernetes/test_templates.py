@@ -101,9 +101,10 @@ def test_server_variables_in_the_pod_template_are_documented_settings() -> None:
     page = (TOP / "docs/reference/settings.md").read_text()
     variables = pod_of(render(*EVERYTHING))["containers"][0]["env"]
     names = {variable["name"] for variable in variables} - CLIENT_VARIABLES - {"POD_NAME", "POD_IP"}
-    settings = {name.removeprefix("KVORUM_").removesuffix("_FILE").lower() for name in names}
+    settings = {name.removeprefix("KVORUM_").lower() for name in names}
     assert {"workers", "backup_to", "expect"} <= settings
-    assert [setting for setting in settings if f"| `{setting}` |" not in page] == []
+    for setting in settings:
+        assert f"| `{setting}` |" in page or f"| `{setting.removesuffix('_file')}` |" in page
 
 
 def test_nodes_and_jobs_get_minimal_permissions() -> None:

@@ -77,7 +77,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
 def test_every_command_outdates_each_response_that_it_changes(node: Node) -> None:
     """This holds for the marks and for the leader's slots. A new command must be added here."""
     author = Author(node.reader, FEATURE_LEVEL, seed=1)
-    seen = set()
+    seen: set[type] = set()
     scripted: dict[int, Command] = {
         0: commands.RaiseLevel(FEATURE_LEVEL),
         900: rollouts.SetProtection(b"s/", rollouts.Trial(["1"], 1_000, 1_000)),
@@ -93,7 +93,9 @@ def test_every_command_outdates_each_response_that_it_changes(node: Node) -> Non
         1_003: login.ReapLogins(0),
     }
     before = list(node.responses())
-    for number in range(max(scripted) + 1):
+    for number in range(10_000):
+        if number > max(scripted) and seen.issuperset(get_args(Command)):
+            break
         author.now_ms += BATCH_MS
         command = scripted.get(number) or author.command() or commands.CheckState()
         if isinstance(command, login.LogIn):
