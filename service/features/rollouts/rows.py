@@ -55,7 +55,7 @@ class Drill(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """What a drill stores beyond other rollouts.
 
     :param instance: the id of the only instance that may get the change.
-    :param finding: the failure that has ended the trial. From then on, nobody gets the change.
+    :param finding: the failure that has ended the trial. The instance then loses the change.
     :param trial_ms: the time from the start to this failure.
     """
 

@@ -51,8 +51,8 @@ def run_command(
 
     :param command: a line for ``/bin/sh``, or a program and its arguments.
     :param seconds: after this time, or at an interruption, the whole group is killed.
-    :param output: with ``CAPTURE``, what the command leaves behind is killed, because nobody would
-        read its output. Otherwise it stays, so a command can start a daemon.
+    :param output: with ``CAPTURE``, the command's background processes are killed at its end,
+        because their pipe closes. Otherwise they keep running, so a command can start a daemon.
     :param folder: the working folder; by default, that of this process.
     :param variables: are added to the environment of this process.
     :param pass_token: keep the cluster's credentials in the environment.
