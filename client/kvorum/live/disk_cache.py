@@ -32,9 +32,11 @@ def default_directory() -> Path:
     """``KVORUM_COPY_DIR``, or else a folder in the user's cache directory."""
     if given := os.environ.get("KVORUM_COPY_DIR"):
         return Path(given)
-    # Path.expanduser would raise an error for a user without a home, as in some containers.
-    home_cache = os.path.expanduser("~/.cache")  # noqa: PTH111 - see above
-    return Path(os.environ.get("XDG_CACHE_HOME") or home_cache) / "kvorum"
+    try:
+        home = Path.home()
+    except RuntimeError:  # the user has no home; Docker gives such a user the same folder
+        home = Path("/")
+    return Path(os.environ.get("XDG_CACHE_HOME") or home / ".cache") / "kvorum"
 
 
 @dataclass(repr=False)

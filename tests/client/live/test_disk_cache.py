@@ -158,3 +158,13 @@ def test_outdated_cache_files_of_stopped_application_versions_are_removed(
         copy.store_after(0, snapshot(5), "value")
         running.close()
         assert [stored.index for stored in copy.load()] == kept
+
+
+def test_a_user_without_a_home_gets_no_copy_in_the_working_directory(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The copy may hold secrets, and the working directory may be served or shared."""
+    for name in ("HOME", "XDG_CACHE_HOME", "KVORUM_COPY_DIR"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr(os, "getuid", lambda: 2**31 - 7)
+    assert disk_cache.default_directory() == Path("/.cache/kvorum")
