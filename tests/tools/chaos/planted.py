@@ -220,6 +220,16 @@ BUGS: tuple[Bug, ...] = (
         "pass",
         "older-redis",
     ),
+    # Login
+    Bug(
+        "silent-logout",
+        Promise.LOGINS,
+        "A logout does not count as a change of the ACL, so the workers keep the secret.",
+        "service/features/login/apply.py",
+        "    record_change(transaction, index, {TOKENS})\n",
+        "",
+        "kill",
+    ),
     # Recovery
     Bug(
         "endless-wait",

@@ -19,6 +19,7 @@ from tests.support import containers
 from tests.support.containers import BUILD_SECONDS_MAX, PROJECT_LABEL
 from tests.tools.chaos.cluster import DISCOVER, MACHINE_IMAGE, REDIS, Cluster, docker
 from tests.tools.chaos.planted import Bug
+from tests.tools.chaos.workloads.logins import MANAGEMENT
 
 CONFINED = {"read_only": True, "cap_drop": ["ALL"], "tmpfs": ["/tmp:size=64m,mode=1777"]}
 AWAIT_CERTIFICATE = 'until test -s "$$KVORUM_PEER_TLS_CERT"; do sleep 0.1; done; exec kvorum server'
@@ -131,6 +132,9 @@ def _environment(node: str, ports: dict[str, int]) -> dict[str, str]:
         "KVORUM_PEER_TLS_CERT": f"/tls/{node}/node.pem",
         "KVORUM_PEER_TLS_KEY": f"/tls/{node}/node.key",
         "KVORUM_PEER_TLS_CA": f"/tls/{node}/authority.pem",
+        "KVORUM_ACL_ENABLED": "true",
+        "KVORUM_ACL_DEFAULT_POLICY": "allow",
+        "KVORUM_ACL_INITIAL_MANAGEMENT": MANAGEMENT,
         "KVORUM_REDIS_URL": f"redis://{REDIS}",
         "KVORUM_CACHE_TTL_SECONDS": "3600",  # so that the entries of an old dump have not expired
         # With a short log, a node that was away often needs a snapshot.

@@ -8,6 +8,7 @@ from tests.tools.chaos.workloads.equal import Equal
 from tests.tools.chaos.workloads.expiry import Expiry
 from tests.tools.chaos.workloads.keys import Keys
 from tests.tools.chaos.workloads.locks import Locks
+from tests.tools.chaos.workloads.logins import Logins
 from tests.tools.chaos.workloads.protection import Protection
 from tests.tools.chaos.workloads.rollouts import Rollouts
 from tests.tools.chaos.workloads.settings import Settings
@@ -26,5 +27,6 @@ WORKLOADS: dict[str, Callable[[Run], Workload]] = {
     "protection": Protection,
     "sidecars": Sidecars,
     "cached": Cached,
+    "logins": Logins,
     "equal": Equal,  # last, because the other checks write
 }
