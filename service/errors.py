@@ -10,7 +10,7 @@
     ├── StateUnreadable           the state file can't be opened
     │   └── StateDamaged          the state file is damaged
     ├── ForeignDirectory          the data directory belongs to another node
-    ├── FormationFailed           the members' settings differ, or the node's name is in use
+    ├── FormationFailed           the members' settings or releases don't fit, or a name is in use
     └── BackendError              the agent did not carry out a request
         ├── NoLeader
         ├── RequestRejected
@@ -96,8 +96,8 @@ class ForeignDirectory(KvorumError):
 
 
 class FormationFailed(KvorumError):
-    """The settings of the initial members do not match, or another node with the same name is
-    running.
+    """The settings of the initial members do not match, another node with the same name is
+    running, or a member's release is too old.
     """
 
     exit_code = 4

@@ -59,7 +59,9 @@ from service.agent.raft_lifecycle import DATA_DIRECTORY, LISTENER, RaftLifecycle
 from service.agent.reloading import Reloading
 from service.agent.report import WorkerMetrics, create_report
 from service.agent.tasks.acl_switch import AclSwitch
+from service.agent.tasks.feature_level import refuse_old_members
 from service.agent.worker_requests import WorkerRequests
+from service.domain.levels import MEMBER_LEVEL_MIN
 from service.errors import SettingsInvalid
 from service.features.state import REGISTRY
 from service.features.tasks import FEATURES
@@ -359,8 +361,10 @@ class Agent:
     async def _join_and_run(self, store: SqliteLog) -> int:
         """Join or form a cluster if necessary. Then run the Raft server until it stops."""
         self._http.add_route(bootstrap.PATH, self._node.bootstrap.handle_peer)
-        if self._node.bootstrap.cluster is None:
-            self._http.add_route(discovery.PATH, discovery.refuse_without_data)
+        # The members quote this text in their warnings.
+        is_empty = self._node.bootstrap.cluster is None
+        reason = b"its disk is empty, and it waits to join" if is_empty else b"Raft does not run"
+        self._http.add_sync_route(discovery.PATH, lambda *_: (503, reason))
         if not await self._join(store, self._node.bootstrap):
             return 0
         returning.forget(self._settings.data_dir)
@@ -368,6 +372,8 @@ class Agent:
             return await self._stay_outside(self._node.bootstrap)
         if cause := identity.divergence(store):
             return await self._keep_lost_writes(cause)
+        if self._node.machine.store.level < MEMBER_LEVEL_MIN:
+            await refuse_old_members(self._call, identity.first_members(store))
         lifecycle = RaftLifecycle(
             self._node,
             self._reloading,

@@ -30,10 +30,6 @@ class ErrorResponse(ValueError):
         self.text = text
 
 
-class EarlierVersion(ErrorResponse):
-    """The peer runs an earlier version, which does not know the requested HTTP path."""
-
-
 @dataclass(frozen=True)
 class PeerRoute(Generic[Request, Response]):
     """Declares an HTTP endpoint between agents: its path, and its request and response types.
@@ -60,8 +56,7 @@ class PeerRoute(Generic[Request, Response]):
         body = b"" if request is None else msgspec.json.encode(request)
         status, body = await send(self.path, body, self.seconds)
         if status != 200:
-            kind = EarlierVersion if status == 404 else ErrorResponse
-            raise kind(status, body.decode(errors="replace"))
+            raise ErrorResponse(status, body.decode(errors="replace"))
         return self.decode(body)
 
     def decode(self, body: bytes) -> Response:

@@ -38,7 +38,7 @@ from service.agent.reloading import Reloading
 from service.agent.tasks import old_entries, tombstones
 from service.agent.tasks.acl_maintenance import AclMaintenance
 from service.agent.tasks.acl_switch import AclSwitch
-from service.agent.tasks.feature_level import FeatureLevels, LevelledServer
+from service.agent.tasks.feature_level import FeatureLevels
 from service.agent.tasks.lock_delays import LockDelays
 from service.agent.tasks.session_expiry import SessionExpiry
 from service.agent.worker_requests import WorkerRequests
@@ -150,7 +150,7 @@ class RaftLifecycle:
         was_removed = _is_over(removal) and not self._stop.is_set()
         return Ended(code, removal.result() if was_removed else None)
 
-    def _make_server(self, store: SqliteLog) -> LevelledServer:
+    def _make_server(self, store: SqliteLog) -> RaftServer:
         node = self._node
         workers = self._workers
         node_id = node.identity.incarnation
@@ -161,11 +161,10 @@ class RaftLifecycle:
             transport=HttpTransport(self._http, node_id, node.cluster_id),
             machine=node.machine,
         )
-        server = LevelledServer(
+        server = RaftServer(
             node_id=node_id,
             config=self._reloading.config,
             ports=ports,
-            check=self._levels.check,
             stamp=self._levels.stamp,
             precede=self._delays.ends_before,
             on_applied=workers.publish,

@@ -16,6 +16,9 @@ FIRST = 1
 FEATURE_LEVEL = 6
 """The highest level that this version supports."""
 
+MEMBER_LEVEL_MIN = 5
+"""Every other member must support this level. It is the highest level of release 1.2.0."""
+
 FACTS_LEVEL = 6
 """From this level on, results and rollouts are stored as codes and arguments, not as sentences."""
 

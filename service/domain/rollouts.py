@@ -394,7 +394,7 @@ class UpdateRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=
 
 class AdvanceRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=80):
     """Move a rollout from ``step`` to its next step, in which more application instances get the
-    new values. Only the leader proposes this command, and only at feature level 4.
+    new values. Only old logs, of feature level 4, contain this command.
 
     :param chosen: all instances of the new step, including those of earlier steps.
     """

@@ -60,7 +60,7 @@ class Hello(msgspec.Struct, frozen=True):
     :param discover: the node's setting ``discover``.
     :param votes: False if the node only wants to join, and takes no part in forming a cluster.
     :param founders: maps the name of each founder that the node proposes to its incarnation; empty
-        while it proposes none. Version 1.0 does not send this field.
+        while it proposes none.
     :param found: the id of the cluster that the node has found and wants to join.
     """
 
@@ -75,7 +75,7 @@ class Hello(msgspec.Struct, frozen=True):
     address: str = ""
     discover: str = ""
     votes: bool = True
-    founders: dict[str, str] | None = None
+    founders: dict[str, str] = {}
     found: str = ""
 
 
@@ -368,9 +368,7 @@ class Bootstrap:
         first = founders[0].name
         if first != self._identity.name:
             raise _Waiting(f"waiting for {first} to form the cluster")
-        others = {
-            hello.name for hello in hellos if hello.votes and hello.founders not in (None, proposal)
-        }
+        others = {hello.name for hello in hellos if hello.votes and hello.founders != proposal}
         if others := others - {first}:
             raise _Waiting(
                 f"waiting until {', '.join(sorted(others))} can also reach exactly"

@@ -26,12 +26,12 @@ from raft.core.membership import Relocate
 from raft.core.model import Member, NodeId
 from raft.errors import RaftError
 from raft.runtime.server import RaftServer
-from raft.transport.http_response import PLAIN, Origin
+from raft.transport.http_response import Origin
 from raft.transport.resolver import Resolver
 from service.agent.membership import diagnosis
 from service.agent.membership.bootstrap import ASK_SECONDS
 from service.agent.membership.shared_names import addresses_of
-from service.agent.peer_calls import Call, EarlierVersion, ErrorResponse, PeerRoute
+from service.agent.peer_calls import Call, ErrorResponse, PeerRoute
 from service.certificates.naming import ANY_NODE
 
 log = logging.getLogger(__name__)
@@ -75,10 +75,8 @@ class Announcement(msgspec.Struct, frozen=True):
 
 ROUTE = PeerRoute(PATH, Announcement, Announcement, ASK_SECONDS, BODY_BYTES_MAX, BODY_BYTES_MAX)
 
-Responses = dict[str, Announcement | None]
-"""Maps each address that responded to its response. The response is None if the node runs an
-earlier version, which has no announcements.
-"""
+Responses = dict[str, Announcement]
+"""Maps each address that responded to its response."""
 
 
 class Discovery:
@@ -290,14 +288,13 @@ class Discovery:
         usable = [
             address for address, process in processes.items() if process not in self._duplicates
         ]
-        if not usable and responses.get(present, self._own) is not None:
+        if not usable:
             return self._record_silence(member, present)
         self._silent_since.pop(member.id, None)
-        if usable:
-            self._reached[member.id] = usable[0]
-            if usable[0] != present:
-                log.info("the node %s has moved from %s to %s", member.name, present, usable[0])
-        if announced is None or announced.address in usable or not usable:
+        self._reached[member.id] = usable[0]
+        if usable[0] != present:
+            log.info("the node %s has moved from %s to %s", member.name, present, usable[0])
+        if announced is None or announced.address in usable:
             return ""
         if announced.process in self._duplicates:
             return (
@@ -354,7 +351,7 @@ class Discovery:
         """
         addresses = {
             address
-            for response in filter(None, responses.values())
+            for response in responses.values()
             for node, address in response.reached.items()
             if node in self._silent_since
         }
@@ -382,8 +379,6 @@ class Discovery:
                 response = await ROUTE.ask(partial(self._call, address), request)
                 parse_address(response.address)
                 responses[address] = response
-            except EarlierVersion:
-                responses[address] = None
             except ErrorResponse as error:
                 self._failures[address] = diagnosis.of_refusal(error.text)
             except (OSError, ValueError) as error:
@@ -407,7 +402,7 @@ class Discovery:
             if (response := responses.get(address))
             and (response.id, response.address) == (node, address)
         }
-        seen_at = [response.reached.get(own.id) for response in filter(None, responses.values())]
+        seen_at = [response.reached.get(own.id) for response in responses.values()]
         # The only voter can't wait for a learner, which may need this address to finish joining.
         is_alone = not seen_at and len(self._server.status().configuration.voter_ids) == 1
         if own.address in seen_at or is_alone:
@@ -415,12 +410,3 @@ class Discovery:
         for member in self._server.status().configuration.members:
             if confirmed.get(member.id, member.address) != member.address:
                 await self._server.change(Relocate(member.id, confirmed[member.id]))
-
-
-async def refuse_without_data(_body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:
-    """Respond with status 503 to an address announcement, while this node has not joined a cluster.
-
-    Without this handler the status would be 404, and the sender would mistake this node for a
-    healthy member with an earlier version.
-    """
-    return 503, b"its disk is empty, and it waits to join"

@@ -127,6 +127,13 @@ def load_addresses(log: SqliteLog) -> dict[str, str]:
     return {} if kept is None else msgspec.json.decode(kept, type=dict[str, str])
 
 
+def first_members(log: SqliteLog) -> dict[str, str]:
+    """The address of each member by its id, from the time when this node entered the cluster."""
+    cluster = load_cluster(log)
+    founders = cluster.members if cluster else []
+    return {member.incarnation: member.address for member in founders} | load_addresses(log)
+
+
 def keep_removal(log: SqliteLog) -> None:
     """Record on disk that the cluster has removed this node. From then on, the node does not take
     part in the cluster, even if the configuration in its log still contains the node.

@@ -33,7 +33,6 @@ server after the timeout, the server notices this at the next attempt.
 """
 PAUSE_SECONDS = 0.25
 AS_VOTER = "voter"
-AS_LEARNER = "learner"
 BY_HAND = "by-hand"
 
 Ask = Callable[[asking.Operation], Awaitable[Reply]]

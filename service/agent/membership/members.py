@@ -101,8 +101,8 @@ def check_empty(hello: Hello, wanted: ask.Add, cluster_id: str, present: Configu
             f"{wanted.name} ({hello.incarnation}) was removed from this cluster; it can only"
             " return with an empty data directory",
         )
-    # A server that has found this cluster forms no other, even if all members have moved. In
-    # version 1.0, it shows this only by its own request.
+    # A server that has found this cluster forms no other, even if all members have moved. A
+    # node that returns after a repair shows this only by its own request.
     has_found = hello.found == cluster_id or wanted.id == hello.incarnation
     ours = {f"{member.name}={member.address}" for member in present.members}
     if hello.initial and not has_found and ours.isdisjoint(hello.initial):

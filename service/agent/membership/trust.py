@@ -98,8 +98,8 @@ class _Listed(msgspec.Struct):
 
 
 class _Response(msgspec.Struct):
-    """A peer's response to a request for the list of members. ``view`` is missing if the peer runs
-    an earlier version, and ``index`` if it does not count this node as a member.
+    """A peer's response to a request for the list of members. ``view`` is None if the peer has
+    none yet. ``index`` is missing if the peer does not count this node as a member.
     """
 
     members: list[_Listed]

@@ -108,7 +108,7 @@ class AclSwitch:
             except RaftError as error:
                 log.debug("the cluster could not store its access control setting yet: %s", error)
             await asyncio.sleep(pause_seconds)
-            # During an upgrade, it can take long until all members support the switch.
+            # The switch needs feature level 2, which waits for a missing member.
             pause_seconds = min(2 * pause_seconds, PASS_SECONDS_MAX)
 
     def close(self) -> None:

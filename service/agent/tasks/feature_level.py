@@ -10,13 +10,11 @@ level that the leader's own version supports. See docs/design/upgrades.md.
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any
 
 from raft.core.model import Member
 from raft.core.status import Status
-from raft.errors import ProposalInvalid
 from raft.runtime.server import RaftServer
 from service.agent.machine import ObservedMachine
 from service.agent.membership.bootstrap import ask_all
@@ -24,8 +22,8 @@ from service.agent.peer_calls import Call
 from service.agent.tasks.leader_loop import repeat_on_leader
 from service.domain.codec import admit, encode
 from service.domain.commands import RaiseLevel
-from service.domain.levels import FEATURE_LEVEL, FIRST
-from service.errors import LevelTooLow
+from service.domain.levels import FEATURE_LEVEL, FIRST, MEMBER_LEVEL_MIN
+from service.errors import FormationFailed, LevelTooLow
 
 log = logging.getLogger(__name__)
 
@@ -61,22 +59,15 @@ class FeatureLevels:
             return level
         return max(level, self._raising)
 
-    def check(self, command: bytes) -> None:
-        """Reject a command unless all members support it.
-
-        :raises LevelTooLow: when the command needs a higher level than the cluster has.
-        """
-        needs = command[0] if command else FIRST
-        if needs > self._machine.store.level and needs > self.required():
-            raise LevelTooLow(needs, self.required())
-
     def stamp(self, command: bytes) -> bytes:
         """Add the leader's timestamp in front of a command. The leader appends the result to the
         log.
 
         :raises LevelTooLow: when the command needs a higher feature level than the cluster has.
         """
-        self.check(command)
+        needs = command[0] if command else FIRST
+        if needs > self._machine.store.level and needs > self.required():
+            raise LevelTooLow(needs, self.required())
         return admit(command, time.time_ns() // 1_000_000)
 
     async def run(self, server: RaftServer) -> None:
@@ -149,30 +140,19 @@ class FeatureLevels:
         self.held_by = held_by
 
 
-class LevelledServer(RaftServer):
-    """A Raft server that proposes only commands that all members support.
+async def refuse_old_members(call: Call, members: Mapping[str, str]) -> None:
+    """Stop an upgrade that skips a release, before this node takes part in the cluster.
 
-    The leader checks each command before it appends the command to the log. But some earlier
-    versions lack this check. So each node also checks the commands that it proposes.
-
-    :param check: raises LevelTooLow for a command that some member may not support.
+    :param members: the address of each member by its id. A member that does not respond is ignored.
+    :raises FormationFailed: when a running member is too old for this version.
     """
-
-    def __init__(self, *, check: Callable[[bytes], None], **arguments: Any) -> None:
-        super().__init__(**arguments)
-        self._check_level = check
-
-    async def propose(
-        self, commands: Sequence[bytes], within: float | None = None
-    ) -> tuple[bytes, ...]:
-        """Check that all members support the commands, replicate them, and return their results.
-
-        :raises ProposalInvalid: when the Raft library rejects a command, or when it is not certain
-            that all members support the command.
-        """
-        try:
-            for command in commands:
-                self._check_level(command)
-        except LevelTooLow as error:
-            raise ProposalInvalid(str(error)) from error
-        return await super().propose(commands, within)
+    old = [
+        hello.name
+        for hello in await ask_all(call, members.values())
+        if hello and hello.incarnation in members and hello.level < MEMBER_LEVEL_MIN
+    ]
+    if old:
+        raise FormationFailed(
+            f"this version can't share a cluster with the release on {', '.join(sorted(old))};"
+            " first upgrade all nodes to release 1.2.0, including this one"
+        )

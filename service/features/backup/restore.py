@@ -248,7 +248,7 @@ class _Restore:
         deadline = time.monotonic() + LEVEL_SECONDS_MAX
         while (level := self._backend.node_state.level) < needs:
             if not jumps and not parts.tables and parts.level <= level:
-                return plain  # a cluster must be able to restore its own backup during an upgrade
+                return plain  # a new cluster stays at level 1 while a member is missing
             if time.monotonic() > deadline:
                 raise LevelTooLow(needs, level)
             gevent.sleep(RETRY_SECONDS)

@@ -12,10 +12,9 @@ from collections.abc import Sequence
 import msgspec
 
 from raft.core.model import Member, NodeId
-from raft.transport.http_client import Caller
 from raft.transport.http_response import Origin
 from service.agent.node_context import NodeContext
-from service.agent.peer_calls import EarlierVersion, ErrorResponse, PeerRoute
+from service.agent.peer_calls import ErrorResponse, PeerRoute
 from service.features.clients.model import BATCH_MAX, Mark, Number, Page, Survey
 from service.features.clients.table import Table
 
@@ -122,7 +121,7 @@ class Peers:
                 for at in range(0, len(missing), BATCH_MAX):
                     some = missing[at : at + BATCH_MAX]
                     request = Request(self._node.cluster_id, member.id, missing=some)
-                    found += (await _ask(caller, request)).ended
+                    found += (await ROUTE.ask(caller.call, request)).ended
         except (OSError, ValueError) as error:
             log.debug("the node %s did not list its goodbyes: %s", member.name, error)
         return found
@@ -131,7 +130,9 @@ class Peers:
         request = Request(self._node.cluster_id, member.id, start=0)
         try:
             async with self._node.calling(member, RESPONSE_SECONDS) as caller:
-                while request.start is not None and (page := (await _ask(caller, request)).page):
+                while request.start is not None and (
+                    page := (await ROUTE.ask(caller.call, request)).page
+                ):
                     _add(survey, page)
                     request.start = page.next
         except (OSError, ValueError) as error:
@@ -146,17 +147,10 @@ class Peers:
                 for at in range(0, max(len(goodbyes), len(silent)), BATCH_MAX):
                     some = goodbyes[at : at + BATCH_MAX], silent[at : at + BATCH_MAX]
                     request = Request(self._node.cluster_id, member.id, None, *some)
-                    for mark in (await _ask(caller, request)).outdated:
+                    for mark in (await ROUTE.ask(caller.call, request)).outdated:
                         self._table.forget(mark)
         except (OSError, ValueError) as error:
             log.debug("the node %s did not compare its clients: %s", member.name, error)
-
-
-async def _ask(caller: Caller, request: Request) -> Response:
-    try:
-        return await ROUTE.ask(caller.call, request)
-    except EarlierVersion:  # it takes no reports
-        return Response()
 
 
 def _add(survey: Survey, page: Page) -> None:

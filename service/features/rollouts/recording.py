@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
-from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -10,11 +9,9 @@ from msgspec.structs import replace
 from service.domain.origin import Origin
 from service.domain.quoting import SHOWN_MAX
 from service.domain.rollouts import (
-    AdvanceRollout,
     Cause,
     EndRollout,
     FleetRecord,
-    Instance,
     RolloutCommand,
     UpdateRollout,
 )
@@ -22,13 +19,14 @@ from service.domain.stored_texts import rollouts as stored_texts
 from service.features.rollouts import rows
 from service.features.rollouts.judge.evaluator import Decision, Evaluator
 from service.features.rollouts.judge.instance import TrackedInstance
-from service.features.rollouts.rows import EVIDENCE_LEVEL, TRYING, UNCONFIRMED, WITHDRAWN, Rollout
+from service.features.rollouts.rows import UNCONFIRMED, WITHDRAWN, Rollout
 
 REASON_CHARACTERS_MAX = 10_000
 FAILED_NAMED_MAX = 250
 SKIPPED_NAMED_MAX = 20
 
-Item = TypeVar("Item")
+Item = FleetRecord | bytes
+"""A new or changed record, or the id of a removed one."""
 
 
 class Recorder:
@@ -48,21 +46,14 @@ class Recorder:
     def updates(self, rollout: Rollout, level: int, room: int) -> Iterator[RolloutCommand]:
         """Return the commands that replicate what the last evaluation has changed.
 
-        Feature level 4 can record only the beginning of a step.
-
         :param level: the feature level of the cluster.
         :param room: the most bytes of records in one command.
         """
         progress = rows.progress_at(level, self.evaluator.progress)
-        if level < EVIDENCE_LEVEL:
-            if rollout.state == TRYING and rollout.step <= progress.passed < len(rollout.steps):
-                chosen = _instances(self.chosen(), room)
-                yield AdvanceRollout(rollout.id, rollout.step, chosen, progress.total)
-            return
         before = self._stored
         now = rows.records_at(level, self.evaluator.records())
         new = (record for id_, record in now.items() if before.get(id_) != record)
-        items: Iterable[FleetRecord | bytes] = chain(new, before.keys() - now.keys())
+        items: Iterable[Item] = chain(new, before.keys() - now.keys())
         parts = list(_parts(items, room))
         self._stored = now
         for part in parts if parts[0] or progress != rollout.progress else ():
@@ -80,17 +71,6 @@ class Recorder:
             instance for instance in self.evaluator.fleet.instances.values() if instance.is_canary
         ]
 
-    def watched(self, room: int) -> list[Instance]:
-        """List the running instances without problems, in at most ``room`` bytes.
-
-        If a node of release 1.1 becomes the leader, it watches them after the keys are written.
-        """
-        instances = self.evaluator.fleet.instances.values()
-        return _instances(
-            (instance for instance in instances if instance.processes and not instance.problem),
-            room,
-        )
-
 
 def end_command(rollout: Rollout, decision: Decision, level: int) -> EndRollout:
     """Return the command for a decision with a final state, at a feature level."""
@@ -98,9 +78,6 @@ def end_command(rollout: Rollout, decision: Decision, level: int) -> EndRollout:
     withdraws = decision.state == WITHDRAWN
     confirms = decision.state != UNCONFIRMED
     failed = list(decision.failed[:FAILED_NAMED_MAX])
-    if not confirms and level < EVIDENCE_LEVEL:  # there, this is "done" with failed instances
-        confirms = True
-        failed = failed or [canary.name for canary in rollout.chosen[:1]]
     # For the list of changes. The summary of a revert is shown to more clients than the rollout.
     is_revert = withdraws and rollout.written
     why = stored_texts.INSTANCES_FAILED if failed else stored_texts.GATE_FAILED
@@ -128,14 +105,6 @@ def _bounded(reason: str | Cause) -> str | Cause:
 
 def _cut(text: str) -> str:
     return text.encode(errors="replace").decode()[:REASON_CHARACTERS_MAX]
-
-
-def _instances(instances: Iterable[TrackedInstance], room: int) -> list[Instance]:
-    return next(
-        _parts(
-            (Instance(instance.name, sorted(instance.processes)) for instance in instances), room
-        )
-    )
 
 
 def _parts(items: Iterable[Item], room: int) -> Iterator[list[Item]]:

@@ -28,7 +28,6 @@ from service.errors import StateUnreadable
 from service.features.clients.model import AskGoodbyes
 from service.features.clients.states import ClusterReports
 from service.features.clients.tasks import view_of_cluster
-from service.features.history.rows import LEVEL
 from service.features.rollouts import audience, plan, rows, wording
 from service.features.rollouts.audience import Audience
 from service.features.rollouts.judge.evaluator import Decision, Evaluator
@@ -67,7 +66,7 @@ def register(context: FeatureContext) -> None:
         partial(_look_and_pause, Driver(context)),
         purpose="drive the rollouts",
         pause_seconds=PAUSE_SECONDS_MAX,
-        level=LEVEL,
+        level=rows.EVIDENCE_LEVEL,
         tables=[rows.TABLE],
     )
     context.add_metrics(partial(_numbers, context))
@@ -188,7 +187,7 @@ class Driver:
                 commands += recorder.updates(rollout, level, room)
                 if rollout.state == TRYING:
                     busy |= {canary.id for canary in recorder.chosen()}
-                if decision and (last := self._write(connection, rollout, keys, room)):
+                if decision and (last := self._write(connection, rollout, keys)):
                     commands.append(last)
             else:
                 commands.append(end_command(rollout, _with_limits(decision, users, view), level))
@@ -229,7 +228,7 @@ class Driver:
         return Recorder(Evaluator(rollout, stored, background, now), stored, rollout.version)
 
     def _write(
-        self, connection: Connection, rollout: Rollout, keys: list[NewValue], room: int
+        self, connection: Connection, rollout: Rollout, keys: list[NewValue]
     ) -> RolloutCommand | None:
         """Return the command that writes a rollout's keys, or withdraws it if they break a schema.
 
@@ -238,18 +237,11 @@ class Driver:
         changes = changes_of(rollout.prefix, keys)
         if (checked := self._checks.outcome(connection, rollout, changes)) is None:
             return None
-        level = engine.level(connection)
         version, problem = checked
         if problem:
-            return end_command(rollout, Decision(WITHDRAWN, problem), level)
-        return WriteRollout(
-            rollout.id,
-            rollout.step,
-            self._recorders[rollout.id].watched(room) if level < rows.EVIDENCE_LEVEL else [],
-            acl_rows.indexes(connection).get(acl_rows.TABLE, 0),
-            version,
-            rollout.origin,
-        )
+            return end_command(rollout, Decision(WITHDRAWN, problem), engine.level(connection))
+        acl_index = acl_rows.indexes(connection).get(acl_rows.TABLE, 0)
+        return WriteRollout(rollout.id, rollout.step, [], acl_index, version, rollout.origin)
 
 
 def _with_limits(decision: Decision, users: Audience, view: ClusterReports) -> Decision:

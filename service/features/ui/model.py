@@ -74,8 +74,7 @@ class Surveyed(msgspec.Struct, frozen=True):
 
     :param responds: whether the member has responded to the latest request.
     :param responded_at_ms: the time of the last response; None if there was none.
-    :param vitals: what the member last reported about itself; None if it has never responded, or if
-        its version is too old to report.
+    :param vitals: what the member last reported about itself; None if it has never responded.
     """
 
     id: str

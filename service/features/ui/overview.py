@@ -171,19 +171,21 @@ class Overview:
         if self.leader is None and self.margin.spare_voters >= 0:
             yield diagnosis.election()
         yield from filter(None, map(self._delay, filter(self.is_up, self.members)))
-        responding = [member for member in self.members if member.responds]
-        for member in responding:
-            if member.vitals and member.vitals.disk_free_bytes < DISK_FREE_BYTES_MIN:
-                yield diagnosis.low_disk(member.name, member.vitals.disk_free_bytes)
-            for warning in member.vitals.certificate_warnings if member.vitals else ():
-                yield diagnosis.certificate(member.name, warning)
-            for warning in member.vitals.raft_warnings if member.vitals else ():
-                yield diagnosis.replication(member.name, warning)
+        responding = [
+            (member.name, member.vitals)
+            for member in self.members
+            if member.responds and member.vitals
+        ]
+        for name, vitals in responding:
+            if vitals.disk_free_bytes < DISK_FREE_BYTES_MIN:
+                yield diagnosis.low_disk(name, vitals.disk_free_bytes)
+            for warning in vitals.certificate_warnings:
+                yield diagnosis.certificate(name, warning)
+            for warning in vitals.raft_warnings:
+                yield diagnosis.replication(name, warning)
         yield from map(diagnosis.wrong_address, self._survey.warnings)
         yield from map(diagnosis.wrong_clock, self._survey.clock_warnings)
-        versions = {
-            member.vitals.version if member.vitals else "an older version" for member in responding
-        }
+        versions = {vitals.version for _, vitals in responding}
         if len(versions) > 1:
             yield diagnosis.mixed_versions(sorted(versions))
 

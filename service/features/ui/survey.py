@@ -18,7 +18,7 @@ from raft.core.model import Member, NodeId
 from raft.transport.http_client import Caller
 from raft.transport.http_response import Origin
 from service.agent.node_context import NodeContext
-from service.agent.peer_calls import EarlierVersion, ErrorResponse, PeerRoute
+from service.agent.peer_calls import ErrorResponse, PeerRoute
 from service.features.ui.journal import ClusterView, Journal, merge
 from service.features.ui.model import (
     STEP_MS,
@@ -69,16 +69,16 @@ class Response(msgspec.Struct, frozen=True):
     """A member's status, Raft events and request statistics, in response to a poll.
 
     :param id: the id of the responding node.
-    :param traffic: always empty. It exists only because nodes of version 1.0 require the field.
+    :param traffic: always empty. Nodes of release 1.2.0 require the field.
     """
 
     id: NodeId
     vitals: Vitals
     cursor: int
     events: list[Event]
-    traffic: dict[int, object]
-    histograms: dict[int, Traffic] = {}
-    journal: list[Event] = []
+    histograms: dict[int, Traffic]
+    journal: list[Event]
+    traffic: dict[int, object] = {}
 
 
 ROUTE = PeerRoute(PATH, Request, Response, RESPONSE_SECONDS, BODY_BYTES_MAX)
@@ -178,7 +178,7 @@ class Surveyor:
         vitals = vitals_of(self._node, self._url)
         cursor = self._events.cursor
         journal = self._journal.events(vitals.at_ms)
-        return Response(own.incarnation, vitals, cursor, events, {}, traffic, journal)
+        return Response(own.incarnation, vitals, cursor, events, traffic, journal)
 
     def _view(self) -> ClusterView:
         server = self._node.running
@@ -264,11 +264,7 @@ class Surveyor:
         request = Request(
             node.cluster_id, node.identity.name, peer.cursor, max(peer.traffic, default=0)
         )
-        try:
-            response = await ROUTE.ask(caller.call, request)
-        except EarlierVersion:
-            peer.vitals = None
-            return
+        response = await ROUTE.ask(caller.call, request)
         if response.id != member.id:
             raise ValueError("another node runs at its address")
         peer.vitals = response.vitals

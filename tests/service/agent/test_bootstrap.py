@@ -69,10 +69,10 @@ class Network:
 
 
 def hello(name: str, **changes: Any) -> bytes:
-    """What an empty node of that name tells."""
-    return msgspec.json.encode(
-        msgspec.structs.replace(Hello(VERSION, name, f"{name}-a", INITIAL, None), **changes)
-    )
+    """What an empty node of that name tells, once it has reached the others."""
+    founders = {member.name: f"{member.name}-a" for member in MEMBERS}
+    told = Hello(VERSION, name, f"{name}-a", INITIAL, None, founders=founders)
+    return msgspec.json.encode(msgspec.structs.replace(told, **changes))
 
 
 def run(scenario: Coroutine[Any, Any, Any], seconds: float = 60.0) -> Any:
@@ -298,7 +298,7 @@ def test_node_reports_its_identity_before_and_after_forming() -> None:
     status, body = asyncio.run(node.handle_peer(b"whatever"))
     assert (status, msgspec.json.decode(body, type=Hello)) == (
         200,
-        Hello(VERSION, "n2", "n2-a", INITIAL, None, FEATURE_LEVEL, founders={}),
+        Hello(VERSION, "n2", "n2-a", INITIAL, None, FEATURE_LEVEL),
     )
     assert node.waiting_for == "the cluster is not formed yet"
     formed = network.start("n2", cluster=Cluster("c1", []))

@@ -30,7 +30,6 @@ class World:
     def __init__(self) -> None:
         self.configuration = Configuration(tuple(Member(name, name, f"{name}:1") for name in "abc"))
         self.at: dict[str, Discovery] = {}
-        self.old_versions: set[str] = set()
         self.hanging: set[str] = set()
         self.called: asyncio.Queue[str] = asyncio.Queue()
         self.used: dict[str, dict[str, str]] = {}
@@ -85,8 +84,6 @@ class World:
         self.now += self.delay_seconds
         if address in self.errors:
             raise self.errors[address]
-        if address in self.old_versions:
-            return 404, b""
         if address not in self.at:
             raise ConnectionRefusedError(address)
         return self.at[address].handle_peer(body)
@@ -157,10 +154,10 @@ def test_discovery_ignores_a_clone_of_a_running_member(world: World) -> None:
 
 
 def test_unreachable_member_is_logged_once(world: World, caplog: pytest.LogCaptureFixture) -> None:
-    """The warning is logged once. A member with an earlier version counts as reachable."""
+    """The warning is logged once. So is the member's return."""
     caplog.set_level(logging.INFO, "service.agent.membership.discovery")
+    world.configuration = Configuration(world.configuration.voters[:2])  # c would log, too
     del world.at["b:1"], world.at["c:1"]
-    world.old_versions.add("c:1")
     world.settle()
     assert world.at["a:1"].warnings == []
     world.now += SILENT_SECONDS

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import pytest
@@ -11,16 +10,16 @@ import pytest
 from raft.core.model import Configuration, Member
 from raft.core.roles import Role
 from raft.core.status import Status
-from raft.errors import ProposalInvalid, Rejected
-from raft.testing.servers import BRISK, Servers
+from raft.errors import Rejected
+from raft.testing.servers import Servers
 from service.agent.machine import ObservedMachine
 from service.agent.membership import bootstrap
 from service.agent.membership.bootstrap import VERSION, Hello
-from service.agent.tasks.feature_level import FeatureLevels, LevelledServer
+from service.agent.tasks.feature_level import FeatureLevels, refuse_old_members
 from service.domain.codec import encode
 from service.domain.commands import KvPut, RaiseLevel
-from service.domain.levels import FEATURE_LEVEL, FIRST
-from service.errors import LevelTooLow
+from service.domain.levels import FEATURE_LEVEL, FIRST, MEMBER_LEVEL_MIN
+from service.errors import FormationFailed, LevelTooLow
 from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 from tests.support.steady_loop import no_pauses  # noqa: F401 - a fixture
@@ -170,9 +169,19 @@ def test_joining_server_must_support_a_feature_level_as_soon_as_it_is_proposed(
     assert leader.levels.required() == FIRST
 
 
+def test_node_refuses_to_start_beside_a_member_that_is_two_releases_behind(leader: Leader) -> None:
+    """A stopped member, or a stranger at a member's former address, is no obstacle."""
+    members = {"i2": "n2", "i3": "n3", "former": "n4", "i5": "n5"}
+    leader.known = {"n2": MEMBER_LEVEL_MIN, "n3": FEATURE_LEVEL, "n4": FIRST}
+    asyncio.run(refuse_old_members(leader.call, members))
+    leader.known["n3"] = MEMBER_LEVEL_MIN - 1
+    with pytest.raises(FormationFailed, match="release on n3; first upgrade all nodes"):
+        asyncio.run(refuse_old_members(leader.call, members))
+
+
 def test_command_above_the_clusters_feature_level_never_enters_the_log(tmp_path: Path) -> None:
     """A leader refuses a command that its cluster does not know, also one that a follower passes
-    on, and a node's own parts can't even send one; the other commands of the cluster go on.
+    on; the other commands of the cluster go on.
     """
     machine = KvMachine(tmp_path, REGISTRY)
     observed = ObservedMachine(machine, tmp_path)
@@ -198,9 +207,5 @@ def test_command_above_the_clusters_feature_level_never_enters_the_log(tmp_path:
         LevelTooLow,
         match=f"needs feature level {FEATURE_LEVEL + 1}; the cluster uses level {FIRST}",
     ):
-        check.check(FUTURE)
-    ports: Any = None  # it is never started
-    server = LevelledServer(node_id="a", config=BRISK, ports=ports, check=check.check)
-    with pytest.raises(ProposalInvalid, match="needs feature level"):
-        asyncio.run(server.propose([FUTURE]))
+        check.stamp(FUTURE)
     machine.close()

@@ -440,6 +440,4 @@ def _with_first_instance(
         return command
     first = min(free, key=lambda instance: (not instance.is_healthy(0), instance.rank(0)))
     first.choose(TrialRole.FIRST, 0)
-    record = first.record if engine.level(connection) >= rows.EVIDENCE_LEVEL else None
-    chosen = Instance(first.name, [] if record else sorted(first.processes))
-    return replace(command, chosen=[chosen], total=total, first=record)
+    return replace(command, chosen=[Instance(first.name, [])], total=total, first=first.record)

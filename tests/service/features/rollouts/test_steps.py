@@ -7,7 +7,7 @@ import pytest
 
 from service.domain.commands import KvPut, RestoreBegin, RestoreCommit
 from service.domain.history import Purge
-from service.domain.rollouts import WriteRollout
+from service.domain.rollouts import AdvanceRollout, Instance, NewValue, StartRollout, WriteRollout
 from tests.support.acl_keeper import Keeper
 from tests.support.api_worker import Worker
 from tests.support.simulated_fleet import BAKE_SECONDS, Fleet
@@ -165,23 +165,30 @@ def test_rollout_result_lists_what_no_instance_has_tested(fleet: Fleet) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("upgraded_after", [3, 15, 28, 99])
+@pytest.mark.parametrize("stage", ["first step", "second step", "written"])
 @pytest.mark.parametrize("is_good", [False, True])
-def test_rollout_begun_at_feature_level_4_finishes_across_an_upgrade(
-    worker: Worker, upgraded_after: int, is_good: bool
+def test_rollout_begun_at_feature_level_4_finishes_after_an_upgrade(
+    worker: Worker, stage: str, is_good: bool
 ) -> None:
-    """The level rises in the first step, in the second, after the write, or after the end."""
+    """Release 1.1 has written the first commands. No new rollout begins until the level rises."""
     fleet = Fleet(worker, level=4)
     fleet.start("web-1", "web-2", "web-3")
-    id_ = fleet.begin("1", "2")
-    for second in range(99):
-        if second == upgraded_after:
-            worker.raise_level()
-        for process in fleet.processes if second == 30 and not is_good else ():
-            process.fields |= FAILING
-        fleet.live(1)
-        if (rollout := fleet.shown(id_))["Ended"]:
-            break
+    assert fleet.request(Steps=["1"])[0] == 501
+    named = [Instance(process.name, []) for process in fleet.processes]
+    keys = [NewValue(b"size", b"2", 0)]
+    fleet.apply(StartRollout(b"app/", keys, ["1", "2"], BAKE_SECONDS * 1000, None, named[:1], 3))
+    id_ = worker.agent.machine.data_index
+    if stage != "first step":
+        fleet.apply(AdvanceRollout(id_, 1, named[:2], 3))
+    for process in fleet.processes:
+        fleet.report_of(process)
+    if stage == "written":
+        fleet.apply(WriteRollout(id_, 2, named, 0, 0))
+        assert fleet.value() == b"2"
+    worker.raise_level()
+    for process in () if is_good else fleet.processes:
+        process.on_written = FAILING
+    rollout = fleet.until(str(id_))
     assert (rollout["State"], fleet.value()) == (
         ("done", b"2") if is_good else ("withdrawn", b"20")
     )

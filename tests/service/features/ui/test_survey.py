@@ -81,13 +81,6 @@ def test_survey_merges_messages_and_traffic_without_duplicates(
     assert list(response.histograms.values()) == [Traffic(reads={7: 2})] * (STEPS_KEPT + 1)
 
 
-def test_survey_response_from_a_version_1_node_is_decoded() -> None:
-    """Version 1.0 sends sums instead of histograms, and no journal."""
-    sent = {"id": "A", "vitals": Vitals(0, 0, "1", "http://a", 0), "cursor": 1, "events": []}
-    body = msgspec.json.encode(sent | {"traffic": {7: [1, 0.1, 0, 0.0]}})
-    assert msgspec.json.decode(body, type=survey.Response).histograms == {}
-
-
 def test_outage_seen_by_two_nodes_is_listed_once() -> None:
     """A short election is no outage. A change that two nodes have noticed appears once."""
     a, b = Journal("a", 0), Journal("b", 1)
