@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.support.acl_cluster import AclCluster
-from tests.support.cluster import STEADY, free_ports, wait_until
+from tests.support.cluster import free_ports, wait_until
 from tests.support.form import IS_FULL, by_form
 from tests.support.installed import Program
 from tests.support.machines import Machine, machines
@@ -127,25 +127,14 @@ CASES = {
 }
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AclCluster]:
-    """Three nodes that deny by default."""
-    made = AclCluster(tmp_path_factory.mktemp("recipes"), STEADY)
-    try:
-        made.start_all()
-        yield made
-    finally:
-        made.kill_all()
-
-
 @pytest.fixture
-def fleet(cluster: AclCluster, title: str, tmp_path: Path) -> Iterator[list[Machine]]:
+def fleet(with_acls: AclCluster, title: str, tmp_path: Path) -> Iterator[list[Machine]]:
     """Three machines on which the program of a recipe runs."""
     case = CASES[title]
     if not (shutil.which(case.program) or os.environ.get("CI")):
         pytest.skip(f"needs {case.program}")
-    urls = [node.url for node in cluster.nodes]
-    variables = {"KVORUM_HTTP_ADDR": ",".join(urls), "KVORUM_HTTP_TOKEN": cluster.token}
+    urls = [node.url for node in with_acls.nodes]
+    variables = {"KVORUM_HTTP_ADDR": ",".join(urls), "KVORUM_HTTP_TOKEN": with_acls.token}
     with ExitStack() as stack:
         if case.program == "vault":
             address = f"127.0.0.1:{free_ports(2)[0]}"
@@ -162,7 +151,7 @@ def fleet(cluster: AclCluster, title: str, tmp_path: Path) -> Iterator[list[Mach
 
 @pytest.mark.parametrize("title", by_form(full=list(CASES), short=["Traefik"]))
 def test_recipe_passes_good_changes_and_stops_bad_ones(
-    cluster: AclCluster, fleet: list[Machine], title: str
+    with_acls: AclCluster, fleet: list[Machine], title: str
 ) -> None:
     """Each program shows a good value, and the drill passes. In the full form, a typo and the
     drill's value also stop at one instance, and the repair of each gets through.
@@ -176,7 +165,7 @@ def test_recipe_passes_good_changes_and_stops_bad_ones(
     roll_out = f"{write} --steps 1"
 
     def is_healthy() -> bool:
-        listed = cluster.call("GET", f"clients?prefix={prefix}").json()["Clients"]
+        listed = with_acls.call("GET", f"clients?prefix={prefix}").json()["Clients"]
         return [(row["State"], row["Healthy"]) for row in listed] == [("current", True)] * 3
 
     def apply(command: str, code: int = 0, value: str = "") -> str:
@@ -191,7 +180,7 @@ def test_recipe_passes_good_changes_and_stops_bad_ones(
         )
 
     fleet[0].run(store)
-    token = cluster.new_token(f'key_prefix "{prefix}" {{ policy = "read" }}')
+    token = with_acls.new_token(f'key_prefix "{prefix}" {{ policy = "read" }}')
     for machine in fleet:
         machine.run(start, KVORUM_HTTP_TOKEN=token)
     passes("7340", write)  # afterwards, a restart by the recipe can't count as a crash any more

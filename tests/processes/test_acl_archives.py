@@ -14,7 +14,7 @@ import requests
 from kvorum.archive.container import Writer
 from service.domain.entries import Row
 from service.features.backup import consul_records
-from tests.support.cluster import Cluster, wait_until
+from tests.support.cluster import running, wait_until
 from tests.support.consul_server import PATIENCE_SECONDS, ConsulServer, find_consul
 
 PROGRAM = find_consul()
@@ -100,9 +100,7 @@ def kvorum(tmp_path: Path) -> Iterator[Api]:
         "KVORUM_ACL_DEFAULT_POLICY": "deny",
         "KVORUM_DATACENTER": "dc1",
     }
-    made = Cluster(tmp_path, 1, settings)
-    try:
-        made.start_all()
+    with running(tmp_path, 1, settings) as made:
         api = Api(made.nodes[0].url, "")
         api.token = wait_until(
             lambda: api.ask("PUT", "acl/bootstrap").json()["SecretID"],
@@ -110,8 +108,6 @@ def kvorum(tmp_path: Path) -> Iterator[Api]:
             PATIENCE_SECONDS,
         )
         yield api
-    finally:
-        made.kill_all()
 
 
 def fill(api: Api, name: str) -> list[str]:

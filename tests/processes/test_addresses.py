@@ -9,7 +9,7 @@ import requests
 from prometheus_client.parser import text_string_to_metric_families
 
 from service.api.monitoring.metric_names import METRICS, PREFIX
-from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.cluster import Cluster, Node, running, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
 
@@ -28,16 +28,12 @@ def kvorum(node: Node, *arguments: str) -> tuple[int, str]:
 
 def test_a_node_keeps_its_name_on_a_new_host(tmp_path: Path) -> None:
     """Without a configured name, the node uses the name in its data directory."""
-    cluster = Cluster(tmp_path, 1)
-    [node] = cluster.nodes
-    try:
-        cluster.start_all()
+    with running(tmp_path, 1) as cluster:
+        [node] = cluster.nodes
         node.terminate()
         del node.environ["KVORUM_NAME"], node.environ["KVORUM_INITIAL_CLUSTER"]
         cluster.start_all()
         assert node.status()["node"]["name"] == "n1"
-    finally:
-        cluster.kill_all()
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ import requests
 
 from kvorum import Client, Conflict, Content, Difference, Heartbeat, HistoryGone
 from kvorum.cli.main import run
-from tests.support.cluster import Cluster, free_ports
+from tests.support.cluster import free_ports, running
 
 pytestmark = pytest.mark.processes
 
@@ -32,12 +32,8 @@ Run = Callable[..., Ran]
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The address of a cluster with one node. Each test has its own prefix."""
-    cluster = Cluster(tmp_path_factory.mktemp("history"), 1)
-    try:
-        cluster.start_all()
+    with running(tmp_path_factory.mktemp("history"), 1) as cluster:
         yield cluster.nodes[0].url
-    finally:
-        cluster.kill_all()
 
 
 @pytest.fixture

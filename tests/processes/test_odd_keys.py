@@ -11,7 +11,7 @@ import pytest
 
 from kvorum import Client, ClientError, Once
 from kvorum.cli.main import run
-from tests.support.cluster import Cluster
+from tests.support.cluster import running
 
 pytestmark = pytest.mark.processes
 Capture = pytest.CaptureFixture[bytes]
@@ -26,12 +26,8 @@ PIECES = [
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The address of a cluster with one node."""
-    cluster = Cluster(tmp_path_factory.mktemp("odd"), 1)
-    try:
-        cluster.start_all()
+    with running(tmp_path_factory.mktemp("odd"), 1) as cluster:
         yield cluster.nodes[0].url
-    finally:
-        cluster.kill_all()
 
 
 @pytest.fixture

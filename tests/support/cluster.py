@@ -97,7 +97,7 @@ class Node:
     """One node; its output goes to ``<directory>/<name>.log``.
 
     :param settings: KVORUM_ variables beyond those that make it a node of its cluster.
-    :param secure: whether it has a certificate. An earlier version knows no such setting.
+    :param secure: whether it has a certificate.
     :ivar python: the interpreter of the environment whose kvorum it runs.
     """
 

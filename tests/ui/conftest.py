@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import Browser
 
 from tests.processes.conftest import cluster  # noqa: F401 - a fixture
-from tests.support.cluster import Cluster
+from tests.support.cluster import running
 from tests.support.ui.shop import KEYS, Api
 from tests.support.ui.tab import CHROMIUM, Tab, chromium
 
@@ -26,16 +26,12 @@ def browser() -> Iterator[Browser]:
 def api(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Api]:
     """One node with the shop's keys and the module's ``SETTINGS``. It has no elections."""
     settings = getattr(request.module, "SETTINGS", {})
-    single = Cluster(tmp_path_factory.mktemp("ui"), 1, settings)
-    try:
-        single.start_all()
+    with running(tmp_path_factory.mktemp("ui"), 1, settings) as single:
         made = Api(single.nodes[0], settings.get("KVORUM_ACL_INITIAL_MANAGEMENT", ""))
         made.wait_for_token()
         made.wait_for_history()
         made.put(KEYS)
         yield made
-    finally:
-        single.kill_all()
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from playwright.sync_api import Locator, Route, expect
 
 from kvorum import Client
 from tests.support import nonsense
-from tests.support.cluster import Cluster
+from tests.support.cluster import running
 from tests.support.ui.fleet import Fleet
 from tests.support.ui.shop import Api
 from tests.support.ui.tab import Tab
@@ -20,14 +20,10 @@ pytestmark = pytest.mark.processes
 def api(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Api]:
     """One node whose wording modules contain nonsense."""
     directory = tmp_path_factory.mktemp("nonsense")
-    single = Cluster(directory, 1, nonsense.environ(directory))
-    try:
-        single.start_all()
+    with running(directory, 1, nonsense.environ(directory)) as single:
         made = Api(single.nodes[0])
         made.wait_for_history()
         yield made
-    finally:
-        single.kill_all()
 
 
 def garble_summaries(route: Route) -> None:

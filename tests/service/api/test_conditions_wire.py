@@ -1,20 +1,12 @@
 """Entity tags, log indexes of writes, and conditional requests; both ways into the application."""
 
 import json
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from service.domain import codec
 from service.domain.commands import KvConditional, KvDelete, KvPut
-
-
-@pytest.fixture(params=["fast", "flask"])
-def call(request: pytest.FixtureRequest, worker: Any) -> Callable[..., Any]:
-    """Sends a request through the short cut, or to Flask alone."""
-    app = worker.fast if request.param == "fast" else worker.app
-    return lambda *arguments, **headers: worker.call(*arguments, app=app, **headers)
 
 
 def test_write_response_has_the_log_index_and_the_etag_of_the_key(call: Any, worker: Any) -> None:

@@ -3,19 +3,11 @@ application.
 """
 
 import json
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 REPLAYED = "Idempotency-Replayed"
-
-
-@pytest.fixture(params=["fast", "flask"])
-def call(request: pytest.FixtureRequest, worker: Any) -> Callable[..., Any]:
-    """Sends a request through the short cut, or to Flask alone."""
-    app = worker.fast if request.param == "fast" else worker.app
-    return lambda *arguments, **headers: worker.call(*arguments, app=app, **headers)
 
 
 TXN = b'[{"KV":{"Verb":"set","Key":"t","Value":"eA=="}},{"KV":{"Verb":"get","Key":"t"}}]'

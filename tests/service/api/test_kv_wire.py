@@ -3,7 +3,6 @@ application must meet them.
 """
 
 import json
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -20,13 +19,6 @@ TOO_LARGE = (
 SYNTAX = "strconv.ParseUint: parsing {}: invalid syntax"
 UNKNOWN_SESSION = "12345678-1234-1234-1234-123456789012"
 CONFLICTING_READS = "Cannot specify ?stale with ?consistent, conflicting semantics."
-
-
-@pytest.fixture(params=["fast", "flask"])
-def call(request: pytest.FixtureRequest, worker: Any) -> Callable[..., Any]:
-    """Sends a request through the short cut, or to Flask alone."""
-    app = worker.fast if request.param == "fast" else worker.app
-    return lambda *arguments, **headers: worker.call(*arguments, app=app, **headers)
 
 
 REFUSED_WRITES = [

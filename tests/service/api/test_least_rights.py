@@ -146,13 +146,6 @@ def kv(verb: str, key: str, **fields: Any) -> dict[str, Any]:
     return {"KV": {"Verb": verb, "Key": key, **fields}}
 
 
-def upgrade(worker: Any) -> None:
-    """Raise the feature level to 3."""
-    worker.agent.apply(codec.stamp(codec.encode(commands.RaiseLevel(3)), 1))
-    worker.agent.tell(level=3)
-    worker.until(lambda: worker.client.node_state.level == 3)
-
-
 def proposed(acl: Any) -> list[Any]:
     """A list that gets each further command, without its wrappers."""
     found: list[Any] = []
@@ -179,7 +172,7 @@ def test_forbidden_reads_are_removed_from_a_transaction_before_it_is_replicated(
     reads also reports a forbidden key that is missing.
     """
     if upgraded:
-        upgrade(acl.worker)
+        acl.worker.raise_level(3)
     secret = acl.token(APP)["SecretID"]
     store(acl, "secret/a")
     sent = proposed(acl)
@@ -199,7 +192,7 @@ def test_only_readable_keys_count_towards_the_transaction_result_limit(
     acl: Any, monkeypatch: pytest.MonkeyPatch, more: list[Any]
 ) -> None:
     """Many tiny keys exceed the limit, but only for a token that may read them."""
-    upgrade(acl.worker)
+    acl.worker.raise_level(3)
     secret = acl.token(APP)["SecretID"]
     store(acl, "app/a", *(f"app/hidden/{number}" for number in range(20)), "app/z")
     monkeypatch.setattr(txn_reads, "ANSWER_BYTES_MAX", 10 * txn_reads.ROW_BYTES)
@@ -214,7 +207,7 @@ def test_written_values_count_towards_the_result_limit(
     acl: Any, monkeypatch: pytest.MonkeyPatch, verb: str
 ) -> None:
     """A transaction can't multiply its own value without a limit."""
-    upgrade(acl.worker)
+    acl.worker.raise_level(3)
     monkeypatch.setattr(txn_reads, "ANSWER_BYTES_MAX", 10_000)
     write = kv("set", "a", Value="eHh4" * 1_000)
     assert acl.put("/v1/txn", [write, *[kv(verb, "a")] * 4])[0] == 409
@@ -225,7 +218,7 @@ def test_transaction_with_writes_has_a_lower_result_size_limit_than_a_read_only_
     acl: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The lower limit applies only if the result passes through the agents."""
-    upgrade(acl.worker)
+    acl.worker.raise_level(3)
     store(acl, "a", "ab")
     monkeypatch.setattr(txn_reads, "WRITING_BYTES_MAX", 2 * txn_reads.ROW_BYTES)
     assert acl.put("/v1/txn", [kv("get-tree", "a")])[0] == 200
@@ -246,7 +239,7 @@ def test_get_or_empty_returns_an_empty_entry_for_a_missing_key(acl: Any) -> None
     older = commands.Txn([commands.TxnOperation("get-or-empty", b"a")])
     result = decode_txn(acl.worker.agent.apply(codec.stamp(codec.encode(older), 1)))
     assert result.failures == [(0, 'unknown KV verb "get-or-empty"')]
-    upgrade(acl.worker)
+    acl.worker.raise_level(3)
     assert entries([*reads, kv("delete", "c")]) == [("dg==", True), (None, False)]
 
 
@@ -281,7 +274,7 @@ def attempt(acl: Any, token: str, value: bytes) -> tuple[int, bool]:
 
 def test_idempotency_keys_belong_to_their_token(acl: Any) -> None:
     """Two tokens use the same idempotency key, and neither notices the other."""
-    upgrade(acl.worker)
+    acl.worker.raise_level(3)
     secret = acl.token(APP)["SecretID"]
     for replayed in (False, True):
         assert attempt(acl, secret, b"1") == attempt(acl, acl.secret, b"2") == (200, replayed)
@@ -294,7 +287,7 @@ def test_write_retried_after_a_cluster_upgrade_is_applied_once(acl: Any) -> None
     operations = [kv("get-tree", "s"), kv("get-tree", "a"), kv("set", "app/b")]
     first = acl.call("PUT", "/v1/txn", operations, secret, Idempotency_Key="t")
     assert attempt(acl, secret, b"1") == (200, False)
-    upgrade(acl.worker)
+    acl.worker.raise_level(3)
     assert attempt(acl, secret, b"1") == (200, True)
     again = acl.call("PUT", "/v1/txn", operations, secret, Idempotency_Key="t")
     assert (again.body, again.headers[REPLAYED]) == (first.body, "true")
@@ -302,7 +295,7 @@ def test_write_retried_after_a_cluster_upgrade_is_applied_once(acl: Any) -> None
 
 def test_write_retried_after_the_acl_is_turned_off_gets_422(acl: Any) -> None:
     """A request without an owner finds the idempotency keys of all tokens."""
-    upgrade(acl.worker)
+    acl.worker.raise_level(3)
     assert attempt(acl, acl.secret, b"1") == (200, False)
     acl.worker.app.extensions["kvorum"].access.permissions.enabled = False
     assert attempt(acl, acl.secret, b"1") == (422, False)

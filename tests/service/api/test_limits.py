@@ -20,7 +20,7 @@ from service.api.http.params import PARAMETERS_MAX
 from service.api.keys.conditions import TAGS_MAX
 from service.api.txn import body as txn_body
 from service.domain.codec import encode, stamp
-from service.domain.commands import KvPut, RaiseLevel
+from service.domain.commands import KvPut
 from service.store.rows import txn_reads
 
 LONG = 400_000
@@ -222,9 +222,7 @@ def test_errors_quote_the_start_of_long_text(worker: Any) -> None:
     long = "k" * 20_000
     write = {"Verb": "cas", "Key": long, "Index": 5}
     assert long.encode() in _txn(worker, write).body
-    worker.agent.apply(stamp(encode(RaiseLevel(3)), 1))
-    worker.agent.tell(level=3)
-    worker.until(lambda: worker.client.node_state.level == 3)
+    worker.raise_level(3)
     for operation, status, text in (
         (write, 409, b"... (length 20000), index is stale"),
         ({"Verb": "get", "Key": long}, 409, b"... (length 20000) doesn't exist"),
