@@ -18,7 +18,8 @@ def main() -> NoReturn:
             raise
         sys.exit(
             f"kvorum: error: the command line needs the package {error.name}, which is not"
-            " installed; install all that it needs with: pip install 'kvorum[cli]'"
+            " installed; install all that it needs with:"
+            " pip install click msgpack msgspec pyyaml rich"
         )
 
 

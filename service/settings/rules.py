@@ -214,12 +214,12 @@ def _backup_rules(s: Settings) -> Iterator[Rule]:
     yield _rule(
         not s.backup_to.startswith("s3://") or find_spec("obstore") is not None,
         f"backup_to: {s.backup_to!r} needs the extra s3, which is not installed; install it with:"
-        " pip install 'kvorum-server[s3]'",
+        " pip install obstore",
     )
     yield _rule(
         s.backup_key_file == Path() or find_spec("pyrage") is not None,
         "backup_key_file: needs the extra age, which is not installed; install it with:"
-        " pip install 'kvorum-server[age]'",
+        " pip install pyrage",
     )
     yield _rule(
         "AGE-SECRET-KEY-" not in str(s.backup_key_file),

@@ -58,7 +58,7 @@ def test_the_cli_says_what_to_install_if_a_dependency_is_missing(
     assert (done.returncode, done.stdout) == (1, "")
     (line,) = done.stderr.splitlines()
     assert line.startswith(f"kvorum: error: the command line needs the package {missing}")
-    assert "pip install 'kvorum[cli]'" in line
+    assert line.endswith("pip install click msgpack msgspec pyyaml rich")
 
 
 def test_the_missing_dependency_check_covers_every_package_of_the_cli_extra() -> None:

@@ -36,7 +36,7 @@ class KeyFile:
         except ImportError:
             raise KvorumError(
                 "a key file needs the extra age, which is not installed; install it with:"
-                " pip install 'kvorum[age]'"
+                " pip install pyrage"
             ) from None
         self._keys = [
             self._parse(number, line)

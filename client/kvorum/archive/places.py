@@ -43,7 +43,7 @@ def place_at(location: str) -> Place:
     if find_spec("obstore") is None:
         raise PlaceFailed(
             f"{location} needs the extra s3, which is not installed; install it with:"
-            " pip install 'kvorum[s3]'"
+            " pip install obstore"
         )
     from kvorum.archive.s3 import Bucket  # noqa: PLC0415 - it needs the extra
 

@@ -1,1 +1,1 @@
-"""The command line. Its dependencies are installed with ``pip install kvorum[cli]``."""
+"""The command line. The extra ``cli`` installs its dependencies."""

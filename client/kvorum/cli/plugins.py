@@ -68,6 +68,7 @@ def load(name: str) -> click.Command | None:
     if name in OF_SERVER:
         raise ServerMissing(
             f"kvorum {name} is a command of the server, which is not installed; to install"
-            " kvorum-server, run this in kvorum's repository: pip install ./client ./raft ./service"
+            " kvorum-server, run this in the folder with the files of kvorum's release:"
+            " pip install --no-deps --requirement requirements.txt"
         )
     return None

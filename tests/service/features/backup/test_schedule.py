@@ -305,5 +305,5 @@ def test_startup_fails_if_s3_is_configured_but_its_package_is_missing(
     """A node without it does not start."""
     assert load({"KVORUM_BACKUP_TO": "s3://bucket/a/"}).backup_to
     monkeypatch.setattr(rules, "find_spec", lambda _name: None)
-    with pytest.raises(SettingsInvalid, match=r"pip install 'kvorum-server\[s3\]'"):
+    with pytest.raises(SettingsInvalid, match="pip install obstore"):
         load({"KVORUM_BACKUP_TO": "s3://bucket/a/"})
