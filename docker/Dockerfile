@@ -20,7 +20,7 @@ COPY service service
 COPY docker/contents.py docker/healthcheck.sh docker/
 # A checkout may have Windows line ends, any file modes, and text files in place of symbolic links.
 RUN tr -d '\r' < docker/healthcheck.sh > /opt/kvorum/healthcheck.sh && chmod 755 /opt/kvorum/healthcheck.sh \
- && ln -sf ../LICENSE client/ && ln -sf ../LICENSE service/
+ && ln -sf ../LICENSE client/ && ln -sf ../LICENSE raft/ && ln -sf ../LICENSE service/
 # The wheels are made with the locked build tools. The final image compiles nothing and installs nothing: bytecode
 # is written here, pip leaves, and what is imported is what the lock says (pip check).
 RUN /opt/build/bin/pip wheel --quiet --no-deps --no-build-isolation --wheel-dir /wheels ./client ./raft ./service \

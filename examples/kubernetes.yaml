@@ -18,7 +18,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: shop
-          image: kvorum:local # it contains the client, Flask and gunicorn
+          image: kvorum:1.3.0 # it contains the client, Flask and gunicorn
           workingDir: /examples
           command: [gunicorn, --no-control-socket, -c, "python:kvorum.gunicorn", "--bind=0.0.0.0:8000", "flask_shop:app"]
           env:

@@ -51,6 +51,8 @@ TOLD_PATH = re.compile(r"`((?:client|raft|service|tests|docs|docker|benchmarks|\
 TOLD_NAME = re.compile(r"`([A-Za-z_][\w.]*)` \(`((?:client|raft|service)/[\w/]+\.py)`")
 TOLD_TARGET = re.compile(r"(?:`|^\s*)make ([a-z][a-z-]*)", re.MULTILINE)
 TOLD_COMMAND = re.compile(r"(?:`|\.venv/bin/)kvorum ([a-z]+(?: [a-z][a-z-]*)?)")
+TOLD_VERSION = re.compile(r"(?:kvorum(?:[-_][a-z]+)?[-:]|image\.tag=)(\d+\.\d+\.\d+)")
+BARE_INSTALL = re.compile(r"""pipx? install ['"]?kvorum(?![^\n@]* @ )""")
 
 BANNED_CALLS = {
     "os.system": "subprocess.run with a list",
@@ -329,6 +331,29 @@ def test_all_distributions_agree_on_version_and_supported_pythons() -> None:
     } <= set(server["dependencies"])
     assert client["version"] == library["version"] == server["version"]
     assert f"ARG VERSION={server['version']}\n" in text("docker/Dockerfile")
+
+
+def test_guides_and_examples_name_the_files_of_this_version() -> None:
+    """Each wheel, archive and image in a page or a manifest has the server's version."""
+    version = tomllib.loads(text("service/pyproject.toml"))["project"]["version"]
+    found = {
+        (name, told)
+        for name in tracked()
+        if name.endswith((".md", ".yml", ".yaml")) and name != "CHANGELOG.md"
+        for told in TOLD_VERSION.findall(text(name))
+    }
+    assert found
+    assert {(name, told) for name, told in found if told != version} == set()
+
+
+def test_no_command_installs_kvorum_by_its_bare_name() -> None:
+    """A package of this name in an index would be someone else's. One page warns of that."""
+    found = [
+        name
+        for name in tracked()
+        if name.endswith((".md", ".py", ".js")) and BARE_INSTALL.search(text(name))
+    ]
+    assert found == ["docs/install.md"]
 
 
 def test_relative_links_in_documents_point_to_existing_files() -> None:

@@ -3,12 +3,7 @@
 
 services:
   node:
-    build:
-      context: ../..
-      dockerfile: docker/Dockerfile
-      args:
-        BASE_IMAGE: ${BASE_IMAGE:-python:3.13-slim-trixie}
-    image: ${NODE_IMAGE:-kvorum:local}
+    image: ${NODE_IMAGE:-kvorum:1.3.0}
     pull_policy: never
     env_file: .env
     environment:

@@ -27,6 +27,7 @@ def test_the_commands_of_the_tutorial_print_what_the_page_shows(
     node takes the place of the three.
     """
     page = (TOP / "docs/tutorial.md").read_text(encoding="utf-8")
+    (tmp_path / "kvorum").symlink_to(TOP)
     (tmp_path / "my-shop").mkdir()
     for name, program in FILE.findall(page):
         (tmp_path / "my-shop" / name).write_text(program)

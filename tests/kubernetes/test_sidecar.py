@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.support.containers import TOP, ClusterError, nginx_image, run
-from tests.support.kubernetes import LOAD, Release, wait_for
+from tests.support.kubernetes import LOAD, RELEASED_IMAGE, Release, wait_for
 
 pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900), pytest.mark.full_form]
 EXAMPLE = TOP / "examples" / "sidecar"
@@ -25,7 +25,7 @@ def _pods(release: Release) -> Iterator[None]:
     with nginx_image() as nginx:
         run([*LOAD, nginx], 600)
         text = (EXAMPLE / "kubernetes.yaml").read_text().replace("nginx:stable", nginx)
-        release.kubectl("apply --filename -", text.replace("kvorum:local", release.image))
+        release.kubectl("apply --filename -", text.replace(RELEASED_IMAGE, release.image))
         release.kubectl("rollout status deployment/nginx")
         yield
 

@@ -15,7 +15,6 @@ from tests.support.kubernetes import CHART
 
 pytestmark = pytest.mark.skipif(not shutil.which("helm"), reason="helm is not on PATH")
 
-IMAGE = "--set=image.repository=kvorum,image.tag=local"
 EVERYTHING = (
     "monitoring.serviceMonitor=true,monitoring.rules=true,monitoring.dashboard=true",
     "monitoring.labels.release=prometheus,backup.to=s3://bucket,backup.existingSecret=s3",
@@ -29,7 +28,7 @@ EVERYTHING = (
 def render(*values: str) -> dict[str, Any]:
     """The objects of a release, by ``kind/name``."""
     options = [f"--set={value}" for value in values]
-    text = run(["helm", "template", "kvorum", str(CHART), "--namespace=shop", IMAGE, *options])
+    text = run(["helm", "template", "kvorum", str(CHART), "--namespace=shop", *options])
     objects = filter(None, yaml.safe_load_all(text))
     return {f"{manifest['kind']}/{manifest['metadata']['name']}": manifest for manifest in objects}
 
@@ -42,7 +41,7 @@ def pod_of(objects: dict[str, Any], key: str = "StatefulSet/kvorum") -> Any:
 @pytest.mark.parametrize("values", [(), EVERYTHING, ("tls.issuerRef.name=internal",)])
 def test_rendering_is_repeatable(values: tuple[str, ...]) -> None:
     """Helm's linter agrees, and no template contains a Secret or asks the cluster."""
-    run(["helm", "lint", "--strict", str(CHART), IMAGE, *(f"--set={value}" for value in values)])
+    run(["helm", "lint", "--strict", str(CHART), *(f"--set={value}" for value in values)])
     objects = render(*values)
     assert objects == render(*values)
     assert [key for key in objects if key.startswith("Secret/")] == []
@@ -50,16 +49,18 @@ def test_rendering_is_repeatable(values: tuple[str, ...]) -> None:
 
 
 def test_the_chart_has_the_version_of_the_server() -> None:
-    """The chart's Jobs use commands of this version."""
+    """The chart's Jobs use commands of this version, so its image is the default."""
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     version = tomllib.loads((TOP / "service/pyproject.toml").read_text())["project"]["version"]
     assert chart["version"] == chart["appVersion"] == version
+    assert pod_of(render())["containers"][0]["image"] == f"kvorum:{version}"
+    assert pod_of(render("image.tag=7"))["containers"][0]["image"] == "kvorum:7"
 
 
 @pytest.mark.parametrize(
     ("value", "message"),
     [
-        ("image.tag=", "docker build --file docker/Dockerfile"),
+        ("image.repository=", "repository"),
         ("replicas=2", "1, 3, 5, 7"),
         ("replicaCount=3", "replicaCount"),
         ("storage.size=8", "size"),
@@ -72,7 +73,7 @@ def test_the_chart_has_the_version_of_the_server() -> None:
 )
 def test_invalid_chart_values_are_explained(value: str, message: str) -> None:
     """The error says what is wrong."""
-    argv = ["helm", "template", "kvorum", str(CHART), IMAGE, f"--set={value}"]
+    argv = ["helm", "template", "kvorum", str(CHART), f"--set={value}"]
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert done.returncode == 1
     assert message in done.stderr

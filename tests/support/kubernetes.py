@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
 from tests.support.containers import TOP, ClusterError
 from tests.support.form import IS_FULL
@@ -22,6 +23,9 @@ from tests.support.form import IS_FULL
 CHART = TOP / "docker" / "helm" / "kvorum"
 TOOL = os.environ.get("KUBE_TOOL", "")
 LOAD = shlex.split(os.environ.get("KUBE_LOAD", "")) or ([TOOL, "load"] if TOOL else [])
+VERSION = yaml.safe_load((CHART / "Chart.yaml").read_text())["version"]
+RELEASED_IMAGE = f"kvorum:{VERSION}"
+"""The name in the examples, which the tests replace with that of their own image."""
 NODES = "app.kubernetes.io/component=node"
 PATIENCE_SECONDS = 300
 
@@ -113,7 +117,8 @@ class Release:
     def chart(self) -> str:
         """The path of the packaged chart, as a release contains it."""
         self.run("helm", "package", str(CHART))
-        return str(next(self.directory.glob("kvorum-*.tgz")))
+        packaged = self.directory / f"kvorum-{VERSION}.tgz"
+        return str(packaged.rename(self.directory / f"kvorum-chart-{VERSION}.tgz"))
 
     def helm(self, action: str, changes: dict[str, Any] | None = None) -> None:
         """Install or upgrade, and wait for the result. The values stay if Helm succeeds."""

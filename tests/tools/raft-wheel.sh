@@ -11,7 +11,7 @@ unset PYTHONPATH
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 # The build writes into its source folder, so it gets a copy of that as well.
-cp -r raft "$work/source"
+cp -rL raft "$work/source"
 "$environment/bin/pip" wheel --quiet --no-deps --no-build-isolation --wheel-dir "$work/wheels" "$work/source"
 wheel=$(echo "$work"/wheels/kvorum_raft-*.whl)
 if "$environment/bin/python" -m zipfile --list "$wheel" | grep -q "^service/"; then

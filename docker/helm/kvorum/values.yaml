@@ -1,8 +1,8 @@
 # README.md explains how to use these values.
 
 image:
-  repository: "" # required
-  tag: "" # required
+  repository: kvorum # no public registry has it; load it on each machine, or name your own registry
+  tag: "" # empty: the version of the chart
   pullPolicy: IfNotPresent
   pullSecrets: [] # names of Secrets
 

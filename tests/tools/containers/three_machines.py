@@ -1,16 +1,18 @@
 """Runs the commands of ``three-machines.md`` and ``lost-machine.md`` in ``docs/operations``.
 
-Each machine is a home directory with a checkout and a Compose project. The projects share only a
-network. Between the two pages, the first machine is destroyed with its volume. Finally another node
-is killed, so that the quorum depends on the new machine.
+Each machine is a home directory with a Compose project, and the files of a release that it needs.
+The projects share only a network. Between the two pages, the first machine is destroyed with its
+volume. Finally another node is killed, so that the quorum depends on the new machine.
 """
 
 import argparse
 import os
+import platform
 import re
 import shutil
 import tempfile
 import time
+import tomllib
 from pathlib import Path
 
 import requests
@@ -18,7 +20,6 @@ import requests
 from tests.support.containers import (
     PROJECT_LABEL,
     TOP,
-    base_image,
     built_image,
     remove_all,
     run,
@@ -62,13 +63,15 @@ class Site:
         self._name = name
         self._homes = homes
         (homes / "admin").mkdir()
-        files = run(["git", "ls-files", "--cached", "--others", "--exclude-standard"]).splitlines()
-        archive = str(homes / "checkout.tar")
-        run(["tar", "-cf", archive, *files])
+        project = tomllib.loads((TOP / "service/pyproject.toml").read_text())["project"]
+        image = homes / f"kvorum-image-{project['version']}-{platform.machine()}.tar.gz"
+        run(["docker", "save", "--output", str(image), name])  # Docker also loads a plain archive
         for machine in MACHINES:
-            (homes / machine / "kvorum").mkdir(parents=True)
-            run(["tar", "-xf", archive, "-C", str(homes / machine / "kvorum")])
-        os.environ.update(NETWORK=name, HOMES=str(homes), BASE_IMAGE=base_image())
+            folder = homes / machine / "kvorum"
+            without_settings = shutil.ignore_patterns(".env")
+            shutil.copytree(TOP / "docker/machine", folder / "docker/machine", ignore=without_settings)
+            (folder / image.name).symlink_to(image)
+        os.environ.update(NETWORK=name, HOMES=str(homes))
 
     def follow(self, page: str) -> None:
         """Run each block of a page on the machines that its first line names."""

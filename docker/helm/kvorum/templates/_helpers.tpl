@@ -100,21 +100,7 @@ tolerations: {{ toJson . }}
 
 {{/* What all containers have in common. */}}
 {{- define "kvorum.container" -}}
-{{- if not (and .Values.image.repository .Values.image.tag) -}}
-{{- fail `
-
-image.repository and image.tag are required. Build the image at the top of kvorum's repository:
-
-    docker build --file docker/Dockerfile --tag kvorum:local .
-
-Push it to your registry, or load it into a local cluster:
-
-    kind load docker-image kvorum:local
-    docker save kvorum:local | sudo k3s ctr images import -
-
-Then add: --set image.repository=kvorum,image.tag=local` -}}
-{{- end -}}
-image: "{{ .Values.image.repository }}:{{ include "kvorum.text" .Values.image.tag }}"
+image: "{{ .Values.image.repository }}:{{ include "kvorum.text" (.Values.image.tag | default .Chart.AppVersion) }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
