@@ -53,12 +53,13 @@ test: $(STAMP) ## the unit tests and a few real clusters, in a few minutes
 test-all: $(STAMP) ## `make test`, and then all other tests in their full form; about half an hour
 	@$(TOOLS) test --all
 
-verify: $(STAMP) ## linters, types, import direction, shell scripts, JavaScript
+verify: $(STAMP) ## linters, types, import direction, shell scripts, workflows, JavaScript
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
-	shellcheck .ci/run docker/*.sh examples/*.sh tests/*/*.sh
+	shellcheck .ci/run .ci/audit .ci/in-debian .ci/publish docker/*.sh examples/*.sh tests/*/*.sh
+	actionlint
 	bash tests/tools/check-javascript.sh
 
 up: ## three nodes in containers on 127.0.0.1:8501-8503, ready when it returns
@@ -84,10 +85,8 @@ outages: $(RUN_STAMP) ## replay twelve outages without and with protection, and 
 bench: $(STAMP) ## compare the speed with Consul and etcd, 15 minutes; BENCH=--help lists the other benchmarks
 	@$(BIN)/python -m benchmarks $(BENCH)
 
-build: $(STAMP) ## the wheels of client/, raft/ and service/, in dist/
-	@rm -rf dist client/build raft/build service/build
-	@$(BIN)/pip wheel --quiet --no-deps --no-build-isolation --wheel-dir dist ./client ./raft ./service
-	@ls -l dist
+build: $(STAMP) ## all files of a release in dist/: wheels, image, chart, guides and checksums; needs Docker and Helm
+	@bash docker/build.sh $(VENV)
 
 lock: $(STAMP) ## refresh the lock files (needs uv, which it installs into .venv)
 	@bash tests/tools/lock.sh $(VENV)

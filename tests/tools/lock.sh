@@ -4,6 +4,7 @@
 #   requirements/extras.lock the extras age and s3, which the image adds
 #   requirements/dev.lock    both, with the tools of the tests
 #   requirements/docs.lock   what builds the documentation site
+#   requirements/audit.lock  what .ci/audit runs
 #   requirements/build.lock  what makes the wheels
 #   requirements/outages.lock  the Consul client that `make outages` adds to run.lock
 # Hashes of every file, for every supported Python and platform, and no address of an index.
@@ -23,6 +24,7 @@ lock service/pyproject.toml --all-extras --constraint requirements/run.lock "${p
 # These files are constraints of the next one: what is tested is what runs.
 lock service/pyproject.toml --all-extras --group pyproject.toml:dev --constraint requirements/run.lock --constraint requirements/extras.lock --output-file requirements/dev.lock
 lock --group pyproject.toml:docs --constraint requirements/dev.lock --no-annotate --output-file requirements/docs.lock
+lock --group pyproject.toml:audit --constraint requirements/dev.lock --no-annotate --output-file requirements/audit.lock
 printf 'py-consul\n' | lock - --no-deps --constraint requirements/dev.lock --no-annotate --output-file requirements/outages.lock
 printf 'setuptools>=77\n' | lock - --no-annotate --output-file requirements/build.lock
 git --no-pager diff --stat -- requirements

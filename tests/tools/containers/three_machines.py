@@ -69,7 +69,9 @@ class Site:
         for machine in MACHINES:
             folder = homes / machine / "kvorum"
             without_settings = shutil.ignore_patterns(".env")
-            shutil.copytree(TOP / "docker/machine", folder / "docker/machine", ignore=without_settings)
+            shutil.copytree(
+                TOP / "docker/machine", folder / "docker/machine", ignore=without_settings
+            )
             (folder / image.name).symlink_to(image)
         os.environ.update(NETWORK=name, HOMES=str(homes))
 

@@ -1,0 +1,19 @@
+# CONTRIBUTING.md describes the workflows.
+name: audit
+on:
+  pull_request:
+    paths: [requirements/*.lock]
+  schedule:
+    - cron: "23 5 * * 1" # vulnerabilities also become known while the locks stay the same
+  workflow_call:
+permissions:
+  contents: read
+jobs:
+  audit:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: bash .ci/audit
