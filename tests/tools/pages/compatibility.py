@@ -59,10 +59,10 @@ CI runs these clients against three nodes with ACLs that deny by default.
 | --- | --- | --- |
 | terraform-provider-consul | 2.23.0 | keys, key prefixes, policies, roles and tokens |
 | Terraform | 1.15.5 | the state backend and its lock; an empty plan after each apply; destroy |
-| [Vault](../guides/vault.md) | 2.0.1 | secrets; a second server takes over |
+| [Vault](../clients/vault.md) | 2.0.1 | secrets; a second server takes over |
 | Ansible | 13.4.0 | the modules `consul_kv`, `consul_policy` and `consul_token` |
-| [Traefik](../guides/traefik.md) | 3.7.1 | loading, changing and removing routes |
-| [Patroni](../guides/patroni.md) | 3.0.2 | the primary stays while nodes fail; a failover |
+| [Traefik](../clients/traefik.md) | 3.7.1 | loading, changing and removing routes |
+| [Patroni](../clients/patroni.md) | 3.0.2 | the primary stays while nodes fail; a failover |
 | py-consul | 1.8.0 | keys, locks, transactions and blocking queries |
 | consul-kv | 0.7.4 | keys and dictionaries |
 
