@@ -47,6 +47,7 @@ COMMANDS = {
         "record-log": (".record_log.main", "the recorded log of a feature level, in tests/compat"),
         "ui-first-page": (".ui.first_page", "time the first page beside another checkout"),
         "ui-pictures": (".ui.pictures", "screenshots of every page of the web UI"),
+        "record-demo": (".pages.recording", "docs/images/demo.svg, from a run of `make demo`"),
     },
 }
 """For each command: a module with a function ``main`` or a shell script, and a summary."""
