@@ -58,7 +58,7 @@ CI runs these clients against three nodes with ACLs that deny by default.
 | client | version | what is tested |
 | --- | --- | --- |
 | terraform-provider-consul | 2.23.0 | keys, key prefixes, policies, roles and tokens |
-| Terraform | 1.15.5 | the state backend and its lock; an empty plan after each apply; destroy |
+| [Terraform](../clients/terraform.md) | 1.15.5 | the state and its lock; apply; destroy |
 | [Vault](../clients/vault.md) | 2.0.1 | secrets; a second server takes over |
 | Ansible | 13.4.0 | the modules `consul_kv`, `consul_policy` and `consul_token` |
 | [Traefik](../clients/traefik.md) | 3.7.1 | loading, changing and removing routes |
