@@ -41,7 +41,7 @@ export async function applicationPage(visit) {
   const draft = draftOf(path, context.token?.accessor);
   const application = { path, draft, schema, writable, isOperator: context.may.operator_write };
   if (query.get("do") === "drill") return drillPage(application);
-  if (query.get("do") === "protect") return protectionPage(application);
+  if (query.get("do") === "protect") return protectionPage(application, count > 0);
   if (query.get("do") === "schema") return schemaPage(application);
   if (query.get("do") === "compare") return comparePage(application, query.get("with") ?? "");
   return [

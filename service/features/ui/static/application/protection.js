@@ -8,6 +8,7 @@ import { actions, field, input, itemsIn, linkButton } from "../parts/form.js";
 import { pageHead, section } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
 import { shortTime } from "../rollouts/record.js";
+import { howToStartAnInstance } from "../rollouts/release.js";
 import { applicationHref } from "./record.js";
 import { missingRight, refusedPage, ruleForms } from "./rule-form.js";
 
@@ -32,12 +33,12 @@ export function protectionView(application, rules) {
     refusal ? h("p", refusal) : actions(linkButton(label, applicationHref(path, { do: "protect" }))));
 }
 
-export async function protectionPage(application) {
+export async function protectionPage(application, hasKeys) {
   const { path } = application;
   const [title, refusal] = [`Protection of ${nameOf(path)}`, missingRight(application, true)];
   if (refusal) return refusedPage(title, path, refusal);
   const read = () => get(`protection/${path}`).catch(nullIf(404));
-  const stored = await read();
+  const [stored, warning] = await Promise.all([read(), unusedWarning(path, hasKeys)]);
   const { Steps, Bake, Confirm, Gates } = stored ?? USUAL;
   const steps = input({ required: true, autofocus: true, value: Steps.join(", ") });
   const bake = input({ required: true, value: shortTime(Bake) });
@@ -58,6 +59,7 @@ export async function protectionPage(application) {
   return [
     pageHead(title, "Protected keys change only by a rollout, or in an emergency."
       + " Programs that write or lock them directly are refused."),
+    warning,
     ruleForms({ kind: "protection", path, stored, read, write },
       h("div.trial-fields",
         field("Steps", steps, "Instances in each step, in total."),
@@ -67,4 +69,15 @@ export async function protectionPage(application) {
         ["Checks that each step must pass, with commas between their names. ",
           h("code", "kvorum gate"), " runs one."])),
   ];
+}
+
+/** A rollout needs an instance, so without one a protection leaves only emergencies. */
+async function unusedWarning(path, hasKeys) {
+  const list = await get(`clients?prefix=${path}`).catch(console.warn);
+  const takesPart = ({ State, OptedOut }) => !OptedOut && State !== "fetched" && State !== "lost";
+  if (!list || list.Clients.some(takesPart)) return null;
+  const changes = hasKeys || list.Clients.length > 0 ? "each change" : "each change after the first";
+  return h("div.obstacle", notice("warning", `No instance can try a change of ${nameOf(path)}`,
+    `With a protection, ${changes} is an emergency and needs a reason, until an instance runs.`,
+    h("p", howToStartAnInstance())));
 }

@@ -78,7 +78,7 @@ function confirmation(change, view, options, submit) {
     return view.isConnected && (index ? done(index) : conflict());
   }
   const purpose = `Reverted change ${change.Index}`;
-  return releaseForm({ ...options, isUndo: true, purpose, write, done, conflict }, view,
+  return releaseForm({ ...options, purpose, write, done, conflict }, view,
     linkButton("Cancel", changeHref(change.Index)));
 }
 
@@ -96,7 +96,10 @@ function wayBack({ Keys }) {
 function revertForm(change, plan, isForced) {
   const { Count, Emergency } = plan;
   const differences = plan.Keys.map(differenceOf);
+  const keys = Count === 1 && differences.length === 1
+    ? `${nameOf(differences[0].path)} to its` : `${counted(Count, "key")} to their`;
   const options = {
+    undo: `The revert returns ${keys} state before change ${change.Index}.`,
     differences: differences.length === Count ? differences : [],
     label: `Revert ${counted(Count, "key")}${isForced ? " and drop the later changes" : ""}`,
     isDangerous: isForced,
@@ -119,7 +122,11 @@ function revertForm(change, plan, isForced) {
 
 const combinedForm = (change, differences) =>
   confirmation(change, differenceList(differences, TITLES),
-    { differences, label: "Revert and keep the later changes" },
+    {
+      differences,
+      undo: `The revert takes only change ${change.Index} out of the present values.`,
+      label: "Revert and keep the later changes",
+    },
     (reason) => writeTogether(differences, reason || `Reverted change ${change.Index}`));
 
 /**

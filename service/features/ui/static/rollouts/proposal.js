@@ -8,6 +8,8 @@ import { toBase64 } from "../lib/bytes.js";
 
 /** The statuses of the refusals that a second attempt would get again. */
 const LASTING = [400, 403, 404, 413, 422, 501];
+/** The node's own sentence goes on with options of the command line. */
+const NO_INSTANCES = "no instance that uses these keys is running, healthy and free of other rollouts";
 
 /** The rules that protect keys below a path, the longest prefix first. */
 export const readProtections = async (path) =>
@@ -46,9 +48,10 @@ function hasInstances(differences) {
  * Find out how a change can be released. This never fails.
  *
  * @returns {Promise<any>}
- *     `{ plan, violations, rule, isProtected, needsEmergency, obstacle, prefersTrial }`.
+ *     `{ plan, violations, rule, isProtected, needsEmergency, obstacle, prefersTrial, isUnused }`.
  *     `obstacle` says why no rollout can start. `prefersTrial` is still true if the obstacle may
  *     pass, or if the node has refused a rollout although the keys have instances.
+ *     `isUnused` is true if the obstacle is that they have none.
  */
 export async function findWays(differences) {
   const obstacle = obstacleOf(differences);
@@ -70,15 +73,19 @@ export async function findWays(differences) {
   } catch (error) {
     // After a new sign-in, the review must not offer only the change without a trial.
     if (error.denied === "unknown-token") throw error;
-    const isLasting = isProblem(error, "no-instances", "values-not-kept")
+    const lacksInstances = isProblem(error, "no-instances");
+    const isLasting = lacksInstances || isProblem(error, "values-not-kept")
       || LASTING.includes(error.status);
+    const prefersTrial = !isLasting || await hasInstances(differences);
     return {
       plan: error.status === 409 && !isProtected ? await dryRun([]).catch(() => null) : null,
       violations: error.problem?.violations,
+      rule,
       isProtected,
       needsEmergency: isProtected,
-      obstacle: error.message,
-      prefersTrial: !isLasting || await hasInstances(differences),
+      obstacle: lacksInstances ? NO_INSTANCES : error.message,
+      prefersTrial,
+      isUnused: lacksInstances && !prefersTrial,
     };
   }
 }

@@ -1,7 +1,9 @@
 // The last step of every editor: a rollout where one is possible, or else a write at once.
 
+import { applicationHref } from "../application/record.js";
 import { untrusted } from "../history/parts.js";
 import { reasonFields, reasonInput } from "../keys/parts.js";
+import { pathOfExact } from "../keys/paths.js";
 import { schemaRefusal, schemaWarning } from "../keys/schema.js";
 import { focus, h } from "../lib/dom.js";
 import { go } from "../lib/router.js";
@@ -26,7 +28,8 @@ const SECOND_STEP_FROM = 5;
  * - `write`: Optional. `write(reason)` replaces the write at once of unprotected keys.
  * - `needsEmergency`: Optional. If it is given, `write` handles protected keys, too.
  * - `accepted`: Optional. Is called when the cluster has taken the change.
- * - `isUndo`: Optional. Makes the write at once stand out while no rollout can start.
+ * - `undo`: Optional. The sentence that says what an undo does; the form begins with it.
+ *   While no rollout can start, the write at once of an undo stands out.
  * - `name`: Optional. The user must type it first.
  * - `reason`: Optional. The field for the reason; `purpose` stands in for an empty one.
  */
@@ -70,6 +73,7 @@ export async function releaseForm(change, content, back) {
   }
 
   const element = h("div.release", form((pressed) => submit(pressed).catch(explain(differences)),
+    change.undo && undoView(change.undo, ways, isEmergency),
     content,
     verdictOf(ways, change),
     trial ? trial.view : obstacleView(change, ways, Boolean(start)),
@@ -80,13 +84,13 @@ export async function releaseForm(change, content, back) {
 }
 
 /** Enter and Ctrl+Enter mean the first button. While a rollout has to wait, it only checks again. */
-function buttons({ label, isDangerous, isUndo }, { obstacle, prefersTrial }, isEmergency) {
+function buttons({ label, isDangerous, undo }, { obstacle, prefersTrial }, isEmergency) {
   if (!prefersTrial && !isEmergency) {
     return { atOnce: h(isDangerous ? "button.danger" : "button.primary", label) };
   }
   const name = `${label} ${isEmergency ? "as an emergency" : "for all instances at once"}`;
-  if (obstacle && isUndo) {
-    return { start: h("button", "Check again"), atOnce: h("button.danger", name) };
+  if (obstacle && undo) {
+    return { start: h("button", "Check for a rollout"), atOnce: h("button.danger", name) };
   }
   return {
     start: submitButton(obstacle ? "Check again" : "Start the rollout"),
@@ -94,14 +98,41 @@ function buttons({ label, isDangerous, isUndo }, { obstacle, prefersTrial }, isE
   };
 }
 
-function obstacleView({ isUndo, isRepeated }, { obstacle }, wantsTrial) {
-  const reason = obstacle.replace(/\.?$/, ".");
+const undoView = (sentence, { obstacle }, isEmergency) =>
+  h("p.narrow", h("strong", sentence),
+    obstacle ? " It takes effect at once, for all instances."
+      : " You can try it in a rollout, or give it to all instances at once.",
+    isEmergency && " The keys are protected, so a revert at once is an emergency and needs a reason.");
+
+function obstacleView({ undo, isRepeated }, ways, wantsTrial) {
+  const reason = ways.obstacle.replace(/\.?$/, ".");
+  // In an incident, a warning would read as if the undo were impossible.
+  if (undo) {
+    return h("p.hint", { role: isRepeated && "alert" }, isRepeated && "Checked again. ",
+      `The revert goes without a rollout: ${reason}`);
+  }
   if (!wantsTrial) return h("p.hint", `No rollout is possible: ${reason}`);
   return h("div.obstacle", { role: "alert" }, notice("warning",
     isRepeated ? "Checked again: still no rollout can start" : "No rollout can start just now",
     reason.replace(/^[a-z](?=[a-z]* )/, (first) => first.toUpperCase()), // A prefix keeps its case.
-    isUndo ? "If this change causes the trouble, revert it for all instances at once."
+    ways.isProtected ? waysUnderProtection(ways)
       : "Without a rollout, the change reaches all instances untried, and nothing withdraws it."));
+}
+
+export const howToStartAnInstance = () => [
+  "Start a program that reads the keys with ", h("code", "kvorum.settings"), " or ",
+  h("code", "kvorum exec"), ".",
+];
+
+function waysUnderProtection({ rule, isUnused }) {
+  const href = rule && applicationHref(pathOfExact(rule.Prefix), { do: "protect" });
+  const removal = href ? h("a", { href }, "remove the protection") : "remove the protection";
+  return [
+    h("p", "The keys are protected, so without a rollout this change is an emergency.",
+      " It needs a reason, reaches all instances untried, and nothing withdraws it."),
+    isUnused && h("p", howToStartAnInstance(), " Then check again. If no such program will run,",
+      " an operator can ", removal, "."),
+  ];
 }
 
 const verdictOf = ({ plan }, { warnings, hasSchema }) =>
