@@ -1,14 +1,17 @@
 // All values of an application in one table. Each edit goes into the draft.
 
-import { isSecret, textIn, untrusted } from "../history/parts.js";
+import { holdsSecret, isSecret, textIn, untrusted } from "../history/parts.js";
 import { keyHref, pathOf } from "../keys/paths.js";
 import { fill, focus, h, patch } from "../lib/dom.js";
 import { go, reload } from "../lib/router.js";
 import { counted, number } from "../lib/words.js";
-import { actions, button, field, form, input, linkButton, submitButton } from "../parts/form.js";
+import {
+  VERBATIM, actions, button, field, form, input, linkButton, submitButton,
+} from "../parts/form.js";
 import { quiet, table } from "../parts/layout.js";
 import { mark, notice } from "../parts/notice.js";
 import { concealed } from "../values/secrets.js";
+import { mask } from "../values/text-field.js";
 import { valueControl, valueText, withText } from "./control.js";
 import { applicationHref, editOf, ruleOf, shortName } from "./record.js";
 
@@ -102,13 +105,14 @@ export class ValueTable {
     const draw = () => {
       const edit = this.#editOf(path);
       const change = (text) => {
-        this.#draft.set({ ...edit, after: withText(edit.before ?? edit.after, text) });
+        const after = text === null ? edit.after : withText(edit.before ?? edit.after, text);
+        this.#draft.set({ ...edit, after });
         drawState();
         this.#drawBar();
       };
       const control = edit.after
         && (writable ? valueControl(name, edit.after, rule, change) : valueText(edit.after));
-      fill(value, control && isSecret(edit) ? concealed("Show", control) : control);
+      fill(value, control && isSecret(edit) ? secretView(name, control, writable && change) : control);
       drawState();
     };
     action.onclick = () => {
@@ -139,20 +143,41 @@ export class ValueTable {
   }
 
   #addForm() {
-    const [name, value] = [input({ required: true }), input()];
+    const [name, value] = [input({ required: true }), lineArea()];
+    const typedPath = () => this.#application.path + pathOf(name.value.trim());
+    const { choice, update } = mask(value, () => name.value !== "" && holdsSecret(typedPath(), null));
+    name.oninput = update;
     const add = () => {
-      const path = this.#application.path + pathOf(name.value.trim());
+      const path = typedPath();
       if (/\/(\/|$)/.test(path)) return notice("bad", "A part of the name is empty");
       const edit = this.#editOf(path);
       if (edit.after) return notice("bad", `${name.value} already exists`, "Edit it in the table.");
       this.#draft.set({ ...edit, after: withText(edit.before, value.value) });
       name.value = value.value = this.#filter.value = "";
+      update();
       this.#drawRows();
       return name.focus();
     };
     return form(add, h("div.inline.adding",
-      field("New key", name), field("Its value", value), h("button", "Add to the draft")));
+      field("New key", name), field("Its value", value), h("button", "Add to the draft")), choice);
   }
+}
+
+const lineArea = (attributes) => h("textarea", { ...VERBATIM, rows: 1, ...attributes });
+
+/** A hidden `control`. With `change(text)`, the user can replace its value unseen; null keeps it. */
+function secretView(name, control, change) {
+  const view = concealed("Show", control);
+  function replace() {
+    const area = lineArea({ "aria-label": `New value of ${name}`, placeholder: "New value" });
+    area.oninput = () => change(area.value || null);
+    view.replaceWith(area, mask(area).choice);
+    area.focus();
+  }
+  const offer = button("Replace", replace, "plain");
+  offer.ariaLabel = `Replace ${name}`;
+  if (change) view.append(offer);
+  return view;
 }
 
 function nameCell(path, name, { description }) {

@@ -10,12 +10,11 @@ import { failure, notice } from "../parts/notice.js";
 import { activeRollouts, rolloutNotice } from "../rollouts/parts.js";
 import { releaseForm } from "../rollouts/release.js";
 import { codeView } from "../values/code-view.js";
-import { isDeclaredSecret } from "../values/declared-secrets.js";
 import { diffView } from "../values/diff-view.js";
 import { merge, withoutEnd } from "../values/diff.js";
 import { guessFormat, textOf } from "../values/formats.js";
 import { concealed } from "../values/secrets.js";
-import { TextField } from "../values/text-field.js";
+import { TextField, mask } from "../values/text-field.js";
 import { countdown, pathHead, reasonInput } from "./parts.js";
 import { folderHref, keyHref, nameOf, pathOf } from "./paths.js";
 import { RuleCheck } from "./schema.js";
@@ -27,16 +26,32 @@ export function editPage(entry, context) {
   if (textOf(entry.value) === null) {
     return pathHead(entry.path, "A text field would damage this binary value. Use kvorum kv put.");
   }
-  const edit = new Edit(entry, () => entry.path, context);
-  edit.field.area.autofocus = true;
-  const editor = h("div", edit.render(keyHref(entry.path)));
-  const isHidden = entry.value.length > 0 && isDeclaredSecret(entry.path);
-  return [pathHead(entry.path), isHidden ? concealed("Show the value to edit it", editor) : editor];
+  const editor = h("div");
+  function open(isHidden) {
+    const edit = new Edit(entry, () => entry.path, context, () => isHidden);
+    edit.field.area.autofocus = true;
+    fill(editor, edit.render(keyHref(entry.path)));
+    edit.field.area.focus();
+  }
+  const isSecret = holdsSecret(entry.path, shownText(entry));
+  if (isSecret && entry.value.length > 0) {
+    fill(editor, h("div.narrow",
+      h("p", "The value is hidden, because it may contain a secret."),
+      actions(
+        button("Replace the whole value", () => open(true)),
+        button("Show the value to edit it", () => open(false)),
+        linkButton("Cancel", keyHref(entry.path)))));
+  } else {
+    open(isSecret);
+  }
+  return [pathHead(entry.path), editor];
 }
 
 export function newKeyPage(folder, context) {
   const name = input({ required: true, autofocus: true });
-  const edit = new Edit(absentEntry(null), () => folder + pathOf(name.value), context);
+  const path = () => folder + pathOf(name.value);
+  const isHidden = () => name.value !== "" && holdsSecret(path(), null);
+  const edit = new Edit(absentEntry(null), path, context, isHidden);
   const prefixed = h("div.prefixed", folder && h("code", nameOf(folder)), name);
   const nameField = field("Name of the new key", prefixed, "A slash in the name creates a folder.");
   return [
@@ -52,6 +67,7 @@ class Edit {
   /** The entry that the user has last seen. Saving succeeds only while it is the newest. */
   #base;
   #path;
+  #isHidden;
   #bytesMax;
   #reason = reasonInput();
   /** Whether an attempt had an unknown outcome. A later failure says nothing about it. */
@@ -62,12 +78,16 @@ class Edit {
   #theirs = h("div.theirs", { hidden: true });
   #step = h("div");
 
-  /** `path()` returns the key's path, which can change while the user names a new key. */
-  constructor(entry, path, context) {
+  /**
+   * `path()` returns the key's path, which can change while the user names a new key.
+   * If `isHidden()`, the field begins empty, and each value is shown only on request.
+   */
+  constructor(entry, path, context, isHidden) {
     this.#base = entry;
     this.#path = path;
+    this.#isHidden = isHidden;
     this.#bytesMax = context.value_bytes_max;
-    this.field = new TextField(shownText(entry), path);
+    this.field = new TextField(isHidden() ? "" : shownText(entry), path);
     this.field.area.addEventListener("input", () => this.#drawTheirs());
     this.#rule = new RuleCheck(this.field.area, () => [path(), toBytes(this.field.text)]);
     this.field.element.querySelector(".editor").after(this.#rule.element);
@@ -75,6 +95,8 @@ class Edit {
   }
 
   render(cancelHref, nameField) {
+    const { choice, update } = mask(this.field.area, this.#isHidden);
+    this.field.element.querySelector(".editor").after(choice);
     this.#writing = form(() => this.#check(),
       nameField,
       h("div.columns", this.#theirs, this.field.element),
@@ -83,13 +105,19 @@ class Edit {
     this.#writing.oninput = () => {
       fill(this.#writing.querySelector(".outcome"));
       this.#rule.checkSoon();
+      update();
     };
-    if (!nameField) this.#rule.check();
+    if (!nameField && !this.#isHidden()) this.#rule.check();
     return [this.#writing, this.#step];
   }
 
   get #isChanged() {
-    return this.field.text !== textOf(this.#base.value);
+    const { text } = this.field;
+    return text !== textOf(this.#base.value) && !(this.#isHidden() && text === "");
+  }
+
+  #onRequest(label, view) {
+    return this.#isHidden() ? h("div", concealed(label, h("div", view))) : view;
   }
 
   /** Show a later step. The text field is only hidden, so that undo still works afterwards. */
@@ -150,7 +178,8 @@ class Edit {
     this.#show(await releaseForm(change, [
       rollouts.map(rolloutNotice),
       session && notice("warning", "A session has locked this key", "The session keeps its lock."),
-      diffView(before, shownText(this.#base), "After saving", text),
+      this.#onRequest("Show the difference",
+        diffView(before, shownText(this.#base), "After saving", text)),
       Boolean(lineEndsHint) && h("p.hint", lineEndsHint),
       Boolean(flags) && h("p.hint", flagsAfterEdit(flags) === flags
         ? `The key keeps its flags (${flags}).`
@@ -206,7 +235,8 @@ class Edit {
     const format = guessFormat(this.#base.path, stored);
     fill(this.#theirs,
       h("p.field-name", THEIRS),
-      h("div.value", codeView(withoutEnd(stored), format, withoutEnd(this.field.area.value))),
+      this.#onRequest("Show their version",
+        h("div.value", codeView(withoutEnd(stored), format, withoutEnd(this.field.area.value)))),
       h("p.hint", "Saving replaces this version with yours."));
   }
 
@@ -225,15 +255,18 @@ class Edit {
     const title = this.#mayBeSaved
       ? "Your change may have been saved, but the key has another version now"
       : `Not saved: ${conflictOf(this.#base, theirs)}`;
-    const comparison = diffView(THEIRS, shownText(theirs), "Your version", mine);
-    // A user who creates a key has not asked to see the value of an existing one.
-    const hides = !this.#base.version && holdsSecret(theirs.path, shownText(theirs));
-    this.#show(
-      notice("warning", title, `Nothing is lost. ${advice} You review the result first.`),
-      merged === null ? (hides ? concealed("Show both values", comparison) : comparison) : [
+    const comparison = h("div", merged === null
+      ? diffView(THEIRS, shownText(theirs), "Your version", mine)
+      : [
         diffView("Before", shownText(this.#base), "Their change, stored now", shownText(theirs)),
         diffView("Before", shownText(this.#base), "Your change", mine),
-      ],
+      ]);
+    // A user who creates a key has not asked to see the value of an existing one.
+    const hides = this.#isHidden()
+      || (!this.#base.version && holdsSecret(theirs.path, shownText(theirs)));
+    this.#show(
+      notice("warning", title, `Nothing is lost. ${advice} You review the result first.`),
+      hides ? concealed("Show both values", comparison) : comparison,
       actions(
         merged !== null && button("Combine both changes", continueWith(merged), "primary"),
         button("Edit side by side", editMine, merged === null && "primary"),

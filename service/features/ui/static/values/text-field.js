@@ -114,6 +114,32 @@ export class TextField {
   }
 }
 
+/**
+ * Draw the text of the textarea `area` as dots while `isSecret()`. A password field would drop the
+ * line ends of a pasted key, and the browser could fill it with the user's token.
+ *
+ * @returns The `choice` that shows the text, and `update()`, which asks `isSecret()` again.
+ */
+export function mask(area, isSecret = () => true) {
+  const box = h("input", { type: "checkbox" });
+  const choice = h("label.choice", { hidden: true }, box, "Show what I type");
+  function update() {
+    // A correction of the key's name must not reveal what is already typed.
+    choice.hidden = !isSecret() && (choice.hidden || area.value === "");
+    area.classList.toggle("masked", !choice.hidden && !box.checked);
+  }
+  box.onchange = update;
+  // Enter submits the form, because the user would not see the line end that it adds.
+  area.onkeydown = (event) => {
+    const isPlain = !(event.shiftKey || event.ctrlKey || event.metaKey || event.isComposing);
+    if (event.key !== "Enter" || !isPlain || (area.rows > 1 && !area.matches(".masked"))) return;
+    event.preventDefault();
+    if (!event.repeat) area.form.requestSubmit();
+  };
+  update();
+  return { choice, update };
+}
+
 function lineEndsOf(text) {
   if (!text.includes("\r")) return "lf";
   return /[\r\n]/.test(text.replaceAll("\r\n", "")) ? "mixed" : "crlf";
