@@ -1,11 +1,12 @@
 // Compares an application with another prefix, and takes chosen differences into the draft.
 
+import { isSecret } from "../history/parts.js";
 import { isSame } from "../history/record.js";
 import { canonical, nameOf, parentOf, pathOf } from "../keys/paths.js";
 import { listFolder } from "../keys/store.js";
-import { h } from "../lib/dom.js";
+import { fill, h } from "../lib/dom.js";
 import { go } from "../lib/router.js";
-import { counted } from "../lib/words.js";
+import { counted, listed } from "../lib/words.js";
 import { actions, button, field, form, input, linkButton, submitButton } from "../parts/form.js";
 import { pageHead, section, separated, table } from "../parts/layout.js";
 import { failure, notice } from "../parts/notice.js";
@@ -71,19 +72,34 @@ function choiceForm(application, other, differences) {
   const boxes = differences.map(() => h("input", { type: "checkbox", disabled: !writable }));
   const row = (edit, place) => [
     h("label.choice", boxes[place], h("code", shortName(application, edit.path)),
+      isSecret(edit) && h("small", "secret"),
       draft.edits.has(edit.path) && h("small", "replaces your edit")),
     ...sideBySide(edit),
   ];
+  const chosen = () => differences.filter((_, place) => boxes[place].checked);
   function take() {
-    const chosen = differences.filter((_, place) => boxes[place].checked);
-    if (chosen.length === 0) return notice("unknown", "No difference is chosen yet");
-    for (const edit of chosen) draft.set(edit);
+    if (chosen().length === 0) return notice("unknown", "No difference is chosen yet");
+    for (const edit of chosen()) draft.set(edit);
     return go(applicationHref(path));
   }
   function chooseAll() {
-    for (const box of boxes) box.checked = true;
+    for (const [place, box] of boxes.entries()) box.checked ||= !isSecret(differences[place]);
   }
-  return form(take,
+  const warning = h("div.obstacle", { role: "status" });
+  const all = differences.some(isSecret) ? "Choose all except secrets" : "Choose all";
+  const element = form(take,
     table("sides", ["Name", nameOf(path), nameOf(other)], differences.map(row)),
-    writable && actions(submitButton("Take into the draft"), button("Choose all", chooseAll)));
+    warning,
+    writable && actions(submitButton("Take into the draft"), button(all, chooseAll)));
+  element.onchange = () => fill(warning, secretWarning(application, other, chosen()));
+  return element;
+}
+
+function secretWarning(application, other, chosen) {
+  const names = chosen.filter((edit) => edit.after && isSecret(edit))
+    .map(({ path }) => shortName(application, path));
+  return names.length > 0 && notice("warning",
+    `This copies ${counted(names.length, "secret")} from ${nameOf(other)}: ${listed(names)}`,
+    `Each environment usually has its own. With a copy, ${nameOf(application.path)} may use`
+      + ` the accounts of ${nameOf(other)}, and the readers of one prefix know a secret of both.`);
 }
