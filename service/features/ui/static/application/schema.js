@@ -3,13 +3,14 @@
 import { nameOf, pathOfExact } from "../keys/paths.js";
 import { schemaSentence, violationLines } from "../keys/schema.js";
 import { nullIf, open, send } from "../lib/api.js";
-import { h } from "../lib/dom.js";
+import { fill, h } from "../lib/dom.js";
 import { protectDraft } from "../lib/router.js";
 import { program } from "../parts/command.js";
 import { VERBATIM, actions, field, linkButton, select } from "../parts/form.js";
 import { pageHead, section } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
 import { readProtections } from "../rollouts/proposal.js";
+import { diffView } from "../values/diff-view.js";
 import { indentJson } from "../values/formats.js";
 import { applicationHref } from "./record.js";
 import { missingRight, refusedPage, ruleForms } from "./rule-form.js";
@@ -62,8 +63,24 @@ export async function schemaPage(application) {
       field("JSON Schema", h("div.editor", area),
         ["Each key is a property, and each folder an object. ", h("code", '"writeOnly": true'),
           " marks a secret, which these pages hide."]),
-      field("If a value does not match", mode)),
+      field("If a value does not match", mode),
+      stored && liveDifference(stored, area, mode)),
   ];
+}
+
+/** What saving would change. Both texts get the same indentation, so only their content differs. */
+function liveDifference(stored, area, mode) {
+  const element = h("div");
+  const label = (name) => `“${MODES.find(([value]) => value === name)[1]}”`;
+  function draw() {
+    const text = indentJson(area.value);
+    fill(element,
+      text !== stored.text && diffView("Stored now", `${stored.text}\n`, "After saving", `${text}\n`),
+      mode.value !== stored.mode
+        && h("p", `The mode changes from ${label(stored.mode)} to ${label(mode.value)}.`));
+  }
+  for (const control of [area, mode]) control.addEventListener("input", draw);
+  return element;
 }
 
 /** The schema is cut out of the response, because parsing it would round its large numbers. */

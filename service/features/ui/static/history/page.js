@@ -1,6 +1,8 @@
 // Chooses the page for an address below /ui/changes, and shows one change.
 
 import { isAnonymous, signInPage } from "../access/sign-in.js";
+import { applicationHref } from "../application/record.js";
+import { pathOfExact } from "../keys/paths.js";
 import { h } from "../lib/dom.js";
 import { setTitle } from "../lib/router.js";
 import { counted } from "../lib/words.js";
@@ -40,7 +42,13 @@ function changePage(change, hasKeys) {
     Trimmed && notice("warning", "Some keys of this change are no longer in the history",
       "So it can't be reverted as a whole. The page of a key can still restore its value."),
     h("div.with-aside",
-      differenceList(Keys.map(differenceOf), ["Before", "After"], Keys.length, More),
+      change.Kind === "schema" ? schemaHint(change)
+        : differenceList(Keys.map(differenceOf), ["Before", "After"], Keys.length, More),
       changeFacts(change)),
   ];
 }
+
+const schemaHint = ({ Prefix }) =>
+  h("p", "The history does not keep the text of a schema, so it can't show this difference. ",
+    Boolean(Prefix)
+      && h("a", { href: applicationHref(pathOfExact(Prefix)) }, "See the present schema"));
