@@ -1,5 +1,6 @@
 """The page of an application in a real browser, with access control."""
 
+import re
 from collections.abc import Callable
 
 import pytest
@@ -97,7 +98,7 @@ def test_leaving_the_tab_asks_first_only_if_it_has_a_draft(tab: Tab, api: Api) -
 
 
 def test_compare_takes_only_the_chosen_differences(new_tab: Callable[..., Tab], api: Api) -> None:
-    """On a phone. A binary value and its 64-bit flags arrive unchanged; secrets stay hidden."""
+    """On a phone. A binary value and its 64-bit flags arrive unchanged; a secret gets a warning."""
     tab = new_tab(api.url, color_scheme="dark", viewport={"width": 390, "height": 800})
     api.put({"shop/qa/debug": b"true", "shop/qa/db/pool": b"8", "shop/qa/pin": b"qa-hush"})
     api.put({"shop/qa/logo": b"\xff\0"}, Flags=2**64 - 1)
@@ -107,9 +108,15 @@ def test_compare_takes_only_the_chosen_differences(new_tab: Callable[..., Tab], 
     tab.press("Compare")
     tab.sees("5 differences")
     assert "hush" not in tab.page.content()
-    for name in ("db/pool", "logo"):
-        tab.page.get_by_role("checkbox", name=name).press("Space")
+    tab.press("Choose all except secrets")
+    pin = tab.page.get_by_role("checkbox", name="pin")
+    expect(pin).not_to_be_checked()
+    pin.press("Space")
+    tab.sees("This copies 1 secret from shop/qa/: pin")
     tab.audit()
+    for name in ("debug", "level", "pin"):
+        tab.page.get_by_role("checkbox", name=name).press("Space")
+    expect(tab.page.locator(".notice")).to_have_count(0)
     tab.press("Take into the draft")
     tab.press("Review the draft")
     tab.press("Save 2 keys")
@@ -126,6 +133,11 @@ def test_an_emergency_needs_a_reason_and_can_be_undone_from_the_page(tab: Tab, a
     old = api.revision("shop/safe/")
     tab.type("db/pool", "1")
     tab.press("Review the draft")
+    tab.sees("Start a program that reads the keys", ".obstacle")
+    assert "--emergency" not in tab.page.content()
+    expect(tab.page.get_by_role("link", name="remove the protection")).to_have_attribute(
+        "href", "applications/shop/safe/?do=protect"
+    )
     tab.press("Save 1 key as an emergency")
     tab.sees("An emergency needs a reason")
     tab.type("Reason", "fire")
@@ -138,11 +150,17 @@ def test_an_emergency_needs_a_reason_and_can_be_undone_from_the_page(tab: Tab, a
     expect(tab.page.locator(".suspects")).to_be_visible()
     tab.audit()
     tab.follow("Undo this change…")
+    first = ".release form > :first-child"
+    tab.sees("The revert returns shop/safe/db/pool to its state before change", first)
+    tab.sees("It takes effect at once", first)
+    expect(tab.page.locator(".release")).not_to_contain_text(re.compile("No rollout|is an emerg"))
+    tab.audit()
     tab.page.get_by_role("button", name="Revert 1 key").press("Enter")
     tab.sees("The revert is a change of its own")
     assert stored(api, "safe") == VALUES
     tab.sees("Back to shop/safe/")
     tab.follow("Undo this revert…")
+    tab.sees("is an emergency and needs a reason", first)
     tab.type("Reason", "flood")
     tab.press("Revert 1 key as an emergency")
     tab.sees("The revert is a change of its own")

@@ -71,6 +71,7 @@ def test_a_team_gets_a_token_a_schema_and_a_protection(admin: Tab, api: Api) -> 
     admin.press("Save the schema")
     admin.sees("pay/size must be")
     admin.follow("Set a protection…")
+    admin.sees("each change is an emergency and needs a reason, until an instance runs")
     admin.type("Gates", "errors, latency")
     admin.audit()
     admin.press("Save the protection")
@@ -93,7 +94,9 @@ def test_rules_are_changed_and_removed_only_with_the_right(
     team.open("access/team")
     team.sees('your token needs the rule acl = "write"')
 
-    admin.open("applications/mail/?do=protect")
+    with Fleet(api, "mail/", ["postman"]).running():
+        admin.open("applications/mail/?do=protect")
+    expect(admin.page.locator(".obstacle")).to_have_count(0)
     rule = api.call("PUT", "protection/mail/", {"Steps": [2], "Confirm": "1h", "Gates": ["errors"]})
     admin.press("Save the protection")
     admin.sees("It was changed while you were editing")
@@ -107,9 +110,18 @@ def test_rules_are_changed_and_removed_only_with_the_right(
 
     team.open("applications/mail/?do=schema")
     team.page.get_by_label("If a value does not match").select_option("warn")
+    team.sees("The mode changes from “Refuse it” to “Save it with a warning”")
+    team.type("JSON Schema", json.dumps(SCHEMA).replace("integer", "number"))
+    expect(team.page.locator(".diff mark")).to_have_text(["integer", "number"])
+    team.audit()
+    team.type("JSON Schema", team.page.locator("textarea").text_content() or "")
+    expect(team.page.locator(".diff")).to_have_count(0)
     team.press("Save the schema")
     team.sees("only warns of")
     assert api.call("GET", "schema/mail/")["Schema"] == SCHEMA
+    team.page.locator(".changes .actions a").first.press("Enter")
+    team.sees("does not keep the text of a schema")
+    team.follow("See the present schema")
     remove(team, "schema")
 
 
@@ -233,6 +245,55 @@ def test_every_page_hides_what_a_schema_marks_as_secret(limited: NewTab, api: Ap
         assert "zebra" not in tab.page.content(), address
     tab.press("Show the value")
     tab.sees("zebra2")
+
+
+def types_unseen(tab: Tab, label: str, text: str) -> None:
+    """Type into a field that draws dots until the user asks for its text."""
+    field = tab.page.get_by_role("textbox", name=label)
+    expect(field).to_have_value("")
+    field.fill(text)
+    for shape in "disc", "none":
+        expect(field).to_have_css("-webkit-text-security", shape)
+        tab.page.get_by_role("checkbox", name="Show what I type").last.press("Space")
+    assert "okapi" not in tab.page.locator("main").inner_text()
+    field.press("Enter")
+
+
+def test_a_secret_is_replaced_without_showing_either_value(limited: NewTab, api: Api) -> None:
+    """Pasted lines arrive whole, and an empty field replaces nothing. A reader gets no offer."""
+    api.call("PUT", "schema/safe/", {"additionalProperties": {"writeOnly": True}})
+    api.put({"safe/pin": b"okapi1"})
+    tab = limited("write", "safe/")
+    tab.open("applications/safe/")
+    tab.type("New key", "puk")
+    types_unseen(tab, "Its value", "okapi2")
+    tab.press("Replace pin")
+    for text, edits in ("x", "2 edits"), ("", "1 edit"):
+        tab.type("New value of pin", text)
+        tab.sees(f"{edits} in your draft")
+    tab.audit()
+    types_unseen(tab, "New value of pin", "okapi3\nmore")
+    tab.press("Save 2 keys")
+    tab.sees("Saved 2 keys")
+    assert api.entry("safe/pin")["Value"] == b"okapi3\nmore"
+
+    tab.open("keys/safe/puk?do=edit")
+    tab.press("Replace the whole value")
+    tab.press("Review the change")
+    tab.sees("Nothing is changed yet")
+    tab.audit()
+    api.put({"safe/puk": b"okapi4"})
+    types_unseen(tab, "Value", "okapi5")
+    for step in "Keep mine, drop theirs", "Save safe/puk":
+        tab.button(step).wait_for()
+        assert "okapi" not in tab.page.locator("main").inner_text()
+        tab.press(step)
+    tab.sees("Saved")
+    assert api.entry("safe/puk")["Value"] == b"okapi5"
+
+    reader = limited("read", "safe/")
+    reader.open("applications/safe/")
+    expect(reader.page.locator(".settings button")).to_have_text(["Show", "Show"])
 
 
 def test_ids_hints_and_times_can_be_used_as_shown(admin: Tab, api: Api) -> None:

@@ -131,6 +131,7 @@ def instances(camera: Camera, api: Api) -> None:
         Fleet(api, "billing/", ["host-0", "host-1"], Group="jobs").running(),
         Fleet(api, "billing/", ["error-rate"], Gate=True).running(),
         Fleet(api, "shop/test/", ["test-1", "test-2"]).running(),
+        Fleet(api, "shop/prod/", ["shop-1", "shop-2", "shop-3"]).running(),
     ):
         rollout = fleet.roll_out(api, "vat_percent", b"19", ["1"], "5m", Gates=["error-rate"])
         camera.take("home", "")
@@ -194,12 +195,20 @@ def application(camera: Camera, api: Api) -> None:
         api.call("PUT", f"schema/{folder}", {"properties": rules})
     api.by("jonas@laptop", "Save connections").put({f"{prefix}db/pool": b"2"})
     api.call("PUT", f"kv/{prefix}discount?ttl=1h", 10)
-    camera.take("compare", f"applications/{prefix}?do=compare&with=staging/cart/")
+    api.put({"staging/cart/db/password": b"psst"})
+    tab.open(f"applications/{prefix}?do=compare&with=staging/cart/")
+    tab.page.get_by_role("checkbox", name="db/password").check()
+    camera.take("compare")
     with Fleet(api, prefix, ["cart-1", "cart-2", "cart-3"]).running():
         tab.follow("Back to the values")
         tab.type("db/pool", "24")
         tab.type("discount", "15")
+        tab.press("Replace db/password")
+        tab.type("New value of db/password", "a longer secret")
         camera.take("application")
+        tab.follow("Use it in a drill")
+        camera.take("drill")
+        tab.follow("Back to the values")
         tab.press("Review the draft")
         camera.take("review")
     revision = api.revision(prefix)
@@ -213,6 +222,23 @@ def application(camera: Camera, api: Api) -> None:
         tab.press("Revert 1 key for all instances at once")
         tab.sees(f"Back to {prefix}")
         camera.take("reverted")
+
+
+def rules_and_secrets(camera: Camera, api: Api) -> None:
+    """A changed schema, and a new secret below a protection without instances."""
+    tab = camera.tab
+    prefix = "prod/auth/"
+    tab.open(f"applications/{prefix}?do=schema")
+    tab.type("JSON Schema", tab.page.locator("textarea").input_value().replace("debug", "warning"))
+    camera.take("schema-difference")
+    api.call("PUT", f"protection/{prefix}", {"Steps": [1]})
+    camera.take("secret", f"keys/{prefix}db/password?do=edit")
+    tab.press("Replace the whole value")
+    tab.type("Value", "a longer secret")
+    camera.take("secret-edit")
+    tab.press("Review the change")
+    tab.sees("No rollout can start")
+    camera.take("review-protected")
 
 
 def reverting(camera: Camera) -> None:
@@ -312,6 +338,7 @@ def tour(camera: Camera, cluster: Cluster, keys: int) -> None:
         editing(camera, api)
         rollouts(camera, api)
         application(camera, api)
+        rules_and_secrets(camera, api)
         failures(camera, cluster, api, cluster.nodes[-1])
     if keys:
         cluster.start_all()

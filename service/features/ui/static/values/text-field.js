@@ -126,6 +126,7 @@ export function mask(area, isSecret = () => true) {
   function update() {
     // A correction of the key's name must not reveal what is already typed.
     choice.hidden = !isSecret() && (choice.hidden || area.value === "");
+    box.checked &&= !choice.hidden;
     area.classList.toggle("masked", !choice.hidden && !box.checked);
   }
   box.onchange = update;
