@@ -100,6 +100,6 @@ function secretWarning(application, other, chosen) {
     .map(({ path }) => shortName(application, path));
   return names.length > 0 && notice("warning",
     `This copies ${counted(names.length, "secret")} from ${nameOf(other)}: ${listed(names)}`,
-    `Each environment usually has its own. With a copy, ${nameOf(application.path)} may use`
-      + ` the accounts of ${nameOf(other)}, and the readers of one prefix know a secret of both.`);
+    `Each environment usually has its own. With a copy, the programs of ${nameOf(application.path)}`
+      + ` may use an account of ${nameOf(other)}.`);
 }

@@ -93,13 +93,19 @@ function wayBack({ Keys }) {
   return element;
 }
 
+function undoSentence({ Index }, differences, count) {
+  const keys = differences.length === 1 && count === 1
+    ? nameOf(differences[0].path) : counted(count, "key");
+  return differences.length === count && differences.every(({ after }) => after === null)
+    ? `The revert deletes ${keys}, which did not exist before change ${Index}.`
+    : `The revert returns ${keys} to ${count === 1 ? "its" : "their"} state before change ${Index}.`;
+}
+
 function revertForm(change, plan, isForced) {
   const { Count, Emergency } = plan;
   const differences = plan.Keys.map(differenceOf);
-  const keys = Count === 1 && differences.length === 1
-    ? `${nameOf(differences[0].path)} to its` : `${counted(Count, "key")} to their`;
   const options = {
-    undo: `The revert returns ${keys} state before change ${change.Index}.`,
+    undo: undoSentence(change, differences, Count),
     differences: differences.length === Count ? differences : [],
     label: `Revert ${counted(Count, "key")}${isForced ? " and drop the later changes" : ""}`,
     isDangerous: isForced,
