@@ -249,7 +249,7 @@ def test_every_page_hides_what_a_schema_marks_as_secret(limited: NewTab, api: Ap
 
 def types_unseen(tab: Tab, label: str, text: str) -> None:
     """Type into a field that draws dots until the user asks for its text."""
-    field = tab.page.get_by_role("textbox", name=label)
+    field = tab.page.locator("main").get_by_role("textbox", name=label)
     expect(field).to_have_value("")
     field.fill(text)
     for shape in "disc", "none":

@@ -117,11 +117,16 @@ def instances(camera: Camera, api: Api) -> None:
     old = api.revision(prefix)
     api.by("maria@laptop", "The checkout waits for connections at noon").put({key: b"48"})
     new = api.revision(prefix)
-    for name, path in (("key-instances", key), ("keys-instances", prefix)):
+
+    def report() -> None:
+        """Call this before each picture, because silent instances soon count as lost."""
         for number in range(38):
             api.report(f"checkout@web-{number}", prefix, new)
         for number in (3, 4):
             api.report(f"invoices@worker-{number}", prefix, old, "pool_size must be at most 32")
+
+    for name, path in (("key-instances", key), ("keys-instances", prefix)):
+        report()
         camera.tab.open(f"keys/{path}")
         camera.tab.sees("38 of 40")
         camera.take(name)
@@ -134,6 +139,7 @@ def instances(camera: Camera, api: Api) -> None:
         Fleet(api, "shop/prod/", ["shop-1", "shop-2", "shop-3"]).running(),
     ):
         rollout = fleet.roll_out(api, "vat_percent", b"19", ["1"], "5m", Gates=["error-rate"])
+        report()
         camera.take("home", "")
         camera.take("rollout-groups", f"rollouts/{rollout}")
         api.call("POST", f"rollouts/{rollout}/promote")
