@@ -245,6 +245,9 @@ class SettingsWatcher(Generic[T]):
 
     def after_fork(self) -> None:
         """Restart the watcher in a forked child, with its own threads, sockets and locks."""
+        if self._run.is_closed:  # the parent is waiting for its last report
+            process.remove(self)
+            return
         parent, self._run = self._run, self._new_run(self._run.receipts.candidate)
         if parent.watch is not None:
             parent.watch.leave_to_parent()

@@ -162,6 +162,17 @@ def test_a_forked_child_reports_its_exit_separately_from_its_parent(
     assert (ends(node), ends(node, worker=True)) == ({"finished"}, {"exit code 1"})
 
 
+def test_settings_that_are_closing_stay_closed_in_a_forked_child(start: Start) -> None:
+    """Another thread can fork while ``close()`` waits for the last report."""
+    child = CHILD.format("print(len(process.members), threading.active_count())")
+    code = f"""from kvorum.live.lifecycle import process
+def fork():
+    {child.strip()}; child.join()
+settings._watcher._copy.close = fork
+settings.close()"""
+    assert start(code).communicate(timeout=PATIENCE_SECONDS) == ("0 1\n", "")
+
+
 def test_a_fork_leaves_a_descriptor_alone_that_the_program_has_reused(node: TrialNode) -> None:
     """A daemon closes all descriptors, including those of the watch, and opens its own files."""
     with Client(node.url, environ={}) as client, Path(os.devnull).open("rb") as file:
