@@ -105,7 +105,7 @@ MACHINES = {
 @pytest.fixture(scope="module")
 def log() -> list[Batch]:
     """The log, as this process has applied it."""
-    return record(FEATURE_LEVEL, SEED, digest_every=6)
+    return record(FEATURE_LEVEL, SEED)
 
 
 @pytest.fixture(scope="module")

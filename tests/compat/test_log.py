@@ -2,6 +2,7 @@
 
 import zlib
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import get_args
 
@@ -11,11 +12,14 @@ import pytest
 from service.domain import levels
 from service.domain.codec import decode
 from service.domain.results import Result
+from service.errors import CommandInvalid
 from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 
 RELEASED = sorted(Path(__file__).parent.glob("level-*.txt"))
 RECORDED = [listing.with_suffix(".log") for listing in RELEASED]
+IN_RESULTS = {"OperationFailure", "FailureCode"}
+"""Classes that occur only inside of results, and so in no command."""
 
 
 @pytest.mark.slow
@@ -23,7 +27,7 @@ RECORDED = [listing.with_suffix(".log") for listing in RELEASED]
 def test_replaying_the_log_of_a_release_gives_its_recorded_state_digests(
     path: Path, tmp_path: Path
 ) -> None:
-    """After each batch of a recorded log the state has the digest that the recording version had.
+    """After each batch with a recorded digest, the state has the digest of the recording version.
 
     Otherwise nodes of both versions would hold different states during a rolling upgrade. What is
     to behave differently needs a feature level (CONTRIBUTING.md).
@@ -35,7 +39,7 @@ def test_replaying_the_log_of_a_release_gives_its_recorded_state_digests(
         first = machine.applied_index + 1
         machine.apply([(first + offset, term, data) for offset, (term, data) in enumerate(batch)])
         place = f"batch {number}, index {first} to {machine.applied_index}"
-        assert machine.digest().sha256 == digest, place
+        assert digest is None or machine.digest().sha256 == digest, place
         kinds |= {data[10] for _, data in batch if data is not None}
     machine.close()
     assert len(kinds) >= 24, "some kind of command was not recorded"
@@ -46,9 +50,12 @@ def test_the_newest_recorded_log_uses_every_command_and_field_of_its_level() -> 
     level = len(RECORDED)
     path = Path(__file__).with_name(f"level-{level}.log")
     recorded = msgspec.msgpack.decode(zlib.decompress(path.read_bytes()))
-    commands = [decode(data)[1] for batch, _ in recorded for _, data in batch if data]
+    commands = []
+    for data in (data for batch, _ in recorded for _, data in batch if data):
+        with suppress(CommandInvalid):  # the log has malformed commands on purpose
+            commands.append(decode(data)[1])
     added = levels.COMMANDS | levels.FIELDS | levels.IGNORED_FIELDS
-    results = {kind.__name__ for kind in get_args(Result)}
+    results = {kind.__name__ for kind in get_args(Result)} | IN_RESULTS
     assert {name for name in added if added[name] == level} - results <= set(used_names(commands))
 
 

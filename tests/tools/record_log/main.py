@@ -1,7 +1,7 @@
 """Records what a version makes of a log: `python -m tests.tools record-log LEVEL`.
 
 It applies scripted and random commands to a state and writes them to `level-LEVEL.log`, with the
-digest of the state after each batch. Every later version must come to the same digests
+digest of the state after some batches. Every later version must come to the same digests
 (`test_log.py`), and so must every machine (`test_determinism.py`).
 """
 
@@ -26,7 +26,7 @@ WRONG_CLOCK = 40
 """One in so many batches comes from a leader whose clock is ahead."""
 
 
-def record(level: int, seed: int, digest_every: int = 1) -> list[Batch]:
+def record(level: int, seed: int, digest_every: int = 6) -> list[Batch]:
     """Generate and apply a log of a feature level, which must be 6 or higher.
 
     :param digest_every: one in so many random batches gets a digest. Digests take most of the time.
