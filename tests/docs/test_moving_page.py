@@ -102,7 +102,7 @@ def company(tmp_path: Path) -> Iterator[Company]:
         nodes = stack.enter_context(cluster).nodes
         url = f"http://127.0.0.1:{free_ports(1)[0]}"
         urls = {f"10.0.0.{n + 1}:8500": nodes[n % len(nodes)].url for n in range(3)}
-        urls |= {"127.0.0.1:8500": server.url, "127.0.0.1:8550": url}
+        urls |= {"127.0.0.1:8500": server.url, "127.0.0.1:8510": url}
         places = {printed: real.removeprefix("http://") for printed, real in urls.items()}
         places["/etc/haproxy"] = str(tmp_path)
         places["/run/haproxy"] = stack.enter_context(TemporaryDirectory())  # a short socket path

@@ -6,6 +6,7 @@ from functools import lru_cache
 from http.client import HTTPException
 from typing import TypeVar
 from urllib import request
+from urllib.error import URLError
 from urllib.parse import urlencode
 
 import gevent
@@ -52,7 +53,17 @@ def fetch(
     except HTTPException as error:
         raise ProviderFailed(f"{url} can't be read: {type(error).__name__}") from None
     except (OSError, ValueError, RecursionError) as error:
-        raise ProviderFailed(f"{url} can't be read: {error}") from None
+        raise ProviderFailed(f"{url} can't be read: {_reason(error)}") from None
+
+
+def _reason(error: Exception) -> str:
+    cause = error.reason if isinstance(error, URLError) else error
+    if not isinstance(cause, ssl.SSLCertVerificationError):
+        return str(cause)
+    return (
+        f"its certificate is not trusted ({cause.verify_message}); for an authority of your own,"
+        " set OIDCDiscoveryCACert or JWKSCACert"
+    )
 
 
 @lru_cache(maxsize=16)

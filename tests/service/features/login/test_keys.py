@@ -91,7 +91,7 @@ def test_https_needs_a_trusted_certificate() -> None:
     provider.server.socket = context.wrap_socket(provider.server.socket, server_side=True)
     provider.url = provider.url.replace("http:", "https:")
     with provider:
-        with pytest.raises(ProviderFailed, match="CERTIFICATE_VERIFY_FAILED"):
+        with pytest.raises(ProviderFailed, match=r"not trusted .* OIDCDiscoveryCACert"):
             client_of(provider).load()
         client = client_of(provider, OIDCDiscoveryCACert=authority.cert_pem.bytes().decode())
         assert client.verify(provider.jwt())
