@@ -262,7 +262,8 @@ def test_changed_settings_restart_one_node_at_a_time(
     """No request fails twice during the change, with the command from the guide to backups.
     Unchanged or invalid settings replace nothing.
     """
-    (restart,) = re.findall(r">> \.env\n(.*)", (TOP / "docs/operations/backups.md").read_text())
+    page = (TOP / "docs/operations/backups.md").read_text()
+    (restart,) = re.findall(r"backups\.yml >> \.env\n(.*)", page)
     before = Cluster().nodes  # an earlier test may have replaced a container
     monkeypatch.setenv("KVORUM_LOG_LEVEL", "loud")
     with pytest.raises(ClusterError, match="the new settings are invalid"):

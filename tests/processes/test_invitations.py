@@ -40,6 +40,10 @@ def test_an_invitation_can_be_used_once(tmp_path: Path) -> None:
             lambda: "n4 needs an invitation" in stranger.log(),
             "the stranger learns what is missing",
         )
+        follower = cluster.newcomer("n5", stranger.peer)
+        follower.start()
+        wait_until(lambda: "says: it is not a member" in follower.log(), "n5 learns why it waits")
+        follower.kill()
         stranger.terminate()
         shutil.rmtree(stranger.data_dir)
 

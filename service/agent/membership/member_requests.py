@@ -74,6 +74,8 @@ async def send(call: Call, address: str, request: Envelope, seconds: float) -> R
     try:
         return 200, await route.ask(partial(call, address), request)
     except ErrorResponse as error:
+        if error.status == 404 and not error.text.startswith("{"):  # only members have the route
+            return problem(ask.UNREACHABLE, "it is not a member of a cluster yet")
         return error.status, route.decode(error.text.encode())
 
 
