@@ -146,7 +146,8 @@ def test_an_emergency_needs_a_reason_and_can_be_undone_from_the_page(tab: Tab, a
     tab.press("Save 1 key as an emergency")
     tab.sees("This was an emergency")
     expect(tab.page.locator(".suspects")).to_be_hidden()
-    api.report("web-1", "shop/safe/", old, "db/pool is too small")
+    # A healthy instance could try the revert in a rollout, but only while its report is fresh.
+    api.report("web-1", "shop/safe/", old, "db/pool is too small", Check={"Failing": True})
     expect(tab.page.locator(".suspects")).to_be_visible()
     tab.audit()
     tab.follow("Undo this change…")

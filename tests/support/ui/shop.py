@@ -107,12 +107,13 @@ class Api:
         self.put({key: value}, Verb="lock", Session=session, Flags=flags)
         return session
 
-    def report(self, name: str, prefix: str, index: int, rejected: str = "") -> None:
+    def report(self, name: str, prefix: str, index: int, rejected: str = "", **fields: Any) -> None:
         """Report as the instance ``name``, which uses the revision ``index``.
 
         :param rejected: the key and the rule for which it rejects the newest revision.
+        :param fields: further fields of the report.
         """
-        body = {"Name": name, "Prefixes": [prefix], "Sequence": time.time_ns() // 1000}
+        body = {"Name": name, "Prefixes": [prefix], "Sequence": time.time_ns() // 1000} | fields
         if rejected:
             key, rule = rejected.split(" ", 1)
             body["Rejected"] = {"Index": self.revision(prefix), "Key": key, "Rule": rule}
