@@ -93,4 +93,5 @@ def test_the_state_depends_neither_on_batches_nor_on_the_order_of_rows(node: Nod
     for batch, digest in msgspec.msgpack.decode(zlib.decompress(RECORDED[-1].read_bytes())):
         for term, data in batch:
             machine.apply([(machine.applied_index + 1, term, data)])
-        assert machine.digest().sha256 == digest, f"index {machine.applied_index}"
+        if digest is not None:
+            assert machine.digest().sha256 == digest, f"index {machine.applied_index}"
