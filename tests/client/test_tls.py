@@ -4,6 +4,7 @@ own command line.
 
 import os
 import shutil
+import signal
 import socket
 import ssl
 import subprocess
@@ -44,6 +45,11 @@ class Handler(BaseHTTPRequestHandler):
         self.send_header("Content-Length", "4")
         self.end_headers()
         self.wfile.write(b"true")
+
+    def do_GET(self) -> None:
+        """Begin a watch, and stay silent until the client hangs up."""
+        self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\nevent: heartbeat\nid: 1\n\n")
+        self.rfile.read(1)
 
     def log_message(self, *_arguments: object) -> None:
         """Stay silent."""
@@ -151,6 +157,22 @@ def refused(**given: str) -> str:
     assert caught.value.outcome == "rejected"
     assert not caught.value.retryable or isinstance(caught.value, AddressInvalid)
     return str(caught.value)
+
+
+def test_closing_a_watch_raises_no_sigpipe(world: World, serve: Serve) -> None:
+    """The signal would end a program that has restored its default action."""
+    server = serve(world.authority.issue_cert("127.0.0.1"))
+    environ = {"KVORUM_CACERT": world.trusted}
+    # A blocked signal stays pending for this thread, so the server's threads can't disturb.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGPIPE})
+    try:
+        with Client(f"https://{server.address}", environ=environ) as client:
+            watch = client.watch("shop/", since=1)
+            for _event in watch.events():
+                watch.close()
+        assert signal.SIGPIPE not in signal.sigpending()
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
 @pytest.mark.parametrize(

@@ -72,8 +72,7 @@ class KvorumSource(PydanticBaseSettingsSource):
             return parse(keys)
         if os.environ.get(FILE_VARIABLE):
             return SettingsFile().load(parse).value
-        remote = Remote(self._client, self._prefixes)
-        with closing(remote.node):
+        with closing(Remote(self._client, self._prefixes)) as remote:
             copy = DiskCache(self._copy_dir, remote.node.urls, self._prefixes.names, model.identity)
             copy = _copies.setdefault((os.getpid(), copy.path), copy)
             state, _ = Start(remote, copy, parse, self._timings).run()

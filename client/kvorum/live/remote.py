@@ -30,7 +30,7 @@ class Remote:
     :class:`ClientError`.
 
     :param client: gives the addresses and the credentials; None for the environment variables.
-    :ivar node: this object's own connection to the cluster. The caller must close it.
+    :ivar node: this object's own connection to the cluster.
     :ivar has_read_stale: whether a node has ever answered without the leader's confirmation.
     """
 
@@ -99,6 +99,10 @@ class Remote:
                         return
                     snapshot = changed
                 yield snapshot
+
+    def close(self) -> None:
+        """Close the connections. A request that another thread has begun asks no further node."""
+        self.node.close(final=True)
 
     def _ask(self, url: str, path: str, parameters: Parameters) -> Any:
         request = Request("GET", path, {**parameters, **_AVAILABLE}, answer_seconds=ANSWER_SECONDS)

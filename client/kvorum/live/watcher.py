@@ -241,7 +241,7 @@ class SettingsWatcher(Generic[T]):
             end = FINISHED
         run.reporter.close(end)
         process.remove(self)  # not earlier, so that a SIGTERM waits for the last report
-        self._remote.node.close()
+        self._remote.close()
 
     def after_fork(self) -> None:
         """Restart the watcher in a forked child, with its own threads, sockets and locks."""

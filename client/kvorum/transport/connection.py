@@ -162,20 +162,12 @@ class Connection:
         with process.lock:
             process.dependents.add(dependent)
 
-    def close(self) -> None:
-        """Close all connections immediately. Closing only the session would leave a connection open
-        while a response object still refers to it.
+    def close(self, *, final: bool = False) -> None:
+        """Close all connections immediately.
+
+        :param final: True to refuse further requests, which would open new connections.
         """
-        process = self._process()
-        with process.lock:
-            dependents = list(process.dependents)
-        for dependent in dependents:
-            dependent.close()
-        pools = process.adapter.poolmanager.pools
-        for key in list(pools.keys()):
-            if (pool := pools.get(key)) is not None:
-                pool.close()
-        process.session.close()
+        self._process().close(final=final)
 
     def record_write(self, index: int) -> None:
         """Set :attr:`index` to the index of a write, if that index is higher."""
@@ -375,9 +367,7 @@ class Connection:
         seconds = request.answer_seconds or self._answer_seconds
         timeout = min(CONNECT_SECONDS, request.answer_seconds or CONNECT_SECONDS), seconds
         try:
-            response = process.session.send(
-                prepared, timeout=timeout, stream=request.stream, allow_redirects=False
-            )
+            response = process.send(prepared, timeout, stream=request.stream)
             if response.status_code >= 300:
                 _ = response.content  # the connection can also break within an error's text
         except (requests.RequestException, TransportError) as error:

@@ -9,6 +9,8 @@ from weakref import WeakSet
 import requests
 from requests.adapters import HTTPAdapter
 
+from kvorum.errors import Unreachable
+
 
 class Closable(Protocol):
     """Something that ends when its client is closed."""
@@ -26,7 +28,8 @@ class Process:
         self.pid = os.getpid()
         self.lock = threading.Lock()
         self.dependents: WeakSet[Closable] = WeakSet()
-        self.adapter = adapter
+        self._ended = threading.Event()
+        self._adapter = adapter
         self.session = requests.Session()
         self.session.headers["User-Agent"] = "kvorum"
         self.session.trust_env = False  # ignore proxies and ~/.netrc
@@ -35,3 +38,36 @@ class Process:
         self.session.mount("http://", adapter)
         self.session.mount("https://", adapter)
         self._parent = parent  # collecting its pools as garbage would take their locks
+
+    def send(
+        self, request: requests.PreparedRequest, timeout: tuple[float, float], *, stream: bool
+    ) -> requests.Response:
+        """Send a request, with ``timeout`` seconds to connect and to read.
+
+        :raises Unreachable: after a final :meth:`close`.
+        """
+        if self._ended.is_set():
+            raise Unreachable("the request was not sent, because this client is closed")
+        try:
+            return self.session.send(request, timeout=timeout, stream=stream, allow_redirects=False)
+        finally:
+            if self._ended.is_set():  # the request may have connected after the close
+                self.close(final=True)
+
+    def close(self, *, final: bool) -> None:
+        """Close the dependents and all sockets. Closing only the session would leave a socket open
+        while a response object still refers to it.
+
+        :param final: True to refuse further requests.
+        """
+        if final:
+            self._ended.set()
+        with self.lock:
+            dependents = list(self.dependents)
+        for dependent in dependents:
+            dependent.close()
+        pools = self._adapter.poolmanager.pools
+        for key in list(pools.keys()):
+            if (pool := pools.get(key)) is not None:
+                pool.close()
+        self.session.close()

@@ -58,6 +58,9 @@ def adapters(variables: Variables) -> Callable[..., HTTPAdapter]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.hostname_checks_common_name = False
+    # Otherwise OpenSSL 3 writes an alert to the socket of a closed watch, which raises SIGPIPE.
+    # Python's sockets accept such an end anyway, and HTTP notices an incomplete response.
+    context.options |= getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)
     if not variables.flag("HTTP_SSL_VERIFY", default=True):
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

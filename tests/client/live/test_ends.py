@@ -1,15 +1,19 @@
 """The last report of a process tells a crash from a normal end, and the end stays as it was."""
 
 import os
+import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
 from kvorum import Client
+from kvorum.live.prefixes import Prefixes
+from kvorum.live.remote import Remote
 from tests.support.cluster import PATIENCE_SECONDS, wait_until
 from tests.support.live_shop import PRELUDE, kill_group
 from tests.support.trial_node import PREFIX, TrialNode
@@ -173,6 +177,19 @@ settings.close()"""
     assert start(code).communicate(timeout=PATIENCE_SECONDS) == ("0 1\n", "")
 
 
+def test_a_child_follows_the_keys_after_a_handler_has_raised_in_its_fork(
+    node: TrialNode, start: Start
+) -> None:
+    """Python ignores an exception in a fork hook, so the child runs on."""
+    before = """import os, sys
+signal.signal(SIGTERM, lambda *_: sys.exit())
+os.register_at_fork(after_in_child=lambda: raise_signal(SIGTERM))"""
+    program = start(CHILD.format("until(3)") + "print(); child.join()", before)
+    program.stdout.readline()
+    node.write(pool_size=3)
+    assert program.wait(PATIENCE_SECONDS) == 0
+
+
 def test_a_fork_leaves_a_descriptor_alone_that_the_program_has_reused(node: TrialNode) -> None:
     """A daemon closes all descriptors, including those of the watch, and opens its own files."""
     with Client(node.url, environ={}) as client, Path(os.devnull).open("rb") as file:
@@ -192,3 +209,16 @@ def test_a_process_that_dies_right_after_its_start_has_reported(
     patient = "import kvorum.live.reports as reports; reports._FIRST_REPORT_SECONDS = None"
     assert start("", f"{patient}{PRELUDE}os._exit(3)").wait(PATIENCE_SECONDS) == 3
     assert node.reports
+
+
+def test_closed_settings_ask_no_further_node(node: TrialNode) -> None:
+    """A read waits for a silent node during ``close()``, and would then fail over."""
+    with socket.create_server(("127.0.0.1", 0)) as silent, ThreadPoolExecutor() as pool:
+        silent.settimeout(PATIENCE_SECONDS)
+        urls = [f"127.0.0.1:{silent.getsockname()[1]}", node.url]
+        remote = Remote(Client(urls, environ={}), Prefixes(PREFIX))
+        read = pool.submit(remote.read)
+        with silent.accept()[0]:
+            remote.close()
+        assert "was not sent" in str(read.exception(PATIENCE_SECONDS))
+    assert node.reads == 0

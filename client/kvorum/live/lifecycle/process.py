@@ -106,7 +106,9 @@ def _install_fork_hooks() -> None:
 
 def _after_fork() -> None:
     sigterm.restore()  # or else Pool.terminate() would wait for a child's call in C
-    sigterm.unblock_after_fork()
-    threads.end_inherited()
-    for member in list(members):
-        member.after_fork()
+    try:
+        sigterm.unblock_after_fork()
+    finally:  # if the program's handler raises here, Python lets the child run on
+        threads.end_inherited()
+        for member in list(members):
+            member.after_fork()
