@@ -116,9 +116,12 @@ class ObservedMachine(StateMachine):
 
     def free_bytes(self) -> int:
         """The number of bytes that this process can still write to the file system of the data
-        directory.
+        directory; 0 if the directory was deleted.
         """
-        found = os.statvfs(self._data_dir)
+        try:
+            found = os.statvfs(self._data_dir)
+        except FileNotFoundError:
+            return 0
         return found.f_bavail * found.f_frsize
 
     def applied(self) -> tuple[int, int]:

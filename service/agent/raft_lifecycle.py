@@ -21,7 +21,7 @@ from raft.transport.http_response import Origin
 from raft.transport.http_server import HttpServer
 from service.agent.early_results import EarlyResults
 from service.agent.feature_context import Registrations, start_tasks
-from service.agent.integrity import state_comparison
+from service.agent.integrity import deleted_log, state_comparison
 from service.agent.integrity.failed_commands import FailedCommands
 from service.agent.integrity.scrubber import Scrubber
 from service.agent.integrity.state_comparison import StateComparison
@@ -246,6 +246,7 @@ class RaftLifecycle:
                 seeds(self._settings),
             ),
             self._scrubber.run(),
+            deleted_log.watch(self._settings.data_dir, node.wait_for),
             self._expiry.run(server),
             self._delays.run(server),
             finder.run(),

@@ -24,10 +24,13 @@ VIEW_FILE = "members.json"
 
 def directory_for(data_dir: Path) -> Path:
     """The directory for the files of an invitation. It is outside the data directory if possible,
-    so that a node that loses its data keeps its certificate.
+    so that a node that loses its data keeps its certificate. A stored invitation fixes the choice.
     """
     beside = data_dir.parent / f"{data_dir.name}-tls"
     inside = data_dir / "tls"
+    for place in (beside, inside):
+        if os.access(place / SETTINGS_FILE, os.F_OK):
+            return place
     # In a container, only the data directory may be writable.
     return beside if os.access(beside, os.F_OK) or os.access(data_dir.parent, os.W_OK) else inside
 

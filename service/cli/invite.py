@@ -54,7 +54,7 @@ def invite(
             join = ",".join(member["address"] for member in client.members()["members"])
     text = create(authority, name, directory / name, join, hosts=hosts)
     say(
-        "Run this command on the new machine within an hour. Keep it secret, because it contains"
+        "Use this invitation on the new machine within an hour. Keep it secret, because it contains"
         f" the private key of {name}."
     )
     # Other users of a machine can see the arguments of a process, but not its environment.

@@ -359,3 +359,12 @@ def test_two_damaged_nodes_of_three_do_not_repair_themselves(cluster: Cluster) -
         assert not list(node.data_dir.glob("damaged-*"))
         assert (node.data_dir / "log.db").exists()
         (node.data_dir / "log.db").write_bytes(whole[node])  # for the next test
+
+
+def test_a_node_whose_data_are_deleted_is_not_ready(tmp_path: Path) -> None:
+    """It keeps running, and its status gives the reason, too."""
+    with running(tmp_path, 1) as alone:
+        node = alone.leader()
+        shutil.rmtree(node.data_dir)
+        wait_until(lambda: "log.db was deleted" in node.unready(), "it says why it is not ready")
+        assert "log.db was deleted" in node.status()["node"]["waits_for"]

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from service.certificates import folder, invitation
+from service.certificates import folder, invitation, invited
 from service.certificates.authority import Authority, AuthorityUnusable
 from service.certificates.invitation import InvitationInvalid, invite, read, verify
 
@@ -68,3 +68,13 @@ def test_unwritable_directory_is_named_in_the_error(authority: Authority, tmp_pa
     (tmp_path / "file").write_text("")
     with pytest.raises((InvitationInvalid, AuthorityUnusable), match="file"):
         read(invite(authority, "n4", tmp_path / "n4", "h")).settings(tmp_path / "file")
+
+
+def test_a_node_keeps_the_directory_in_which_it_has_stored_its_invitation(
+    authority: Authority, tmp_path: Path
+) -> None:
+    """Certificates that are copied to the other possible place must not hide its settings."""
+    inside = tmp_path / "data/tls"
+    read(invite(authority, "n4", tmp_path / "n4", "h1:8300")).settings(inside)
+    (tmp_path / "data-tls").mkdir()
+    assert invited.directory_for(tmp_path / "data") == inside
