@@ -187,6 +187,22 @@ def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(client
     assert done.stdout.split() == [b"True", b"True", b"False", b"True"]
 
 
+def test_under_gevent_a_forked_child_stops_watching_the_key_of_a_lock(client: Client) -> None:
+    """Its greenlet would take the response that tells the parent of a loss."""
+    program = f"""if True:
+        from gevent import idle, monkey, util; monkey.patch_all()
+        import os, kvorum
+        with kvorum.Client({client.url!r}).lock("k", ttl=3600):
+            idle()
+            if child := os.fork():
+                os.waitpid(child, 0)
+            idle()
+            print("in _watch_key" in "".join(util.format_run_info()), flush=True)
+    """
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
+    assert (done.stdout.split(), done.stderr) == ([b"False", b"True"], b"")
+
+
 @pytest.mark.skipif(not find_consul(), reason="needs Consul")
 def test_kvorum_and_consul_locks_exclude_each_other(client: Client, tmp_path: Path) -> None:
     """Each waits while the other holds the lock, and gets it afterwards."""

@@ -21,8 +21,8 @@ from pydantic_settings import BaseSettings
 
 import kvorum
 from kvorum import Client, ClientError, Invalid, PermissionDenied
-from kvorum.live.lifecycle import threads
 from kvorum.live.pydantic_source import KvorumSource
+from kvorum.transport import threads
 from tests.support.cluster import PATIENCE_SECONDS, Node, running, wait_until
 from tests.support.live_shop import ACL, QUICK, App, Shop
 

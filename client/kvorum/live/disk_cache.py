@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from kvorum.formats.values import flags_of, marked
-from kvorum.live.lifecycle.threads import in_background
 from kvorum.live.prefixes import Snapshot
+from kvorum.transport.threads import in_background
 
 if sys.platform != "win32":
     import fcntl

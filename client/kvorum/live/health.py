@@ -10,10 +10,11 @@ from contextlib import contextmanager
 from queue import Empty, Queue
 
 from kvorum.live.errors import Invalid, description
-from kvorum.live.lifecycle import threads
+from kvorum.live.lifecycle import process
 from kvorum.live.report_fields import CheckResult
 from kvorum.live.reports import shortened
 from kvorum.live.start import Timings
+from kvorum.transport import threads
 
 FAILURES_MIN = 3
 """This many failures in a row make a process unhealthy."""
@@ -177,7 +178,8 @@ class Health:
         thread runs all checks, because many database drivers open a connection per thread.
         """
         while calls.get():
-            problems.put(self._call())
+            with process.closed_in_children():
+                problems.put(self._call())
 
     def _call(self) -> str | None:
         """Run the check once. Return why it has failed, an empty text if it has passed, or None if

@@ -14,7 +14,6 @@ from typing import Any
 
 from kvorum.answers import CLUSTER_HEADER
 from kvorum.errors import ClientError
-from kvorum.live.lifecycle import threads
 from kvorum.live.lifecycle.celery import Children
 from kvorum.live.lifecycle.ends import STOPPED, End
 from kvorum.live.remote import HURRIED_SECONDS
@@ -22,6 +21,7 @@ from kvorum.live.report_fields import Report
 from kvorum.live.start import Timings
 from kvorum.live.trials import Receipts
 from kvorum.text import escaped
+from kvorum.transport import threads
 from kvorum.transport.connection import Connection, Request
 from kvorum.transport.credentials import Token
 from kvorum.transport.jitter import jitter
@@ -120,10 +120,12 @@ class Reporter:
 
     def close(self, end: End) -> None:
         """Send the last report, and stop the reporting thread."""
-        self.leave(end, wait=True)
-        self._children.record("")
-        self._is_closed = True
-        self.wake(urgent=True)
+        try:
+            self.leave(end, wait=True)
+        finally:
+            self._children.record("")
+            self._is_closed = True
+            self.wake(urgent=True)
 
     def _run(self, delay_seconds: float) -> None:
         self._may_begin.wait(delay_seconds)

@@ -11,11 +11,12 @@ from kvorum.formats.sources import open_source
 from kvorum.formats.values import Keys, marked
 from kvorum.live.application import Application
 from kvorum.live.errors import Invalid
-from kvorum.live.lifecycle import process, threads
+from kvorum.live.lifecycle import process
 from kvorum.live.lifecycle.ends import End
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.start import Rejected, State, judge
 from kvorum.live.switch import Switch
+from kvorum.transport import threads
 
 T = TypeVar("T")
 FILE_VARIABLE = "KVORUM_SETTINGS_FILE"

@@ -13,11 +13,11 @@ from typing import Generic, Literal, NamedTuple, TypeVar
 from kvorum.errors import ClientError, Unreachable
 from kvorum.live.disk_cache import DiskCache
 from kvorum.live.errors import Invalid, rejection
-from kvorum.live.lifecycle.threads import in_background
 from kvorum.live.models.fields import Keys
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.remote import Remote
 from kvorum.transport.jitter import jitter
+from kvorum.transport.threads import in_background
 
 T = TypeVar("T")
 Source = Literal["cluster", "history", "copy", "trial", "file", "fixed"]

@@ -10,11 +10,11 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from kvorum.live.application import Application
 from kvorum.live.errors import Invalid, rejection, trace
-from kvorum.live.lifecycle import threads
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.reports import UNKNOWN_KEYS_MAX, shortened
 from kvorum.live.start import Rejected, Source, State, judge
 from kvorum.live.trials import Candidate
+from kvorum.transport import threads
 
 T = TypeVar("T")
 

@@ -13,7 +13,7 @@ from kvorum.live.application import Application
 from kvorum.live.errors import Invalid, trace
 from kvorum.live.fixed import as_keys, fixed_keys
 from kvorum.live.identity import Identity, checksum
-from kvorum.live.lifecycle import process, threads, uwsgi
+from kvorum.live.lifecycle import process, uwsgi
 from kvorum.live.lifecycle.coroutines import Coroutines
 from kvorum.live.lifecycle.declaration import Declaration
 from kvorum.live.lifecycle.ends import end_of_error
@@ -24,6 +24,7 @@ from kvorum.live.report_fields import Report
 from kvorum.live.settings_file import FILE_VARIABLE, FileWatcher
 from kvorum.live.start import Source, State, Timings
 from kvorum.live.watcher import SettingsWatcher
+from kvorum.transport import threads
 
 T = TypeVar("T")
 _Watcher = SettingsWatcher[T] | FileWatcher[T]
@@ -52,7 +53,8 @@ class _Program(Application[T]):
         self._notified: list[Callable[[T, T], object]] = []
 
     def parse(self, keys: fields.Keys) -> T:
-        return self._parser.parse(keys)
+        with process.closed_in_children():
+            return self._parser.parse(keys)
 
     def unknown(self, keys: fields.Keys) -> list[str]:
         return self._parser.unknown(keys)

@@ -21,7 +21,7 @@ from kvorum.live.disk_cache import DiskCache
 from kvorum.live.errors import Invalid, trace
 from kvorum.live.health import Health
 from kvorum.live.identity import Identity
-from kvorum.live.lifecycle import celery, hosts, process, threads, uwsgi
+from kvorum.live.lifecycle import celery, hosts, process, uwsgi
 from kvorum.live.lifecycle.ends import FINISHED, End
 from kvorum.live.lifecycle.onset import Onsets
 from kvorum.live.prefixes import Prefixes, Snapshot
@@ -31,6 +31,7 @@ from kvorum.live.reports import Reporter, shortened
 from kvorum.live.start import Rejected, Source, Start, State, Timings
 from kvorum.live.switch import SettingsStatus, Switch
 from kvorum.live.trials import Candidate, Receipts
+from kvorum.transport import threads
 from kvorum.transport.jitter import jitter
 
 T = TypeVar("T")
@@ -239,9 +240,11 @@ class SettingsWatcher(Generic[T]):
             run.health.hand_over(self._streak)
         if end.is_unexplained and not self._identity["Rollouts"]:  # such a program needs no line
             end = FINISHED
-        run.reporter.close(end)
-        process.remove(self)  # not earlier, so that a SIGTERM waits for the last report
-        self._remote.close()
+        try:
+            run.reporter.close(end)
+        finally:  # Ctrl-C can interrupt the wait
+            process.remove(self)  # not earlier, so that a SIGTERM waits for the last report
+            self._remote.close()
 
     def after_fork(self) -> None:
         """Restart the watcher in a forked child, with its own threads, sockets and locks."""

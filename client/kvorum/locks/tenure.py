@@ -8,6 +8,7 @@ from collections.abc import Callable
 from kvorum.errors import ClientError
 from kvorum.locks.claim import Claim, LockState, now
 from kvorum.transport.jitter import jitter
+from kvorum.transport.threads import in_background
 
 RENEWALS_PER_TTL = 5
 _GLANCE_SECONDS = 0.5
@@ -68,7 +69,7 @@ class Tenure:
     def start(self, on_lost: Callable[[], object]) -> None:
         """Start the threads that renew the session and call ``on_lost`` if the lock is lost."""
         for work in (self._renew, self._watch_key, lambda: self._watch_clock(on_lost)):
-            threading.Thread(target=work, name="kvorum-lock", daemon=True).start()
+            in_background("kvorum-lock", work)
 
     def lose(self, reason: str) -> None:
         """Mark the lock as lost for ``reason``, unless it is already lost or being released."""

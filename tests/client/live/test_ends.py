@@ -190,6 +190,31 @@ os.register_at_fork(after_in_child=lambda: raise_signal(SIGTERM))"""
     assert program.wait(PATIENCE_SECONDS) == 0
 
 
+@pytest.mark.parametrize(
+    "arguments",
+    ["App, healthy=fork", "dataclasses.dataclass(type('B', (App,), {'__post_init__': fork}))"],
+)
+def test_the_child_of_a_check_or_a_validator_does_not_follow(start: Start, arguments: str) -> None:
+    """It would run the same function, and so start an endless chain of processes."""
+    child = CHILD.format("print(len(process.members))")
+    code = f"""from kvorum.live.lifecycle import process
+def fork(*_):
+    {child.strip()}; child.join(); os._exit(0)
+kvorum.settings({arguments}, prefix=sys.argv[1], timings=timings)
+signal.pause()"""
+    assert start(code).stdout.readline() == "0\n"
+
+
+def test_an_interrupted_close_still_leaves_the_host_unchanged(start: Start) -> None:
+    """Ctrl-C arrives while ``close()`` waits for the last report."""
+    code = """import contextlib
+settings._watcher._run.reporter.leave = lambda *_, wait: signal.default_int_handler(2, None)
+with contextlib.suppress(KeyboardInterrupt): settings.close()
+assert signal.getsignal(SIGTERM) == signal.SIG_DFL
+while (host(), resources()) != before: time.sleep(0.01)"""
+    assert start(code, HOST).communicate(timeout=PATIENCE_SECONDS) == ("", "")
+
+
 def test_a_fork_leaves_a_descriptor_alone_that_the_program_has_reused(node: TrialNode) -> None:
     """A daemon closes all descriptors, including those of the watch, and opens its own files."""
     with Client(node.url, environ={}) as client, Path(os.devnull).open("rb") as file:

@@ -26,11 +26,11 @@ from kvorum.live.application import Application
 from kvorum.live.disk_cache import default_directory
 from kvorum.live.identity import Identity
 from kvorum.live.lifecycle.ends import STOPPED
-from kvorum.live.lifecycle.threads import in_background
 from kvorum.live.prefixes import Prefixes, UnmergedPrefixes
 from kvorum.live.report_fields import Report
 from kvorum.live.watcher import SettingsWatcher, reported_rule
 from kvorum.transport.jitter import jitter
+from kvorum.transport.threads import in_background
 
 COMPARE_SECONDS = 2.0
 """How often the wanted files are compared with the loaded ones. It is also the first backoff."""

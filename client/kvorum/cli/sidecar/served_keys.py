@@ -6,9 +6,9 @@ import time
 from collections.abc import Callable, Sequence
 
 from kvorum.formats.values import Keys
-from kvorum.live.lifecycle.threads import in_background
 from kvorum.live.report_fields import Report
 from kvorum.live.reports import ASKED_MAX
+from kvorum.transport.threads import in_background
 
 _ASKED_BYTES_MAX = 32 * 1024
 """Half of the size that a report may have."""

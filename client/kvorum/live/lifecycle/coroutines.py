@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 
 from kvorum.live.errors import Invalid
-from kvorum.live.lifecycle import threads
+from kvorum.transport import threads
 
 _POLL_SECONDS = 0.1
 _NO_LOOP = 'an async function has no event loop; add "with settings:" to a coroutine of the program'

@@ -6,11 +6,13 @@ docs/reference/host-process.md lists them for users.
 import atexit
 import os
 import sys
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
 from functools import cache, partial
 from typing import Protocol
 
-from kvorum.live.lifecycle import celery, sigterm, threads, uwsgi
+from kvorum.live.lifecycle import celery, sigterm, uwsgi
 from kvorum.live.lifecycle.ends import FINISHED, STOPPED, UNEXPLAINED, End, end_of_error
 
 
@@ -32,6 +34,7 @@ class Member(Protocol):
 members: set[Member] = set()
 """All settings that are open."""
 _exit_hooks = ExitStack()
+_children_follow = ContextVar("children_follow", default=True)
 
 
 def add(member: Member) -> None:
@@ -69,6 +72,18 @@ def close_all(end: End) -> None:
     """Report the end of the process, and close all settings."""
     for member in list(members):
         member.close(end)
+
+
+@contextmanager
+def closed_in_children() -> Iterator[None]:
+    """In a child that this block forks, all settings are closed. Otherwise the child of a validator
+    or of a health check would run that function again, and fork without end.
+    """
+    token = _children_follow.set(False)
+    try:
+        yield
+    finally:
+        _children_follow.reset(token)
 
 
 def _needs_sigterm() -> bool:
@@ -109,6 +124,8 @@ def _after_fork() -> None:
     try:
         sigterm.unblock_after_fork()
     finally:  # if the program's handler raises here, Python lets the child run on
-        threads.end_inherited()
         for member in list(members):
-            member.after_fork()
+            if _children_follow.get():
+                member.after_fork()
+            else:
+                remove(member)

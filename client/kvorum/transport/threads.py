@@ -6,6 +6,7 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from typing import Any
 
 _PATCH_SECONDS = 1.0
@@ -16,6 +17,7 @@ _greenlets: set[Any] = set()
 def in_background(name: str, function: Callable[..., None], *arguments: object) -> threading.Thread:
     """Start a thread that neither keeps the process alive nor continues in the child of a fork."""
     pid = os.getpid()
+    _install_fork_hook()
 
     def run() -> None:
         if hasattr(greenlet := _current_greenlet(), "kill"):
@@ -58,16 +60,22 @@ def after_the_fork(launch: Callable[[], None]) -> None:
     _thread.start_new_thread(run, ())
 
 
-def end_inherited() -> None:
-    """In a forked child, end our greenlets. They would take responses away from the parent."""
-    for greenlet in _greenlets - {_current_greenlet()}:
-        greenlet.kill(block=False)
-
-
 def pass_on_kill(error: BaseException) -> None:
     """Re-raise ``error`` if it is the exception with which gevent kills a greenlet."""
     if isinstance(error, getattr(sys.modules.get("greenlet"), "GreenletExit", ())):
         raise error
+
+
+@cache
+def _install_fork_hook() -> None:
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(after_in_child=_end_inherited)
+
+
+def _end_inherited() -> None:
+    """In a forked child, end our greenlets. They would take responses away from the parent."""
+    for greenlet in _greenlets - {_current_greenlet()}:
+        greenlet.kill(block=False)
 
 
 def _wait_for_ever() -> None:
