@@ -178,7 +178,7 @@ class Health:
         thread runs all checks, because many database drivers open a connection per thread.
         """
         while calls.get():
-            with process.closed_in_children():
+            with process.frozen_children():
                 problems.put(self._call())
 
     def _call(self) -> str | None:

@@ -3,6 +3,7 @@ the cache on disk (the *copy*).
 """
 
 import logging
+import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -92,7 +93,9 @@ def judge(
     try:
         keys = prefixes.merge(snapshot.keys)
         return State(parse(keys), keys, source, snapshot)
-    except Exception as error:  # noqa: BLE001 - the application's code
+    except (Exception, SystemExit) as error:  # from the application's code
+        if isinstance(error, SystemExit) and threading.current_thread() is threading.main_thread():
+            raise  # here it can end the program, and may come from a signal handler
         return Rejected(snapshot, rejection(error, snapshot.keys.values()))
 
 

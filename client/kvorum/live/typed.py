@@ -53,7 +53,7 @@ class _Program(Application[T]):
         self._notified: list[Callable[[T, T], object]] = []
 
     def parse(self, keys: fields.Keys) -> T:
-        with process.closed_in_children():
+        with process.frozen_children():
             return self._parser.parse(keys)
 
     def unknown(self, keys: fields.Keys) -> list[str]:

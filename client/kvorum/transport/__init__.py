@@ -1,1 +1,1 @@
-"""Finds the nodes, and sends requests to them over HTTP or HTTPS."""
+"""Finds the nodes, and sends requests to them over HTTP or HTTPS, also from threads and forks."""

@@ -20,14 +20,15 @@ def in_background(name: str, function: Callable[..., None], *arguments: object) 
     _install_fork_hook()
 
     def run() -> None:
-        if hasattr(greenlet := _current_greenlet(), "kill"):
+        greenlet = _current_greenlet()
+        if is_greenlet := hasattr(greenlet, "kill"):
             _greenlets.add(greenlet)
         try:
             if os.getpid() == pid:
                 function(*arguments)
         finally:
             _greenlets.discard(greenlet)
-            if os.getpid() != pid:
+            if is_greenlet and os.getpid() != pid:
                 # Python has forgotten this thread, and would print a traceback at its end.
                 _wait_for_ever()
 

@@ -205,6 +205,32 @@ signal.pause()"""
     assert start(code).stdout.readline() == "0\n"
 
 
+def test_a_task_that_outlives_a_check_forks_children_that_follow(start: Start) -> None:
+    """A task copies the context of the ``async`` check that has started it."""
+    child = CHILD.format("print(len(process.members))")
+    code = f"""import contextvars
+from kvorum.live.lifecycle import process
+def fork():
+    {child.strip()}; child.join()
+with process.frozen_children():
+    context = contextvars.copy_context()
+context.run(fork)"""
+    assert start(code).stdout.readline() == "1\n"
+
+
+def test_a_validator_that_exits_rejects_the_change(node: TrialNode, start: Start) -> None:
+    """``sys.exit`` can't end the program from the library's thread."""
+    code = """@dataclasses.dataclass
+class Strict(App):
+    def __post_init__(self):
+        if self.pool_size == 3: sys.exit("the pool is too large")
+kvorum.settings(Strict, sys.argv[1], timings=timings)
+print(); signal.pause()"""
+    start(code).stdout.readline()
+    node.write(pool_size=3)
+    wait_until(lambda: "the pool is too large" in str(node.reports), "a rejection")
+
+
 def test_an_interrupted_close_still_leaves_the_host_unchanged(start: Start) -> None:
     """Ctrl-C arrives while ``close()`` waits for the last report."""
     code = """import contextlib

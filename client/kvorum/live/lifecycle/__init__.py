@@ -1,1 +1,1 @@
-"""Fits live settings into the application's process: its threads, event loop, forks and end."""
+"""Fits live settings into the application's process: its event loop, forks and end."""

@@ -34,7 +34,9 @@ class Member(Protocol):
 members: set[Member] = set()
 """All settings that are open."""
 _exit_hooks = ExitStack()
-_children_follow = ContextVar("children_follow", default=True)
+_freezing_blocks: set[object] = set()
+_block: ContextVar[object] = ContextVar("block", default=None)
+"""The block of :func:`frozen_children` around this code. A task inherits it, and can outlive it."""
 
 
 def add(member: Member) -> None:
@@ -75,15 +77,17 @@ def close_all(end: End) -> None:
 
 
 @contextmanager
-def closed_in_children() -> Iterator[None]:
-    """In a child that this block forks, all settings are closed. Otherwise the child of a validator
+def frozen_children() -> Iterator[None]:
+    """In a child that this block forks, no settings follow. Otherwise the child of a validator
     or of a health check would run that function again, and fork without end.
     """
-    token = _children_follow.set(False)
+    token = _block.set(block := object())
+    _freezing_blocks.add(block)
     try:
         yield
     finally:
-        _children_follow.reset(token)
+        _freezing_blocks.remove(block)
+        _block.reset(token)
 
 
 def _needs_sigterm() -> bool:
@@ -125,7 +129,7 @@ def _after_fork() -> None:
         sigterm.unblock_after_fork()
     finally:  # if the program's handler raises here, Python lets the child run on
         for member in list(members):
-            if _children_follow.get():
-                member.after_fork()
-            else:
+            if _block.get() in _freezing_blocks:
                 remove(member)
+            else:
+                member.after_fork()
