@@ -7,6 +7,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import IO
 
+from msgspec.structs import replace
+
 from kvorum.archive import state_bin
 from kvorum.archive.errors import unreadable
 from kvorum.archive.msgpack import Unpacker
@@ -82,6 +84,7 @@ class Parts:
         self.saved_ms = 0
         self._with_tables = tables
         self._with_identities = False
+        self._has_own_format = False
         self._directory = directory
         self._run = run
         self._checked = TablesOfArchive(Header(0), directory)
@@ -125,6 +128,7 @@ class Parts:
         unpacker = Unpacker(read, VALUE_BYTES_MAX + RECORD_OVERHEAD_BYTES_MAX)
         header, found = state_bin.read(unpacker)
         if header.level:
+            self._has_own_format = True
             self._value_bytes_max = VALUE_BYTES_MAX
         unpacker.bytes_max = self._value_bytes_max + RECORD_OVERHEAD_BYTES_MAX
         self.last_index = header.last_index
@@ -226,7 +230,11 @@ class Parts:
         self.sessions_index = max(self.sessions_index, session.create_index)
 
     def _read_autopilot(self, record: Record) -> None:
-        self._add(record_kinds.AUTOPILOT, record_kinds.encode(consul_records.autopilot_of(record)))
+        configuration, *indexes = consul_records.autopilot_of(record)
+        if not self._has_own_format:
+            # Consul has this on by default, because its removed servers return. Ours can't.
+            configuration = replace(configuration, cleanup_dead_servers=False)
+        self._add(record_kinds.AUTOPILOT, record_kinds.encode((configuration, *indexes)))
 
     def _read_token(self, record: Record) -> None:
         is_identity = bool(state_bin.Given(record).data(b"AuthMethod"))

@@ -48,6 +48,7 @@ ANSWER_SECONDS = 900.0
 """The time to wait for the response to a save or a restore. A restore may replace millions of keys
 before the node responds.
 """
+_ONLY_IN_OUR_FORMAT = "history, deadlines, schemas, protections, rollouts and auth methods"
 ERASES_CONSUL = (
     "a restore into Consul erases all that the file lacks. A file from kvorum lacks Consul's"
     " services, intentions, prepared queries, config entries and certificate authority. To move"
@@ -95,7 +96,7 @@ def _format_option(text: str) -> Callable[[FC], FC]:
 
 @snapshot.command(examples=["backup.snap", "backup.snap --stale", "plain.snap --format consul"])
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
-@_format_option("The format consul has no history and no deadlines.")
+@_format_option(f"The format consul lacks {_ONLY_IN_OUR_FORMAT}.")
 @_key_option
 @consistency_options
 @output_option
@@ -221,7 +222,7 @@ def _show(found: "Contents", output: str) -> None:
 
 @snapshot.command(examples=["backup.snap", "backup.snap --yes"])
 @_archive_argument
-@_format_option("With consul, the history and the deadlines in FILE are ignored.")
+@_format_option(f"With consul, the restore ignores the file's {_ONLY_IN_OUR_FORMAT}.")
 @_key_option
 @yes_option
 @output_option
@@ -252,9 +253,10 @@ def restore(
         if form == "kvorum" and state_bin.HISTORY in found.tables:
             say(
                 "warning: the snapshot's history replaces the cluster's history. Later changes"
-                " disappear from it, and values that were purged since come back. To keep the"
-                " cluster's history, add --format consul"
+                " disappear from it, and values that were purged since come back"
             )
+        elif form == "consul" and found.tables:
+            say(f"warning: --format consul ignores the snapshot's {_ONLY_IN_OUR_FORMAT}")
         if not yes:
             acl = ", and also replace all ACL tokens, policies and roles" if has_acl else ""
             confirm(

@@ -309,6 +309,17 @@ def test_restore_is_refused_without_disk_space(
     assert commands == []
 
 
+def test_consuls_archive_does_not_turn_on_the_removal_of_dead_servers(worker: Any) -> None:
+    """Consul's default would remove a node for good at a reboot. Our format keeps the choice."""
+    path = "/v1/operator/autopilot/configuration"
+    worker.raise_level()
+    worker.call("PUT", path, b'{"CleanupDeadServers":true}')
+    own = worker.call("GET", f"{SNAPSHOT}?format=kvorum").body
+    for saved, expected in ((REAL.read_bytes(), False), (own, True)):
+        assert worker.call("PUT", SNAPSHOT, saved).status == 200
+        assert json.loads(worker.call("GET", path).body)["CleanupDeadServers"] is expected
+
+
 def test_autopilot_numbers_of_64_bits_survive_a_restore(worker: Any) -> None:
     """The autopilot's numbers may be as large as in Go, and an archive with them can be
     restored.
