@@ -43,13 +43,13 @@ class Guide:
     def __init__(self, folder: Path, replacements: dict[str, str]) -> None:
         self._folder = folder
         pattern = "|".join(map(re.escape, replacements))
-        self._text = re.sub(pattern, lambda match: replacements[match[0]], PAGE.read_text())
+        self.text = re.sub(pattern, lambda match: replacements[match[0]], PAGE.read_text())
         programs = f"{folder}:{sys.prefix}/bin:{Path(find_consul()).parent}:{os.environ['PATH']}"
         (folder / "variables").write_text(f"export PATH='{programs}'")
 
     def blocks(self, heading: str) -> list[str]:
         """The code blocks below a heading."""
-        section = self._text.split(f"## {heading}\n")[1].partition("\n##")[0]
+        section = self.text.split(f"## {heading}\n")[1].partition("\n##")[0]
         return re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)
 
     def follow(self, heading: str, code: int = 0) -> str:
@@ -168,6 +168,8 @@ def move(company: Company, old: Api, new: Api, name: str) -> None:
     assert proxy.send("PUT", "kv/shop/written/in-the-pause").status_code == 500
     assert "1 deleted" in guide.follow("2. Copy the keys")
     assert guide.follow("3. Verify that both stores are equal").endswith("equal\n")
+    [check] = re.findall(r"`(echo 'show stat'[^`]*)`", guide.text)
+    wait_until(lambda: guide.type(check).count(",UP") == 3, "the proxy reaches all nodes")
     guide.follow("4. Switch")
     wait_until(lambda: clients.try_lock(proxy), "the new store grants the lock")
     assert not clients.try_lock(proxy)
