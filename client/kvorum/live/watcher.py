@@ -22,7 +22,7 @@ from kvorum.live.errors import Invalid, trace
 from kvorum.live.health import Health
 from kvorum.live.identity import Identity
 from kvorum.live.lifecycle import celery, hosts, process, uwsgi
-from kvorum.live.lifecycle.ends import FINISHED, End
+from kvorum.live.lifecycle.ends import FINISHED, End, end_of_error
 from kvorum.live.lifecycle.onset import Onsets
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.remote import Remote
@@ -186,8 +186,12 @@ class SettingsWatcher(Generic[T]):
         # A watch from stale keys would apply each of the missed changes, even the reverted ones.
         if first.source == "cluster" and not self._remote.has_read_stale:
             self._run.just_read = first.snapshot
-        process.add(self)
-        self._launch(self._run, 0, wait=first.source != "copy")
+        try:
+            process.add(self)
+            self._launch(self._run, 0, wait=first.source != "copy")
+        except BaseException as error:  # the caller gets no settings that it could close
+            self.close(end_of_error(error))
+            raise
         return first.value
 
     def reject_trial(self, problem: Invalid) -> None:

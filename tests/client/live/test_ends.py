@@ -241,6 +241,17 @@ while (host(), resources()) != before: time.sleep(0.01)"""
     assert start(code, HOST).communicate(timeout=PATIENCE_SECONDS) == ("", "")
 
 
+def test_an_interrupted_start_leaves_the_host_unchanged(start: Start) -> None:
+    """Ctrl-C arrives during the wait for the first report, so the program gets nothing to close."""
+    code = """import contextlib, kvorum.live.reports as reports
+settings.close()
+reports.Reporter.wait_for_first = lambda _: signal.default_int_handler(2, None)
+with contextlib.suppress(KeyboardInterrupt): kvorum.settings(type(settings.current), sys.argv[1])
+assert signal.getsignal(SIGTERM) == signal.SIG_DFL
+while (host(), resources()) != before: time.sleep(0.01)"""
+    assert start(code, HOST).communicate(timeout=PATIENCE_SECONDS) == ("", "")
+
+
 def test_a_fork_leaves_a_descriptor_alone_that_the_program_has_reused(node: TrialNode) -> None:
     """A daemon closes all descriptors, including those of the watch, and opens its own files."""
     with Client(node.url, environ={}) as client, Path(os.devnull).open("rb") as file:
