@@ -16,12 +16,10 @@ import yaml
 
 from tests.support.balancer import printed
 from tests.support.cluster import PATIENCE_SECONDS, alive, free_ports, wait_until
+from tests.support.postgres import POSTGRES, USER
 
 PATRONI = shutil.which("patroni") or ""
-POSTGRES = max(map(str, Path("/usr/lib/postgresql").glob("*/bin/postgres")), default="")
-"""The paths of the programs; empty if they are not installed."""
-USER = "postgres" if os.geteuid() == 0 else None
-"""PostgreSQL refuses to run as root."""
+"""The path of the program; empty if it is not installed."""
 ENVIRON = {"PATH": f"{Path(POSTGRES).parent}:/usr/bin:/bin", "LC_ALL": "C.UTF-8"}
 AWAIT_PROMOTION = (
     "DO $$BEGIN WHILE pg_is_in_recovery() LOOP PERFORM pg_sleep(.002); END LOOP; END$$"

@@ -1,0 +1,75 @@
+"""Live settings never cause the workers of a preforking server to share a database connection."""
+
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+import requests
+
+from tests.support.cluster import PATIENCE_SECONDS, free_ports, wait_until
+from tests.support.live_shop import kill_group
+from tests.support.postgres import POSTGRES, running_postgres
+from tests.support.trial_node import TrialNode
+
+pytestmark = [pytest.mark.processes, pytest.mark.skipif(not POSTGRES, reason="needs PostgreSQL")]
+
+CUSTOMERS = [f"customer{number}" for number in range(12)]
+SERVERS = {
+    "gunicorn": "-c python:kvorum.gunicorn -b {} -w2 --preload --max-requests 2 database_app",
+    "celery": "-A database_app worker -c2 --max-tasks-per-child 2 --without-mingle",
+}
+SEND_TASKS = f"""
+import celery, kvorum
+kvorum.fixed_settings(pool_size=1)
+from database_app import app
+for customer in {CUSTOMERS}:
+    app.send_task("query", [customer])
+"""
+
+
+@pytest.fixture(scope="module")
+def postgres() -> Iterator[dict[str, str]]:
+    """The environment variables for a real PostgreSQL server."""
+    with running_postgres() as variables:
+        yield variables
+
+
+@pytest.mark.parametrize("server", SERVERS)
+def test_recycled_workers_do_not_inherit_a_connection(
+    server: str, postgres: dict[str, str], tmp_path: Path
+) -> None:
+    """Processes that share a connection can receive each other's rows."""
+    shutil.copy(Path(__file__).parents[2] / "support/database_app.py", tmp_path)
+    (tmp_path / "queue").mkdir()
+    log = tmp_path / "queries.log"
+    log.touch()
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+
+    def queries(parameter: str = "") -> list[list[str]]:
+        return [line.split() for line in log.read_text().splitlines() if parameter in line]
+
+    with TrialNode(pool_size=1) as node, ExitStack() as stack:
+        environ = postgres | {"KVORUM_HTTP_ADDR": node.url, "HOME": str(tmp_path)}
+        command = [sys.executable, "-m", server, *SERVERS[server].format(address).split()]
+        parent = subprocess.Popen(command, cwd=tmp_path, env=environ, process_group=0)
+        stack.enter_context(parent)
+        stack.callback(kill_group, parent.pid)
+        wait_until(lambda: len(queries("health")) >= 10, "the health check has run")
+        assert str(parent.pid) not in {pid for pid, *_ in queries()}
+
+        if server == "celery":
+            subprocess.run([sys.executable, "-c", SEND_TASKS], cwd=tmp_path, check=True)
+        else:
+            for customer in CUSTOMERS:
+                assert requests.get(f"http://{address}/{customer}", timeout=PATIENCE_SECONDS).ok
+        wait_until(lambda: len(queries("customer")) == len(CUSTOMERS), "all customers are served")
+
+    owners: dict[str, str] = {}
+    for pid, backend, parameter, result in queries():
+        assert result == parameter
+        assert owners.setdefault(backend, pid) == pid
+    assert len(owners) > 2
