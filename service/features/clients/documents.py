@@ -21,6 +21,7 @@ from service.features.clients.states import (
     REJECTED,
     STATES,
     UNHEALTHY,
+    UNREGISTERED,
     ClusterReports,
     LatestReport,
     Revisions,
@@ -45,8 +46,9 @@ class Instance(msgspec.Struct, rename="pascal"):
     :param group: text from the client, or else its prefixes; empty if it is hidden.
     :param crash: how a lost process has ended, if it could still report this; text from the client.
     :param opted_out: whether rollouts neither choose nor count the instance.
-    :param missing_line: after an unexplained end, the code or option with which the program would
-        declare that it may end; text from the client.
+    :param unregistered: whether none of the processes has registered as an instance.
+    :param unexplained: whether a process counts as crashed because it exited without an error, a
+        signal, or closing its settings.
     """
 
     name: str
@@ -63,7 +65,8 @@ class Instance(msgspec.Struct, rename="pascal"):
     group: str = ""
     crash: str = ""
     opted_out: bool = False
-    missing_line: str = ""
+    unregistered: bool = False
+    unexplained: bool = False
 
 
 class Instances(TypedDict):
@@ -155,6 +158,7 @@ class Listing:
             healthy=state != LOST and not report.is_failing,
             checked=report.check is not None,
             opted_out=not report.rollouts,
+            unregistered=report.unregistered,
         )
         if not scope.is_whole:
             if not self._revisions.is_reached(report, scope.revision):
@@ -167,7 +171,7 @@ class Listing:
         trial = report.trial if state != LOST else None
         rollout = trial.rollout if trial and not trial.rejected else ""
         shown = partial(shown, group=report.group or ", ".join(report.prefixes), crash=report.crash)
-        shown = partial(shown, missing_line=seen.missing_line)
+        shown = partial(shown, unexplained=report.is_unexplained_exit)
         return shown(state, report.index, reason, 1, report.source, report.unknown, rollout=rollout)
 
     def _fetchers(self, fetchers: list[Fetcher]) -> Iterator[Instance]:
@@ -208,7 +212,8 @@ def _joined(processes: list[Instance]) -> Instance:
         checked=any(process.checked for process in processes),
         rollout=max(process.rollout for process in processes),
         crash=max(process.crash for process in processes),
-        missing_line=max(process.missing_line for process in processes),
+        unexplained=any(process.unexplained for process in processes),
+        unregistered=all(process.unregistered for process in processes),
         opted_out=all(process.opted_out for process in processes),
     )
 
@@ -268,6 +273,7 @@ def _summary(instances: list[Instance], headline: str, unreachable: list[str]) -
     states[UNHEALTHY] = sum(
         not instance.healthy and instance.state != LOST for instance in instances
     )
+    states[UNREGISTERED] = sum(instance.unregistered for instance in instances)
     rejecting = (instance for instance in instances if instance.state == REJECTED)
     reasons = Counter(instance.reason for instance in rejecting if instance.reason)
     return wording.summary(headline, states, reasons, unreachable)

@@ -100,8 +100,10 @@ class Onsets:
         working = set()
         for seen in self._view.processes.values() if self._recent else ():
             report = seen.process.report
-            if seen.is_running() and (report.check is None or report.check.passed is not None):
+            if seen.is_running() and report.is_passing:
                 working |= {_key(report, is_rejection=False), _key(report, is_rejection=True)}
+            elif report.unregistered:  # it validates its settings, but runs no health check
+                working.add(_key(report, is_rejection=True))
         kept = (
             Remembered(key, self._of_group[key], max(known.seen_ms for known in group))
             for key, group in self._recent.items()

@@ -55,6 +55,8 @@ def count(view: ClusterReports) -> dict[Prefixes, Count]:
     owners = {}
     for seen in view.processes.values():
         report = seen.process.report
+        if report.unregistered and not report.rejected:
+            continue
         if not report.goodbye:
             fails = report.is_failing or report.rejected is not None or not seen.is_running()
             instances[report.prefixes][report.group, report.name] |= fails

@@ -3,7 +3,7 @@
 from collections import Counter
 
 from service.features.clients import suspects
-from service.features.clients.states import BEHIND, FETCHED, LOST, REJECTED, UNHEALTHY
+from service.features.clients.states import BEHIND, FETCHED, LOST, REJECTED, UNHEALTHY, UNREGISTERED
 
 
 def headline(current: int, reporting: int, revision: int | None) -> str:
@@ -33,6 +33,7 @@ def summary(start: str, states: Counter[str], reasons: Counter[str], unreachable
         (UNHEALTHY, "is unhealthy", "are unhealthy"),
         (BEHIND, "is behind", "are behind"),
         (LOST, "is lost", "are lost"),
+        (UNREGISTERED, "is unregistered", "are unregistered"),
         (FETCHED, "client fetches without reporting", "clients fetch without reporting"),
     ):
         if count := states[state]:

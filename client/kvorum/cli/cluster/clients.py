@@ -5,6 +5,7 @@ from collections.abc import Iterator
 import click
 
 from kvorum import Incident, Instance
+from kvorum.advice import EXIT_ADVICE
 from kvorum.cli.commands import Command
 from kvorum.cli.console import (
     Nodes,
@@ -38,6 +39,9 @@ def clients(*, prefix: str, output: str, nodes: Nodes) -> None:
     All processes with one name in one group are one instance. It has the state and revision of its
     worst process. A killed process looks alive for 30 seconds. It then stays lost for an hour, even
     if a new process has taken its name.
+
+    A process marked "unregistered" uses live settings but hasn't registered as an instance, which
+    is normal for shells and commands. Rollouts ignore it, and it leaves the list when it exits.
 
     If instances fail, a message below the table names the changes that may be the cause.
     """  # noqa: D301 - click needs the control character
@@ -81,7 +85,8 @@ def _row(instance: Instance) -> tuple[object, ...]:
     texts.append(instance.rollout and f"runs the candidate of rollout {instance.rollout}")
     more = (
         instance.crash and f"crashed: {instance.crash}",
-        instance.missing_line and f"if it may end by itself, add `{instance.missing_line}`",
+        instance.unexplained and EXIT_ADVICE,
+        instance.unregistered and "unregistered",
         instance.opted_out and "takes no part in rollouts",
     )
     details = printable("; ".join(text for text in (*texts, *more, unknown) if text))
