@@ -16,6 +16,7 @@ const SHAPES = {
   lost: CIRCLE,
   behind: "M7 3.5l5 9H2z",
   current: CIRCLE,
+  unregistered: "M3 6.5h8v3H3z",
 };
 
 /** In a rollout, an instance is a square with a sign on it. */

@@ -12,6 +12,7 @@ class App:
     pool_size: int
 
 settings = kvorum.settings(App, prefix="myapp/")
+kvorum.register()  # take part in rollouts
 print(settings.current)
 signal.pause()`;
 
