@@ -69,9 +69,12 @@ def _classes(kinds: Sequence[Any], level: int, fields: dict[str, int]) -> list[s
         if levels.COMMANDS.get(name, FIRST) > level:
             continue
         if issubclass(node.cls, enum.Enum):
-            lines.append(
-                f"{name}: {', '.join(f'{member.name}={member.value}' for member in node.cls)}"
+            members = (
+                f"{member.name}={member.value}"
+                for member in node.cls
+                if levels.ENUM_MEMBERS.get(f"{name}.{member.name}", FIRST) <= level
             )
+            lines.append(f"{name}: {', '.join(members)}")
             continue
         known = [
             field for field in node.fields if fields.get(f"{name}.{field.name}", FIRST) <= level

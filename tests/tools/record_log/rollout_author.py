@@ -38,6 +38,7 @@ WAITS = [
     rollouts.Wait(kind, _SOME, stage, RECENT, _GATE, RECENT, failure, 1, 3)
     for kind, stage, failure in zip(rollouts.WaitKind, cycle(rollouts.Stage), cycle(FAILURES))
 ]
+REQUESTS = rollouts.RequestCounts(38, 12, 39, 0)
 CAUSES = [
     rollouts.Cause(
         kind,
@@ -98,6 +99,7 @@ class RolloutAuthor:
         end = rollouts.EndRollout(rollout.id, self._chance(0.5), reason, ["web-1"], origin=origin)
         expected = self._choose([None, (rollout.state, rollout.step)])
         end = replace(end, expected=expected, confirms=self._chance(0.5))
+        end = replace(end, requests=REQUESTS if end.withdraws else None)
         advance = rollouts.AdvanceRollout(rollout.id, rollout.step, chosen, 3)
         promote = rollouts.PromoteRollout(rollout.id, origin)
         update = self._update(rollout)
@@ -165,4 +167,7 @@ class RolloutAuthor:
         finding = self._choose([None, self._choose(CAUSES)]) if rollout.drill else None
         removed = [name.encode() for name in NAMES if self._chance(0.1)]
         version = rollout.version + self._chance(0.1)
-        return rollouts.UpdateRollout(rollout.id, version, progress, changed, removed, finding)
+        requests = REQUESTS if passed > before.passed else None
+        return rollouts.UpdateRollout(
+            rollout.id, version, progress, changed, removed, finding, requests
+        )

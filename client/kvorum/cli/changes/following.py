@@ -136,6 +136,10 @@ def names(instances: Sequence[str]) -> str:
 def report(rollout: Rollout, output: str) -> None:
     """Print the state of a rollout as the result of a command."""
     click.echo(as_json(rollout) if output == "json" else "\n".join(_progress(rollout)))
+    rates = rollout.error_rates
+    # If error rates stopped the change, the summary above already has the numbers.
+    if rates and rates.status not in {"pending", "exceeded"} and output != "json":
+        say(f"error rates: {printable(rates.summary)}")
     if rollout.state in {"done", "unconfirmed"} and rollout.index:
         say(f"to undo this, run: kvorum revert {rollout.index}")
 

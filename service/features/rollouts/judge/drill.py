@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from service.domain.rollouts import Cause, CauseKind, Names, Progress, TrialRole, Wait, WaitKind
 from service.features.rollouts.judge import failures
+from service.features.rollouts.judge.error_rates import ErrorRates
 from service.features.rollouts.judge.fleet import Fleet, FleetSnapshot
 from service.features.rollouts.judge.gates import Gate, first_closed, gate_failure
 from service.features.rollouts.judge.instance import TrackedInstance
@@ -26,13 +27,16 @@ class DrillJudge:
     :ivar finding: the failure that has ended the trial; None during the trial.
     """
 
-    def __init__(self, rollout: Rollout, drill: Drill, fleet: Fleet, now: float) -> None:
+    def __init__(
+        self, rollout: Rollout, drill: Drill, fleet: Fleet, error_rates: ErrorRates, now: float
+    ) -> None:
         self.progress = rollout.progress or Progress(rollout.bake_ms)
         self.finding = drill.finding
         self._rollout = rollout
         self._id = drill.instance
         self._names = Names(tuple(canary.name for canary in rollout.chosen))
         self._fleet = fleet
+        self._error_rates = error_rates
         self._bake_seconds = rollout.bake_ms / 1000
         self._began_at = now
         self._recovered_at = math.inf
@@ -56,11 +60,15 @@ class DrillJudge:
         fleet = self._fleet
         instance = fleet.instances.get(self._id)
         gates = self._gates(self._rollout.gates, snapshot)
+        excess = self._error_rates.excess()
         if instance and instance.failure and self._has_reported_harm(instance, snapshot):
             self.finding = failures.cause([instance], fleet, is_written=False)
+        elif excess:
+            self.finding = excess.cause()
         else:
             self.finding = gate_failure(gates)
         if self.finding:
+            self._error_rates.complete_step(excess)
             self._began_at = snapshot.now
             return Wait(WaitKind.RECOVERY, self._names)
         if failing := failures.significant(fleet):
@@ -71,7 +79,7 @@ class DrillJudge:
         if fleet.free([instance]):  # it was stopped, and is back
             instance.choose(TrialRole.FIRST, snapshot.now)
         baked_at = instance.changed_at + self._bake_seconds
-        if not instance.was_healthy_after(baked_at):
+        if not instance.was_healthy_after(baked_at) or self._error_rates.is_undecided():
             return Wait(WaitKind.BAKE if instance.has_change else WaitKind.APPLY, self._names)
         passed = tuple(gate.status for gate in gates)
         unnoticed = Cause(CauseKind.UNNOTICED, instance.name, gates=passed)

@@ -17,13 +17,15 @@ from service.domain.rollouts import (
     Progress,
     ReadyRecord,
     Remarks,
+    RequestCounts,
 )
 from service.features.rollouts.judge import failures
 from service.features.rollouts.judge.drill import DrillJudge
+from service.features.rollouts.judge.error_rates import ErrorRates
 from service.features.rollouts.judge.fleet import Background, Fleet, FleetSnapshot
 from service.features.rollouts.judge.gates import Gate, gate_failure
 from service.features.rollouts.judge.groups import Groups
-from service.features.rollouts.judge.instance import NEVER, names_of
+from service.features.rollouts.judge.instance import NEVER, TrackedInstance, names_of
 from service.features.rollouts.judge.stages import Pending, Stages, patience
 from service.features.rollouts.rows import CONFIRMING, DONE, UNCONFIRMED, WITHDRAWN, Rollout
 
@@ -34,11 +36,13 @@ class Decision(NamedTuple):
     :param state: ``confirming`` to write the keys, or a final state such as ``withdrawn``.
     :param cause: why the rollout ends; None for ``confirming``.
     :param failed: the names of the instances that have caused the outcome.
+    :param requests: the requests whose error rates were evaluated, if any.
     """
 
     state: str
     cause: Cause | None = None
     failed: Sequence[str] = ()
+    requests: RequestCounts | None = None
 
 
 class Evaluator:
@@ -59,10 +63,13 @@ class Evaluator:
             background = background._replace(started_at=NEVER)
         groups = (record for record in stored.values() if isinstance(record, GroupRecord))
         self.fleet = Fleet(background, stored.values(), now)
+        self.error_rates = ErrorRates(rollout, self.fleet, now)
         self._groups = Groups(self.fleet, groups)
         self._stages = Stages(rollout, self.fleet, self._groups, now)
         drill = rollout.drill
-        self._drill = DrillJudge(rollout, drill, self.fleet, now) if drill else None
+        self._drill = (
+            DrillJudge(rollout, drill, self.fleet, self.error_rates, now) if drill else None
+        )
 
     @property
     def progress(self) -> Progress:
@@ -84,12 +91,24 @@ class Evaluator:
     def evaluate(self, rollout: Rollout, snapshot: FleetSnapshot) -> Decision | None:
         """Process the latest reports, and return the rollout's next state; None if it stays."""
         self.fleet.observe(rollout, snapshot)
-        if not self._drill:
-            return self._advance(rollout, snapshot)
-        if (cause := self._drill.evaluate(snapshot)) is None:
+        self.error_rates.observe(rollout, snapshot)
+        passed_before = self.progress.passed
+        if self._drill:
+            decision = self._advance_drill(self._drill, snapshot)
+        else:
+            decision = self._advance(rollout, snapshot)
+        if self.progress.passed > passed_before or (decision and decision.state == CONFIRMING):
+            self.error_rates.complete_step()
+        if decision and decision.requests is None:
+            return decision._replace(requests=self.error_rates.evaluated())
+        return decision
+
+    def _advance_drill(self, drill: DrillJudge, snapshot: FleetSnapshot) -> Decision | None:
+        if (cause := drill.evaluate(snapshot)) is None:
             return None
         first = self.finding or cause
-        return Decision(WITHDRAWN, cause, [first.instance] if first.failure else [])
+        has_failed = first.failure or first.kind is CauseKind.ERROR_RATE
+        return Decision(WITHDRAWN, cause, [first.instance] if has_failed else [])
 
     def _advance(self, rollout: Rollout, snapshot: FleetSnapshot) -> Decision | None:
         gates = [Gate(name, rollout.prefix, snapshot.gates, rollout.id) for name in rollout.gates]
@@ -104,7 +123,16 @@ class Evaluator:
             return Decision(WITHDRAWN, cause, [instance.name for instance in failing])
         if rollout.promoted and not rollout.written:
             return Decision(CONFIRMING)
+        if excess := self.error_rates.excess():
+            cause = excess.cause()
+            return Decision(WITHDRAWN, cause, [cause.instance], excess.counts)
+        if not failing and self.error_rates.is_undecided() and not self._stages.is_overdue():
+            return None
+        return self._advance_stage(rollout, failing, gates)
 
+    def _advance_stage(
+        self, rollout: Rollout, failing: Sequence[TrackedInstance], gates: Sequence[Gate]
+    ) -> Decision | None:
         if pending := self._stages.pause_for(failing[0]) if failing else self._stages.advance():
             return self._overdue(rollout, pending) if self._stages.is_overdue() else None
         if not rollout.written:
