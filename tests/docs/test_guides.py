@@ -126,6 +126,7 @@ def test_both_pipelines_log_in_plan_detect_drift_and_deploy(
     terminal.type(f"echo 'pool_size: 2' > prod.yaml; {plan}; ! {drift}")
     assert log_in("refs/heads/main").count("shop-deploy") == 2
     timings = replace(QUICK, report_seconds=0.5)
+    kvorum.register()
     with kvorum.settings(App, "piped/prod/", client=client, copy_dir=tmp_path, timings=timings):
         wait_until(lambda: "1 of 1" in client.clients("piped/prod/").summary, "it reports")
         terminal.type(f"{deploy}; {drift}")

@@ -26,7 +26,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.send_response(200)
         self.end_headers()
 
-settings = kvorum.settings(Shop, prefix="shop/", healthy=lambda: True)
+settings = kvorum.settings(Shop, prefix="shop/")
+settings.health_check(lambda: True)
+kvorum.register()
 http.server.HTTPServer(("", 8000), Handler).serve_forever()
 """
 """A service of one process. Its health check does not notice when its requests hang."""

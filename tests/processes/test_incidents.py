@@ -30,7 +30,9 @@ def healthy():
 
 timings = kvorum.Timings(60, 60, check_seconds=0.5, report_seconds=2, goodbye_seconds=30)
 name = str(os.getpid())
-settings = kvorum.settings(App, sys.argv[1:], name=name, healthy=healthy, timings=timings)
+settings = kvorum.settings(App, sys.argv[1:], name=name, timings=timings)
+settings.health_check(healthy)
+kvorum.register()
 signal.pause()
 """
 

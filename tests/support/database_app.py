@@ -1,4 +1,4 @@
-"""A WSGI and Celery application whose health check shares a connection pool with its requests.
+"""A WSGI and Celery application whose requests, health check, and callback share one pool.
 
 Each query appends ``process ID, backend ID, parameter, result`` to ``queries.log``.
 """
@@ -12,6 +12,7 @@ from typing import Any
 from sqlalchemy import create_engine, text
 
 import kvorum
+import kvorum.celery
 
 engine = create_engine("postgresql+psycopg:///postgres")
 
@@ -28,9 +29,10 @@ def query(customer: str) -> None:
 settings = kvorum.settings(
     make_dataclass("App", [("pool_size", int)]),
     "shop/",
-    healthy=lambda: query("health"),
     timings=kvorum.Timings(60, 60, check_seconds=0.1),
 )
+settings.health_check(lambda: query("health"))
+settings.on_change(lambda _old, _new: query("callback"))
 
 
 def application(environ: dict[str, str], start_response: Any) -> list[bytes]:
@@ -45,3 +47,4 @@ if celery := sys.modules.get("celery"):
     app = celery.Celery(broker="filesystem://", broker_transport_options=folders)
     app.conf.worker_prefetch_multiplier = 0
     app.task(name="query")(query)
+    kvorum.celery.install()

@@ -59,6 +59,9 @@ def test_recycled_workers_do_not_inherit_a_connection(
         stack.enter_context(parent)
         stack.callback(kill_group, parent.pid)
         wait_until(lambda: len(queries("health")) >= 10, "the health check has run")
+        index = node.write(pool_size=2)
+        node.reported(lambda report: not report["Worker"] and report["Index"] == index)
+        wait_until(lambda: len(queries("callback")) >= 2, "the workers have run the callback")
         assert str(parent.pid) not in {pid for pid, *_ in queries()}
 
         if server == "celery":
@@ -67,6 +70,16 @@ def test_recycled_workers_do_not_inherit_a_connection(
             for customer in CUSTOMERS:
                 assert requests.get(f"http://{address}/{customer}", timeout=PATIENCE_SECONDS).ok
         wait_until(lambda: len(queries("customer")) == len(CUSTOMERS), "all customers are served")
+        wait_until(lambda: len(queries("callback")) > 2, "a new worker has run the missed callback")
+
+        def count_requests() -> int:
+            totals: dict[str, int] = {}
+            for report in list(node.reports):
+                total = report.get("Requests", {}).get("Total", 0)
+                totals[report["ID"]] = max(total, totals.get(report["ID"], 0))
+            return sum(totals.values())
+
+        wait_until(lambda: count_requests() == len(CUSTOMERS), "each request is counted once")
 
     owners: dict[str, str] = {}
     for pid, backend, parameter, result in queries():

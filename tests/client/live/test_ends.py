@@ -27,7 +27,7 @@ LOOP = "(loop := asyncio.new_event_loop())"
 HANDLER = "signal.signal(SIGTERM, lambda *_: print('draining'))"
 BUSY = "print(); sum(range(10**15))"
 UNEXPLAINED = "it ended for an unknown reason"
-OPTION = "import functools, kvorum; kvorum.settings = functools.partial(kvorum.settings, {})"
+UNREGISTERED = "registers = False"
 HOST = """
 import _signal, logging, os, random, sys
 def host():
@@ -94,7 +94,7 @@ def ends(node: TrialNode, *, worker: bool = False) -> set[str]:
         (
             (
                 f"{LOOP}.add_signal_handler(SIGTERM, loop.stop)\n"
-                "with settings: raise_signal(SIGTERM); loop.run_forever()"
+                "kvorum.register(); raise_signal(SIGTERM); loop.run_forever()"
             ),
             0,
             "stopped",
@@ -108,14 +108,75 @@ def test_the_last_report_says_how_a_program_has_ended(
     assert (start(code).wait(PATIENCE_SECONDS), ends(node)) == (exit_code, {end})
     last = next(report for report in node.reports if "Crash" in report)
     assert last["Unexplained"] == (end == UNEXPLAINED)
-    assert ("with settings:" in last.get("MissingLine", "")) == ("settings" not in code)
 
 
-def test_a_script_outside_of_rollouts_needs_no_line(node: TrialNode, start: Start) -> None:
-    """Otherwise each of its runs would be listed as lost."""
-    start("", OPTION.format("rollouts=False")).wait(PATIENCE_SECONDS)
-    assert ends(node) == {"finished"}
-    assert not any("MissingLine" in report for report in node.reports)
+@pytest.mark.parametrize(
+    ("code", "startup_crash"),
+    [
+        ("assert signal.getsignal(SIGTERM) == signal.SIG_DFL", UNEXPLAINED),
+        ("1 / 0", "uncaught ZeroDivisionError"),
+        ("settings.close()", None),
+        ("sys.ps1 = '>>> '; 1 / 0", None),
+        ("kvorum.live.watcher._STARTUP_SECONDS = 0; 1 / 0", None),
+    ],
+)
+def test_an_unregistered_process_may_exit_freely(
+    node: TrialNode, start: Start, code: str, startup_crash: str | None
+) -> None:
+    """During startup, it also tells the cluster how it exited, in case it was a server."""
+    start(code, UNREGISTERED).wait(PATIENCE_SECONDS)
+    (final,) = (report for report in node.reports if report.get("Goodbye"))
+    assert (final["Unregistered"], final["Rollouts"], final["Crash"]) == (True, False, "")
+    assert final.get("StartupCrash") == startup_crash
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "pool = fork.Pool(1, kvorum.register); pool.apply(int); pool.close(); pool.join()",
+        "with ProcessPoolExecutor(1, fork, lambda: kvorum.register()) as pool: pool.submit(int)",
+    ],
+)
+def test_a_pool_may_shut_down_its_registered_workers(
+    node: TrialNode, start: Start, code: str
+) -> None:
+    """They report a clean exit, even though they skip atexit hooks."""
+    imports = "from concurrent.futures import ProcessPoolExecutor\n"
+    start(f"{imports}fork = multiprocessing.get_context('fork')\n{code}").wait(PATIENCE_SECONDS)
+    assert ends(node, worker=True) == {"finished"}
+
+
+def test_a_registered_child_outside_a_pool_must_keep_running(node: TrialNode, start: Start) -> None:
+    """A consumer that returns early has crashed, whichever process it runs in."""
+    start(CHILD.format("kvorum.register()")).wait(PATIENCE_SECONDS)
+    assert ends(node, worker=True) == {UNEXPLAINED}
+
+
+def test_a_forked_child_that_keeps_reading_inherited_values_is_warned_once(start: Start) -> None:
+    """Otherwise it would run on stale settings without anyone noticing."""
+    code = "kvorum.live.typed._STALE_WARNING_SECONDS = 0\n"
+    program = start(code + CHILD.format("[settings.current, settings.current]"))
+    assert program.communicate(timeout=PATIENCE_SECONDS)[1].count("kvorum.register()") == 1
+
+
+def test_exit_waits_for_a_running_validator(node: TrialNode, start: Start) -> None:
+    """Killing a thread inside pydantic's Rust core would abort the process."""
+    code = """import pydantic
+validating = threading.Event()
+class Slow(pydantic.BaseModel):
+    pool_size: int
+    def model_post_init(self, _context):
+        if self.pool_size == 3:
+            validating.set()
+            threading.main_thread().join()
+            for _ in range(200): time.sleep(0.005)
+            print("validated")
+with kvorum.settings(Slow, sys.argv[1], timings=timings):
+    print(); validating.wait()"""
+    program = start(code)
+    program.stdout.readline()
+    node.write(pool_size=3)
+    assert (program.stdout.read(), program.wait(PATIENCE_SECONDS)) == ("validated\n", 0)
 
 
 def test_the_host_is_unchanged_by_the_import_and_after_close(start: Start) -> None:
@@ -129,7 +190,7 @@ def test_the_host_is_unchanged_by_the_import_and_after_close(start: Start) -> No
     ("before", "code", "expected"),
     [
         ("", f"settings.close(); {BUSY}", {"finished"}),
-        (OPTION.format("handle_sigterm=False"), BUSY, set()),
+        ("", f"kvorum.register(handle_sigterm=False); {BUSY}", set()),
         (GEVENT, "print(); time.sleep(600)", {"stopped"}),
     ],
 )
@@ -143,7 +204,9 @@ def test_sigterm_ends_a_program_that_waits_outside_of_python(
     assert (program.wait(PATIENCE_SECONDS), ends(node)) == (-15, expected)
 
 
-@pytest.mark.parametrize(("before", "after"), [(HANDLER, ""), ("", f"{HANDLER}\nwith settings: ")])
+@pytest.mark.parametrize(
+    ("before", "after"), [(HANDLER, ""), ("", f"{HANDLER}\nkvorum.register(); ")]
+)
 def test_a_program_with_its_own_sigterm_handler_reports_a_clean_exit(
     node: TrialNode, start: Start, before: str, after: str
 ) -> None:
@@ -160,7 +223,7 @@ def test_a_forked_child_reports_its_exit_separately_from_its_parent(
 ) -> None:
     """A crash is reported even at once. A SIGTERM right after the fork ends only the child."""
     stopped = CHILD.format("until(3)") + "child.terminate(); child.join(); print(child.exitcode)"
-    work = "def work():\n with settings: sys.exit(1)\n"
+    work = "def work():\n kvorum.register()\n with settings: sys.exit(1)\n"
     program = start(f"{work}{CHILD.format('work()')}{stopped}; settings.close()")
     assert program.communicate(timeout=PATIENCE_SECONDS)[0] == "-15\n"
     assert (ends(node), ends(node, worker=True)) == ({"finished"}, {"exit code 1"})
@@ -184,38 +247,17 @@ def test_a_child_follows_the_keys_after_a_handler_has_raised_in_its_fork(
     before = """import os, sys
 signal.signal(SIGTERM, lambda *_: sys.exit())
 os.register_at_fork(after_in_child=lambda: raise_signal(SIGTERM))"""
-    program = start(CHILD.format("until(3)") + "print(); child.join()", before)
+    program = start(CHILD.format("kvorum.register() or until(3)") + "print(); child.join()", before)
     program.stdout.readline()
     node.write(pool_size=3)
     assert program.wait(PATIENCE_SECONDS) == 0
 
 
-@pytest.mark.parametrize(
-    "arguments",
-    ["App, healthy=fork", "dataclasses.dataclass(type('B', (App,), {'__post_init__': fork}))"],
-)
-def test_the_child_of_a_check_or_a_validator_does_not_follow(start: Start, arguments: str) -> None:
-    """It would run the same function, and so start an endless chain of processes."""
-    child = CHILD.format("print(len(process.members))")
-    code = f"""from kvorum.live.lifecycle import process
-def fork(*_):
-    {child.strip()}; child.join(); os._exit(0)
-kvorum.settings({arguments}, prefix=sys.argv[1], timings=timings)
-signal.pause()"""
-    assert start(code).stdout.readline() == "0\n"
-
-
-def test_a_task_that_outlives_a_check_forks_children_that_follow(start: Start) -> None:
-    """A task copies the context of the ``async`` check that has started it."""
-    child = CHILD.format("print(len(process.members))")
-    code = f"""import contextvars
-from kvorum.live.lifecycle import process
-def fork():
-    {child.strip()}; child.join()
-with process.frozen_children():
-    context = contextvars.copy_context()
-context.run(fork)"""
-    assert start(code).stdout.readline() == "1\n"
+def test_forking_starts_no_threads(node: TrialNode, start: Start) -> None:
+    """The child keeps its inherited values, and the cluster never hears about it."""
+    child = CHILD.format("print(len(os.listdir('/proc/self/task')), settings.current.pool_size)")
+    assert start(child).communicate(timeout=PATIENCE_SECONDS) == ("1 2\n", "")
+    assert len({report["ID"] for report in node.reports}) == 1
 
 
 def test_a_validator_that_exits_rejects_the_change(node: TrialNode, start: Start) -> None:

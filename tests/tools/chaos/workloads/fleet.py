@@ -88,15 +88,17 @@ class Fleet(ExitStack):
         if name in self.instances:
             self.instances[name].close()
         is_healthy = self._is_healthy
+        kvorum.register(handle_sigterm=False)
         self.instances[name] = settings = kvorum.settings(
             Pair,
             self._prefix,
             name=name,
-            healthy=is_healthy and (lambda: is_healthy(self.instances[name].current)),
             client=self._clients[name],
             copy_dir=self._copies,
             timings=TIMINGS,
         )
+        if is_healthy is not None:
+            settings.health_check(lambda: is_healthy(settings.current))
         settings.on_change(partial(self._changed, name))
         return settings.current
 
