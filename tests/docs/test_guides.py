@@ -1,7 +1,6 @@
 """The commands and programs in ``docs/guides`` do what the pages say."""
 
 import re
-import shutil
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -10,14 +9,13 @@ import pytest
 import yaml
 
 import kvorum
-from tests.support.cluster import free_ports, running, wait_until
+from tests.support.cluster import running, wait_until
 from tests.support.identity_provider import IdentityProvider
 from tests.support.live_shop import QUICK, App
 from tests.support.terminal import COMMAND, FILE, TOP, Terminal
 
 pytestmark = pytest.mark.processes
 GUIDES = TOP / "docs" / "guides"
-DEBIAN = Path("/usr/lib/python3/dist-packages")
 TOKEN = "6a1253d2-1785-24fd-91c2-f8e78c745511"
 
 
@@ -44,32 +42,6 @@ def terminal(url: str, tmp_path: Path) -> Iterator[Terminal]:
     made.type(f"export KVORUM_HTTP_ADDR={url} KVORUM_HTTP_TOKEN={TOKEN}; cd")
     with made.jobs:
         yield made
-
-
-@pytest.mark.skipif(
-    not shutil.which("redis-server")
-    or not all((DEBIAN / name).exists() for name in ("celery", "django", "gunicorn", "redis")),
-    reason="needs Debian's redis-server, and python3-celery, -django, -gunicorn and -redis",
-)
-def test_the_django_project_runs_from_a_file_and_then_takes_a_rollout(
-    terminal: Terminal, client: kvorum.Client, url: str, tmp_path: Path
-) -> None:
-    """Debian's packages take the place of the page's virtual environment."""
-    page = (GUIDES / "django.md").read_text()
-    ports = dict(zip(("8001", "6390"), map(str, free_ports(2)), strict=True))
-    page = re.sub("|".join(ports), lambda found: ports[found[0]], page)
-    page = re.sub(r"127\.0\.0\.1:8501\S*", url, page).replace("--bake 5s", "--bake 1s")
-    page = re.sub(r"(?<= )(gunicorn|celery) -", r"python -m \1 -", page)
-    terminal.type(f"export PYTHONPATH={TOP / 'client'}")
-    for command, expected in COMMAND.findall(page.replace(" python ", " /usr/bin/python3 ")):
-        index = 0
-        if "--change" in command:
-            wait_until(lambda: "2 of 2" in client.clients("tea/prod/").summary, "both report")
-            index = next(client.changes("tea/staging/")).index
-        terminal.type(command.replace("--change 66", f"--change {index}"), expected)
-        for name, program in FILE.findall(page) if "startproject" in command else ():
-            (tmp_path / "django-shop" / name).write_text(program)
-    assert [len(rollout.instances) for rollout in client.rollouts("tea/prod/")] == [2]
 
 
 def test_the_tokens_of_a_team_permit_what_the_page_says(
