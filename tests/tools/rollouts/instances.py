@@ -4,7 +4,14 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from service.features.clients.model import HealthCheck, Rejection, Report, Trial
+from service.features.clients.model import (
+    NO_REQUESTS,
+    HealthCheck,
+    Rejection,
+    Report,
+    Requests,
+    Trial,
+)
 from tests.tools.rollouts.cluster import Cluster
 
 CHECK_SECONDS = 2
@@ -25,6 +32,8 @@ class Process:
     rejected: Rejection | None = None
     is_failing: bool = False
     sent_at: float = -math.inf
+    requests: Requests = NO_REQUESTS
+    served_until: float = 0.0
 
 
 class Instance:
@@ -61,6 +70,7 @@ class Instance:
             is_written = cluster.written_at <= cluster.now
             process = Process(key, 0, cluster.revision, is_written and not self.rejects)
             process.index -= is_written and self.rejects  # it starts from the history
+            process.served_until = cluster.now
             self.processes.append(process)
             self._warm_up(process)
             self._send(process, cluster.now)
@@ -89,6 +99,7 @@ class Instance:
         is_written = cluster.written_at <= now
         rejection = Rejection(cluster.revision, "size", "is too large") if self.rejects else None
         for process in self.processes:
+            self._serve(process, now)
             process.trial = Trial(str(cluster.rollout.id), rejection) if is_chosen else None
             process.rejected = rejection if is_written else None
             process.index = process.index if process.rejected else cluster.revision
@@ -148,7 +159,27 @@ class Instance:
         if at >= self.muted_until or report.goodbye:  # without its goodbye, it would be a kill
             self.cluster.receive(process.key, report, at)
 
+    def _serve(self, process: Process, until: float) -> None:
+        """Count the requests that have arrived since the last call."""
+        scenario = self.cluster.scenario
+        traffic = scenario.traffic
+        if traffic is None or until <= process.served_until:
+            return
+        random = self.cluster.random
+        per_second = traffic.requests_per_second / max(1, scenario.workers)
+        error_rate = traffic.error_rate_with_change if process.has_change else traffic.error_rate
+        total, failed = process.requests.total, process.requests.failed
+        arrival = process.served_until + random.expovariate(per_second)
+        while arrival < until:
+            total += 1
+            if random.random() < error_rate:
+                failed += 1
+            arrival += random.expovariate(per_second)
+        process.requests = Requests(total, failed)
+        process.served_until = until
+
     def _compose(self, process: Process, at: float) -> Report:
+        self._serve(process, at)
         scenario = self.cluster.scenario
         passed = None
         start_period = START_PERIOD_SECONDS if scenario.restart else 0
@@ -166,6 +197,7 @@ class Instance:
             rejected=process.rejected,
             check=HealthCheck(process.is_failing, passed),
             trial=process.trial,
+            requests=process.requests,
             group=self.group,
             restarts=scenario.restart > 0,
             start_period=start_period,

@@ -13,6 +13,7 @@ from service.domain.rollouts import GroupRecord, GroupState
 from service.features.rollouts import wording
 from service.features.rollouts.judge.evaluator import Decision
 from service.features.rollouts.rows import DONE, WITHDRAWN
+from tests.tools.rollouts import error_rates
 from tests.tools.rollouts.drills import drills
 from tests.tools.rollouts.kinds import KINDS, outcomes
 from tests.tools.rollouts.scenario import BREAKS, CHURN, CLEAN_ENDS, GATE_TROUBLES, Scenario, draw
@@ -124,7 +125,17 @@ def main() -> int:
         "--kinds", nargs="*", choices=KINDS, help="run COUNT fleets of these kinds, or of all"
     )
     parser.add_argument("--drills", action="store_true", help="run each change as a drill")
+    parser.add_argument(
+        "--error-rates",
+        nargs="*",
+        choices=error_rates.CASES,
+        help="run COUNT fleets under traffic for each of these cases (default: all)",
+    )
     options = parser.parse_args()
+    if options.error_rates is not None:
+        names = options.error_rates or error_rates.CASES
+        passed = [error_rates.measure(name, options.start, options.count) for name in names]
+        return int(not all(passed))
     if options.drills:
         return int(not check_drills(options.start, options.count))
     if options.kinds is not None:

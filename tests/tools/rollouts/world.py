@@ -86,6 +86,9 @@ class World:
                 active_at = max(now + pause, cluster.timers[0][0])
                 # A real leader has also seen the last reports before the event.
                 until = active_at if active_at < now + 5 else active_at - 1
+            if scenario.traffic and not cluster.rollout.written:
+                # Any report can cross the error rate threshold, so the leader must see them all.
+                until = min(until, now + 1)
             cluster.advance(until)
             self._report()
             decision = cluster.look()

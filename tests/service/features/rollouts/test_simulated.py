@@ -12,6 +12,7 @@ from service.features.rollouts.judge.groups import Groups, share
 from service.features.rollouts.judge.instance import TrackedInstance
 from service.features.rollouts.judge.stages import Stages
 from tests.support.form import by_form
+from tests.tools.rollouts import error_rates
 from tests.tools.rollouts.drills import drills
 from tests.tools.rollouts.instances import JOB, Instance
 from tests.tools.rollouts.kinds import KINDS, outcomes
@@ -292,3 +293,13 @@ def test_a_gate_that_does_not_pass_ends_the_rollout(gate: str, is_late: bool) ->
         "the gate" in wording.reason(outcome.cause or ""),
         bool(world.cluster.rollout.written),
     ) == (True, is_late)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["good", "bad", "good-with-faults", "bad-with-faults"])
+def test_error_rates_abort_bad_changes_but_not_good_ones(name: str) -> None:
+    """This is a sample of ``python -m tests.tools rollouts --count 1000 --error-rates``."""
+    case = error_rates.CASES[name]
+    seeds = range(1, 1 + by_form(full=100, short=10))
+    aborted = error_rates.aborted_seeds(case.scenario, seeds)
+    assert case.allows(len(aborted), len(seeds)), f"aborted the seeds {aborted} of {seeds}"
