@@ -157,3 +157,25 @@ def test_a_drill_is_marked_and_cannot_be_promoted(tab: Tab, api: Api) -> None:
         tab.sees("Drill inconclusive", "h1")
     tab.open("rollouts?prefix=drilled/")
     tab.sees("Drill inconclusive in drilled/")
+
+
+def test_error_rates_abort_a_rollout_unless_the_user_turns_them_off(tab: Tab, api: Api) -> None:
+    """The page shows the request counts, and the editor offers the opt-out."""
+    api.put({"rates/size": b"1"})
+    tab.keep_token(MANAGEMENT)
+    with Fleet(api, "rates/", ["a", "b", "c"]).running() as fleet:
+        fleet.fails_requests = True
+        tab.open(f"rollouts/{fleet.roll_out(api, 'size', b'2', ['1'], '1h')}")
+        tab.sees("too many requests failed", "h1")
+        tab.sees("requests failed with the change, 0 of", ".detail")
+        has_marks(tab, failed=1, unchanged=2)
+        tab.audit()
+
+        tab.open("keys/rates/size?do=edit")
+        tab.type("Value", "2")
+        tab.press("Review the change")
+        tab.type("Bake time", "1s")
+        tab.page.get_by_role("checkbox", name="Ignore error rates").press("Space")
+        tab.press("Start the rollout")
+        tab.sees("Done: 1 key was written.", "h1")
+        tab.sees("not evaluated (turned off for this rollout)")

@@ -16,11 +16,14 @@ class Fleet:
 
     :param fields: further fields of each report.
     :ivar problem: if not empty, the health check of each instance with a candidate fails with it.
+    :ivar fails_requests: whether the instances serve requests, all of which fail on a canary.
     """
 
     def __init__(self, api: Api, prefix: str, names: Sequence[str], **fields: Any) -> None:
         self._fields = fields
         self.problem = ""
+        self.fails_requests = False
+        self._requests = {name: {"Total": 0, "Failed": 0} for name in names}
         self._api = api
         self._prefix = prefix
         self._trials = dict.fromkeys(names, "")
@@ -34,6 +37,10 @@ class Fleet:
             body = {"Name": name, "Prefixes": [self._prefix], "Index": index, "Check": check}
             body |= {"Sequence": time.time_ns() // 1000, "Goodbye": goodbye}
             body |= {"Trial": {"Rollout": trial}} if trial else {}
+            if self.fails_requests:
+                self._requests[name]["Total"] += 10
+                self._requests[name]["Failed"] += 10 if trial else 0
+                body["Requests"] = self._requests[name]
             process = sha256(f"{name}{self._fields}".encode()).hexdigest()
             receipt = self._api.call("PUT", f"clients/{process}", body | self._fields)
             self._trials[name] = receipt.get("Trial", {}).get("Rollout", "")

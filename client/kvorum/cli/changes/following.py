@@ -136,12 +136,21 @@ def names(instances: Sequence[str]) -> str:
 def report(rollout: Rollout, output: str) -> None:
     """Print the state of a rollout as the result of a command."""
     click.echo(as_json(rollout) if output == "json" else "\n".join(_progress(rollout)))
-    rates = rollout.error_rates
-    # If error rates stopped the change, the summary above already has the numbers.
-    if rates and rates.status not in {"pending", "exceeded"} and output != "json":
-        say(f"error rates: {printable(rates.summary)}")
+    if output != "json":
+        _report_error_rates(rollout)
     if rollout.state in {"done", "unconfirmed"} and rollout.index:
         say(f"to undo this, run: kvorum revert {rollout.index}")
+
+
+def _report_error_rates(rollout: Rollout) -> None:
+    """Print the request counts, unless the rollout's summary already includes them."""
+    rates = rollout.error_rates
+    if rates is None or rates.status == "pending":
+        return
+    if rates.status != "exceeded":
+        say(f"error rates: {printable(rates.summary)}")
+    elif not rollout.drill:
+        say("if the change didn't cause these errors, retry with --ignore-error-rates")
 
 
 def finish(rollout: Rollout, output: str) -> None:

@@ -10,7 +10,7 @@ import { pageHead } from "../parts/layout.js";
 import { failure, notice } from "../parts/notice.js";
 import { propose, submitChange } from "../rollouts/proposal.js";
 import { rolloutHref, shortTime } from "../rollouts/record.js";
-import { explain } from "../rollouts/release.js";
+import { errorRatesChoice, explain } from "../rollouts/release.js";
 import { applicationHref } from "./record.js";
 import { draftView } from "./review.js";
 
@@ -35,6 +35,7 @@ async function drillForm(application) {
   const plan = await propose(differences, { Drill: true, DryRun: true });
   const bake = input({ required: true, value: shortTime(plan.Bake ?? "2m") });
   const [group, gates, reason] = [input({ placeholder: "Any group" }), input(), reasonInput()];
+  const ignoreErrorRates = h("input", { type: "checkbox" });
 
   async function start() {
     const fields = {
@@ -42,6 +43,7 @@ async function drillForm(application) {
       Bake: bake.value.trim(),
       Group: group.value.trim() || undefined,
       Gates: itemsIn(gates),
+      IgnoreErrorRates: ignoreErrorRates.checked || undefined,
     };
     // A drill overwrites nothing, so a colleague's change is no conflict.
     const values = differences.map((edit) => ({ ...edit, before: undefined }));
@@ -58,6 +60,8 @@ async function drillForm(application) {
       field("Bake time", bake, "How long to wait for a failure."),
       plan.Groups > 1 && field("Group", group, "The group of the instance."),
       field("Gates (optional)", gates, "A protection adds its own.")),
+    h("fieldset", errorRatesChoice(ignoreErrorRates, Boolean(plan.Steps),
+      "Use this to test a health check or a gate on its own.")),
     reasonFields(reason),
     actions(h("button.danger", "Start the drill"))));
 }

@@ -218,6 +218,7 @@ function factsOf(rollout) {
     ...(rollout.Repair && { Kind: "a repair" }),
     "Bake time": period(toMs(rollout.Bake) / 1000),
     ...(!Drill && { "Confirm time": period(toMs(rollout.Confirm ?? rollout.Bake) / 1000) }),
+    ...(rollout.ErrorRates && { "Error rates": rollout.ErrorRates.Summary }),
     Keys: Index > 0 ? ["written in ", written] : `${Ended || Drill ? "never" : "not yet"} written`,
   });
 }
