@@ -18,6 +18,15 @@ PYTHON_CLIENT = """
 .. automodule:: kvorum
    :members:
    :inherited-members: tuple, BaseException
+
+.. automodule:: kvorum.gunicorn
+   :members: add_hooks
+
+.. automodule:: kvorum.asgi
+   :members: KvorumMiddleware
+
+.. automodule:: kvorum.celery
+   :members: install
 ```
 """
 
