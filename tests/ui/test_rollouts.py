@@ -179,3 +179,25 @@ def test_error_rates_abort_a_rollout_unless_the_user_turns_them_off(tab: Tab, ap
         tab.press("Start the rollout")
         tab.sees("Done: 1 key was written.", "h1")
         tab.sees("not evaluated (turned off for this rollout)")
+
+
+def test_unregistered_processes_are_named_before_and_after_a_rollout(tab: Tab, api: Api) -> None:
+    """They appear on the key's page, in the review, and in the outcome, always as plain text."""
+    api.put({"mixed/size": b"1"})
+    tab.keep_token(MANAGEMENT)
+    with Fleet(api, "mixed/", ["consumer@host-1", SCRIPT], Unregistered=True).running():
+        tab.open("keys/mixed/size?do=edit")
+        tab.type("Value", "2")
+        tab.press("Review the change")
+        tab.sees("consumer@host-1", ".obstacle")
+        with Fleet(api, "mixed/", ["web@host-1"]).running():
+            tab.press("Check again")
+            tab.sees("The rollout won't monitor these unregistered processes")
+            tab.type("Bake time", "1s")
+            tab.press("Start the rollout")
+            tab.sees("Done: 1 key was written.", "h1")
+            tab.sees(SCRIPT, ".notice")
+            tab.audit()
+            tab.follow("mixed/size")
+            tab.sees("2 are unregistered")
+            tab.audit()

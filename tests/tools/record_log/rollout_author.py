@@ -100,6 +100,7 @@ class RolloutAuthor:
         expected = self._choose([None, (rollout.state, rollout.step)])
         end = replace(end, expected=expected, confirms=self._chance(0.5))
         end = replace(end, requests=REQUESTS if end.withdraws else None)
+        end = replace(end, unregistered=[] if end.confirms else [RECENT])
         advance = rollouts.AdvanceRollout(rollout.id, rollout.step, chosen, 3)
         promote = rollouts.PromoteRollout(rollout.id, origin)
         update = self._update(rollout)

@@ -4,6 +4,7 @@ import {
   changeLink, claimedName, differenceList, revertHref, untrusted, verifiedName, when, withPublicIds,
 } from "../history/parts.js";
 import { differenceOf } from "../history/record.js";
+import { unregisteredNotice } from "../instances/registration.js";
 import { reasonInput } from "../keys/parts.js";
 import { pathOfExact } from "../keys/paths.js";
 import { accessTo } from "../keys/store.js";
@@ -190,6 +191,8 @@ function head(rollout, buttons) {
     pageHead(title, lead, ...buttons),
     Boolean(rollout.Waiting) && h("p.detail", "Waiting for ", untrusted(rollout.Waiting), "."),
     Boolean(detail) && h("p.detail", "Details: ", untrusted(detail)),
+    rollout.Index > 0
+      && unregisteredNotice("The rollout didn't monitor these unregistered processes", rollout.Unregistered),
     rollout.State === "unconfirmed" && notice("warning", "The change is not proven to be good",
       "The rollout no longer watches the instances. Check them, and revert if they fail.",
       h("div.actions", linkButton("Revert this change…", revertHref(rollout.Index)))),
