@@ -1,5 +1,7 @@
 """Converts the refusals of rollouts to problem+json (RFC 9457)."""
 
+from typing import Any
+
 from service.api import shares
 from service.api.native.problems import Problem
 from service.domain.quoting import quote_start
@@ -45,14 +47,17 @@ _KINDS = {
 }
 
 
-def problem_of(refused: Refused, more: str = "") -> Problem:
+def problem_of(refused: Refused, more: str = "", **fields: Any) -> Problem:
     """Convert a ``Refused`` error of a rollout or of the history to an HTTP error.
 
     :param more: a sentence that is added to the usual text of a rollout's refusal.
+    :param fields: additional fields for the JSON body of a rollout's refusal.
     """
     if refused.kind not in _KINDS:
         return queries.problem_of(refused)
     status, title, text = _KINDS[refused.kind]
     # The id of a rollout is the index of its start.
     text = text.format(id=refused.index, keys=", ".join(map(quote_start, refused.keys)))
-    return Problem(ProblemType(refused.kind, status, title), f"{text}. {more}" if more else text)
+    return Problem(
+        ProblemType(refused.kind, status, title), f"{text}. {more}" if more else text, **fields
+    )

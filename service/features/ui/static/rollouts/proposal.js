@@ -52,6 +52,7 @@ function hasInstances(differences) {
  *     `obstacle` says why no rollout can start. `prefersTrial` is still true if the obstacle may
  *     pass, or if the node has refused a rollout although the keys have instances.
  *     `isUnused` is true if the obstacle is that they have none.
+ *     If only unregistered processes read the keys, `unregistered` has their names.
  */
 export async function findWays(differences) {
   const obstacle = obstacleOf(differences);
@@ -80,6 +81,7 @@ export async function findWays(differences) {
     return {
       plan: error.status === 409 && !isProtected ? await dryRun([]).catch(() => null) : null,
       violations: error.problem?.violations,
+      unregistered: error.problem?.unregistered,
       rule,
       isProtected,
       needsEmergency: isProtected,
