@@ -153,15 +153,17 @@ class ErrorRates:
     def evaluated(self) -> RequestCounts | None:
         """Return the requests evaluated so far, or None if error rates never applied.
 
-        Groups and steps with too little traffic are left out.
+        Groups and steps with too little traffic are left out. If that leaves nothing, return the
+        one with the most canary failures, so that the outcome can still mention them.
         """
         if not self._is_active:
             return self.completed
-        total = self.completed or RequestCounts()
-        for comparison in self._comparisons.values():
-            if has_enough_traffic(comparison.counts):
-                total += comparison.counts
-        return total
+        samples = [comparison.counts for comparison in self._comparisons.values()]
+        samples.append(self.completed or RequestCounts())
+        if sufficient := [counts for counts in samples if has_enough_traffic(counts)]:
+            return sum(sufficient, RequestCounts())
+        worst = max(samples, key=lambda counts: counts.canary_failed)
+        return worst if worst.canary_failed else RequestCounts()
 
     def complete_step(self, excess: Comparison | None = None) -> None:
         """Record the result of the current step, and start counting from zero.

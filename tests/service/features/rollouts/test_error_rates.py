@@ -103,7 +103,7 @@ def test_counts_are_replicated_once_per_step_and_survive_failover(busy: BusyFlee
 
 @pytest.mark.parametrize("reason", ["no traffic", "one instance", "separate groups"])
 def test_nothing_to_compare_is_reported_as_not_evaluated(busy: BusyFleet, reason: str) -> None:
-    """Without a baseline in the same group, even a failing canary passes."""
+    """Without a baseline in the same group, a failing canary passes, but its failures are shown."""
     busy.traffic = Traffic(total=0) if reason == "no traffic" else Traffic(canary_failed=10)
     for process in busy.processes[1:]:
         if reason == "one instance":
@@ -113,7 +113,10 @@ def test_nothing_to_compare_is_reported_as_not_evaluated(busy: BusyFleet, reason
     busy.live(1)
     found = busy.until(busy.begin())
     assert found["State"] == "done"
-    assert found["ErrorRates"]["Summary"] == "not evaluated (too little traffic to compare)"
+    summary = found["ErrorRates"]["Summary"]
+    why = "no other instance" if reason == "one instance" else "too little traffic"
+    assert summary.startswith(f"not evaluated ({why} to compare")
+    assert ("requests failed with the change" in summary) == (reason != "no traffic")
 
 
 def test_errors_have_no_effect_after_promotion(busy: BusyFleet) -> None:
