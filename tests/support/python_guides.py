@@ -154,4 +154,6 @@ class Workspace:
             text=True,
             timeout=TIMEOUT_SECONDS,
             check=False,
+            # Linux shares CPU time between sessions, so the jobs would otherwise starve commands.
+            start_new_session=True,
         )
