@@ -34,6 +34,8 @@ timers, and the timers.
 
 SWEEP_SECONDS = 1.0
 COMMANDS_A_BATCH = 64
+DELAY_NS_MAX = 60 * 10**9
+"""Longer delays are capped, as in Consul, because there's no way to cancel one."""
 
 
 class _Delay(NamedTuple):
@@ -127,7 +129,7 @@ class LockDelays:
                 elif key in known and known[key].since_index == index:
                     self._delays[key] = known[key]
                 else:
-                    self._delays[key] = _Delay(index, applied_ns + duration_ns)
+                    self._delays[key] = _Delay(index, applied_ns + min(duration_ns, DELAY_NS_MAX))
 
 
 def _locked_keys(data: bytes) -> Sequence[bytes]:

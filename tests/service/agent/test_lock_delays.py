@@ -254,3 +254,12 @@ def test_leader_clears_elapsed_delays_in_batches(
 
     monkeypatch.setattr(asyncio, "sleep", rest)
     asyncio.run(scenario())
+
+
+def test_lock_delay_is_capped_at_one_minute(leader: Leader) -> None:
+    """A session that asks for a delay of a year can't make its key unlockable."""
+    leader.lose(b"k", delay_ns=365 * 86_400_000 * MILLISECOND)
+    leader.now_ns += 60_000 * MILLISECOND - 1
+    assert leader.ends_before(lock(b"k")) == []
+    leader.now_ns += 1
+    assert len(leader.ends_before(lock(b"k"))) == 1
