@@ -10,7 +10,7 @@ from service.api.access import read_body
 from service.api.acl.changes import ACL, Draft, change_acl
 from service.api.acl.guard import view_checks
 from service.api.acl.permissions import NO_INDEX
-from service.api.acl.resolver import FORBIDDEN, NOT_FOUND
+from service.api.acl.resolver import FORBIDDEN, MISSING_OBJECT, NOT_FOUND
 from service.api.http import params as parameters
 from service.api.http.errors import TEXT, RequestRefused
 from service.api.http.params import Params
@@ -89,7 +89,7 @@ def read_records(
         raise RequestRefused(refused.status, refused.text, NO_INDEX) from None
     headers = services().access.headers(result, params)
     if fields is None:
-        raise RequestRefused(*if_missing, tuple(headers))
+        raise RequestRefused(*if_missing, (*headers, MISSING_OBJECT))
     data = json(fields)
     return pretty(data) if params.pretty else data, OK, [JSON, *headers]
 

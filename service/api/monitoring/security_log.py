@@ -11,7 +11,7 @@ from typing import Any
 import gevent
 
 from service.api.acl.permissions import Permissions, secret_of
-from service.api.acl.resolver import DENIED, FORBIDDEN, NOT_FOUND
+from service.api.acl.resolver import DENIED, FORBIDDEN, MISSING_OBJECT, NOT_FOUND
 from service.api.http.errors import READ_METHODS
 from service.api.http.responses import json
 from service.api.http.types import ResponseTuple
@@ -71,7 +71,7 @@ class SecurityLog:
         self, environ: Mapping[str, Any], method: str, path: str, response: ResponseTuple
     ) -> ResponseTuple:
         body, status, headers = response
-        if body == NOT_FOUND.encode():
+        if body == NOT_FOUND.encode() and MISSING_OBJECT not in headers:
             reason = UNKNOWN
         elif DENIED.encode() in body and b"bootstrap" not in body:
             reason = INSUFFICIENT if secret_of(environ) else MISSING

@@ -8,7 +8,7 @@ from flask import Blueprint, request
 from service.api.access import read_body
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.permissions import NO_INDEX
-from service.api.acl.resolver import DENIED, FORBIDDEN
+from service.api.acl.resolver import denied
 from service.api.http import params as parameters
 from service.api.http.errors import RequestRefused
 from service.api.http.params import Params
@@ -191,7 +191,7 @@ def _may_write(name: str, prefix: str = "") -> tuple[Authorizer, int]:
     if session is None:
         return who, index
     if not who.may(WRITE, "session", session.node):
-        raise RequestRefused(FORBIDDEN, DENIED)
+        raise denied(WRITE, "session")
     if access.sessions.foreign(who, [id_]):
         raise foreign_session()
     return who, 0
