@@ -19,7 +19,7 @@ IGNORED_HEADERS = frozenset(
     | {"x-kvorum-expires"}
 )
 """What says nothing of the answer, and our own additions, which Consul's clients pass over
-(docs/reference/http-extensions.md).
+(docs/reference/kv-api.md).
 """
 
 _UUID = re.compile(rb"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
