@@ -135,12 +135,12 @@ def test_incidents_get_their_suspects_also_after_the_leader_is_killed(
             incident = wait_until(lambda path=path: api.call("GET", path)["Incident"], prefix)
             listed = {row["Prefix"]: row for row in api.call("GET", "applications")["Applications"]}
             capfd.readouterr()
-            assert run(["clients", prefix, "--http-addr", api.url, "-o", "json"]) == 0
+            assert run(["instances", prefix, "--http-addr", api.url, "-o", "json"]) == 0
             printed = json.loads(capfd.readouterr().out)["Incident"]
             for found in (incident, listed[prefix]["Incident"], printed):
                 assert [suspect["Index"] for suspect in found["Suspects"]] == suspects, prefix
                 assert found["Cause"] == ("change" if suspects else "none"), prefix
-            assert run(["clients", prefix, "--http-addr", api.url]) == 0
+            assert run(["instances", prefix, "--http-addr", api.url]) == 0
             ending = f"kvorum revert {suspects[0]}" if suspects else "no change is a suspect."
             assert capfd.readouterr().err.endswith(f"{ending}\n")
 

@@ -1,4 +1,4 @@
-"""Reports, ``Client.clients`` and ``kvorum clients`` on real nodes."""
+"""Reports, ``Client.clients`` and ``kvorum instances`` on real nodes."""
 
 import json
 from concurrent.futures import ThreadPoolExecutor

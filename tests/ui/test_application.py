@@ -64,7 +64,7 @@ def test_three_edits_are_one_rollout_and_a_bad_one_is_withdrawn(tab: Tab, api: A
         tab.type("db/pool", "2")
         tab.press("Review the draft")
         tab.press("Start the rollout")
-        tab.sees("Withdrawn", "h1")
+        tab.sees("Aborted", "h1")
     assert stored(api, "web") == VALUES | {"debug": b"true", "db/pool": b"30", "level": b"warning"}
 
 

@@ -143,7 +143,7 @@ def test_a_withdrawn_change_returns_to_the_draft(admin: Tab, limited: NewTab, ap
         rollout = fleet.roll_out(author, "db/size", b"2", ["1"], "1h", Prefix="cart/db/")
         admin.open(f"rollouts/{rollout}")
         fleet.problem = "the pool is exhausted"
-        admin.sees("Withdrawn", "h1")
+        admin.sees("Aborted", "h1")
         fleet.problem = ""
         admin.audit()
         admin.press("Edit and try again")
@@ -159,7 +159,7 @@ def test_a_withdrawn_change_returns_to_the_draft(admin: Tab, limited: NewTab, ap
         expect(admin.page.locator(".diff :is(del, ins)")).to_have_text(["20", "10"])
     reader = limited("read", "cart/")
     reader.open(f"rollouts/{rollout}")
-    reader.sees("Withdrawn", "h1")
+    reader.sees("Aborted", "h1")
     expect(reader.button("Edit and try again")).to_have_count(0)
     reader.follow("cart/db/")
     reader.sees("your token needs the right to write cart/db/")

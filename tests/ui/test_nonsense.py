@@ -53,7 +53,7 @@ def test_changes_keep_their_links_and_marks(tab: Tab, api: Api) -> None:
     emergency = api.revision("shop/")
     with Fleet(api, "shop/", ["a", "b"]).running() as fleet:
         rollout = fleet.roll_out(api, "size", b"4", ["1"], "1h")
-        api.call("POST", f"rollouts/{rollout}/withdraw")
+        api.call("POST", f"rollouts/{rollout}/abort")
     tab.page.route("**/v1/changes?*", garble_summaries)
     tab.open("changes")
     expect(row(tab, mistake)).to_contain_text(f"Reverted by change {revert}")
@@ -88,7 +88,7 @@ def test_a_withdrawn_rollout_keeps_its_marks(tab: Tab, api: Api) -> None:
         rollout = fleet.roll_out(api, "size", b"2", ["1"], "1h")
         tab.open(f"rollouts/{rollout}")
         fleet.problem = "no database"
-        tab.sees(f"Withdrawn: a {nonsense.garbled('turned unhealthy')}", "h1")
+        tab.sees(f"Aborted: a {nonsense.garbled('turned unhealthy')}", "h1")
     document = api.call("GET", f"rollouts/{rollout}") | {"Reason": "xyzzy", "Summary": "plugh"}
     tab.page.route(f"**/v1/rollouts/{rollout}?*", lambda route: route.fulfill(json=document))
     tab.page.reload()
@@ -104,4 +104,4 @@ def test_a_withdrawn_rollout_keeps_its_marks(tab: Tab, api: Api) -> None:
     document["Cause"] = None
     tab.page.reload()
     tab.sees("plugh")
-    expect(tab.page.locator("h1")).to_have_text("Withdrawn")
+    expect(tab.page.locator("h1")).to_have_text("Aborted")

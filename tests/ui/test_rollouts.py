@@ -52,7 +52,7 @@ def test_a_bad_rollout_started_in_the_editor_is_withdrawn(
         tab.sees("group shop/bad/")
         tab.follow(f"Follow rollout {rollout['ID']}")
         fleet.problem = SCRIPT
-        tab.sees(f"Withdrawn: {rollout['Instances'][0]} turned unhealthy", "h1")
+        tab.sees(f"Aborted: {rollout['Instances'][0]} turned unhealthy", "h1")
     tab.sees("The other 4 instances never saw the change.")
     tab.sees(SCRIPT, ".track .bad")
     has_marks(tab, failed=1, unchanged=4)
@@ -78,8 +78,8 @@ def test_the_page_shows_each_new_rollout_and_lets_the_user_promote_or_withdraw_i
         has_marks(tab, changed=3)
         expect(tab.page.locator(".phase")).to_contain_text(["Ended early", "Skipped", "Baking"])
         tab.audit()
-        press_when_ready(tab, "Withdraw and revert")
-        tab.sees("Withdrawn: web UI", "h1")
+        press_when_ready(tab, "Abort and revert")
+        tab.sees("Aborted: web UI", "h1")
         has_marks(tab, returned=3)
         assert api.entry("good/size")["Value"] == b"1"
 
@@ -95,7 +95,7 @@ def test_the_page_shows_each_new_rollout_and_lets_the_user_promote_or_withdraw_i
         api.put({"good/size": b"5"})
         tab.sees("Unconfirmed: someone changed", "h1")
     tab.follow("Rollouts")
-    expect(tab.page.locator(".changes strong")).to_have_text(["Unconfirmed", "Done", "Withdrawn"])
+    expect(tab.page.locator(".changes strong")).to_have_text(["Unconfirmed", "Done", "Aborted"])
 
 
 def test_the_page_summarizes_10000_instances_and_catches_up_after_an_outage(
@@ -115,9 +115,9 @@ def test_the_page_summarizes_10000_instances_and_catches_up_after_an_outage(
         expect(tab.page.locator(".track .shares")).to_have_count(1)
         tab.page.route("**/v1/rollouts/*", lambda route: route.abort())
         tab.sees("This may be out of date")
-        api.call("POST", f"rollouts/{rollout}/withdraw")
+        api.call("POST", f"rollouts/{rollout}/abort")
         tab.page.unroute("**/v1/rollouts/*")
-        tab.sees("Withdrawn", "h1")
+        tab.sees("Aborted", "h1")
     expect(tab.page.locator("main .notice")).to_have_count(0)
 
 
@@ -153,7 +153,7 @@ def test_a_drill_is_marked_and_cannot_be_promoted(tab: Tab, api: Api) -> None:
         tab.open(f"rollouts/{drill.id}")
         tab.sees("Drill running", "h1")
         expect(tab.button("Promote: write the keys now")).to_have_count(0)
-        press_when_ready(tab, "Withdraw")
+        press_when_ready(tab, "Abort")
         tab.sees("Drill inconclusive", "h1")
     tab.open("rollouts?prefix=drilled/")
     tab.sees("Drill inconclusive in drilled/")

@@ -184,7 +184,7 @@ def rollouts(camera: Camera, api: Api) -> None:
         tab.open(f"rollouts/{bad}")
         tab.page.wait_for_timeout(8000)  # the picture shall show some progress
         fleet.problem = "no free connection to the database"
-        tab.sees("Withdrawn", "h1")
+        tab.sees("Aborted", "h1")
         camera.take("rollout-withdrawn")
     camera.take("rollouts", "rollouts")
     camera.take("changes-rollouts", f"changes?prefix={prefix}")

@@ -12,10 +12,10 @@ from kvorum import Client, ClientError, Rollout
 from kvorum.cli.changes.rollout_bar import RolloutBar
 from kvorum.cli.colors import in_color_of
 from kvorum.cli.console import (
+    ABORTED,
     DRILL_INCONCLUSIVE,
     DRILL_MISSED,
     UNCONFIRMED,
-    WITHDRAWN,
     Terminated,
     leave,
     printable,
@@ -30,11 +30,18 @@ QUIET_SECONDS = 5.0
 OUTAGE_SECONDS_MAX = 300.0
 """After this time without a response, the outcome is unknown. A pipeline must not wait for ever."""
 _NAMES_MAX = 5
+_EXIT_CODES = {
+    "trying": 0,
+    "confirming": 0,
+    "done": 0,
+    "withdrawn": ABORTED,
+    "unconfirmed": UNCONFIRMED,
+}
 _ADVICE = {
     "changed-since": "run the command again to see the new difference",
     "rollout-active": "to see that rollout, run: kvorum rollout list {prefix}",
     "no-gate": "to start it, run: kvorum gate NAME --prefix {prefix} -- COMMAND",
-    "no-instances": "to see who uses these keys, run: kvorum clients {prefix}",
+    "no-instances": "to see who uses these keys, run: kvorum instances {prefix}",
 }
 
 
@@ -46,7 +53,7 @@ def follow(client: Client, rollout: Rollout) -> Rollout:
     name = word(rollout.id)
     advice = (
         f"to follow it, run: kvorum rollout show {name} --wait\n"
-        f"to withdraw it, run: kvorum rollout withdraw {name}"
+        f"to abort it, run: kvorum rollout abort {name}"
     )
     try:
         rollout = _print_until_end(client, rollout)
@@ -124,7 +131,9 @@ def _progress(rollout: Rollout) -> list[str]:
 
 def state_of(rollout: Rollout) -> str:
     """Return the state of a rollout. A drill is marked, and shows its verdict."""
-    return f"drill {rollout.drill.verdict or 'running'}" if rollout.drill else rollout.state
+    if rollout.drill:
+        return f"drill {rollout.drill.verdict or 'running'}"
+    return "aborted" if rollout.state == "withdrawn" else rollout.state
 
 
 def names(instances: Sequence[str]) -> str:
@@ -134,8 +143,17 @@ def names(instances: Sequence[str]) -> str:
 
 
 def report(rollout: Rollout, output: str) -> None:
-    """Print the state of a rollout as the result of a command."""
+    """Print the state of a rollout as the result of a command.
+
+    :raises ClientError: with an unknown outcome, if this version doesn't recognize the state.
+    """
     click.echo(as_json(rollout) if output == "json" else "\n".join(_progress(rollout)))
+    if rollout.state not in _EXIT_CODES:
+        raise ClientError(
+            f"rollout {word(rollout.id)} is in the unrecognized state {rollout.state!r}, so its"
+            " outcome is unknown. Upgrade the kvorum CLI to match the cluster.",
+            UNKNOWN,
+        )
     if output != "json":
         _report_error_rates(rollout)
     if rollout.state in {"done", "unconfirmed"} and rollout.index:
@@ -154,7 +172,7 @@ def _report_error_rates(rollout: Rollout) -> None:
 
 
 def finish(rollout: Rollout, output: str) -> None:
-    """Print the state of a rollout. Exit with an error code if the rollout was withdrawn, or ended
+    """Print the state of a rollout. Exit with an error code if the rollout was aborted, or ended
     without proof that the applications are healthy (``unconfirmed``). A drill has its own codes.
     """
     report(rollout, output)
@@ -162,7 +180,7 @@ def finish(rollout: Rollout, output: str) -> None:
         codes = {"caught": 0, "missed": DRILL_MISSED}
         leave(codes.get(rollout.drill.verdict or "", DRILL_INCONCLUSIVE))
     else:
-        leave({"withdrawn": WITHDRAWN, "unconfirmed": UNCONFIRMED}.get(rollout.state, 0))
+        leave(_EXIT_CODES[rollout.state])
 
 
 @contextmanager

@@ -90,7 +90,7 @@ def test_rollouts_of_level_5_stay_readable_and_continue_at_level_6(worker: Worke
     """A new leader takes over a failure of which only a sentence is stored."""
     fleet = Fleet(worker, level=5)
     others = fleet.start("a", "b"), fleet.start("c")
-    old = fleet.call("POST", f"/v1/rollouts/{fleet.begin()}/withdraw")[1]
+    old = fleet.call("POST", f"/v1/rollouts/{fleet.begin()}/abort")[1]
     assert (old["Reason"], old["Cause"], old["Stage"]) == ("someone asked for it", None, None)
     id_ = fleet.begin()
     fleet.live(1)

@@ -156,7 +156,7 @@ def test_a_withdrawal_after_the_finding_is_inconclusive(fleet: Fleet) -> None:
     fleet.start("a", on_candidate=ILL)
     id_ = begin(fleet)
     fleet.live(9, lambda: fleet.shown(id_)["Drill"]["Finding"])
-    assert fleet.call("POST", f"/v1/rollouts/{id_}/withdraw")[0] == 200
+    assert fleet.call("POST", f"/v1/rollouts/{id_}/abort")[0] == 200
     assert outcome(fleet, id_) == ("inconclusive", "requested")
 
 

@@ -55,7 +55,7 @@ async function listPage(path, visit) {
     : h("ol.changes", rollouts.map(row)));
   return [
     pageHead(`Rollouts${ofPath(path)}`,
-      "A rollout tries a change on a few instances, and withdraws it if one of them fails.",
+      "A rollout tries a change on a few instances, and aborts if one of them fails.",
       linkButton("Follow the newest", newestHref(path))),
     await followed(visit, filterOf(path), () => readRollouts(path, LISTED_MAX), draw),
   ];

@@ -12,7 +12,7 @@ const STATES = {
   trying: { word: "Trying", tone: "unknown" },
   confirming: { word: "Confirming", tone: "unknown" },
   done: { word: "Done", tone: "good" },
-  withdrawn: { word: "Withdrawn", tone: "bad" },
+  withdrawn: { word: "Aborted", tone: "bad" },
   unconfirmed: { word: "Unconfirmed", tone: "warning" },
 };
 

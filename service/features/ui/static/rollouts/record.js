@@ -41,6 +41,6 @@ export async function readRollout(id, withKeys = false) {
 export const readRollouts = async (path, limit) =>
   (await get(`rollouts?prefix=${path}&limit=${limit}&${OPTIONS}`)).Rollouts;
 
-/** `verb` is "withdraw" or "promote". */
+/** `verb` is "abort" or "promote". */
 export const endRollout = (id, verb, reason) =>
   send("POST", `rollouts/${id}/${verb}`, { headers: headersFor(reason) });

@@ -26,7 +26,7 @@ export async function editAgain({ ID, Prefix, Keys, Purpose, Summary }, owner) {
   }
   draft.reason ||= Purpose;
   return go(applicationHref(path),
-    notice("warning", `Your draft has the change of rollout ${ID}, which was withdrawn`,
+    notice("warning", `Your draft has the change of rollout ${ID}, which was aborted`,
       untrusted(withPublicIds(Summary)),
       kept.length > 0 && `Your draft already had ${listed(kept)}, and keeps your version.`));
 }

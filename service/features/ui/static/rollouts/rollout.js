@@ -110,7 +110,7 @@ class LiveRollout {
     // The second click of a double click would hit the button of the next state.
     const run = (verb) => ({ detail }) => detail > 1 || this.#isBusy || this.#end(verb);
     const buttons = [
-      button(isWritten ? "Withdraw and revert" : "Withdraw", run("withdraw"), "button bad"),
+      button(isWritten ? "Abort and revert" : "Abort", run("abort"), "button bad"),
     ];
     const promotion = isWritten ? "Promote: finish now" : "Promote: write the keys now";
     if (!this.#rollout.Drill) buttons.push(button(promotion, run("promote")));
@@ -135,7 +135,7 @@ class LiveRollout {
       if (isActive(this.#rollout)) this.#rollout = { ...this.#rollout, ...fresh };
       fill(this.#outcome);
     } catch (error) {
-      fill(this.#outcome, failure(error, verb === "withdraw" ? "Not withdrawn" : "Not promoted"));
+      fill(this.#outcome, failure(error, verb === "abort" ? "Not aborted" : "Not promoted"));
       if (error.problem?.type.endsWith("protected")) this.#askForReason();
     }
     this.#isBusy = false;
@@ -152,7 +152,7 @@ function wordsOf(rollout) {
     return { title: h(`span.${tone}`, word), lead, detail: Drill.Advice.join(" ") };
   }
   if (State === "trying") {
-    return { title: untrusted(Summary), lead: "A change that fails is withdrawn by itself." };
+    return { title: untrusted(Summary), lead: "A change that fails is aborted automatically." };
   }
   if (State === "confirming") {
     const lead = "They are reverted if a tenth of a group fails.";

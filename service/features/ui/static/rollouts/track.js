@@ -79,7 +79,7 @@ function phaseWords(rollout, phase) {
   return {
     passed: "Passed",
     running: leftMs > 0 ? `Baking, about ${seconds(leftMs)} left` : "Waiting for health reports",
-    stopped: `${rollout.Index > 0 ? written : "Withdrawn"} after ${seconds(stageMs(rollout))}`,
+    stopped: `${rollout.Index > 0 ? written : "Aborted"} after ${seconds(stageMs(rollout))}`,
     cut: "Ended early",
     ahead: "Not yet",
     unreached: "Never reached",
