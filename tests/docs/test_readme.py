@@ -40,18 +40,6 @@ def plain_environ() -> dict[str, str]:
     return {k: v for k, v in os.environ.items() if not k.startswith(("KVORUM_", "CONSUL_"))}
 
 
-def test_the_import_command_loads_the_example_configuration(cluster: Cluster) -> None:
-    """The example is imported. ``tests/docker/test_compose.py`` runs the block with containers."""
-    block = block_with("kv import", cluster)
-    printed = subprocess.check_output(
-        ["bash", "-ec", block.replace(".venv/bin/kvorum", f"{sys.executable} -P -m kvorum")],
-        cwd=TOP,
-        env=plain_environ() | {"KVORUM_HTTP_ADDR": cluster.nodes[0].url},
-        text=True,
-    )
-    assert printed.splitlines()[-1] == block.rpartition("  # ")[2].strip()
-
-
 def test_the_example_app_returns_to_its_old_value_after_a_failed_rollout(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -76,7 +64,10 @@ def test_the_example_app_returns_to_its_old_value_after_a_failed_rollout(
         try:
             assert shell.stdin is not None
             shell.stdin.write(block_with("python app.py", cluster).encode())
-            wait_until(lambda: client.clients("myapp/").clients, "the program reports")
+            wait_until(
+                lambda: any(not found.unregistered for found in client.clients("myapp/").clients),
+                "the program registers",
+            )
             shell.stdin.write(block_with("kvorum apply", cluster).encode())
             wait_until(lambda: "turned unhealthy" in log.read_text(), "the change is withdrawn")
             wait_until(lambda: "=2) -> App(pool_size=20)" in log.read_text(), "the value returns")
