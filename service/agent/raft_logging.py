@@ -3,6 +3,7 @@ contain the names of nodes, not their ids. Stalled commits and a start from an o
 appear as warnings in the node's status.
 """
 
+import asyncio
 import logging
 import time
 from collections.abc import Callable, Iterable
@@ -18,9 +19,11 @@ from raft import (
     PeerContact,
     RoleChanged,
     SnapshotMoved,
+    Status,
 )
+from service.process.polling import until_next
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("raft")
 
 WARNING_SECONDS = 600.0
 """How long an event stays a warning. Its cause often lasts, although another leader hides it."""
@@ -34,15 +37,15 @@ _STALLS = {
     ),
 }
 _REPLICATION = {
-    "probe": "compares its log with that of {peer}",
-    "replicate": "sends new entries to {peer}",
-    "snapshot": "prepares a snapshot for {peer}",
+    "probe": "probing {peer} for the last matching log entry",
+    "replicate": "replicating to {peer}",
+    "snapshot": "preparing a snapshot for {peer}",
 }
 _SNAPSHOTS = {
-    "sent": "sent a snapshot up to entry {index} to {peer}",
-    "lost": "could not send a snapshot to {peer}",
-    "installed": "installed a snapshot up to entry {index}",
-    "compacted": "compacted the log up to entry {index}",
+    "sent": "sent a snapshot at index {index} to {peer}",
+    "lost": "failed to send a snapshot to {peer}",
+    "installed": "installed a snapshot at index {index}",
+    "compacted": "compacted the log through index {index}",
 }
 
 
@@ -56,16 +59,50 @@ class RaftEventLog:
         self._clock = clock
         self._latest: dict[type, tuple[float, str]] = {}
         self._names: dict[str, str] = {}
+        self._catch_up_targets: dict[str, int] = {}
 
-    def record(self, observation: Observation, configuration: Configuration) -> None:
+    def record_start(self, status: Status) -> None:
+        """Log the Raft state that the node loaded from disk, which is where its catch-up begins."""
+        self.learn_names(status.configuration)
+        log.info(
+            "started Raft in term %d (last index %d, applied index %d)",
+            status.term,
+            status.last_index,
+            status.applied_index,
+        )
+
+    def record(self, observation: Observation, status: Status) -> None:
         """Log a Raft event. If the event indicates a problem, also keep it for :attr:`warnings`."""
-        self.learn_names(configuration)
-        text = self.with_names(describe(observation, configuration))
+        self.learn_names(status.configuration)
+        text = self.with_names(describe(observation, status))
         if isinstance(observation, CommitStalled | OlderCopyNoticed):
             self._latest[type(observation)] = self._clock(), text
             log.warning("%s", text)
         else:
             log.info("%s", text)
+        if isinstance(observation, PeerContact) and observation.state == "replicate":
+            # The target is fixed because a follower always trails a busy leader by a few entries.
+            self._catch_up_targets[observation.peer] = status.commit_index
+        self.record_catch_ups(status)
+
+    def record_catch_ups(self, status: Status) -> None:
+        """Log each follower that now has everything committed before its replication resumed."""
+        targets, self._catch_up_targets = self._catch_up_targets, {}
+        for follower in status.peers:
+            if follower.peer not in targets:
+                continue
+            if follower.match_index >= targets[follower.peer]:
+                name = name_of(follower.peer, status.configuration)
+                log.info("%s caught up to index %d", name, follower.match_index)
+            else:
+                self._catch_up_targets[follower.peer] = targets[follower.peer]
+
+    async def watch_catch_ups(self, get_status: Callable[[], Status]) -> None:
+        """Check lagging followers once a second, since Raft emits no event for their progress."""
+        while True:
+            await asyncio.sleep(until_next(1.0))
+            if self._catch_up_targets:
+                self.record_catch_ups(get_status())
 
     def learn_names(self, configuration: Configuration) -> None:
         """Remember the name of each member, so that log messages can show names instead of ids."""
@@ -97,32 +134,28 @@ class RaftEventLog:
         ]
 
 
-def describe(observation: Observation, configuration: Configuration) -> str:  # noqa: PLR0911 - one for each kind
+def describe(observation: Observation, status: Status) -> str:  # noqa: PLR0911 - one for each kind
     """Return the log message for a change of the Raft state.
 
-    :param configuration: the current configuration, which contains the names of the members.
+    :param status: the node's current status, which provides member names and log indexes.
     """
+    configuration = status.configuration
     match observation:
         case LeaderChanged(leader=None):
-            return f"no leader is known in term {observation.term}"
+            return f"no known leader in term {observation.term}"
         case LeaderChanged():
             return (
                 f"{name_of(observation.leader, configuration)} is the leader in term"
                 f" {observation.term}"
             )
         case RoleChanged():
-            return (
-                f"this node is now a {observation.role} in term {observation.term}:"
-                f" {observation.reason}"
-            )
+            return f"became {observation.role} in term {observation.term}: {observation.reason}"
         case ConfigurationChanged():
             return _members(observation.configuration, observation.index)
         case PeerContact():
-            return "this node " + _REPLICATION[observation.state].format(
-                peer=name_of(observation.peer, configuration)
-            )
+            return _replication(observation, status)
         case SnapshotMoved():
-            return "this node " + _SNAPSHOTS[observation.event].format(
+            return _SNAPSHOTS[observation.event].format(
                 index=observation.index, peer=name_of(observation.peer, configuration)
             )
         case CommitStalled():
@@ -142,13 +175,21 @@ def name_of(node: str | None, configuration: Configuration) -> str:
     return next((member.name for member in configuration.members if member.id == node), node or "")
 
 
+def _replication(contact: PeerContact, status: Status) -> str:
+    text = _REPLICATION[contact.state].format(peer=name_of(contact.peer, status.configuration))
+    for follower in status.peers:
+        if follower.peer == contact.peer:
+            return f"{text} (match index {follower.match_index}, last index {status.last_index})"
+    return text  # This node stepped down, or the follower was removed, right after the event.
+
+
 def _members(configuration: Configuration, index: int) -> str:
     groups = (
         ("voters", configuration.voters),
         ("learners", configuration.learners),
-        ("voters until the change is complete", configuration.outgoing),
+        ("outgoing voters", configuration.outgoing),
     )
-    return f"the members since entry {index}: " + "; ".join(
+    return f"membership at index {index}: " + "; ".join(
         f"{title} {_names(group)}" for title, group in groups if group
     )
 

@@ -232,6 +232,14 @@ def _fields(record: logging.LogRecord) -> Mapping[str, object]:
     return found if isinstance(found, Mapping) else {}
 
 
+def _quoted(value: object) -> str:
+    """Quote a field's value if necessary, so that client input can't forge fields or lines."""
+    text = str(value)
+    if text.isprintable() and " " not in text and '"' not in text:
+        return text
+    return json.dumps(text)
+
+
 class JsonLines(logging.Formatter):
     """Formats each record as a JSON object.
 
@@ -271,7 +279,7 @@ class TextLines(logging.Formatter):
         """Format a record. If the record has a traceback, the traceback follows on separate
         lines.
         """
-        extra = "".join(f" {name}={value}" for name, value in _fields(record).items())
+        extra = "".join(f" {name}={_quoted(value)}" for name, value in _fields(record).items())
         message = record.getMessage().replace("\n", "\n    ")
         line = f"{_time(record)} {record.levelname:<7} {self._node} {record.name}: {message}{extra}"
         return f"{line}\n{self.formatException(record.exc_info)}" if record.exc_info else line

@@ -4,7 +4,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from raft import Configuration, LeaderChanged, Member, NotLeader, OutcomeUnknown
+from raft import Configuration, Member, NotLeader, OutcomeUnknown
 from raft.testing.servers import until
 from service.domain import codec, results
 from service.domain.commands import Checked, KvPut, Once, Permitted
@@ -41,7 +41,7 @@ def test_only_a_write_with_an_idempotency_key_is_sent_again(
 
     async def scenario(node: Node) -> None:
         members = Configuration(voters=(Member("i1", "node1", "a:1"),))
-        node.raft_log.record(LeaderChanged(term=1, leader="i1"), members)
+        node.raft_log.learn_names(members)
         node.serve()
         node.ask(protocol.Propose([1, 2], [codec.encode(PUT), keyed(since)]))
         node.machine.store.data_index += 50

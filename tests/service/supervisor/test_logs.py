@@ -144,3 +144,12 @@ def test_closed_output_causes_no_traceback(capsys: pytest.CaptureFixture[str]) -
         logging.getLogger("a").info("lost")
         assert (logs.dropped_lines(), capsys.readouterr().err) == (1, "")
         logging.getLogger().handlers[-1].close()
+
+
+def test_field_values_cannot_forge_text_log_lines() -> None:
+    """The access log includes token descriptions, which users choose."""
+    stream = io.StringIO()
+    logs.configure("info", "text", "n1", stream)
+    logging.getLogger("a").info("read", extra={"fields": {"identity": "ci\nINFO key=x"}})
+    [line] = stream.getvalue().splitlines()
+    assert line.endswith(r'read identity="ci\nINFO key=x"')
