@@ -10,7 +10,7 @@ from tests.support.containers import TOP
 from tests.tools.chaos.faults import KINDS
 from tests.tools.chaos.planted import BUGS, Bug
 from tests.tools.chaos.record import Promise
-from tests.tools.chaos.schedule import Planned, episodes
+from tests.tools.chaos.schedule import LEADER, Planned, episodes
 
 LOSE_A_VOTE = {"members", "wiped-disk", "older-copy"}
 
@@ -25,10 +25,21 @@ def test_the_same_seed_gives_the_same_fault_schedule() -> None:
     assert plan(1) == plan(1) != plan(2)
 
 
+@pytest.mark.parametrize("seed", [1, 2, 20659])
+def test_a_default_run_starts_by_killing_the_leader(seed: int) -> None:
+    """Even the shortest run includes a failover."""
+    assert [(fault.kind.name, fault.victim) for fault in plan(seed)[0]] == [("kill", LEADER)]
+
+
+def test_the_leader_is_not_killed_when_only_other_faults_are_selected() -> None:
+    """``--faults`` also applies to the first episode."""
+    assert [fault.kind.name for fault in next(episodes(1, [KINDS["pause"]], 3))] == ["pause"]
+
+
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_all_kinds_of_faults_occur_equally_often_and_hit_every_node(nodes: int) -> None:
     """So a run of some length needs no luck to try each kind, alone and with others."""
-    faults = [fault for episode in plan(1, nodes) for fault in episode]
+    faults = [fault for episode in plan(1, nodes)[1:] for fault in episode]
     counts = Counter(fault.kind.name for fault in faults)
     assert counts.keys() == KINDS.keys()
     assert max(counts.values()) - min(counts.values()) <= 1

@@ -12,6 +12,8 @@ LEADER_SHARE = 0.6
 """A fault hurts most at the leader."""
 SIZES = (1, 1, 2, 3)
 """How many faults an episode has."""
+FIRST_KILL_SECONDS = 5.0
+"""Long enough for the other nodes to elect a leader and commit writes that the old one misses."""
 
 
 @dataclass(frozen=True)
@@ -32,8 +34,11 @@ class Planned:
 def episodes(seed: int, kinds: Sequence[Kind], nodes: int) -> Iterator[list[Planned]]:
     """Yield episodes without end. Each is a group of faults that the design survives together.
 
-    The kinds are dealt like cards, so each one occurs about equally often.
+    If ``kinds`` includes ``kill``, the first episode kills the leader, so that even a short run
+    tests a failover. After that, the kinds are dealt like cards and occur about equally often.
     """
+    if KINDS["kill"] in kinds:
+        yield [Planned(KINDS["kill"], LEADER, FIRST_KILL_SECONDS, seed)]
     random = Random(f"{seed} schedule")
     deck: list[Kind] = []
     for size in (random.choice(SIZES) for _ in itertools.count()):
