@@ -39,8 +39,11 @@ def test_the_first_steps_of_an_empty_cluster_work_as_shown(
         tab.open("")
         tab.sees("Connect your first application")
         tab.audit()
-        export, put, start, program = tab.page.locator(".first-steps code").all_text_contents()
+        commands = tab.page.locator(".first-steps .command code").all_text_contents()
+        curl, _install, export, put, start, program = commands
         environ = {"PATH": f"{Path(sys.executable).parent}:{os.defpath}", "HOME": str(tmp_path)}
+        assert curl.startswith("curl ")
+        assert subprocess.check_output(["sh", "-c", curl], env=environ).strip() == b"true"
         subprocess.run(["sh", "-c", f"{export}; {put}"], env=environ, check=True)
         for command in (start, shlex.join(["python", "-c", program])):
             process = subprocess.Popen(["sh", "-c", f"{export}; exec {command}"], env=environ)

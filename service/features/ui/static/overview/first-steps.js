@@ -18,11 +18,16 @@ signal.pause()`;
 
 export function firstSteps({ acl }) {
   const node = apiUrl("").replace(/\/v1\/$/, "");
+  const token = acl.enabled ? ' -H "Authorization: Bearer $KVORUM_HTTP_TOKEN"' : "";
   return section("Connect your first application", null, h("ol.first-steps",
     h("li",
       h("h3", "1. Write a key"),
-      h("p", h("a", { href: "keys/?do=new" }, "Create it here"), ", or in a terminal.",
-        acl.enabled && [" There, also set ", h("code", "KVORUM_HTTP_TOKEN"), " to your token's secret."]),
+      h("p", h("a", { href: "keys/?do=new" }, "Create it here"), ", or use curl.",
+        acl.enabled && [" First, set ", h("code", "KVORUM_HTTP_TOKEN"), " to your token's secret."]),
+      command(`curl -X PUT -d 20${token} ${shellWord(`${node}/v1/kv/myapp/pool_size`)}`),
+      h("p", "You can also use the CLI, which you'll need for the next step. Install it from your clone of the ",
+        "kvorum repository, in a virtual environment:"),
+      command("pip install './client[cli]'"),
       command(`export KVORUM_HTTP_ADDR=${shellWord(node)}`),
       command("kvorum kv put myapp/pool_size 20")),
     h("li",
