@@ -5,6 +5,8 @@ import os
 import re
 import signal
 from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -26,12 +28,15 @@ from tests.support.containers import (
     run,
     wait_until,
 )
+from tests.support.terminal import COMMAND
 from tests.support.ui.tab import CHROMIUM, Tab, chromium
 from tests.tools.processes.patient_clients import Client
 
 pytestmark = [pytest.mark.docker, pytest.mark.slow, pytest.mark.timeout(900)]
 
 UP_SECONDS_MAX = 600
+QUICKSTART = (TOP / "docs/quickstart.md").read_text(encoding="utf-8")
+KEY_EXAMPLES, FAILOVER_EXAMPLES = QUICKSTART.split("\n## Survive a leader failure\n")
 
 
 def succeeds(argv: list[str]) -> bool:
@@ -150,27 +155,114 @@ def test_the_peer_port_refuses_clients_that_are_not_cluster_members(cluster: Clu
     assert int(refused) == 3 * len(peer_port.ROUTES) * 6
 
 
-def test_readme_commands_print_the_documented_output(cluster: Cluster) -> None:
-    """The block works with the changes that the README names. The last node stays healthy without
-    a quorum, and the nodes use a Redis that starts after them.
-    """
-    leader = cluster.leader()
-    nodes = dict(zip("123", [leader, *cluster.others(leader)], strict=True))
-    block = re.findall(r"(?s)```sh\n(docker compose.*?)```", (TOP / "README.md").read_text())[0]
-    block = re.sub(r"node(\d)", lambda found: nodes[found[1]].name, block)
-    block = re.sub(r"http://127.0.0.1:850(\d)", lambda found: nodes[found[1]].url, block)
+def run_example(command: str, cluster: Cluster) -> str:
+    """Run a documented command with the test cluster's ports and Compose, and return its output."""
+    command = re.sub(
+        r"http://127\.0\.0\.1:850(\d)", lambda found: cluster.nodes[f"node{found[1]}"].url, command
+    )
     if os.environ["COMPOSE"] == "docker-compose":
-        block = block.replace("docker compose up --detach --wait", "make up")
-    # The fixture has started the cluster, so the first line is left out.
-    for line in block.replace("docker compose", os.environ["COMPOSE"]).splitlines()[1:]:
-        command, _, comment = line.partition("  # ")
-        printed = run(["bash", "-c", command], UP_SECONDS_MAX)
-        assert not comment or printed == comment.partition(" (")[0], line
-        if "stale" in command:
-            assert check_health(nodes["2"].container) == "/livez: 200"
-    url = f"{nodes['2'].url}/v1/kv/greeting?raw&cached"
+        command = command.replace("docker compose up --detach --wait", "make up")
+    command = command.replace("compose exec", "compose exec -T")
+    command = command.replace("docker compose", os.environ["COMPOSE"])
+    return run(["bash", "-c", command], UP_SECONDS_MAX)
+
+
+def make_node1_leader(cluster: Cluster) -> None:
+    """Transfer leadership with the quickstart's command, since the examples assume node1 leads."""
+    if cluster.leader().name != "node1":
+        run_example(re.findall(r"\$ (.* member transfer .*)", QUICKSTART)[0], cluster)
+    cluster.wait_ready(cluster.nodes.values())
+
+
+def test_quickstart_explains_every_container(cluster: Cluster) -> None:
+    """The quickstart's table matches ``docker compose ps``, including the certificate authority."""
+    project = f"label={PROJECT_LABEL}={os.environ['COMPOSE_PROJECT_NAME']}"
+    service = '{{.Label "com.docker.compose.service"}}'
+    running = set(run(["docker", "ps", "--filter", project, "--format", service]).split())
+    assert (
+        set(cluster.nodes) < running - {"redis"} == set(re.findall(r"(?m)^\| `(\w+)`", QUICKSTART))
+    )
+
+
+@with_one_compose
+def test_quickstart_key_examples_print_the_documented_output(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only the indexes may differ from the page."""
+    index = re.compile(r'(?<=Index": )[1-9]\d*')
+    watches: list[Future[str]] = []
+    with ThreadPoolExecutor() as first_terminal:
+        for command, expected in COMMAND.findall(KEY_EXAMPLES):
+            if command.startswith("INDEX="):
+                # The watch must see its change before the next example overwrites it.
+                for watch in watches:
+                    assert f"immediately prints `{watch.result(60)}`" in KEY_EXAMPLES
+                monkeypatch.setenv("INDEX", run_example(f"{command}; echo $INDEX", cluster))
+            elif "&index=" in command:
+                watches.append(first_terminal.submit(run_example, command, cluster))
+            else:
+                printed = run_example(command, cluster)
+                assert index.sub("N", printed) == index.sub("N", expected.strip()), command
+    assert len(watches) == 1
+
+
+def wait_for_log_lines(command: str, expected: str, since: str, cluster: Cluster) -> None:
+    """Wait until the expected lines, ignoring their numbers, are logged after ``since``."""
+    wanted = set(re.sub(r"\d+", "N", expected).splitlines()) - {"..."}
+
+    def are_logged() -> bool:
+        lines = run_example(command, cluster).splitlines()
+        return wanted <= {re.sub(r"\d+", "N", line) for line in lines if line >= since}
+
+    wait_until(f"the logs contain {expected}", are_logged, 60)
+
+
+@with_one_compose
+def test_quickstart_failover_examples_print_the_documented_output(cluster: Cluster) -> None:
+    """The default logs show the election and the catch-up, and the cluster regains its quorum."""
+    run_example("curl -X PUT -d hola http://127.0.0.1:8501/v1/kv/app/greeting", cluster)
+    make_node1_leader(cluster)
+    survivor = cluster.nodes["node2"]
+    examples = COMMAND.findall(FAILOVER_EXAMPLES)
+    assert len(examples) > 10
+
+    def has_no_leader() -> bool:
+        return not requests.get(f"{survivor.url}/v1/status/leader", timeout=60).json()
+
+    last_event = ""
+    with cluster.left_running():
+        for command, expected in examples:
+            if command.startswith("curl"):
+                assert run_example(command, cluster) == expected.strip(), command
+            elif "compose logs" in command:
+                wait_for_log_lines(command, expected, last_event, cluster)
+            elif "member transfer" not in command:
+                last_event = datetime.now(UTC).isoformat()
+                run_example(command, cluster)
+                # The test cluster has a longer election timeout, so let each event take effect.
+                if "compose kill" in command:
+                    cluster.wait_ready([survivor])
+                elif "compose stop" in command:
+                    wait_until("the quorum is lost", has_no_leader, 60)
+                    assert check_health(survivor.container) == "/livez: 200"
+                else:
+                    cluster.wait_ready(cluster.nodes.values())
+
+
+def test_readme_commands_print_the_documented_output(cluster: Cluster) -> None:
+    """Each comment is the command's response, and the nodes use a Redis that starts after them."""
+    section = (TOP / "README.md").read_text().split("\n## Quickstart\n")[1].split("\n## ")[0]
+    lines = "".join(re.findall(r"(?s)```sh\n(.*?)```", section)).splitlines()
+    assert lines.pop(0) == "docker compose up --detach --wait"  # The fixture has done this.
+    make_node1_leader(cluster)
+    with cluster.left_running():
+        for line in lines:
+            command, _, comment = line.partition("  # ")
+            printed = run_example(command, cluster)
+            assert not comment or printed == comment.removeprefix("for example, "), line
+        cluster.nodes = Cluster().nodes
+    url = f"{cluster.nodes['node2'].url}/v1/kv/greeting?raw&cached"
     wait_until("a hit", lambda: requests.get(url, timeout=60).headers.get("X-Cache") == "HIT", 60)
-    cluster.nodes = Cluster().nodes
     cluster.wait_ready(cluster.nodes.values())
 
 
