@@ -1,6 +1,7 @@
 """The names that the package :mod:`raft` exports."""
 # ruff: noqa: PLC0414 - "X as X" marks an export for type checkers
 
+from raft.bootstrap import open_node as open_node
 from raft.config import RaftConfig as RaftConfig
 from raft.core.membership import AddLearner as AddLearner
 from raft.core.membership import AddVoter as AddVoter

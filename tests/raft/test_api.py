@@ -14,7 +14,7 @@ PUBLIC = {
     "CommitStalled OlderCopyNoticed",
     "Capture Ports RaftConfig RaftServer StateMachine",
     "Outcome PeerStatus Role Status",
-    "recover_cluster restore_cluster",
+    "open_node recover_cluster restore_cluster",
 }
 
 
