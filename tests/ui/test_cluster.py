@@ -225,5 +225,28 @@ def test_the_page_shows_no_log_as_lagging_while_there_is_no_leader(tab: Tab) -> 
       return logs(scene).textContent;
     }"""
     tab.open("live")
-    assert tab.page.evaluate(draw, "a").endswith("lacks 1 entry")
-    assert tab.page.evaluate(draw, None).endswith("?has at least 8")
+    assert tab.page.evaluate(draw, "a").endswith("1 behind")
+    assert tab.page.evaluate(draw, None).endswith("?at least 8")
+
+
+def test_log_entries_show_their_term(tab: Tab, api: Api) -> None:
+    """The term of a new entry reaches the page from the node's real log."""
+    api.put({"raft-live/term": b"1"})
+    term = api.call("GET", "cluster/overview")["term"]
+    tab.open("live")
+    expect(tab.page.locator(".cells .committed small").last).to_have_text(f"term {term}")
+
+
+def test_a_former_leaders_conflicting_entry_is_not_shown_as_committed(tab: Tab) -> None:
+    """Index 9 was committed in term 3, so the entry from term 2 will be overwritten."""
+    uncommitted = """async () => {
+      const { logs } = await import(new URL("static/live/logs.js", document.baseURI));
+      const nodes = [
+        { name: "a", last_index: 9, commit_index: 8, log_tail: [{ index: 9, term: 2 }] },
+        { name: "b", last_index: 9, commit_index: 9, log_tail: [{ index: 9, term: 3 }] },
+      ];
+      const scene = { nodes, leader: "b", leader_since_ms: 1, last_index: 9, commit_index: 9 };
+      return [...logs(scene).querySelectorAll(".cells .uncommitted")].map((cell) => cell.title);
+    }"""
+    tab.open("live")
+    assert tab.page.evaluate(uncommitted) == ["Index 9, term 2"]

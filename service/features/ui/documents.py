@@ -12,6 +12,13 @@ _Rate = Annotated[float, note("Requests per second.")]
 _More = Annotated[bool, note("Counting stopped at its limit.")]
 
 
+class LogEntry(TypedDict):
+    """A Raft log entry, without its contents."""
+
+    index: int
+    term: int
+
+
 class Node(TypedDict):
     """A member in the overview. Unknown values are null."""
 
@@ -23,6 +30,7 @@ class Node(TypedDict):
     role: Annotated[str, one_of(*_ROLES)] | None
     term: int | None
     last_index: int | None
+    log_tail: Annotated[list[LogEntry], note("Up to 16 of the latest entries, oldest first.")]
     lag: int | None
     last_contact_ms: int | None
     url: str | None

@@ -14,6 +14,8 @@ from service.ipc.traffic import Traffic
 STEP_MS = 5_000
 """Requests are counted in steps of this length. The steps are numbered since 1970."""
 STEPS_KEPT = 180
+LOG_TAIL_ENTRIES = 16
+"""How many of its latest log entries a node describes. Raft live draws this many."""
 
 
 def now_ms() -> int:
@@ -48,6 +50,7 @@ class Vitals(msgspec.Struct, frozen=True):
     :param matched: on the leader, the index of each follower's last confirmed entry, by id.
     :param certificate_warnings: one sentence for each problem of the node's certificates.
     :param raft_warnings: one sentence for each recent trouble with replication.
+    :param log_terms: the terms of the latest log entries, keyed by index.
     """
 
     at_ms: int
@@ -67,6 +70,7 @@ class Vitals(msgspec.Struct, frozen=True):
     matched: dict[str, int] = {}
     certificate_warnings: list[str] = []
     raft_warnings: list[str] = []
+    log_terms: dict[int, int] = {}
 
 
 class Surveyed(msgspec.Struct, frozen=True):

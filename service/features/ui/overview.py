@@ -108,6 +108,7 @@ class Overview:
             "role": self._role(member),
             "term": self._term_of(member),
             "last_index": self._last_index(member),
+            "log_tail": self._log_tail(member),
             "lag": self._lag(member),
             "last_contact_ms": self._last_contact_ms(member),
             **{name: getattr(member.vitals, name, None) for name in _REPORTED},
@@ -127,6 +128,16 @@ class Overview:
     def _last_index(self, member: Surveyed) -> int | None:
         reported = member.vitals.last_index if member.vitals else None
         return self._newest.matched.get(member.id) or reported
+
+    def _log_tail(self, member: Surveyed) -> list[dict[str, int]]:
+        """Return the index and term of a member's latest entries, oldest first."""
+        terms = member.vitals.log_terms if member.vitals else {}
+        if matched := self._newest.matched.get(member.id):
+            # The logs are identical up to the match index, and the member's report may be stale.
+            terms = {
+                index: term for index, term in self._newest.log_terms.items() if index <= matched
+            }
+        return [{"index": index, "term": term} for index, term in terms.items()]
 
     def _lag(self, member: Surveyed) -> int | None:
         index = self._last_index(member)

@@ -21,6 +21,7 @@ from service.agent.node_context import NodeContext
 from service.agent.peer_calls import ErrorResponse, PeerRoute
 from service.features.ui.journal import ClusterView, Journal, merge
 from service.features.ui.model import (
+    LOG_TAIL_ENTRIES,
     STEP_MS,
     STEPS_KEPT,
     AskNews,
@@ -301,6 +302,7 @@ def vitals_of(node: NodeContext, url: str) -> Vitals:
     silence_ms = {peer.peer: peer.contact_ticks * node.tick_ms for peer in status.peers}
     if status.leader is not None:
         silence_ms[status.leader] = int(server.silence_seconds * 1000)
+    tail = range(status.last_index - LOG_TAIL_ENTRIES + 1, status.last_index + 1)
     return msgspec.structs.replace(
         base,
         role=status.role.value,
@@ -312,6 +314,7 @@ def vitals_of(node: NodeContext, url: str) -> Vitals:
         applied_index=status.applied_index,
         silence_ms=silence_ms,
         matched={peer.peer: peer.match_index for peer in status.peers},
+        log_terms={index: term for index in tail if (term := server.driver.node.term_at(index))},
     )
 
 

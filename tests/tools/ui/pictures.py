@@ -295,7 +295,7 @@ def pause_at_a_vote(tab: Tab, leader: str, kill: Callable[[], object]) -> None:
     tab.sees("wins the election", ".stage")
     tab.sees(f"{leader} stops", ".milestones")
     tab.page.locator(".events button", has_text=" votes for ").first.click()
-    tab.sees("my vote", ".ring")
+    tab.sees("vote: yes", ".ring")
 
 
 def failures(camera: Camera, cluster: Cluster, api: Api, own: Node) -> None:

@@ -6,13 +6,6 @@ import { failure, mark } from "../parts/notice.js";
 import { cluster, watch } from "./connection.js";
 
 const TONES = { healthy: "good", behind: "warning", down: "bad" };
-const ROLES = {
-  leader: "leads",
-  follower: "follows",
-  "pre-candidate": "seeks a leader",
-  candidate: "asks for votes",
-  learner: "has no vote",
-};
 
 export const toneOf = (health) => TONES[health] ?? "unknown";
 
@@ -26,7 +19,7 @@ export const nodeName = (node, note) =>
 /** What a node does, as a `word`, and as a `kind` for the style sheet. */
 export function activityOf({ health, role }) {
   if (health !== "healthy") return { word: health, kind: toneOf(health) };
-  return { word: ROLES[role] ?? "starts", kind: role ?? "unknown" };
+  return { word: role ?? "starting", kind: role ?? "unknown" };
 }
 
 export function activity(node) {

@@ -2,15 +2,12 @@
 
 import { canCompareLogs, nodeName } from "../cluster/nodes.js";
 import { h } from "../lib/dom.js";
-import { counted, number } from "../lib/words.js";
+import { number } from "../lib/words.js";
 import { section } from "../parts/layout.js";
 
 const CELLS = 16;
-const MEANINGS = { safe: "safe: a majority has it", written: "waits for a majority" };
-const ABSENT = {
-  missing: "not known to be on this node",
-  unreported: "not known while no node leads",
-};
+const MEANINGS = { committed: "committed (stored by a majority)", uncommitted: "uncommitted" };
+const ABSENT = { missing: "not acknowledged", unreported: "unknown without a leader" };
 
 export function logs(scene) {
   const last = Math.max(scene.last_index, ...scene.nodes.map((node) => node.last_index));
@@ -19,29 +16,41 @@ export function logs(scene) {
   const absent = canCompareLogs(scene) ? "missing" : "unreported";
   const legend = Object.entries({ ...MEANINGS, [absent]: ABSENT[absent] })
     .map(([kind, text]) => h("li", h(`span.cell.${kind}`), text));
-  return section("The log of each node", h("ul.legend", legend),
+  return section("Raft logs", h("ul.legend", legend),
     scene.nodes.map((node) =>
       h("div.log",
         nodeName(node),
         h("div.cells", { "aria-hidden": "true" },
-          indexes.map((index) => cell(index, kindOf(index, node, scene) ?? absent))),
+          indexes.map((index) =>
+            cell(index, termAt(index, node), kindOf(index, node, scene) ?? absent))),
         h("span.quiet", position(node, last, scene)))));
 }
 
-function kindOf(index, node, { commit_index }) {
-  if (index > node.last_index) return null;
-  return index <= commit_index ? "safe" : "written";
+function termAt(index, node) {
+  return node?.log_tail?.find((entry) => entry.index === index)?.term;
 }
 
-function cell(index, kind) {
+function kindOf(index, node, { commit_index, nodes }) {
+  if (index > node.last_index) return null;
+  // A former leader can hold an entry at an index where its successor committed a different one.
+  const term = termAt(index, node);
+  const committedTerm = termAt(index, nodes.find((other) => other.commit_index >= index));
+  const conflicts = term && committedTerm && term !== committedTerm;
+  return index <= commit_index && !conflicts ? "committed" : "uncommitted";
+}
+
+function cell(index, term, kind) {
+  if (kind === "unreported") return h("span.cell.unreported", "?");
   const label = index < 10_000 ? index : `…${String(index).slice(-3)}`;
-  return h("span.cell", { class: kind }, kind === "unreported" ? "?" : label);
+  if (!term) return h("span.cell", { class: kind }, label);
+  return h("span.cell", { class: kind, title: `Index ${index}, term ${term}` },
+    label, h("small", term < 10 ? `term ${term}` : `t${term}`));
 }
 
 function position({ last_index, health }, last, scene) {
-  if (last_index === null) return "not known";
-  if (!canCompareLogs(scene)) return `has at least ${number(last_index)}`;
-  if (last_index === last) return `has all ${number(last)}`;
-  const lacks = health === "down" ? "lacks up to" : "lacks";
-  return `${lacks} ${counted(last - last_index, "entry", "entries")}`;
+  if (last_index === null) return "unknown";
+  if (!canCompareLogs(scene)) return `at least ${number(last_index)}`;
+  if (last_index === last) return "up to date";
+  const lag = `${number(last - last_index)} behind`;
+  return health === "down" ? `up to ${lag}` : lag;
 }

@@ -65,17 +65,17 @@ function everyFrame(signal, draw) {
 
 function introduction({ voters, quorum }) {
   if (voters < 2) {
-    return pageHead("One node decides alone", "With three nodes, the cluster survives a failure.");
+    return pageHead("A single-node cluster", "With three nodes, the cluster survives a failure.");
   }
   return pageHead(`How ${spelled(voters)} nodes agree`,
-    "Every node keeps the same list of changes, the log. One node leads, and sends each change to"
-    + ` the others. A change is safe once ${spelled(quorum)} of the ${spelled(voters)} have it.`
-    + " Each election begins a new term.");
+    "The leader appends each write to its log and replicates it to the followers. An entry is"
+    + ` committed once ${spelled(quorum)} of the ${spelled(voters)} nodes have stored it.`
+    + " Each election starts a new term, and each entry below shows its index and term.");
 }
 
 function headline(scene, past, player) {
   if (cluster.lost && player.mode === "live") {
-    return { text: `${scene.node} sends no more events.`, why: "This is the last known state." };
+    return { text: `Lost the connection to ${scene.node}.`, why: "This is the last known state." };
   }
   // A vote can arrive after the election is won. Then the result is still the news.
   const last = past.at(-1);
@@ -85,9 +85,9 @@ function headline(scene, past, player) {
   if (step && player.timeMs - step.at_ms < HEADLINE_MS) return step;
   if (scene.state !== "healthy" || !scene.leader) return { text: scene.summary, why: scene.detail };
   return {
-    text: `${scene.leader} leads, and all is well.`,
-    why: "The leader sends a heartbeat several times a second. If the heartbeats stop, the other"
-      + " nodes elect a new leader. The drawing shows a sample of the real messages.",
+    text: `${scene.leader} is the leader in term ${scene.term}.`,
+    why: "It replicates writes with AppendEntries and sends several heartbeats a second. If those"
+      + " stop, the followers elect a new leader. You're watching a sample of the real messages.",
   };
 }
 
@@ -96,7 +96,7 @@ function stepList(past, player) {
     h("li", button([h("time", exactClock(at_ms)), text], () => player.set("paused", at_ms)));
   const more = past.length > STEPS_SHOWN && " Scroll for earlier ones.";
   return [
-    h("p.hint", "The newest step is at the top.", more),
+    h("p.hint", "Newest events first.", more),
     h("ol.events", past.slice(-STEPS_MAX).reverse().map(row)),
   ];
 }
@@ -104,8 +104,8 @@ function stepList(past, player) {
 function invitation({ leader, leader_since_ms: sinceMs, node, spare_voters }) {
   if (!leader || spare_voters < 1) return null;
   return h("p.empty",
-    sinceMs && `${leader} has led since ${moment(sinceMs)}. `,
-    "To see an election, ", h("a", { href: "members/transfer" }, "transfer the leadership"),
+    sinceMs && `${leader} has been the leader since ${moment(sinceMs)}. `,
+    "To see an election, ", h("a", { href: "members/transfer" }, "transfer leadership"),
     `. In a test cluster, you can also stop ${leader}.`,
-    leader === node && ` This page comes from ${leader}, so watch at another node if you stop it.`);
+    leader === node && ` Open this page on another node first, since ${leader} is serving it.`);
 }

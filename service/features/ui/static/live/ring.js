@@ -14,13 +14,13 @@ const MESSAGES = {
   heartbeat: () => svg("circle.heartbeat", { r: 4 }),
   append: () => svg("rect.entries", { x: -9, y: -6, width: 18, height: 12, rx: 2 }),
   "append-accepted": () => svg("circle.accepted", { r: 3.5 }),
-  "append-rejected": () => speech("I have a gap"),
-  "pre-vote-request": () => speech("would you?"),
-  "pre-vote": ({ granted }) => speech(granted ? "I would" : "no"),
-  "vote-request": () => speech("vote for me"),
-  vote: ({ granted }) => speech(granted ? "my vote" : "no"),
-  "timeout-now": () => speech("take over"),
-  snapshot: () => speech("all data"),
+  "append-rejected": () => speech("log mismatch"),
+  "pre-vote-request": () => speech("pre-vote"),
+  "pre-vote": ({ granted }) => speech(granted ? "pre-vote: yes" : "pre-vote: no"),
+  "vote-request": () => speech("RequestVote"),
+  vote: ({ granted }) => speech(granted ? "vote: yes" : "vote: no"),
+  "timeout-now": () => speech("TimeoutNow"),
+  snapshot: () => speech("snapshot"),
 };
 
 export function ring(scene, flights) {
@@ -34,7 +34,7 @@ export function ring(scene, flights) {
   return svg("svg.ring", { viewBox, role: "img", "aria-label": `Term ${term}. ${states}` },
     svg("g", pairs.map((pair) => link(pair, places, leader))),
     svg("text.term", { y: -14 }, `Term ${term}`),
-    svg("text.caption", { y: 12 }, leader ? `${leader} leads` : "no leader"),
+    svg("text.caption", { y: 12 }, leader ? `leader: ${leader}` : "no leader"),
     svg("g", withoutCovered(flights).map((flight) => message(flight, places))),
     svg("g", nodes.map((node) => disc(node, places.get(node.name), scene))));
 }
@@ -43,9 +43,9 @@ export function ringLegend() {
   const item = (kind, text) =>
     h("li", svg("svg", { viewBox: "-10 -7 20 14", "aria-hidden": "true" }, MESSAGES[kind]()), text);
   return h("ul.legend",
-    item("heartbeat", "“I still lead”"),
-    item("append", "new entries"),
-    item("append-accepted", "“I have them”"));
+    item("heartbeat", "heartbeat"),
+    item("append", "AppendEntries"),
+    item("append-accepted", "acknowledgment"));
 }
 
 function placeOf(index, count) {
@@ -68,17 +68,16 @@ function link(pair, places, leader) {
   return svg("line.link", { class: kind, x1: from.x, y1: from.y, x2: to.x, y2: to.y });
 }
 
-function disc(node, { x, y }, { voters, term, leader }) {
+function disc(node, { x, y }, { voters, term }) {
   const isDeposed = node.role === "leader" && node.term < term && node.health === "healthy";
-  const { word, kind } = isDeposed ? { word: "led before", kind: "unknown" } : activityOf(node);
-  const caption = kind === "follower" && !leader ? "awaits a leader" : word;
+  const { word, kind } = isDeposed ? { word: "former leader", kind: "unknown" } : activityOf(node);
   const isCandidate = kind === "candidate";
   return svg("g.node", { class: kind, transform: `translate(${x} ${y})` },
     svg("title", node.name),
     svg("circle.body", { r: NODE_RADIUS }),
     svg("text.label", short(node.name)),
     svg("text.caption", { y: (y < -1 ? -1 : 1) * (NODE_RADIUS + 22) },
-      isCandidate ? `${node.votes} of ${voters} votes` : caption),
+      isCandidate ? `${node.votes} of ${voters} votes` : word),
     isCandidate && svg("circle.votes", {
       r: NODE_RADIUS + 7,
       pathLength: voters,

@@ -6,59 +6,61 @@ const REPEAT_MS = 5000;
 // For each kind of event: what happened, why it matters, and a short name if it is a milestone.
 const TELLERS = {
   down: ({ node }) => [
-    `${node} stops answering.`,
-    "It has stopped, or the network has failed. The cluster works as long as a majority is left.",
+    `${node} stops responding.`,
+    "It's down or unreachable. The cluster keeps working as long as it has a quorum (a majority).",
     `${node} stops`,
   ],
   behind: ({ node, before }) => [
-    before === "down" ? `${node} is back, but it has missed changes.` : `${node} falls behind.`,
-    "The leader sends the missing entries, oldest first.",
+    before === "down" ? `${node} is back and catching up.` : `${node} falls behind.`,
+    "The leader sends the missing entries with AppendEntries, oldest first.",
     `${node} is behind`,
   ],
   healthy: ({ node, before }) => [
     before === "down" ? `${node} is back.` : `${node} has caught up.`,
-    "A node gets every entry that it has missed from the leader.",
+    "The leader uses AppendEntries to send a follower every entry it missed.",
     before === "down" ? `${node} returns` : `${node} catches up`,
   ],
   "no-quorum": ({ observer }) => [
-    `${observer} no longer reaches a majority.`,
-    "It refuses changes until enough nodes are back. No safe change is lost.",
-    "No majority",
+    `${observer} can't reach a quorum.`,
+    "It rejects writes until a majority of nodes are back. No committed entry is lost.",
+    "No quorum",
   ],
   "pre-vote-request": ({ node }) => [
-    `${node} hears no leader, and asks: would you vote for me?`,
-    "This trial changes nothing. So one node with a bad connection can't disturb the others.",
+    `${node} times out and starts a pre-vote.`,
+    "The heartbeats have stopped, so it asks whether it could win an election. Asking first keeps"
+      + " a node with a bad connection from disrupting the others.",
   ],
   "pre-vote": ({ node, to, granted }) => [
-    `${node} answers ${to}: ${granted ? "yes, I would" : "no, I would not"}.`,
-    "A node agrees only if it hears no leader either, and if its own log is not newer.",
+    `${node} ${granted ? "grants" : "rejects"} ${to}'s pre-vote.`,
+    "A node only agrees if it isn't getting heartbeats either and its own log isn't newer.",
   ],
   "vote-request": ({ node, term }) => [
-    `${node} starts the election for term ${term}, with its own vote.`,
-    "It asks the others for their votes. A term has at most one leader.",
+    `${node} starts the election for term ${term}.`,
+    "It becomes a candidate, votes for itself, and sends RequestVote to the others."
+      + " A term has at most one leader.",
   ],
   vote: ({ node, to, granted, term }) => [
-    `${node} ${granted ? "votes" : "does not vote"} for ${to} in term ${term}.`,
-    "A node votes once in a term, and only for a node whose log is at least as new as its own."
-      + " So the winner has every safe change.",
+    `${node} ${granted ? "votes" : "doesn't vote"} for ${to} in term ${term}.`,
+    "A node votes once per term, and only for a candidate whose log is at least as up to date as"
+      + " its own, so the winner has every committed entry.",
   ],
   "timeout-now": ({ node, to }) => [
-    `${node} hands the lead to ${to}.`,
-    `${to} has the whole log, so it may start an election at once.`,
+    `${node} transfers leadership to ${to}.`,
+    `${to} has the whole log, so a TimeoutNow message tells it to start an election immediately.`,
   ],
   snapshot: ({ node, to }) => [
-    `${node} sends ${to} a copy of all data.`,
-    `${to} needs entries that are no longer in the log.`,
+    `${node} sends ${to} a Raft snapshot.`,
+    `The entries that ${to} needs have been compacted, so it gets a full copy of the data instead.`,
   ],
   role: ({ node, role, term }) => role === "leader" && [
-    `${node} wins the election and leads in term ${term}.`,
-    "A majority, including itself, has voted for it. Writes continue, and no safe change is lost.",
+    `${node} wins the election for term ${term}.`,
+    "A majority voted for it, counting its own vote. Writes resume, and no committed entry is lost.",
     `${node} elected`,
   ],
   members: () => [
-    "The list of members changes.",
-    "This change is an entry in the log too, so all nodes agree on the members.",
-    "Members change",
+    "The cluster's membership changes.",
+    "Membership changes are log entries too, so all nodes agree on who can vote.",
+    "Membership change",
   ],
 };
 
