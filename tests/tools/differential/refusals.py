@@ -120,7 +120,8 @@ REFUSALS = (
     Refusal(
         "An `If-Match` or `If-None-Match` that does not hold",
         412,
-        "Consul ignores the headers and parameters of kvorum's [extensions](kv-api.md#conditional-requests-with-etags).",
+        "Consul ignores the headers and parameters of kvorum's"
+        " [extensions](kv-api.md#conditional-requests-with-etags).",
         [headers('If-Match: "1"'), headers("If-None-Match: *")],
     ),
 )
