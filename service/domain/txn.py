@@ -392,3 +392,4 @@ _VERBS: dict[str, Callable[[Workspace, TxnOperation], list[Row]]] = {
     "delete-cas": Workspace.delete_cas,
     "delete-tree": Workspace.delete_tree,
 }
+ALL_VERBS = tuple(_VERBS)

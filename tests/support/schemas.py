@@ -6,7 +6,8 @@ from typing import Any
 from unittest.mock import MagicMock
 
 from service.api.app import create_app
-from service.api.openapi.routes import Schema, document
+from service.api.openapi.operations import Schema
+from service.api.openapi.routes import document
 from service.features.routes import BLUEPRINTS
 from service.settings import load
 

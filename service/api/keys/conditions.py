@@ -166,7 +166,7 @@ def _tags(text: str) -> list[tuple[bool, str]] | None:
     return None
 
 
-def written(result: WriteResult, params: Params, more: Headers) -> ResponseTuple:
+def write_response(result: WriteResult, params: Params, more: Headers) -> ResponseTuple:
     """The response to a write: ``true``, or ``false`` if a condition such as ``?cas`` did not hold.
     The headers contain the index of the write, and the new entity tag of the key.
 

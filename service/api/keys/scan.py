@@ -12,7 +12,7 @@ not make a page shorter, and never appear in ``next``.
 
 from functools import partial
 from sqlite3 import Connection
-from typing import Annotated, NotRequired, TypedDict, cast
+from typing import Annotated, TypedDict, cast
 
 import msgspec
 from flask import request
@@ -20,6 +20,7 @@ from flask import request
 from service.api.acl.guard import permission, view_checks
 from service.api.http.params import Params
 from service.api.http.responses import FILTERED, entries
+from service.api.keys.openapi import Entry
 from service.api.native.paging import LIMIT_MAX, Limit, Next, Start, next_text
 from service.api.native.problems import Problem
 from service.api.native.requests import Prefix, between
@@ -31,18 +32,6 @@ from service.domain.acl.rules import READ
 from service.store.rows import scans
 
 LIMIT_DEFAULT = 1_000
-
-
-class Entry(TypedDict):
-    """A key, as in ``/v1/kv/``."""
-
-    Key: str
-    Value: bytes | None
-    Flags: int
-    LockIndex: int
-    Session: NotRequired[str]
-    CreateIndex: int
-    ModifyIndex: int
 
 
 class Scan(TypedDict):

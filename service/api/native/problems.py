@@ -2,12 +2,13 @@
 
 from collections.abc import Iterable
 from http import HTTPStatus
-from typing import cast
+from typing import Annotated, TypedDict, cast
 
 from kvorum.errors import REJECTED, UNKNOWN
 from service.api.http.errors import OUTCOME, READ_METHODS, RequestRefused
 from service.api.http.responses import json, pretty
 from service.api.http.types import Environ, ResponseTuple
+from service.api.openapi.annotations import one_of
 from service.errors import BackendError, LevelTooLow
 from service.ipc.membership import LEVEL_TOO_LOW, MALFORMED, NO_LEADER, OUTCOME_UNKNOWN
 from service.ipc.problems import ProblemType
@@ -15,6 +16,16 @@ from service.ipc.problems import ProblemType
 PROBLEM = ("Content-Type", "application/problem+json")
 AS_PROBLEM = "kvorum.as_problem"
 """If a request has this variable, the security log reports a missing permission as a problem."""
+
+
+class Error(TypedDict):
+    """An error (RFC 9457)."""
+
+    type: str
+    title: str
+    status: int
+    detail: str
+    outcome: Annotated[str, one_of("rejected", "unknown")]
 
 
 class Problem(RequestRefused):

@@ -1,33 +1,31 @@
-"""``/v1/openapi.json``: describes the routes that Consul does not have, in OpenAPI 3.1.
+"""Serves ``/v1/openapi.json``, an OpenAPI 3.1 description of the HTTP API.
 
-The document is generated from the views of each :class:`~service.api.native.views.NativeBlueprint`:
-from their routes, permissions, signatures and docstrings. The first paragraph of a docstring is
-shown, and so is each ``:param`` line.
+The document is generated from each view's route, permission, and docstring. Parameters and bodies
+come from the signature for views of a :class:`~service.api.native.views.NativeBlueprint`, and from
+:func:`~service.api.openapi.operations.documented` for the KV, transaction, and session views.
 """
 
 import inspect
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from importlib.metadata import version
 from types import UnionType
-from typing import Annotated, Any, TypedDict, get_args, get_origin
+from typing import Any, get_args, get_origin
 
 import msgspec
 from flask import Flask, current_app
 from werkzeug.routing import Rule
 
 from service.api.acl.guard import OPEN, permission, requirements_of
-from service.api.native.problems import PROBLEM
+from service.api.native.problems import PROBLEM, Error
 from service.api.native.views import JsonResponse, Media, NativeBlueprint, NativeView, marker_of
-from service.api.openapi.annotations import one_of
+from service.api.openapi.common import ERROR_HEADERS
+from service.api.openapi.operations import JSON, STRING, Operation, Response, Schema, operation_of
 from service.api.services import Services, services
-
-Schema = dict[str, Any]
 
 _REFERENCE = "#/components/schemas/{name}"
 _VARIABLE = re.compile(r"<(?:\w+:)?(\w+)>")
-_JSON = "application/json"
-_TEXT = {"type": "string"}
+_ERROR = Response("The request failed.", {PROBLEM[1]: Error, "text/plain": str}, ERROR_HEADERS)
 # These come before the router, as in Consul. OpenAPI can't say that a body is optional.
 _PATH_RESPONSES = {
     "301": {"description": "The path contains //, /./ or /../. Location has the clean path."},
@@ -39,16 +37,6 @@ _READ_PARAMETERS = {
 }
 
 blueprint = NativeBlueprint(__name__, any_datacenter=True)
-
-
-class Error(TypedDict):
-    """An error (RFC 9457)."""
-
-    type: str
-    title: str
-    status: int
-    detail: str
-    outcome: Annotated[str, one_of("rejected", "unknown")]
 
 
 @blueprint.get("/v1/openapi.json")
@@ -69,23 +57,31 @@ def document(app: Flask) -> Schema:
     for rule in app.url_map.iter_rules():
         view = getattr(app.view_functions[rule.endpoint], "__wrapped__", None)  # without its guard
         if isinstance(view, NativeView):
-            operations = paths.setdefault(_VARIABLE.sub(r"{\1}", rule.rule), {})
-            for method in sorted(set(rule.methods or ()) - {"HEAD"}):
-                operations[method.lower()] = _operation(rule, view, schemas)
-    errors = {PROBLEM[1]: {"schema": _schema(Error, schemas)}, "text/plain": {"schema": _TEXT}}
+            details = _from_signature(rule, view, schemas)
+        elif declared := operation_of(view):
+            details = _from_declaration(declared, schemas)
+        else:
+            continue
+        operations = paths.setdefault(_VARIABLE.sub(r"{\1}", rule.rule), {})
+        for method in sorted(set(rule.methods or ()) - {"HEAD"}):
+            operations[method.lower()] = _operation(rule, view, details)
+    error = _response(_ERROR, schemas)
     return {
         "openapi": "3.1.0",
         "info": {
             "title": "kvorum",
             "version": version("kvorum-server"),
-            "description": "The routes that kvorum adds to the HTTP API of Consul.",
+            "description": (
+                "The Consul-compatible KV, transaction, and session APIs, and the endpoints"
+                " that are specific to kvorum."
+            ),
         },
         "servers": [{"url": ".."}],  # relative, so that it is also right behind a proxy
         "security": [{}, {"token": []}],
         "paths": dict(sorted(paths.items())),
         "components": {
             "schemas": dict(sorted(schemas.items())),
-            "responses": {"Error": {"description": "The request has failed.", "content": errors}},
+            "responses": {"Error": error},
             "securitySchemes": {
                 "token": {"type": "apiKey", "in": "header", "name": "X-Consul-Token"}
             },
@@ -93,39 +89,81 @@ def document(app: Flask) -> Schema:
     }
 
 
-def _operation(rule: Rule, view: NativeView, schemas: Schema) -> Schema:
-    summary, notes = _parse_docstring(inspect.getdoc(view) or "")
-    result = _content(view.signature.return_annotation, schemas)
-    operation: Schema = {
+def _operation(rule: Rule, view: Any, details: Schema) -> Schema:
+    """Combine a view's parameters and responses with the fields that every operation has."""
+    summary, _ = _parse_docstring(inspect.getdoc(view) or "")
+    responses = details["responses"] | {"default": {"$ref": "#/components/responses/Error"}}
+    if rule.arguments:
+        responses |= _PATH_RESPONSES
+    return {
         "summary": summary.removesuffix("."),
         "description": " ".join(requirement.text for requirement in requirements_of(view)),
+        **details,
+        "responses": dict(sorted(responses.items())),
+    }
+
+
+def _from_signature(rule: Rule, view: NativeView, schemas: Schema) -> Schema:
+    _, notes = _parse_docstring(inspect.getdoc(view) or "")
+    result = _content(view.signature.return_annotation, schemas)
+    details: Schema = {
         "parameters": list(_parameters(rule, view, notes)),
+        "responses": {"200": {"description": "The request has succeeded.", "content": result}},
+    }
+    if body := view.signature.parameters.get("body"):
+        details["requestBody"] = {"required": True, "content": _content(body.annotation, schemas)}
+    return details
+
+
+def _from_declaration(operation: Operation, schemas: Schema) -> Schema:
+    details: Schema = {
+        "operationId": operation.id,
+        "parameters": list(operation.parameters),
         "responses": {
-            "200": {"description": "The request has succeeded.", "content": result},
-            "default": {"$ref": "#/components/responses/Error"},
+            str(status): _response(response, schemas)
+            for status, response in operation.responses.items()
         },
     }
-    if rule.arguments:
-        operation["responses"] |= _PATH_RESPONSES
-    if body := view.signature.parameters.get("body"):
-        operation["requestBody"] = {"required": True, "content": _content(body.annotation, schemas)}
-    return operation
+    if operation.body:
+        content = _contents(operation.body, schemas)
+        details["requestBody"] = {"required": operation.body_required, "content": content}
+    return details
 
 
-def _content(kind: Any, schemas: Schema) -> Schema:
+def _response(response: Response, schemas: Schema) -> Schema:
+    described: Schema = {
+        "description": response.description,
+        "headers": {
+            name: {"description": text, "schema": STRING} for name, text in response.headers.items()
+        },
+    }
+    if response.content:
+        described["content"] = _contents(response.content, schemas)
+    return described
+
+
+def _contents(bodies: Mapping[str, Any], schemas: Schema) -> Schema:
+    """Create the OpenAPI ``content`` object from the body's Python type for each media type."""
+    content: Schema = {}
+    for media_type, kind in bodies.items():
+        content |= _content(kind, schemas, media_type)
+    return content
+
+
+def _content(kind: Any, schemas: Schema, media_type: str = JSON) -> Schema:
     """Create the OpenAPI ``content`` object for a request or response body of the type ``kind``."""
     if get_origin(kind) is JsonResponse:
         (kind,) = get_args(kind)
     # msgspec can't describe a union of several objects.
     options = get_args(kind) if isinstance(kind, UnionType) else (kind,)
-    media = marker_of(kind, Media(_JSON, options))
-    found = [_schema(document, schemas) for document in media.documents] or [_TEXT]
+    media = marker_of(kind, Media(media_type, options))
+    found = [_schema(document, schemas) for document in media.documents] or [STRING]
     return {media.content_type: {"schema": found[0] if len(found) == 1 else {"anyOf": found}}}
 
 
 def _parameters(rule: Rule, view: NativeView, notes: dict[str, str]) -> Iterator[Schema]:
     for name in _VARIABLE.findall(rule.rule):
-        yield _parameter(name, "path", notes.get(name, ""), _TEXT, required=True)
+        yield _parameter(name, "path", notes.get(name, ""), STRING, required=True)
     for name, (parameter, parser) in view.query.items():
         texts = (
             notes.get(parameter.name),
@@ -138,7 +176,7 @@ def _parameters(rule: Rule, view: NativeView, notes: dict[str, str]) -> Iterator
         yield _parameter(name, "query", text, schema, required=parameter.default is parameter.empty)
     if "params" in view.signature.parameters:
         for name, text in _READ_PARAMETERS.items():
-            yield _parameter(name, "query", text, _TEXT, required=False)
+            yield _parameter(name, "query", text, STRING, required=False)
 
 
 def _parameter(name: str, place: str, text: str, schema: Schema, *, required: bool) -> Schema:

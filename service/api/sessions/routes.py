@@ -14,10 +14,12 @@ from service.api.http.errors import RequestRefused
 from service.api.http.params import Params
 from service.api.http.responses import JSON, OK, json, json_response, pretty, sessions
 from service.api.http.types import Headers, ResponseTuple
-from service.api.keys.conditions import INDEX, written
+from service.api.keys.conditions import INDEX, write_response
+from service.api.openapi.operations import documented
 from service.api.reads.queries import SESSIONS_TABLE, Query, Result, Source
 from service.api.services import request_origin, request_params, services
 from service.api.sessions import body as session_body
+from service.api.sessions import openapi
 from service.api.sessions.ownership import foreign_session, writable_names
 from service.api.writes import IDEMPOTENCY_KEY
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
@@ -42,17 +44,19 @@ _WRITES = view_checks("Needs session:write for the session's node.")
 _USES = view_checks("Needs session:write. For another token's session, also the right to its keys.")
 
 
-@blueprint.get("/info/<bytes:name>")
+@blueprint.get("/info/<bytes:session_id>")
 @permission(_FILTERED)
-def show_session(name: bytes) -> ResponseTuple:
+@documented(openapi.GET_SESSION)
+def show_session(session_id: bytes) -> ResponseTuple:
     """Return an array with the session; an empty array if the session does not exist."""
     params = _options()
-    id_ = _required(name, "Missing session")
+    id_ = _required(session_id, "Missing session")
     return _read(params, lambda: Query(_SESSION, _canonical(id_).encode()))
 
 
 @blueprint.get("/node/<bytes:name>")
 @permission(_FILTERED)
+@documented(openapi.LIST_NODE_SESSIONS)
 def list_sessions_of_node(name: bytes) -> ResponseTuple:
     """List the sessions of a node."""
     params = _options()
@@ -62,6 +66,7 @@ def list_sessions_of_node(name: bytes) -> ResponseTuple:
 
 @blueprint.get("/list")
 @permission(_FILTERED)
+@documented(openapi.LIST_SESSIONS)
 def list_sessions() -> ResponseTuple:
     """List all sessions."""
     return _read(_options(), lambda: Query(_SESSIONS))
@@ -69,6 +74,7 @@ def list_sessions() -> ResponseTuple:
 
 @blueprint.put("/create")
 @permission(_WRITES)
+@documented(openapi.CREATE_SESSION)
 def create() -> ResponseTuple:
     """Create a session, and return its id."""
     params = _few_options()
@@ -97,31 +103,33 @@ def create() -> ResponseTuple:
     return _applied(result.index, response, done.headers)
 
 
-@blueprint.put("/destroy/<bytes:name>")
+@blueprint.put("/destroy/<bytes:session_id>")
 @permission(_USES)
-def destroy(name: bytes) -> ResponseTuple:
+@documented(openapi.DESTROY_SESSION)
+def destroy(session_id: bytes) -> ResponseTuple:
     """End a session. The request also succeeds if the session does not exist."""
     params = _few_options()
-    id_ = _required(name, "Missing session")
+    id_ = _required(session_id, "Missing session")
     access = services().access
     environ = request.environ
     access.check_datacenter(params)
     who, gone_at = _may_write(id_, "Session lookup failed: ")
     # A client that repeats its request gets the stored result, which needs a log entry.
     if gone_at and not (IDEMPOTENCY_KEY in environ and who.may_on_any(WRITE, "session")):
-        return written(WriteResult(ok=True, index=gone_at), params, [])
+        return write_response(WriteResult(ok=True, index=gone_at), params, [])
     done = access.writes.propose(
         SessionDestroy(_canonical(id_), request_origin(who.accessor)), environ
     )
-    return written(decode(done.result), params, done.headers)
+    return write_response(decode(done.result), params, done.headers)
 
 
-@blueprint.put("/renew/<bytes:name>")
+@blueprint.put("/renew/<bytes:session_id>")
 @permission(_USES)
-def renew(name: bytes) -> ResponseTuple:
+@documented(openapi.RENEW_SESSION)
+def renew(session_id: bytes) -> ResponseTuple:
     """Renew a session, and return it. The response is sent after the renewal was committed."""
     params = _options()
-    id_ = _required(name, "Missing session")
+    id_ = _required(session_id, "Missing session")
     services().access.check_datacenter(params)
     _, gone_at = _may_write(id_)
     if not gone_at:

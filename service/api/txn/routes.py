@@ -3,17 +3,19 @@
 """
 
 from flask import Blueprint, request
-from flask.typing import ResponseReturnValue
 
 from service.api.acl.guard import permission, view_checks
-from service.api.http.responses import for_flask
+from service.api.http.types import LongResponse
+from service.api.openapi.operations import documented
 from service.api.services import services
+from service.api.txn import openapi
 
 blueprint = Blueprint("txn", __name__)
 
 
 @blueprint.put("/v1/txn")
 @permission(view_checks("Each operation needs the permission for its key."))
-def transaction() -> ResponseReturnValue:
-    """Carry out a transaction."""
-    return for_flask(request.environ, services().txn.put(request.environ))
+@documented(openapi.RUN_TRANSACTION)
+def transaction() -> LongResponse:
+    """Run several key operations atomically."""
+    return services().txn.put(request.environ)

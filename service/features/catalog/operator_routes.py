@@ -20,7 +20,7 @@ from service.api.http.errors import OUTCOME, TEXT, RequestRefused
 from service.api.http.params import Params
 from service.api.http.responses import JSON, json, pretty
 from service.api.http.types import ResponseTuple
-from service.api.keys.conditions import written
+from service.api.keys.conditions import write_response
 from service.api.reads.queries import Query
 from service.api.services import local_params, request_origin, services
 from service.domain.acl.rules import WRITE
@@ -81,7 +81,7 @@ def configure_autopilot() -> ResponseTuple:
     result = decode(
         services().backend.propose(encode(SetAutopilot(wanted, cas, request_origin(actor))))
     )
-    return written(result, parameters.NO_PARAMS, [])
+    return write_response(result, parameters.NO_PARAMS, [])
 
 
 @blueprint.delete("/v1/operator/raft/peer")

@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec import structs
 
-from service.api.keys.conditions import written
+from service.api.keys.conditions import write_response
 from service.api.services import services
 from tests.support.worker.serving import Own, exchange
 
@@ -21,7 +21,7 @@ def test_kv_request_with_a_registered_parameter_goes_to_its_extension_handler(wo
         result, headers = kv.put_one(
             key, params, environ, lambda put: structs.replace(put, flags=7)
         )
-        return written(result, params, [*headers, ("X-Marked", "yes")])
+        return write_response(result, params, [*headers, ("X-Marked", "yes")])
 
     kv.add_handler("PUT", "mark", put)
     for app in (worker.fast, worker.app.wsgi_app):

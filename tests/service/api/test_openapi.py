@@ -4,18 +4,26 @@ import json
 import re
 from typing import Any
 
+from openapi_spec_validator import OpenAPIV31SpecValidator
+
 from tests.support.schemas import mismatches, ref
 from tests.tools.pages.compatibility import endpoints
 
 
-def test_every_native_route_is_described(acl: Any) -> None:
+def test_document_is_valid_openapi(worker: Any) -> None:
+    """An independent validator accepts the document that a node serves."""
+    OpenAPIV31SpecValidator(json.loads(worker.call("GET", "/v1/openapi.json").body)).validate()
+
+
+def test_every_native_kv_transaction_and_session_route_is_described(acl: Any) -> None:
     """A route is native if Consul has nothing in its section, such as ``/v1/cluster``."""
     consul = tuple(
         {"/".join(endpoint.path.split("/")[:3]) for endpoint in endpoints()} | {"/v1/internal"}
     )
+    included = ("/v1/kv/", "/v1/txn", "/v1/session/", "/v1/acl/oidc/")
     routes = {}
     for rule in acl.worker.app.url_map.iter_rules():
-        if not rule.rule.startswith(consul) or rule.rule.startswith("/v1/acl/oidc/"):
+        if not rule.rule.startswith(consul) or rule.rule.startswith(included):
             path = re.sub(r"<(?:\w+:)?(\w+)>", r"{\1}", rule.rule)
             allowed = acl.call("OPTIONS", path).headers["Allow"].lower().split(",")
             routes[path] = set(allowed) - {"options", "head"}
