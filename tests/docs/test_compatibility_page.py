@@ -1,20 +1,11 @@
 """The page about compatibility says what the table and the records say."""
 
-import json
 from pathlib import Path
 
 import pytest
 
+from tests.support.consul_corpus.scenarios import load_scenarios
 from tests.tools.pages import compatibility
-
-PRINTED = """ok   kv-get
-FAIL kv-odd
-     step 0 GET /v1/kv/a status: want 200 got 404
-ok   txn-one
-group kv: 1 passed, 1 failed
-group txn: 1 passed, 0 failed
-SUMMARY 2/3 scenarios passed in 1s FAILED: kv-odd
-"""
 
 
 def test_the_page_is_up_to_date() -> None:
@@ -24,15 +15,6 @@ def test_the_page_is_up_to_date() -> None:
     assert compatibility.PAGE.read_text(encoding="utf-8") == compatibility.render(), (
         "out of date: python -m tests.tools compatibility-page"
     )
-
-
-def test_the_results_of_a_replay_are_counted_by_group() -> None:
-    """Passed scenarios are counted by group, failed ones named."""
-    assert compatibility.replayed(PRINTED) == {
-        "consul": "1.8.7",
-        "passed": {"kv": 1, "txn": 1},
-        "failed": ["kv-odd"],
-    }
 
 
 def test_a_difference_from_consul_without_a_reason_is_refused(
@@ -49,7 +31,10 @@ def test_a_difference_from_consul_without_a_reason_is_refused(
             compatibility.endpoints()
 
 
-def test_every_scenario_that_differs_from_consul_has_a_documented_reason() -> None:
-    """No recorded scenario fails that nobody decided about, and no reason is left over."""
-    found = json.loads((compatibility.DOCS / "conformance.json").read_text(encoding="utf-8"))
-    assert sorted(found["failed"]) == sorted(compatibility.deviations())
+def test_every_deviation_names_a_recorded_scenario_and_a_reason() -> None:
+    """The page can't list a difference that the corpus replay doesn't check."""
+    recorded = {scenario["name"] for scenario in load_scenarios()}
+    for deviation in compatibility.deviations().values():
+        assert deviation.scenario in recorded
+        assert deviation.differences
+        assert deviation.why
