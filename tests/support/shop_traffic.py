@@ -15,11 +15,15 @@ from contextlib import closing
 from functools import partial
 
 LIFETIME_SECONDS = 900
+TIMEOUT_SECONDS = 180
+"""Requests queue up while a server restarts, which can take a minute on a busy machine."""
 
 
 def ask_server(port: int, customer: str) -> object:
     """Return the customer's items, or None if the server is restarting."""
-    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+    with closing(
+        http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_SECONDS)
+    ) as connection:
         try:
             connection.request("GET", f"/orders/{customer}")
             response = connection.getresponse()
@@ -32,7 +36,7 @@ def ask_worker(customer: str) -> object:
     """Return the customer's items from a Celery task."""
     from tasks import list_orders  # noqa: PLC0415 - only the Celery guide has this module
 
-    return list_orders.delay(customer).get(timeout=60)
+    return list_orders.delay(customer).get(timeout=TIMEOUT_SECONDS)
 
 
 def send_requests(target: str, customers: range) -> None:
