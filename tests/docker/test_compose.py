@@ -211,7 +211,8 @@ def wait_for_log_lines(command: str, expected: str, since: str, cluster: Cluster
     wanted = set(re.sub(r"\d+", "N", expected).splitlines()) - {"..."}
 
     def are_logged() -> bool:
-        lines = run_example(command, cluster).splitlines()
+        # Some Compose versions print an "erase line" escape sequence even into a pipe.
+        lines = run_example(command, cluster).replace("\x1b[2K", "").splitlines()
         return wanted <= {re.sub(r"\d+", "N", line) for line in lines if line >= since}
 
     wait_until(f"the logs contain {expected}", are_logged, 60)
