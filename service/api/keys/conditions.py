@@ -77,16 +77,15 @@ def guarded(
     return KvConditional(command, condition)
 
 
-def refuse(environ: Mapping[str, Any]) -> None:
+def refuse(environ: Mapping[str, Any], reason: str) -> None:
     """Refuse ``If-Match`` and ``If-None-Match`` on requests for which conditions are not supported.
 
+    :param reason: why this request can't have a condition, for the error message.
     :raises RequestRefused: when the request has one of these headers.
     """
     for variable, name in _NAMES.items():
         if variable in environ:
-            raise RequestRefused(
-                400, f"{name} is a condition on a single key, but ?recurse deletes many keys."
-            )
+            raise RequestRefused(400, f"{name} is a condition on a single key, but {reason}.")
 
 
 def failed(result: WriteResult, params: Params) -> ResponseTuple:

@@ -201,6 +201,13 @@ def test_condition_on_a_prefix_deletion_is_refused(call: Any, worker: Any) -> No
     assert "ETag" not in call("GET", "/v1/kv/a?recurse").headers
 
 
+def test_condition_header_on_a_transaction_is_rejected(call: Any) -> None:
+    """Ignoring it would turn a conditional write into an unconditional one."""
+    body = json.dumps([{"KV": {"Verb": "set", "Key": "a", "Value": "dg=="}}]).encode()
+    assert call("PUT", "/v1/txn", body, If_Match='"9"').status == 400
+    assert call("GET", "/v1/kv/a").status == 404
+
+
 def test_etag_condition_is_checked_before_cas_and_locks(call: Any, worker: Any) -> None:
     """Beside a condition of Consul's the header counts first: 412 when it fails, false when only
     the other does.
