@@ -40,7 +40,9 @@ def test_commands_show_a_secret_only_on_request(
     revisions = [change | {"Type": "put", "Value": value, "Flags": 0}]
     pages = {"changes": [change], "revisions": revisions, "next": None}
     for path in ("changes", "history/db/password", "diff", "revert", "rollback", "rollouts"):
-        node.documents[f"/v1/{path}"] = rollout("done", Keys=keys, Warnings=[], **pages)
+        node.documents[f"/v1/{path}"] = rollout(
+            "done", Keys=keys, Warnings=[], Deadlines=[], Withdraws=[], Active=[], **pages
+        )
     node.documents["/v1/rollouts/812"] = node.documents["/v1/rollouts"]
     node.streams = [(f"event: change\ndata: {json.dumps(change)}\n\n".encode(), False)] * 2
     ran = kvorum(*line.format(file).split())
