@@ -3,7 +3,7 @@
 from os.path import commonprefix
 
 from kvorum import Client, ClientError, Rollout, Undone
-from kvorum.cli.changes.apply_command import apply_and_follow, show_notes
+from kvorum.cli.changes.apply_command import ApplyOptions, apply_and_follow, show_notes
 from kvorum.cli.changes.following import advised
 from kvorum.cli.console import printable, say
 from kvorum.text import is_utf8
@@ -48,9 +48,16 @@ class ProtectedUndo:
 
         :raises Conflict: when a key in its folder has changed since the dry run.
         """
-        how = {"seen": self._undone.index, "repair": self._repair, "reason": reason}
+        options = ApplyOptions(repair=self._repair)
         with advised(self._folder):
-            return apply_and_follow(self._client, self._folder, self._keys, **how)
+            return apply_and_follow(
+                self._client,
+                self._folder,
+                self._keys,
+                options,
+                seen=self._undone.index,
+                reason=reason,
+            )
 
     def _check_keys(self) -> None:
         if len(self._keys) < self._undone.count:
