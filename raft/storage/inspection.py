@@ -319,10 +319,11 @@ def _check_tail(connection: Any, directory: Path, report: LogReport) -> None:
         if row is None:
             number = 0
             due = report.last_index
-        elif row_checksum(schema.TAIL_ROW, row[0], row[1], row[2]) != row[3]:
-            raise ValueError("its checksum is wrong")
         else:
-            number, due = decode_tail(row[0], row[2])
+            term, kind, data, checksum = row
+            if row_checksum(schema.TAIL_ROW, term, kind, data) != checksum:
+                raise ValueError("its checksum is wrong")
+            number, due = decode_tail(term, data)
         if number >= _LAST_INDEX:
             raise ValueError(f"no more writes are possible after write {number}")
         if due != report.last_index:

@@ -374,7 +374,15 @@ def _unknown(operation: TxnOperation) -> OperationFailed:
 
 
 def _without_value(row: Row) -> Row:
-    return Row(row.key, b"", *row[2:])
+    return Row(
+        key=row.key,
+        value=b"",
+        flags=row.flags,
+        lock_index=row.lock_index,
+        session=row.session,
+        create_index=row.create_index,
+        modify_index=row.modify_index,
+    )
 
 
 _VERBS: dict[str, Callable[[Workspace, TxnOperation], list[Row]]] = {

@@ -9,7 +9,6 @@ import msgspec
 from service.domain.catalog.autopilot import AutopilotConfiguration, Stored
 from service.domain.entries import Row
 from service.store import index_offset, statements
-from service.store.file_format import to_unsigned
 from service.store.rows import scans
 from service.store.rows import sessions as session_rows
 
@@ -47,7 +46,7 @@ def heads(connection: Connection) -> Heads:
 def keys(connection: Connection) -> Iterator[list[Row]]:
     """All keys in byte order."""
     for page in scans.pieces(connection.execute(_KEYS)):
-        yield [Row(key, value, to_unsigned(flags), *rest) for key, value, flags, *rest in page]
+        yield [scans.decode_row(row) for row in page]
 
 
 def tombstones(connection: Connection) -> Iterator[list[tuple[bytes, int]]]:
@@ -63,4 +62,9 @@ def autopilot(connection: Connection) -> Stored | None:
     row = connection.execute(_AUTOPILOT).fetchone()
     if row is None:
         return None
-    return Stored(msgspec.msgpack.decode(row[0], type=AutopilotConfiguration), row[1], row[2])
+    configuration, create_index, modify_index = row
+    return Stored(
+        configuration=msgspec.msgpack.decode(configuration, type=AutopilotConfiguration),
+        create_index=create_index,
+        modify_index=modify_index,
+    )

@@ -60,7 +60,10 @@ def position(connection: Connection) -> Position:
     found = connection.execute(
         "SELECT restore, parts, touched_at_ms, committed FROM restoring"
     ).fetchone()
-    return Position(*found) if found else Position()
+    if found is None:
+        return Position()
+    restore, parts, touched_at_ms, committed = found
+    return Position(restore=restore, parts=parts, touched_at_ms=touched_at_ms, committed=committed)
 
 
 def store_position(connection: Connection, position: Position) -> None:

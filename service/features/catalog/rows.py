@@ -38,8 +38,17 @@ def read_servers(connection: Connection) -> Servers:
         ).fetchall()
     )
     servers = [
-        Server(id_, name, address, bool(voter), bool(alive), *rest)
-        for id_, name, address, voter, alive, *rest in rows
+        Server(
+            id=id_,
+            name=name,
+            address=address,
+            voter=bool(voter),
+            alive=bool(alive),
+            create_index=create_index,
+            modify_index=modify_index,
+            check_index=check_index,
+        )
+        for id_, name, address, voter, alive, create_index, modify_index, check_index in rows
     ]
     return Servers(servers, indexes.get("nodes", 1), indexes.get("checks", 1))
 
@@ -66,10 +75,13 @@ def read_autopilot(connection: Connection) -> Stored | None:
     row = connection.execute(
         "SELECT configuration, create_index, modify_index FROM autopilot"
     ).fetchone()
-    return (
-        None
-        if row is None
-        else Stored(msgspec.msgpack.decode(row[0], type=AutopilotConfiguration), row[1], row[2])
+    if row is None:
+        return None
+    configuration, create_index, modify_index = row
+    return Stored(
+        configuration=msgspec.msgpack.decode(configuration, type=AutopilotConfiguration),
+        create_index=create_index,
+        modify_index=modify_index,
     )
 
 

@@ -67,7 +67,17 @@ class Autopilot:
             await self._context.propose(SetAutopilot(DEFAULT, cas=0))
         status = self._context.server.status()
         records = self.records(status, recorded)
-        if records != [ServerRecord(*server[:5]) for server in recorded]:
+        stored = [
+            ServerRecord(
+                id=server.id,
+                name=server.name,
+                address=server.address,
+                voter=server.voter,
+                alive=server.alive,
+            )
+            for server in recorded
+        ]
+        if records != stored:
             await self._context.propose(RecordServers(records))
         self.health()
         if configuration is not None and configuration.cleanup_dead_servers:

@@ -14,8 +14,16 @@ def fire(transaction: Transaction, _index: int, _stamp_ms: int, command: FireEve
     """Store an event."""
     connection = transaction.open()
     ltime = rows.newest(connection) + 1
-    filters = (command.node_filter, command.service_filter, command.tag_filter)
-    rows.add(connection, Event(ltime, command.id, command.name, command.payload, *filters))
+    event = Event(
+        ltime=ltime,
+        id=command.id,
+        name=command.name,
+        payload=command.payload,
+        node_filter=command.node_filter,
+        service_filter=command.service_filter,
+        tag_filter=command.tag_filter,
+    )
+    rows.add(connection, event)
     rows.forget(connection, ltime - KEPT)
     transaction.changed(rows.TABLE)
     return True

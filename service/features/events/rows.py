@@ -31,6 +31,14 @@ def every(connection: Connection) -> list[Event]:
     """All events, the oldest first."""
     rows = connection.execute("SELECT * FROM events ORDER BY ltime").fetchall()
     return [
-        Event(*row[:4], *(text.decode("utf-8", "surrogateescape") for text in row[4:]))
-        for row in rows
+        Event(
+            ltime=ltime,
+            id=id_,
+            name=name,
+            payload=payload,
+            node_filter=node_filter.decode("utf-8", "surrogateescape"),
+            service_filter=service_filter.decode("utf-8", "surrogateescape"),
+            tag_filter=tag_filter.decode("utf-8", "surrogateescape"),
+        )
+        for ltime, id_, name, payload, node_filter, service_filter, tag_filter in rows
     ]

@@ -205,5 +205,13 @@ def _count(connection: Connection, first: bytes, end: bytes | None, limit: int) 
 
 
 def _summary(connection: Connection, key: bytes) -> Key:
-    flags, preview, *rest = connection.execute(_SUMMARY, (PREVIEW_BYTES, key)).fetchone()
-    return Key(key, to_unsigned(flags), preview or b"", *rest)
+    row = connection.execute(_SUMMARY, (PREVIEW_BYTES, key)).fetchone()
+    flags, preview, size, modify_index, session = row
+    return Key(
+        name=key,
+        flags=to_unsigned(flags),
+        preview=preview or b"",
+        size=size,
+        modify_index=modify_index,
+        session=session,
+    )

@@ -220,12 +220,27 @@ class Surveyor:
         for member in configuration.members:
             peer = known.get(member.id, _Peer())
             voter = configuration.is_voter(member.id)
-            seen = peer.responds, peer.responded_at_ms, peer.vitals
-            members.append(Surveyed(member.id, member.name, member.address, voter, *seen))
+            members.append(
+                Surveyed(
+                    id=member.id,
+                    name=member.name,
+                    address=member.address,
+                    voter=voter,
+                    responds=peer.responds,
+                    responded_at_ms=peer.responded_at_ms,
+                    vitals=peer.vitals,
+                )
+            )
         discovery = node.discovery
-        warnings = (discovery.address_warnings, discovery.clock_warnings) if discovery else ([], [])
         events = merge(chain(journal, *(peer.journal for peer in self._peers.values())))
-        return Survey(own, members, _total_traffic(list(known.values()), steps), *warnings, events)
+        return Survey(
+            own=own,
+            members=members,
+            traffic=_total_traffic(list(known.values()), steps),
+            warnings=discovery.address_warnings if discovery else [],
+            clock_warnings=discovery.clock_warnings if discovery else [],
+            events=events,
+        )
 
     def _poll_only(self, members: list[Member]) -> None:
         """Start polling the status of these members, and stop polling all others."""

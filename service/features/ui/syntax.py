@@ -104,7 +104,9 @@ def _yaml(text: str) -> SyntaxResult:
     except yaml.MarkedYAMLError as error:
         message = ", ".join(filter(None, (error.context, error.problem)))
         mark = error.problem_mark
-        return SyntaxResult(False, message, *((mark.line + 1, mark.column + 1) if mark else ()))
+        if mark is None:
+            return SyntaxResult(False, message)
+        return SyntaxResult(False, message, line=mark.line + 1, column=mark.column + 1)
     return SyntaxResult(True)
 
 

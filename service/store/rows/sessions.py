@@ -130,7 +130,9 @@ def timers(connection: Connection) -> list[Timer]:
     timed = connection.execute("SELECT id, renewed_index, ttl_ns FROM sessions WHERE ttl_ns > 0")
     found = [Timer(TimerKind.SESSION, id_.encode(), index, ttl_ns) for id_, index, ttl_ns in timed]
     delays = connection.execute("SELECT key, since_index, duration_ns FROM lock_delays")
-    return found + [Timer(TimerKind.LOCK_DELAY, *row) for row in delays]
+    return found + [
+        Timer(TimerKind.LOCK_DELAY, key, index, duration_ns) for key, index, duration_ns in delays
+    ]
 
 
 def set_table_index(connection: Connection, index: int) -> None:

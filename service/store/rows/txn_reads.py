@@ -9,7 +9,7 @@ from service.domain.entries import Row
 from service.domain.keys import upper_bound
 from service.domain.results import FailureCode, OperationFailed
 from service.store import statements
-from service.store.file_format import to_unsigned
+from service.store.rows.scans import decode_row
 
 ANSWER_BYTES_MAX = 16 * 1024 * 1024
 """The maximum total size of all that one transaction reads. Without this limit, each operation
@@ -52,7 +52,7 @@ class Moment:
     def row(self, key: bytes) -> Row | None:
         """Read a key with its value and metadata; None if it does not exist."""
         found = self._connection.execute(statements.ROW, (key,)).fetchone()
-        return _row(found) if found else None
+        return decode_row(found) if found else None
 
     def exists(self, key: bytes) -> bool:
         """Whether a key exists. Its value is not read."""
@@ -77,7 +77,7 @@ class Moment:
             with closing(self._connection.execute(statement, part.bounds)) as cursor:
                 for columns in cursor:
                     self.count(columns[0], columns[1])
-                    rows.append(_row(columns))
+                    rows.append(decode_row(columns))
         return rows
 
     def count(self, key: bytes, value: bytes) -> None:
@@ -103,8 +103,3 @@ def _size_in_json(key: bytes) -> int:
     """Estimate the length of a key in JSON, where each escaped or invalid byte takes six bytes."""
     valid = key if key.isascii() else key.decode(errors="ignore").encode()
     return 6 * len(key) - 5 * len(valid.translate(None, _ESCAPED))
-
-
-def _row(columns: tuple[bytes, bytes, int, int, str | None, int, int]) -> Row:
-    row = Row(*columns)
-    return row if row.flags >= 0 else row._replace(flags=to_unsigned(row.flags))

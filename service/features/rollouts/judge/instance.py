@@ -119,8 +119,17 @@ class TrackedInstance:
     def record(self) -> InstanceRecord:
         """The part of this instance's state that is replicated, so a new leader can continue."""
         oldest = next(iter(self.processes), b"")
-        health = self.blame, self.failure or "", self.failures, self.crashes
-        return InstanceRecord(self.id, self.name, self.group, oldest, self.role, *health)
+        return InstanceRecord(
+            id=self.id,
+            name=self.name,
+            group=self.group,
+            process=oldest,
+            role=self.role,
+            blame=self.blame,
+            failure=self.failure or "",
+            failures=self.failures,
+            crashes=self.crashes,
+        )
 
     @property
     def is_canary(self) -> bool:
