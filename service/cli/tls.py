@@ -237,10 +237,11 @@ def keep(places: tuple[str, ...], directory: Path, days: float, output: str) -> 
         if said != (said := authority.period.warning()) and said:
             say(f"warning: {said}")
         # This command outlasts a wrong clock, and an expired authority until it is replaced.
-        for name, place in () if authority.period.problem() else nodes.items():
-            if folder.provide(authority, name, place, _lifetime(days)):
-                print_result(output, {"name": name, "directory": str(place)})
-                say(f"{name}: created a certificate in {place}")
+        if not authority.period.problem():
+            for name, place in nodes.items():
+                if folder.provide(authority, name, place, _lifetime(days)):
+                    print_result(output, {"name": name, "directory": str(place)})
+                    say(f"{name}: created a certificate in {place}")
         time.sleep(min(RENEW_SECONDS, _lifetime(days).total_seconds() / 10))
 
 

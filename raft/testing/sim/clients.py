@@ -93,8 +93,9 @@ class Clients:
             self._cluster.counts["answers nobody waited for"] += 1
         elif error:
             self._cluster.counts["proposals refused"] += 1
-            for command in commands if not unknown else ():
-                self._rules.rejected(command)
+            if not unknown:
+                for command in commands:
+                    self._rules.rejected(command)
         elif len(results) != len(commands):
             raise Violation(
                 "outcome",

@@ -72,11 +72,14 @@ def set_aside(data_dir: Path, kind: Kind) -> Path:
     except OSError as error:
         raise from_os("set files aside", error, place) from error
     finish(data_dir)
-    for path in older if kind is not Kind.BY_HAND else ():
-        shutil.rmtree(path, ignore_errors=True)
-        log.info(
-            "removed the quarantined files in %s, because those in %s are newer", path, place.name
-        )
+    if kind is not Kind.BY_HAND:
+        for path in older:
+            shutil.rmtree(path, ignore_errors=True)
+            log.info(
+                "removed the quarantined files in %s, because those in %s are newer",
+                path,
+                place.name,
+            )
     return place
 
 

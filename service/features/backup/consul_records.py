@@ -51,7 +51,8 @@ def _pack(value: Any) -> bytes:
 def pack_header(last_index: int, left_out: str = "", level: int = 0, saved_ms: int = 0) -> bytes:
     """Encode a :class:`~kvorum.archive.state_bin.Header`."""
     told = [(LEFT_OUT, text(left_out.encode()))] if left_out else []
-    told += [(LEVEL, integer(level)), (SAVED_AT, integer(saved_ms))] if level else []
+    if level:
+        told += [(LEVEL, integer(level)), (SAVED_AT, integer(saved_ms))]
     return mapping([*told, (b"LastIndex", integer(last_index))])
 
 

@@ -98,12 +98,13 @@ class Onsets:
     def to_remember(self) -> list[Remembered]:
         """Return the onsets of the groups that have not recovered. Known groups keep their room."""
         working = set()
-        for seen in self._view.processes.values() if self._recent else ():
-            report = seen.process.report
-            if seen.is_running() and report.is_passing:
-                working |= {_key(report, is_rejection=False), _key(report, is_rejection=True)}
-            elif report.unregistered:  # it validates its settings, but runs no health check
-                working.add(_key(report, is_rejection=True))
+        if self._recent:
+            for seen in self._view.processes.values():
+                report = seen.process.report
+                if seen.is_running() and report.is_passing:
+                    working |= {_key(report, is_rejection=False), _key(report, is_rejection=True)}
+                elif report.unregistered:  # it validates its settings, but runs no health check
+                    working.add(_key(report, is_rejection=True))
         kept = (
             Remembered(key, self._of_group[key], max(known.seen_ms for known in group))
             for key, group in self._recent.items()

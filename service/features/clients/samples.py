@@ -97,7 +97,9 @@ class Samples:
         shift = 2 * (step - self._step)  # negative if the clock was set back
         self._step = step
         gap = _EMPTY[: abs(shift)]
-        for prefixes, series in list(self._series.items()) if shift else ():
+        if not shift:
+            return
+        for prefixes, series in list(self._series.items()):
             series[:] = series[shift:] + gap if shift > 0 else gap + series[:shift]
             if series == _EMPTY:
                 del self._series[prefixes], self._owners[prefixes]

@@ -99,9 +99,10 @@ class AuthMethod(_Document, frozen=True, omit_defaults=True):
         for field in _REQUIRED[self.Type]:
             if not getattr(self.Config, field):
                 raise ValueError(f"the type {self.Type} needs {field}")
-        for field in _OIDC_ONLY if self.Type == "jwt" else ():
-            if getattr(self.Config, field):
-                raise ValueError(f"{field} needs the type oidc")
+        if self.Type == "jwt":
+            for field in _OIDC_ONLY:
+                if getattr(self.Config, field):
+                    raise ValueError(f"{field} needs the type oidc")
         audiences = self.Config.BoundAudiences
         if self.Type == "oidc" and audiences and self.Config.OIDCClientID not in audiences:
             raise ValueError("BoundAudiences lacks OIDCClientID, the audience of the type oidc")

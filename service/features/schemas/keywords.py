@@ -115,7 +115,9 @@ def _pattern(_validator: Any, pattern: str, value: Any, _schema: Any) -> _Errors
 
 
 def _pattern_properties(validator: Any, patterns: Any, value: Any, _schema: Any) -> _Errors:
-    for name in value if isinstance(value, dict) else ():
+    if not isinstance(value, dict):
+        return
+    for name in value:
         for pattern, part in patterns.items():
             if _reader.get().matches(pattern, name):
                 yield from validator.descend(value[name], part, path=name)
@@ -124,7 +126,9 @@ def _pattern_properties(validator: Any, patterns: Any, value: Any, _schema: Any)
 def _additional_properties(validator: Any, part: Any, value: Any, schema: Any) -> _Errors:
     known = schema.get("properties", ())
     patterns = schema.get("patternProperties", ())
-    for name in value if isinstance(value, dict) else ():
+    if not isinstance(value, dict):
+        return
+    for name in value:
         if name not in known and not any(
             _reader.get().matches(pattern, name) for pattern in patterns
         ):
@@ -135,7 +139,9 @@ def _additional_properties(validator: Any, part: Any, value: Any, schema: Any) -
 
 
 def _property_names(validator: Any, part: Any, value: Any, _schema: Any) -> _Errors:
-    for name in value if isinstance(value, dict) else ():
+    if not isinstance(value, dict):
+        return
+    for name in value:
         if next(validator.descend(name, part), None):
             yield ValidationError("", path=[name])
 

@@ -39,7 +39,10 @@ def preview(cluster: Overview, action: str, wanted: str, *, voter: bool) -> Prev
     if member and action in _LOSE_VOTE:
         votes.pop(member.id, None)
     gains_vote = {"add": voter, "promote": True, "replace": had_vote}.get(action, False)
-    after = margin([*votes.values(), *[True] * gains_vote])
+    votes_after = list(votes.values())
+    if gains_vote:
+        votes_after.append(True)
+    after = margin(votes_after)
     obstacle = next(_obstacles(cluster, action, wanted, matches, after), "")
     effect = EFFECTS[action].format(name=member.name if member else wanted or "Another voter")
     arguments = _ARGUMENTS.get(action, "") + (" --learner" if action == "add" and not voter else "")

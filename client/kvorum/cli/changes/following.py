@@ -139,7 +139,10 @@ def state_of(rollout: Rollout) -> str:
 def names(instances: Sequence[str]) -> str:
     """Format a list of instance names. A long list is cut off, with a count of the rest."""
     more = len(instances) - _NAMES_MAX
-    return printable(", ".join(instances[:_NAMES_MAX])) + f" and {more:,} more" * (more > 0)
+    text = printable(", ".join(instances[:_NAMES_MAX]))
+    if more > 0:
+        text += f" and {more:,} more"
+    return text
 
 
 def report(rollout: Rollout, output: str) -> None:

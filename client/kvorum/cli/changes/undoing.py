@@ -215,9 +215,10 @@ def _revert_advice(
             yield f"{printable(key)} was last changed in change {last.index} by {by}{why}"
     yield "to undo the whole change and overwrite the later values, run:"
     yield f"  kvorum revert {index} --force"
+    changed_keys = change.keys if change else []
     others = [
         changed_key.key
-        for changed_key in (change.keys if change else ())
+        for changed_key in changed_keys
         if changed_key.key not in error.keys
         and not changed_key.key.endswith("/")  # a slash would mean a prefix
     ]

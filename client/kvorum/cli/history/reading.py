@@ -210,7 +210,8 @@ def _reported(events: Iterable[Any]) -> Iterator[Change]:
             if is_connected is not False:
                 say(f"trying again: {printable(str(event.error))}")
         elif not is_connected:
-            say(f"watching from index {event.index - isinstance(event, Change)}")
+            start = event.index - 1 if isinstance(event, Change) else event.index
+            say(f"watching from index {start}")
         is_connected = not isinstance(event, Disconnected)
         if isinstance(event, Change):
             yield event

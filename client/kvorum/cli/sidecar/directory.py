@@ -124,7 +124,9 @@ class Directory:
         group_id = self._access.group_id
         missing = [parent for parent in self._root.parents if not parent.exists()]
         self._root.mkdir(parents=True, exist_ok=True)
-        for folder in (*missing, self._root) if group_id >= 0 else ():
+        if group_id < 0:
+            return
+        for folder in (*missing, self._root):
             with opened(folder) as descriptor:
                 status = os.fstat(descriptor)
                 if status.st_uid == os.geteuid() and not status.st_mode & 0o001:

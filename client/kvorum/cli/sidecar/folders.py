@@ -117,8 +117,9 @@ class Folders:
             found = [(entry.name, entry.is_dir(follow_symlinks=False)) for entry in entries]
         for name, is_folder in found:
             yield name, is_folder
-            for inner, is_inner_folder in self._walk(f"{folder}/{name}") if is_folder else ():
-                yield f"{name}/{inner}", is_inner_folder
+            if is_folder:
+                for inner, is_inner_folder in self._walk(f"{folder}/{name}"):
+                    yield f"{name}/{inner}", is_inner_folder
 
     def _has(self, folder: str, name: str, content: bytes) -> bool:
         with suppress(OSError), opened(f"{folder}/{name}", parent=self._top) as descriptor:

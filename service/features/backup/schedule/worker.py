@@ -59,8 +59,9 @@ def back_up(job: Job) -> Outcome:
         return Outcome(failure=f"the archive can't be written to {directory}: {error.strerror}")
     try:
         keep = parse_keep(job.keep)
-        for old in surplus(present, backup, keep) if keep else ():
-            place.remove(old.name)
+        if keep:
+            for old in surplus(present, backup, keep):
+                place.remove(old.name)
     except PlaceFailed as error:
         return Outcome(backup.name, f"the new backup is good, but old ones remain: {error}")
     return Outcome(backup.name, detail=detail)

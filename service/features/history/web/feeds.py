@@ -163,7 +163,9 @@ class _Feed:
     def __init__(self, shared: Services, topic: Topic) -> None:
         self.streams: set[Stream] = set()
         self.ranges = topic.selection.ranges
-        self.tables = [rows.OF_FOLDERS, *[rows.OTHER_KINDS] * topic.selection.other_kinds]
+        self.tables = [rows.OF_FOLDERS]
+        if topic.selection.other_kinds:
+            self.tables.append(rows.OTHER_KINDS)
         self._access = shared.access
         self._topic = topic
         self._head = Cursor(-1)
