@@ -30,6 +30,7 @@ _RULES = {
     "not": "is not allowed",
     "oneOf": "must match only one of the schema's alternatives",
 }
+_THIRD_PERSON = {"be": "is", "have": "has", "match": "matches"}
 _OF_TYPES = frozenset({"type", "enum", "const"})
 _SHORT_BYTES_MAX = 16 * 1024
 _parse_short = lru_cache(maxsize=32)(parse)
@@ -119,7 +120,7 @@ def _options_of(reader: KeyReader, options: list[Schema], key: str) -> list[Sche
 
 def _in_words(option: Schema) -> str:
     """Describe the values that a schema allows, such as ``a whole number from 1 to 32``."""
-    kind = fields.expected([option]).removeprefix("must be ")
+    kind = fields.allowed_values([option])
     names = {
         "string": ("minLength", "maxLength", "pattern"),
         "array": ("minItems", "maxItems"),
@@ -129,19 +130,21 @@ def _in_words(option: Schema) -> str:
             ("minimum", "exclusiveMinimum", "maximum", "exclusiveMaximum", "multipleOf"),
         ),
     }.get(option["type"], ())
-    limits = {name: _limit(name, option) for name in names if name in option}
+    limits = {_limit_name(name, option): option[name] for name in names if name in option}
     if "minimum" in limits and "maximum" in limits:
-        low, high = (limits.pop(name).split()[-1] for name in ("minimum", "maximum"))
+        low = fields.format_limit(limits.pop("minimum"))
+        high = fields.format_limit(limits.pop("maximum"))
         kind += f" from {low} to {high}"
-    verbs = {"be": "is", "have": "has", "match": "matches"}
-    rules = [rule.split(" ", 2) for rule in limits.values()]
-    clauses = " and ".join(f"{verbs[verb]} {rest}" for _must, verb, rest in rules)
-    return f"{kind} that {clauses}" if clauses else kind
+    clauses = []
+    for name, value in limits.items():
+        wording = fields.LIMITS[name]
+        clauses.append(f"{_THIRD_PERSON[wording.verb]} {wording.phrase(value)}")
+    return f"{kind} that {' and '.join(clauses)}" if clauses else kind
 
 
-def _limit(name: str, schema: Any) -> str:
-    counted = name.replace("Length", "Bytes") if schema.get("format") == "binary" else name
-    return fields.limit_rule(counted, schema[name])
+def _limit_name(keyword: str, schema: Schema) -> str:
+    """Return a keyword's name in ``fields.LIMITS``. Binary values are measured in bytes."""
+    return keyword.replace("Length", "Bytes") if schema.get("format") == "binary" else keyword
 
 
 class _Wording:
@@ -170,7 +173,7 @@ class _Wording:
 
     def _rule(self, name: str, schema: Any) -> str:
         if name in fields.LIMITS:
-            return _limit(name, schema)
+            return fields.limit_rule(_limit_name(name, schema), schema[name])
         if name == "format":
             return f"must be {fields.FORMATS[schema[name]]}"
         if name in _OF_TYPES:
