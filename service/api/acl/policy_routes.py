@@ -8,7 +8,6 @@ from flask import Blueprint
 from service.api.acl import body, documents, links, policies
 from service.api.acl.changes import Draft, change_acl
 from service.api.acl.guard import permission
-from service.api.acl.permissions import NO_INDEX
 from service.api.acl.records import (
     READS,
     WRITES,
@@ -21,7 +20,7 @@ from service.api.acl.records import (
     required_id,
     write_params,
 )
-from service.api.acl.resolver import NOT_FOUND
+from service.api.acl.resolver import MISSING_OBJECT
 from service.api.http.errors import RequestRefused
 from service.api.http.params import Params
 from service.api.http.responses import json, json_response
@@ -163,7 +162,7 @@ def _read_role(find: Callable[[Everything], Role | None]) -> ResponseTuple:
             lambda acl, _: documents.role(role, acl) if (role := find(acl)) else None,
         )
     except RequestRefused as refused:
-        if refused.text != NOT_FOUND or refused.headers == NO_INDEX:
+        if MISSING_OBJECT not in refused.headers:
             raise
         return b"", 404, []
 

@@ -86,7 +86,7 @@ def read_records(
         services().permissions.require_local(request.environ, READ, "acl")
         fields = view(result.found, params)
     except RequestRefused as refused:
-        raise RequestRefused(refused.status, refused.text, NO_INDEX) from None
+        raise refused.with_headers(NO_INDEX) from None
     headers = services().access.headers(result, params)
     if fields is None:
         raise RequestRefused(*if_missing, (*headers, MISSING_OBJECT))

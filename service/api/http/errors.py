@@ -2,6 +2,7 @@
 out.
 """
 
+from enum import Enum
 from http import HTTPStatus
 
 from kvorum.errors import REJECTED, UNKNOWN
@@ -14,8 +15,26 @@ TEXT = ("Content-Type", "text/plain; charset=utf-8")
 OUTCOME = "X-Kvorum-Outcome"
 REASON = "X-Kvorum-Reason"
 SKIPPED = "X-Kvorum-Skipped"
+DENIAL = "X-Kvorum-Denied"
 READ_METHODS = ("GET", "HEAD", "OPTIONS")
 _HEADER_CHARACTERS_MAX = 1_000
+
+
+class Denial(Enum):
+    """Why access control denied a request, as reported in the ``X-Kvorum-Denied`` header.
+
+    Permission checks treat the anonymous token like any other. It's the security log that changes
+    ``INSUFFICIENT_PERMISSION`` to ``MISSING_TOKEN`` if the request had no token.
+    """
+
+    MISSING_TOKEN = "missing-token"  # noqa: S105 - not a secret
+    UNKNOWN_TOKEN = "unknown-token"  # noqa: S105 - not a secret
+    INSUFFICIENT_PERMISSION = "insufficient-permission"
+
+    @property
+    def header(self) -> tuple[str, str]:
+        """The response header's name and value."""
+        return DENIAL, self.value
 
 
 class RequestRefused(Exception):
@@ -25,13 +44,26 @@ class RequestRefused(Exception):
     :param text: the body of the response. If the body is empty, no Content-Type is sent, as in
         Consul.
     :param headers: additional headers.
+    :param denial: set if access control denied the request, so that the security log records it.
     """
 
-    def __init__(self, status: int, text: str, headers: tuple[tuple[str, str], ...] = ()) -> None:
+    def __init__(
+        self,
+        status: int,
+        text: str,
+        headers: tuple[tuple[str, str], ...] = (),
+        *,
+        denial: Denial | None = None,
+    ) -> None:
         super().__init__(text)
         self.status = status
         self.text = text
         self.headers = headers
+        self.denial = denial
+
+    def with_headers(self, headers: tuple[tuple[str, str], ...]) -> "RequestRefused":
+        """Return a plain-text copy of this error that has ``headers`` instead of its own."""
+        return RequestRefused(self.status, self.text, headers, denial=self.denial)
 
     def response(self, method: str) -> ResponseTuple:
         """Create the response. The response to a write has a header with the outcome "rejected",
@@ -40,6 +72,8 @@ class RequestRefused(Exception):
         headers = [TEXT, *self.headers] if self.text else list(self.headers)
         if method not in READ_METHODS:
             headers.append((OUTCOME, REJECTED))
+        if self.denial is not None:
+            headers.append(self.denial.header)
         return self.text.encode("utf-8", "surrogateescape"), self.status, headers
 
 

@@ -11,8 +11,8 @@ from typing import Any
 import gevent
 
 from service.api.acl.permissions import Permissions, secret_of
-from service.api.acl.resolver import DENIED, FORBIDDEN, MISSING_OBJECT, NOT_FOUND
-from service.api.http.errors import READ_METHODS
+from service.api.acl.resolver import FORBIDDEN
+from service.api.http.errors import DENIAL, READ_METHODS, Denial
 from service.api.http.responses import json
 from service.api.http.types import ResponseTuple
 from service.api.monitoring.access_log import AccessLog
@@ -21,22 +21,17 @@ from service.ipc import membership
 
 log = logging.getLogger(__name__)
 
-REASON = "X-Kvorum-Denied"
-MISSING = "missing-token"
-UNKNOWN = "unknown-token"
-INSUFFICIENT = "insufficient-permission"
 REFUSALS = frozenset({FORBIDDEN, 409})
 """The statuses that can mean a missing permission. A refused transaction has status 409."""
 
 _DETAILS = {
-    MISSING: "The request has no token. On the command line, set KVORUM_HTTP_TOKEN.",
-    UNKNOWN: "The token of the request does not exist or has expired.",
-    INSUFFICIENT: "The token of the request does not permit this.",
+    Denial.MISSING_TOKEN: "The request has no token. On the command line, set KVORUM_HTTP_TOKEN.",
+    Denial.UNKNOWN_TOKEN: "The token of the request does not exist or has expired.",
+    Denial.INSUFFICIENT_PERMISSION: "The token of the request does not permit this.",
 }
 _CHANGES = ("/v1/acl/", "/v1/cluster/", "/v1/operator/", "/v1/history/", "/v1/retention")
 _LOGINS = ("/v1/acl/login", "/v1/acl/logout", "/v1/acl/oidc/callback")
 """Any user can send many of these, so only the access log has them, within its budgets."""
-_DENIED_OPERATION = f'"{DENIED}"'.encode()
 _SNAPSHOT = "/v1/snapshot"
 
 
@@ -56,29 +51,30 @@ class SecurityLog:
         """Log refusals, reads, snapshots, and changes of the ACL or the members. If the request
         lacked a permission, add the reason to the response.
         """
-        if response[1] == FORBIDDEN or (
-            response[1] in REFUSALS and _DENIED_OPERATION in response[0]
-        ):
-            return self._refused(environ, method, path, response)
+        _, status, headers = response
+        if status in REFUSALS and (denial := dict(headers).get(DENIAL)):
+            return self._denied(environ, method, path, response, Denial(denial))
         if self._access_log.on:
             self._access_log.record_read(environ, method, path, response)
         is_change = method not in READ_METHODS and path.startswith(_CHANGES) and path not in _LOGINS
-        if response[1] < 300 and (path == _SNAPSHOT or is_change):
+        if status < 300 and (path == _SNAPSHOT or is_change):
             log.info("carried out %s %.500s for %s", method, path, self._client(environ))
         return response
 
-    def _refused(
-        self, environ: Mapping[str, Any], method: str, path: str, response: ResponseTuple
+    def _denied(
+        self,
+        environ: Mapping[str, Any],
+        method: str,
+        path: str,
+        response: ResponseTuple,
+        reason: Denial,
     ) -> ResponseTuple:
         body, status, headers = response
-        if body == NOT_FOUND.encode() and MISSING_OBJECT not in headers:
-            reason = UNKNOWN
-        elif DENIED.encode() in body and b"bootstrap" not in body:
-            reason = INSUFFICIENT if secret_of(environ) else MISSING
-        else:
-            return response
-        self._access_log.record_denial(environ, method, path, reason)
-        headers = [*headers, (REASON, reason)]
+        if reason is Denial.INSUFFICIENT_PERMISSION and not secret_of(environ):
+            reason = Denial.MISSING_TOKEN
+        self._access_log.record_denial(environ, method, path, reason.value)
+        headers = [(name, value) for name, value in headers if name != DENIAL]
+        headers.append(reason.header)
         if AS_PROBLEM in environ:
             _, problem = membership.problem(membership.DENIED, _DETAILS[reason])
             headers = [PROBLEM, *(header for header in headers if header[0] != "Content-Type")]

@@ -92,7 +92,7 @@ def problem_response(
     """
     cast("dict[str, object]", environ)[AS_PROBLEM] = True
     if type(error) is RequestRefused and error.status == HTTPStatus.FORBIDDEN:
-        return error.response(method)  # the security log finds the reason in this text
+        return error.response(method)  # the security log converts denials to problem+json
     names = (
         parameter.partition("=")[0] for parameter in environ.get("QUERY_STRING", "").split("&")
     )

@@ -32,7 +32,7 @@ import gevent
 from gevent.event import Event
 from gevent.lock import BoundedSemaphore
 
-from service.api.acl.resolver import DENIED, FORBIDDEN
+from service.api.acl.resolver import permission_denied
 from service.api.http.errors import RequestRefused
 from service.api.reads.consistency import Freshness
 from service.api.reads.cut_off import CutOffAlarm
@@ -288,7 +288,7 @@ class Blocking:
         """Refuse all waiting requests whose permission was not checked, because access control was
         off when they began.
         """
-        refused = RequestRefused(FORBIDDEN, DENIED)
+        refused = permission_denied()
         for group in list(self._groups.values()):
             if group.query.token is None:
                 for waiter in group.waiters:

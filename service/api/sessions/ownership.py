@@ -16,7 +16,7 @@ from itertools import accumulate
 from sqlite3 import Connection
 
 from service.api import shares
-from service.api.acl.resolver import DENIED, FORBIDDEN
+from service.api.acl.resolver import permission_denied
 from service.api.http.errors import REASON, RequestRefused
 from service.api.reads.consistency import Freshness
 from service.api.reads.queries import StateReads
@@ -105,7 +105,7 @@ def writable_names(who: Authorizer) -> list[bytes]:
 def foreign_session() -> RequestRefused:
     """Create the error for a session that the token may not use. It names none of the keys."""
     needed = "another token has created the session, and this token may not write its keys"
-    return RequestRefused(FORBIDDEN, DENIED, ((REASON, needed),))
+    return permission_denied(((REASON, needed),))
 
 
 def _may_use(who: Authorizer, id_: str, connection: Connection) -> bool:

@@ -150,7 +150,7 @@ def _read(params: Params, make_query: Callable[[], Query]) -> ResponseTuple:
         query = make_query()._replace(token=access.permissions.token(request.environ))
         result = access.read(query, params)
     except RequestRefused as refused:
-        raise RequestRefused(refused.status, refused.text, refused.headers or NO_INDEX) from None
+        raise refused.with_headers(refused.headers or NO_INDEX) from None
     body = result.body if isinstance(result.body, bytes) else b"[]"
     return pretty(body) if params.pretty else body, OK, [JSON, *access.headers(result, params)]
 

@@ -12,7 +12,7 @@ from flask import Blueprint, request
 
 from service.api.acl.guard import OPEN, permission, view_checks
 from service.api.acl.permissions import NO_INDEX
-from service.api.acl.resolver import DENIED, FORBIDDEN
+from service.api.acl.resolver import permission_denied
 from service.api.http.errors import RequestRefused
 from service.api.http.params import Params, check_cache_control
 from service.api.http.responses import JSON, json, pretty
@@ -227,7 +227,7 @@ def show_coordinate(name: str) -> ResponseTuple:
     _require(name, _MISSING_NODE)
     found = _Found(NODES)
     if not found.who.may(READ, "node", name):
-        raise RequestRefused(FORBIDDEN, DENIED, NO_INDEX)
+        raise permission_denied(NO_INDEX)
     if not (servers := found.named(name)):
         return b"", 404, []
     return found.response(list(map(catalog.coordinate, servers)), with_consistency=False)

@@ -14,9 +14,9 @@ from flask import Blueprint, request
 
 from service.api.access import read_body
 from service.api.acl.guard import permission, view_checks
-from service.api.acl.resolver import DENIED
+from service.api.acl.resolver import permission_denied
 from service.api.http import params as parameters
-from service.api.http.errors import RequestRefused
+from service.api.http.errors import Denial, RequestRefused
 from service.api.http.responses import JSON, json_response, pretty, text
 from service.api.http.types import Environ, ResponseTuple
 from service.api.reads.queries import Query, Result, Source
@@ -106,9 +106,9 @@ def _may_fire(name: bytes) -> Authorizer:
         return services().permissions.require(request.environ, WRITE, "event", name)
     except RequestRefused as refused:
         # Consul responds to a denied permission with another status than to other errors.
-        raise RequestRefused(
-            refused.status if refused.text == DENIED else _FAILED, refused.text
-        ) from None
+        if refused.denial is Denial.INSUFFICIENT_PERMISSION:
+            raise permission_denied() from None
+        raise RequestRefused(_FAILED, refused.text) from None
 
 
 def _read_payload(environ: Environ) -> bytes:

@@ -10,8 +10,7 @@ from gevent.lock import BoundedSemaphore
 from gevent.threadpool import ThreadPool
 
 from service.api.acl.guard import permission, view_checks
-from service.api.acl.resolver import DENIED, FORBIDDEN
-from service.api.http.errors import RequestRefused
+from service.api.acl.resolver import permission_denied
 from service.api.native.problems import Problem
 from service.api.native.requests import Body
 from service.api.native.views import NativeBlueprint
@@ -51,7 +50,7 @@ blueprint = NativeBlueprint(__name__, any_datacenter=True)
 
 def _check_reader() -> None:
     if not local_rights().ranges(b""):
-        raise RequestRefused(FORBIDDEN, DENIED)
+        raise permission_denied()
 
 
 @blueprint.post("/v1/ui/validate")

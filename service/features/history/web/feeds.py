@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import gevent
 
-from service.api.acl.resolver import DENIED, FORBIDDEN
+from service.api.acl.resolver import permission_denied
 from service.api.http.errors import RequestRefused
 from service.api.reads.latch import Latch
 from service.api.reads.queries import KEYS_TABLE, Query, Result, Source
@@ -310,7 +310,7 @@ class _Feed:
             if stream.ended.ready:
                 continue
             if not is_allowed(stream):
-                stream.ended.fail(RequestRefused(FORBIDDEN, DENIED))
+                stream.ended.fail(permission_denied())
                 continue
             stream.cursor = following
             if not data or stream.offer(data):

@@ -11,8 +11,11 @@ from service.api.acl.documents import Document
 from service.api.acl.guard import OPEN, permission, view_checks
 from service.api.acl.permissions import secret_of
 from service.api.acl.records import refuse_while_off, write_params
-from service.api.acl.resolver import DENIED, FORBIDDEN, NOT_FOUND, is_expired
-from service.api.http.errors import RequestRefused
+from service.api.acl.resolver import (
+    is_expired,
+    permission_denied,
+    unknown_token,
+)
 from service.api.http.responses import json, json_response
 from service.api.http.types import ResponseTuple
 from service.api.native.problems import Problem
@@ -66,9 +69,9 @@ def log_out() -> ResponseTuple:
     find = partial(acl_rows.find_token, secret_hash=hashed)
     token = services().access.reads.in_transaction(find, Freshness(fresh=True))
     if token is None or is_expired(token):
-        raise RequestRefused(FORBIDDEN, NOT_FOUND)
+        raise unknown_token()
     if not token.auth_method:
-        raise RequestRefused(FORBIDDEN, DENIED)
+        raise permission_denied()
     services().instance(Logins).logout_pace.spend(token.accessor)
     services().backend.propose(encode(LogOut(hashed)))
     services().access_log.record_login(request.environ, "logout", token.accessor)
