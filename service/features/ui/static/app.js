@@ -1,5 +1,6 @@
 // Starts the UI, and connects each section of the address to its page.
 
+import { offerSignIn } from "./access/providers.js";
 import { signInHint, signInPage } from "./access/sign-in.js";
 import "./application/draft.js"; // On every page, it asks before a draft is lost.
 import { cluster, connect, watch } from "./cluster/connection.js";
@@ -13,7 +14,7 @@ import { mayLeave, reload, setTitle, startRouter } from "./lib/router.js";
 import { shareToken, token } from "./lib/token.js";
 import { button, linkButton } from "./parts/form.js";
 import { pageHead } from "./parts/layout.js";
-import { failure } from "./parts/notice.js";
+import { failure, onUnknownToken } from "./parts/notice.js";
 import { learnSecrets } from "./values/declared-secrets.js";
 
 /** The open page gets this time to be drawn. */
@@ -115,6 +116,7 @@ if (isCallback()) {
   main.ariaBusy = "false";
   passResult();
 } else {
+  onUnknownToken(offerSignIn);
   shareToken(() => mayLeave() && reload());
   startFrame();
   startRouter(renderPage);

@@ -5,7 +5,7 @@ import { fill, h } from "../lib/dom.js";
 import { logIn, readMethods } from "../lib/oidc.js";
 import { replaceToken } from "../lib/token.js";
 import { actions, button } from "../parts/form.js";
-import { failure } from "../parts/notice.js";
+import { failure, notice } from "../parts/notice.js";
 
 /** A button for each auth method for people; null if there is none. */
 export async function providerButtons(onSignedIn, kind) {
@@ -24,4 +24,11 @@ export async function providerButtons(onSignedIn, kind) {
   const buttons = methods.map(({ Name, DisplayName }, place) =>
     button(`Sign in with ${DisplayName}`, () => signIn(Name), place === 0 ? kind : undefined));
   return methods.length > 0 ? h("div.providers", actions(buttons), outcome) : null;
+}
+
+/** Let the user sign in without leaving the page, which may have unsaved changes. */
+export async function offerSignIn(message, title) {
+  const show = (...parts) => message.replaceChildren(...notice(...parts).children);
+  const buttons = await providerButtons(() => show("good", "You are signed in", "Now try it again."));
+  if (buttons) show("bad", title, "Your sign-in has ended. What you have typed stays here.", buttons);
 }

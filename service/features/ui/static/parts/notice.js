@@ -1,6 +1,5 @@
 // Messages with their next step. Each state has a shape, a colour and a word.
 
-import { providerButtons } from "../access/providers.js";
 import { h, svg } from "../lib/dom.js";
 
 const SHAPES = {
@@ -20,6 +19,16 @@ export const notice = (tone, title, detail, remedy) =>
     h("div.cause", mark(tone), h("strong", title), detail && h("p.quiet", detail)),
     remedy && h("div.remedy", remedy));
 
+let unknownTokenHandler = null;
+
+/**
+ * Call `handler(element, title)` whenever `failure` reports an unknown or expired token.
+ * The sign-in controls are built from this module, so it can't import them itself.
+ */
+export function onUnknownToken(handler) {
+  unknownTokenHandler = handler;
+}
+
 /** The message for an error. `title` says what did not happen, if that is certain. */
 export function failure(error, title = "That did not work") {
   if (error.uncertain) {
@@ -28,13 +37,6 @@ export function failure(error, title = "That did not work") {
   }
   const help = error.status === 403 && h("a", { href: "access" }, "What may your token do?");
   const message = notice("bad", title, error.message, help);
-  if (error.denied === "unknown-token") offerSignIn(message, title);
+  if (error.denied === "unknown-token") unknownTokenHandler?.(message, title);
   return message;
-}
-
-/** Let the user sign in without leaving the page, which may have unsaved changes. */
-async function offerSignIn(message, title) {
-  const show = (...parts) => message.replaceChildren(...notice(...parts).children);
-  const buttons = await providerButtons(() => show("good", "You are signed in", "Now try it again."));
-  if (buttons) show("bad", title, "Your sign-in has ended. What you have typed stays here.", buttons);
 }
