@@ -17,6 +17,6 @@ def test_the_page_is_up_to_date() -> None:
 def test_the_guide_names_existing_metrics() -> None:
     """An operator would search in vain for any other."""
     guide = "".join(path.read_text() for path in DOCS.glob("operations/*.md"))
-    named = set(re.findall(r"`kvorum_(\w+)", guide))
+    named = set(re.findall(r"`kvorum_(\w+)\b(?!-)", guide))  # volume names have a hyphen
     assert named
     assert named <= METRICS.keys()

@@ -121,8 +121,8 @@ BUGS: tuple[Bug, ...] = (
         Promise.LOCKS,
         "A lock delay is converted to the wrong unit, and so ends too early.",
         "service/agent/tasks/lock_delays.py",
-        "applied_ns + duration_ns",
-        "applied_ns + duration_ns // 1000",
+        "applied_ns + min(duration_ns, DELAY_NS_MAX)",
+        "applied_ns + min(duration_ns, DELAY_NS_MAX) // 1000",
         "kill",
     ),
     Bug(
