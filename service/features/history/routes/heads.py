@@ -163,9 +163,7 @@ def _kept_values(connection: Connection, who: Authorizer, prefix: bytes) -> str:
     Retention rules for keys that the client may not read are ignored.
     """
     rules = {
-        ruled: keep
-        for ruled, keep in rows.read_rules(connection).items()
-        if not ruled or who.ranges(ruled)
+        ruled: keep for ruled, keep in rows.read_rules(connection).items() if who.ranges(ruled)
     }
     own = rules.get(max((ruled for ruled in rules if prefix.startswith(ruled)), default=b""), True)
     if any(keep != own for ruled, keep in rules.items() if ruled.startswith(prefix)):
