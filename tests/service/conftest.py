@@ -1,6 +1,16 @@
 """Fixtures that the tests of the core share with those of the features."""
 
 from tests.support.api_worker import acl, make_agent, make_worker, page, worker
-from tests.support.state_node import entry_of, make_node, node
+from tests.support.state_node import entry_of, initial_level, make_node, node
 
-__all__ = ["acl", "entry_of", "make_agent", "make_node", "make_worker", "node", "page", "worker"]
+__all__ = [
+    "acl",
+    "entry_of",
+    "initial_level",
+    "make_agent",
+    "make_node",
+    "make_worker",
+    "node",
+    "page",
+    "worker",
+]

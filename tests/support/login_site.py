@@ -34,7 +34,6 @@ class LoginSite(Keeper):
     """Has the records of :func:`setup_requests`, and the key ``shop/a``."""
 
     def __init__(self, worker: Worker, provider: IdentityProvider) -> None:
-        worker.raise_level()
         super().__init__(worker)
         self.provider = provider
         for path, body in setup_requests(provider):

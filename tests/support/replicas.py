@@ -33,11 +33,6 @@ class Replicas:
             self.workers.append(worker := Worker(directory / str(number)))
             worker.agent.apply = partial(self._append, worker)  # type: ignore[method-assign]  # the log
         self.leader = self.workers[0]
-        self.leader.raise_level()
-        for worker in self.workers:
-            self.catch_up(worker)
-            worker.agent.tell(level=worker.agent.machine.level)
-            worker.until(lambda worker=worker: worker.client.node_state.level > 1)  # type: ignore[misc]  # binds
 
     @property
     def index(self) -> int:

@@ -11,7 +11,6 @@ import msgspec
 from gevent import get_hub
 
 from raft.core.model import Member
-from service.domain.levels import FEATURE_LEVEL
 from service.features.clients.model import Store
 from service.features.clients.samples import AskSamples
 from service.features.clients.tasks import SWEEP_SECONDS, Clients
@@ -80,13 +79,12 @@ class Agent:
 class Agents:
     """Three agents behind one worker. The worker talks to the agent ``at``."""
 
-    def __init__(self, worker: Worker, level: int = FEATURE_LEVEL) -> None:
+    def __init__(self, worker: Worker) -> None:
         self.worker = worker
         self.now = 1000.0
         self.nodes = [Agent(f"n{number}", self) for number in (1, 2, 3)]
         self.at = self.nodes[0]
         self.token = ""
-        worker.raise_level(level)
         worker.client.ask_feature = self._ask  # type: ignore[method-assign,assignment]  # a double
         worker.client.notify_feature = lambda request: self._ask(request, Any)  # type: ignore[method-assign]  # a double
 

@@ -9,7 +9,6 @@ from typing import Any
 
 from service.domain import codec
 from service.domain.commands import Command
-from service.domain.levels import FEATURE_LEVEL
 from service.features.clients.model import AskSurvey
 from service.features.rollouts.tasks import Driver
 from tests.support.api_worker import Worker
@@ -50,8 +49,8 @@ class Fleet(Agents):
     :ivar proposed: the commands of the leader.
     """
 
-    def __init__(self, worker: Worker, token: str = "", level: int = FEATURE_LEVEL) -> None:
-        super().__init__(worker, level)
+    def __init__(self, worker: Worker, token: str = "") -> None:
+        super().__init__(worker)
         self.token = token
         self.term = 1
         self.processes: list[Process] = []

@@ -2,14 +2,18 @@
 
 import tempfile
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from functools import cache
 from pathlib import Path
 
 import pytest
 
 from service.domain import codec, results
-from service.domain.commands import Command, KvDelete, KvPut
+from service.domain.commands import Command, KvDelete, KvPut, RaiseLevel
+from service.domain.levels import FEATURE_LEVEL, FIRST
+from service.domain.stored_texts.failures import text_of
 from service.features.state import REGISTRY
+from service.store.disk import files
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 
@@ -18,17 +22,28 @@ STAMP_MS = 1_700_000_000_000
 
 
 @cache
-def _empty_state(*_levels: int) -> dict[str, bytes]:
-    """The files of an empty state. They depend on the levels of the tables, which tests change."""
+def _empty_state(level: int, *_table_levels: int) -> dict[str, bytes]:
+    """Return the files of an empty state at a feature level.
+
+    :param _table_levels: only part of the cache key, because some tests patch the tables.
+    """
     with tempfile.TemporaryDirectory() as place:
-        KvMachine(Path(place), REGISTRY).close()
+        with closing(KvMachine(Path(place), REGISTRY)) as machine:
+            if level > FIRST:
+                # Migrate at index 0, so that a test's log starts at index 1 at every level.
+                machine._index = -1
+                machine.apply([(0, 0, entry(RaiseLevel(level)))])
         return {path.name: path.read_bytes() for path in Path(place).iterdir()}
 
 
-def open_machine(directory: Path) -> KvMachine:
-    """An empty directory gets a copy of an empty state, which is faster than creating one."""
-    if not any(directory.iterdir()):
-        for name, content in _empty_state(*(table.level for table in REGISTRY.tables)).items():
+def open_machine(directory: Path, *, initial_level: int = FEATURE_LEVEL) -> KvMachine:
+    """Open the state in a directory, or start an empty one at ``initial_level`` if there is none.
+
+    The empty state is copied from a template, which is much faster than creating its tables.
+    """
+    if not files.generations(directory):
+        template = _empty_state(initial_level, *(table.level for table in REGISTRY.tables))
+        for name, content in template.items():
             (directory / name).write_bytes(content)
     return KvMachine(directory, REGISTRY)
 
@@ -41,9 +56,9 @@ def discard_machine(machine: KvMachine) -> None:
 class Node:
     """A state machine with its reader, numbering entries by itself."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, initial_level: int = FEATURE_LEVEL) -> None:
         self.directory = directory
-        self.machine = open_machine(directory)
+        self.machine = open_machine(directory, initial_level=initial_level)
         self.reader = Reader(directory)
         self.term = 1
 
@@ -79,15 +94,29 @@ def entry(command: Command | None) -> bytes | None:
     return None if command is None else codec.stamp(codec.encode(command), STAMP_MS)
 
 
+def failure_messages(result: results.TxnResult) -> list[tuple[int, str]]:
+    """Return the position of each failed operation, with the message that a client would see."""
+    return [(position, text_of(failure)) for position, failure in result.failures]
+
+
 @pytest.fixture
-def make_node(tmp_path: Path) -> Iterator[Callable[[str], Node]]:
+def initial_level() -> int:
+    """Return the feature level at which the node and worker fixtures start.
+
+    To test an upgrade or an old level, use ``@pytest.mark.parametrize("initial_level", [6])``.
+    """
+    return FEATURE_LEVEL
+
+
+@pytest.fixture
+def make_node(tmp_path: Path, initial_level: int) -> Iterator[Callable[[str], Node]]:
     """Makes nodes, each in a directory of its own, and closes them."""
     nodes: list[Node] = []
 
     def make(name: str) -> Node:
         directory = tmp_path / name
         directory.mkdir(exist_ok=True)
-        nodes.append(Node(directory))
+        nodes.append(Node(directory, initial_level=initial_level))
         return nodes[-1]
 
     yield make

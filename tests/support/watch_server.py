@@ -25,7 +25,6 @@ class Server:
     """Serves the streams of a worker. Its sockets take only a few bytes."""
 
     def __init__(self, worker: Worker) -> None:
-        worker.raise_level()
         self.worker = worker
         self.buffers = Buffers(worker.reader.data_dir)
         self.feeds = services(worker.app).instance(feeds.Feeds)

@@ -26,11 +26,10 @@ from service.domain.acl.records import (
 )
 from service.domain.codec import decode, encode, stamp
 from service.domain.commands import AclChange, ReapTokens
-from service.features.state import REGISTRY
 from service.settings import load
-from service.store.machine import KvMachine
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
+from tests.support.state_node import open_machine
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -52,7 +51,7 @@ class Node:
     """
 
     def __init__(self, directory: Path, **given: str) -> None:
-        self.machine = KvMachine(directory, REGISTRY)
+        self.machine = open_machine(directory)
         self.machine.apply([(1, 1, None)])
         self.reader = Reader(directory)
         environment = {"KVORUM_NAME": "n1", "KVORUM_DATA_DIR": str(directory)}

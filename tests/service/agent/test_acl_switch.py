@@ -17,10 +17,9 @@ from service.agent.tasks import acl_switch
 from service.agent.tasks.acl_switch import AclSwitch
 from service.domain.codec import decode, encode, stamp
 from service.domain.commands import SwitchAcl
-from service.features.state import REGISTRY
 from service.settings import load
-from service.store.machine import KvMachine
 from service.store.rows.acl import Switch
+from tests.support.state_node import open_machine
 
 
 class Node:
@@ -30,7 +29,7 @@ class Node:
     """
 
     def __init__(self, directory: Path, *, enabled: bool) -> None:
-        self.machine = KvMachine(directory, REGISTRY)
+        self.machine = open_machine(directory)
         environ = {"KVORUM_DATA_DIR": str(directory), "KVORUM_ACL_ENABLED": str(enabled).lower()}
         self.told: list[Switch] = []
         self.switch = AclSwitch(load(environ), self.told.append)

@@ -72,6 +72,7 @@ def random_command(dice: Random) -> Command:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(by_form(full=20, short=2)))
+@pytest.mark.parametrize("initial_level", [1])
 def test_each_early_result_equals_the_applied_one(
     node: Node, predict: EarlyResults, seed: int
 ) -> None:
@@ -104,10 +105,10 @@ def test_only_the_first_use_of_a_key_is_predicted_and_only_with_a_readable_state
     def fail(_read: object) -> None:
         raise StateUnreadable("the state is being repaired")
 
-    applied = entries_of([RaiseLevel(FEATURE_LEVEL), once("stored")], 1)
+    applied = entries_of([once("stored")], 1)
     node.machine.apply([(entry.index, 1, entry.data) for entry in applied])
-    found = predict(entries_of([once("stored"), once("new"), once("new")], 3))
-    found += predict(entries_of([once("new"), once("other")], 6))
+    found = predict(entries_of([once("stored"), once("new"), once("new")], 2))
+    found += predict(entries_of([once("new"), once("other")], 5))
     monkeypatch.setattr(node.reader, "tables", fail)
-    found += predict(entries_of([once("third")], 8))
+    found += predict(entries_of([once("third")], 7))
     assert [bool(result) for result in found] == [False, True, False, False, True, False]

@@ -42,10 +42,9 @@ from service.domain.entries import Row, Session
 from service.domain.levels import FEATURE_LEVEL
 from service.domain.rollouts import SetProtection, Trial
 from service.errors import CommandInvalid
-from service.features.state import REGISTRY
 from service.ipc.shared_memory import LeasePage, LeaseView, place_of
-from service.store.machine import KvMachine
 from service.store.reader import Reader
+from tests.support.state_node import open_machine
 from tests.tools.fuzz.by_type import maker_of
 from tests.tools.fuzz.values import KEYS as DRAWN_KEYS
 
@@ -157,7 +156,7 @@ class Leader:
     """A machine, and what is told of its entries before it gets them."""
 
     def __init__(self, directory: Path) -> None:
-        self.machine = KvMachine(directory, REGISTRY)
+        self.machine = open_machine(directory)
         self.reader = Reader(directory)
         self.page = LeasePage()
         self.view = LeaseView(self.page.path)
@@ -413,7 +412,6 @@ def test_put_refused_by_a_schema_is_not_predicted_to_succeed(log: list[Command],
     """Schemas come and go, also in the batch of the put."""
     with TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as directory:
         leader = Leader(Path(directory))
-        leader.commit([commands.RaiseLevel(FEATURE_LEVEL)])
         for begin in range(0, len(log), step):
             for told, answer in leader.commit(log[begin : begin + step]):
                 assert told is None or answer != results.UNCHECKED
@@ -430,7 +428,6 @@ def test_a_write_below_a_protected_prefix_is_not_acknowledged_early(tmp_path: Pa
         commands.KvDeleteTree(b""),
         commands.Permitted(0, put),
     ]
-    leader.commit([commands.RaiseLevel(FEATURE_LEVEL)])
     pairs = leader.commit([put, SetProtection(b"a/", Trial(["1"], 1000, 1000)), *inside])[2:]
     for told, answer in pairs + leader.commit(inside):
         assert (told, answer.startswith(results.PROTECTED)) == (None, True)
@@ -445,7 +442,6 @@ def test_result_of_a_put_is_predicted_only_if_no_schema_can_apply_to_its_key(
     leader = Leader(tmp_path)
     inside = KvPut(b"a/b", b"1")
     outside = KvPut(b"ab", b"1")
-    leader.commit([commands.RaiseLevel(FEATURE_LEVEL)])
     pairs = leader.commit([inside, commands.SetSchema(b"a/", b"{}"), inside, outside])
     pairs += leader.commit([inside, outside])
     assert [told is not None for told, _ in pairs] == [True, False, False, False, False, True]
@@ -461,9 +457,7 @@ def test_every_command_has_only_its_declared_effects(tmp_path: Path, kind: type)
     make = maker_of(msgspec.inspect.type_info(kind))
     leader = Leader(tmp_path)
     tried = 0
-    leader.commit(
-        [commands.RaiseLevel(FEATURE_LEVEL), *(KvPut(key, b"old") for key in DRAWN_KEYS if key)]
-    )
+    leader.commit([KvPut(key, b"old") for key in DRAWN_KEYS if key])
     while tried < 15:
         data = bytes([FEATURE_LEVEL]) + msgspec.msgpack.encode(make(dice))
         try:

@@ -11,17 +11,16 @@ import pytest
 from raft.errors import NotLeader
 from raft.testing.servers import until
 from service.agent.tasks import leader_loop
-from service.domain.codec import encode, stamp
+from service.domain.codec import stamp
 from service.domain.commands import KvPut, RaiseLevel, SwitchAcl
 from service.domain.levels import FEATURE_LEVEL
-from service.features.state import REGISTRY
 from service.ipc import protocol
 from service.ipc.feature_requests import wrap
-from service.store.machine import KvMachine
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
 from tests.support.agent import fake_workers
 from tests.support.agent.contexts import make_context
+from tests.support.state_node import open_machine
 
 NEVER_SECONDS = 1e6
 
@@ -32,12 +31,12 @@ class Leader:
     :ivar outcomes: what the next steps return or raise.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, initial_level: int) -> None:
         self.leads = True
         self.observers: list[Callable[[Any], None]] = []
         self.steps = 0
         self.outcomes: list[float | Exception] = []
-        self.state = KvMachine(directory, REGISTRY)
+        self.state = open_machine(directory, initial_level=initial_level)
         self.reader = Reader(directory)
         self.context, self.registered = make_context(self, self.state, self.reader)
 
@@ -82,10 +81,10 @@ class Leader:
 
 
 @pytest.fixture
-def leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
+def leader(tmp_path: Path, initial_level: int, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
     """A leader at the first feature level."""
     monkeypatch.setattr(leader_loop, "WAKEUP_GAP_SECONDS", 0)
-    made = Leader(tmp_path)
+    made = Leader(tmp_path, initial_level)
     yield made
     made.reader.close()
     made.state.close()
@@ -104,6 +103,7 @@ def test_a_task_starts_when_the_node_begins_to_lead(leader: Leader) -> None:
     leader.run(scenario)
 
 
+@pytest.mark.parametrize("initial_level", [1])
 def test_a_task_waits_for_its_feature_level(leader: Leader) -> None:
     """Its tables may not exist before."""
 
@@ -117,8 +117,6 @@ def test_a_task_waits_for_its_feature_level(leader: Leader) -> None:
 
 def test_a_task_wakes_when_its_table_changes(leader: Leader) -> None:
     """Other changes don't wake it."""
-    leader.state.apply([(1, 1, stamp(encode(RaiseLevel(FEATURE_LEVEL)), 1))])
-    leader.state.take_changes()
 
     async def scenario() -> None:
         await leader.has_made(1)

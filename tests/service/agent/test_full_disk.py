@@ -17,16 +17,15 @@ from service.agent.machine import ObservedMachine, translate_errors
 from service.domain.codec import encode, stamp
 from service.domain.commands import KvPut
 from service.errors import StateUnreadable
-from service.features.state import REGISTRY
 from service.store.dbapi import dbapi2
 from service.store.disk import files
-from service.store.machine import KvMachine
+from tests.support.state_node import open_machine
 
 
 @pytest.fixture
 def machine(tmp_path: Path) -> ObservedMachine:
     """A machine that holds something."""
-    made = ObservedMachine(KvMachine(tmp_path, REGISTRY), tmp_path)
+    made = ObservedMachine(open_machine(tmp_path), tmp_path)
     put(made, 1, b"small")
     return made
 
@@ -137,7 +136,7 @@ def test_blocking_queries_are_rechecked_after_the_store_is_reopened(
     """
     machine.changes.clear()
     machine.store.close()
-    machine.replace(KvMachine(tmp_path, REGISTRY))
+    machine.replace(open_machine(tmp_path))
     assert machine.changes.popleft().everything
     put(machine, 2, b"x")
     machine.store.close()

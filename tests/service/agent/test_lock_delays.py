@@ -26,8 +26,7 @@ from service.domain.commands import (
 from service.domain.conditions import Condition
 from service.domain.entries import Session
 from service.domain.results import decode as decode_result
-from service.features.state import REGISTRY
-from service.store.machine import KvMachine
+from tests.support.state_node import open_machine
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -58,7 +57,7 @@ class Leader:
     """
 
     def __init__(self, directory: Path) -> None:
-        self.machine = KvMachine(directory, REGISTRY)
+        self.machine = open_machine(directory)
         self.now_ns = 10**12
         self.delays = LockDelays(self.machine, lambda: self.now_ns)
 

@@ -19,6 +19,7 @@ from service.agent.membership.joining import Joined, Joining
 from service.agent.membership.member_requests import Envelope
 from service.agent.membership.members import Refused, addition, find
 from service.agent.membership.removal import MemberView, check_disk, until_removed
+from service.domain.levels import FEATURE_LEVEL
 from service.errors import FormationFailed
 from service.ipc import membership as ask
 from tests.support.agent.membership_cluster import (
@@ -107,7 +108,7 @@ def test_unreachable_or_foreign_server_is_not_added() -> None:
     """
 
     async def scenario(world: MembershipCluster) -> None:
-        empty = Hello(VERSION, "d", "d1", [], None)
+        empty = Hello(VERSION, "d", "d1", [], None, level=FEATURE_LEVEL)
         for hello, expected, more in (
             (None, ask.UNREACHABLE, {}),
             (msgspec.structs.replace(empty, version=99), ask.UNREACHABLE, {}),

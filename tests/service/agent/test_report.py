@@ -24,11 +24,10 @@ from service.agent.node_context import NodeContext
 from service.agent.report import create_report
 from service.domain.codec import encode, stamp
 from service.domain.commands import KvPut
-from service.features.state import REGISTRY
 from service.features.ui.survey import vitals_of
 from service.ipc import protocol, report
 from service.settings import load
-from service.store.machine import KvMachine
+from tests.support.state_node import open_machine
 
 ME = Identity(1, "n1", "i1")
 CONFIGURATION = Configuration(
@@ -71,7 +70,7 @@ def context(directory: Path, *, cluster: Cluster | None = None) -> NodeContext:
 
     return NodeContext(
         ME,
-        ObservedMachine(KvMachine(directory, REGISTRY), directory),
+        ObservedMachine(open_machine(directory), directory),
         Bootstrap(ME, [], cluster, call),
         Certificates(load({})),
         tick_ms=20,

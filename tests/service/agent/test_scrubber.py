@@ -15,8 +15,7 @@ from service.agent.integrity.scrubber import Scrubber
 from service.agent.machine import ObservedMachine
 from service.domain.codec import encode, stamp
 from service.domain.commands import KvPut
-from service.features.state import REGISTRY
-from service.store.machine import KvMachine
+from tests.support.state_node import open_machine
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -34,7 +33,7 @@ def entry(index: int, value: bytes) -> tuple[int, int, bytes]:
 @pytest.fixture
 def machine(tmp_path: Path) -> Iterator[ObservedMachine]:
     """A state of some mebibytes, all of it in the file."""
-    made = ObservedMachine(KvMachine(tmp_path, REGISTRY), tmp_path)
+    made = ObservedMachine(open_machine(tmp_path), tmp_path)
     made.apply([entry(index, b"v" * 2_000) for index in range(1, 2_001)])
     assert made.checkpoint() == 2_000
     yield made
@@ -119,7 +118,7 @@ def test_damage_found_while_applying_stops_the_node(tmp_path: Path) -> None:
     """A tree that SQLite can't follow any more stops the node at that entry with the same error;
     nothing of the batch is applied.
     """
-    first = ObservedMachine(KvMachine(tmp_path, REGISTRY), tmp_path)
+    first = ObservedMachine(open_machine(tmp_path), tmp_path)
     first.apply([entry(index, b"v" * 2_000) for index in range(1, 2_001)])
     assert first.checkpoint() == 2_000
     path = tmp_path / "state-1.db"

@@ -27,9 +27,8 @@ from service.domain.commands import (
     SessionRenew,
 )
 from service.domain.entries import Session
-from service.features.state import REGISTRY
 from service.store.changes import Timer, TimerKind
-from service.store.machine import KvMachine
+from tests.support.state_node import open_machine
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -54,7 +53,7 @@ class Node:
     """A state with its expiry, and a clock that is moved by hand."""
 
     def __init__(self, directory: Path) -> None:
-        self.machine = KvMachine(directory, REGISTRY)
+        self.machine = open_machine(directory)
         self.now = 100.0
         self.expiry = SessionExpiry(self.machine, lambda: self.now)
         self.expiry.tick(self.now, has_leader=True)

@@ -19,10 +19,9 @@ from service.agent.node_context import NodeContext
 from service.domain.codec import decode, encode, is_check, stamp
 from service.domain.commands import CheckState, Command, KvDeleteTree, KvPut
 from service.errors import StateUnreadable
-from service.features.state import REGISTRY
 from service.store.digests import KEPT, Digests, Stage, StateDigest
 from service.store.disk.digest import Held
-from service.store.machine import KvMachine
+from tests.support.state_node import open_machine
 
 PATIENCE_SECONDS = 20.0
 CLUSTER = "c1"
@@ -34,7 +33,7 @@ class Node:
     def __init__(self, directory: Path, name: str = "n1") -> None:
         directory.mkdir()
         self.name = name
-        self.machine = ObservedMachine(KvMachine(directory, REGISTRY), directory)
+        self.machine = ObservedMachine(open_machine(directory), directory)
 
     def apply(self, *commands: Command) -> int:
         """Apply a batch; the index of its last entry."""

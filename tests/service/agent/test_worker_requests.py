@@ -10,6 +10,7 @@ import pytest
 from raft.errors import LeadershipLost, NotLeader, ProposalTimeout, ProposalTooLarge, RaftError
 from raft.testing.servers import Servers
 from service.agent import worker_requests as module
+from service.domain.levels import FEATURE_LEVEL
 from service.domain.results import CommandFailed, encode
 from service.ipc import protocol
 from service.ipc.membership import Reply
@@ -222,7 +223,7 @@ def test_worker_gets_the_node_state_on_connect_and_change() -> None:
     async def scenario(node: Node) -> None:
         node.greet()
         assert node.worker.last() == protocol.NodeState(
-            False, False, 0.0, 9, 4, False, "the cluster is not formed yet", level=2
+            False, False, 0.0, 9, 4, False, "the cluster is not formed yet", level=FEATURE_LEVEL
         )
         node.serve()
         node.server.observers[0]("anything")

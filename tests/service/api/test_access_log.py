@@ -22,7 +22,6 @@ class Audited:
     """A worker with the access log on, and a token that may write ``shop/``."""
 
     def __init__(self, worker: Any, caplog: pytest.LogCaptureFixture) -> None:
-        worker.raise_level()
         self.acl = Keeper(worker)
         self.acl.put("/v1/kv/shop/a", VALUE.encode())
         token = self.acl.token('key_prefix "shop/" { policy = "write" }')

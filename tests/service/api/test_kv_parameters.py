@@ -50,7 +50,6 @@ def parameters_read(
     """
     # The cache only registers its handler if Redis is configured, but Redis needn't be running.
     acl = Keeper(make_worker(**ON, redis_url=f"redis://127.0.0.1:{free_ports(1)[0]}"))
-    acl.worker.raise_level()
     seen: set[str] = set()
     monkeypatch.setattr(params, "split_query", lambda text: RecordingQuery(text, seen))
     monkeypatch.setattr(params, "_remembered", params._parse)

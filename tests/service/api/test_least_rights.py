@@ -10,6 +10,7 @@ import pytest
 
 from service.domain import codec, commands
 from service.domain.acl import rules
+from service.domain.levels import FEATURE_LEVEL
 from service.domain.results import decode_txn
 from service.store.disk import engine
 from service.store.rows import acl as acl_rows
@@ -164,15 +165,11 @@ def keys_of(reply: Any) -> list[str]:
     return [result["KV"]["Key"] for result in json.loads(reply.body)["Results"]]
 
 
-@pytest.mark.parametrize("upgraded", [False, True])
-def test_forbidden_reads_are_removed_from_a_transaction_before_it_is_replicated(
-    acl: Any, upgraded: bool
-) -> None:
+@pytest.mark.parametrize("initial_level", [2, FEATURE_LEVEL])
+def test_forbidden_reads_are_removed_from_a_transaction_before_it_is_replicated(acl: Any) -> None:
     """The errors of other operations keep their positions. As in Consul, a transaction that only
     reads also reports a forbidden key that is missing.
     """
-    if upgraded:
-        acl.worker.raise_level(3)
     secret = acl.token(APP)["SecretID"]
     store(acl, "secret/a")
     sent = proposed(acl)
@@ -192,7 +189,6 @@ def test_only_readable_keys_count_towards_the_transaction_result_limit(
     acl: Any, monkeypatch: pytest.MonkeyPatch, more: list[Any]
 ) -> None:
     """Many tiny keys exceed the limit, but only for a token that may read them."""
-    acl.worker.raise_level(3)
     secret = acl.token(APP)["SecretID"]
     store(acl, "app/a", *(f"app/hidden/{number}" for number in range(20)), "app/z")
     monkeypatch.setattr(txn_reads, "ANSWER_BYTES_MAX", 10 * txn_reads.ROW_BYTES)
@@ -207,7 +203,6 @@ def test_written_values_count_towards_the_result_limit(
     acl: Any, monkeypatch: pytest.MonkeyPatch, verb: str
 ) -> None:
     """A transaction can't multiply its own value without a limit."""
-    acl.worker.raise_level(3)
     monkeypatch.setattr(txn_reads, "ANSWER_BYTES_MAX", 10_000)
     write = kv("set", "a", Value="eHh4" * 1_000)
     assert acl.put("/v1/txn", [write, *[kv(verb, "a")] * 4])[0] == 409
@@ -218,15 +213,23 @@ def test_transaction_with_writes_has_a_lower_result_size_limit_than_a_read_only_
     acl: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The lower limit applies only if the result passes through the agents."""
-    acl.worker.raise_level(3)
     store(acl, "a", "ab")
     monkeypatch.setattr(txn_reads, "WRITING_BYTES_MAX", 2 * txn_reads.ROW_BYTES)
     assert acl.put("/v1/txn", [kv("get-tree", "a")])[0] == 200
     assert acl.put("/v1/txn", [kv("get-tree", "a"), kv("delete", "b")])[0] == 409
 
 
+@pytest.mark.parametrize("initial_level", [2])
+def test_get_or_empty_with_a_write_requires_level_3(acl: Any) -> None:
+    """Older nodes don't know the verb."""
+    assert acl.put("/v1/txn", [kv("get-or-empty", "a"), kv("delete", "c")])[0] == 501
+    older = commands.Txn([commands.TxnOperation("get-or-empty", b"a")])
+    result = decode_txn(acl.worker.agent.apply(codec.stamp(codec.encode(older), 1)))
+    assert result.failures == [(0, 'unknown KV verb "get-or-empty"')]
+
+
 def test_get_or_empty_returns_an_empty_entry_for_a_missing_key(acl: Any) -> None:
-    """A missing key is an empty entry. Together with a write, the verb needs feature level 3."""
+    """This holds both in read-only transactions and in those that write."""
     store(acl, "a")
     reads = [kv("get-or-empty", "a"), kv("get-or-empty", "b")]
 
@@ -235,11 +238,6 @@ def test_get_or_empty_returns_an_empty_entry_for_a_missing_key(acl: Any) -> None
         return [(result["KV"]["Value"], result["KV"]["ModifyIndex"] > 0) for result in results]
 
     assert entries(reads) == [("dg==", True), (None, False)]
-    assert acl.put("/v1/txn", [*reads, kv("delete", "c")])[0] == 501
-    older = commands.Txn([commands.TxnOperation("get-or-empty", b"a")])
-    result = decode_txn(acl.worker.agent.apply(codec.stamp(codec.encode(older), 1)))
-    assert result.failures == [(0, 'unknown KV verb "get-or-empty"')]
-    acl.worker.raise_level(3)
     assert entries([*reads, kv("delete", "c")]) == [("dg==", True), (None, False)]
 
 
@@ -274,20 +272,20 @@ def attempt(acl: Any, token: str, value: bytes) -> tuple[int, bool]:
 
 def test_idempotency_keys_belong_to_their_token(acl: Any) -> None:
     """Two tokens use the same idempotency key, and neither notices the other."""
-    acl.worker.raise_level(3)
     secret = acl.token(APP)["SecretID"]
     for replayed in (False, True):
         assert attempt(acl, secret, b"1") == attempt(acl, acl.secret, b"2") == (200, replayed)
     assert attempt(acl, secret, b"2") == (422, False)
 
 
+@pytest.mark.parametrize("initial_level", [2])
 def test_write_retried_after_a_cluster_upgrade_is_applied_once(acl: Any) -> None:
     """The stored result is found, although the row has no owner and the command has changed."""
     secret = acl.token(APP)["SecretID"]
     operations = [kv("get-tree", "s"), kv("get-tree", "a"), kv("set", "app/b")]
     first = acl.call("PUT", "/v1/txn", operations, secret, Idempotency_Key="t")
     assert attempt(acl, secret, b"1") == (200, False)
-    acl.worker.raise_level(3)
+    acl.worker.raise_level()
     assert attempt(acl, secret, b"1") == (200, True)
     again = acl.call("PUT", "/v1/txn", operations, secret, Idempotency_Key="t")
     assert (again.body, again.headers[REPLAYED]) == (first.body, "true")
@@ -295,7 +293,6 @@ def test_write_retried_after_a_cluster_upgrade_is_applied_once(acl: Any) -> None
 
 def test_write_retried_after_the_acl_is_turned_off_gets_422(acl: Any) -> None:
     """A request without an owner finds the idempotency keys of all tokens."""
-    acl.worker.raise_level(3)
     assert attempt(acl, acl.secret, b"1") == (200, False)
     acl.worker.app.extensions["kvorum"].access.permissions.enabled = False
     assert attempt(acl, acl.secret, b"1") == (422, False)

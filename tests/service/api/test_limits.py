@@ -217,12 +217,17 @@ def test_cache_control_max_age_with_two_sign_characters_is_refused(
     assert worker.call("GET", "/v1/kv/x", Cache_Control=f"max-age={age}").status == status
 
 
+@pytest.mark.parametrize("initial_level", [2])
+def test_write_errors_quote_the_whole_key_below_level_3(worker: Any) -> None:
+    """Older nodes must store the same result."""
+    long = "k" * 20_000
+    assert long.encode() in _txn(worker, {"Verb": "cas", "Key": long, "Index": 5}).body
+
+
 def test_errors_quote_the_start_of_long_text(worker: Any) -> None:
-    """A write quotes the whole key below level 3, because older nodes store the same result."""
+    """Error responses stay small, however long the input is."""
     long = "k" * 20_000
     write = {"Verb": "cas", "Key": long, "Index": 5}
-    assert long.encode() in _txn(worker, write).body
-    worker.raise_level(3)
     for operation, status, text in (
         (write, 409, b"... (length 20000), index is stale"),
         ({"Verb": "get", "Key": long}, 409, b"... (length 20000) doesn't exist"),

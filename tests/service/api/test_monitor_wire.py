@@ -187,7 +187,6 @@ def test_every_stream_tells_proxies_not_to_buffer(
     """The return type of a view says that it streams."""
     monkeypatch.setattr(overview_routes, "_news", lambda *_: None)
     monkeypatch.setattr(overview_routes._Streams, "_lines", lambda *_: iter([b"{}"]))
-    worker.raise_level()
     found = {}
     for rule in worker.app.url_map.iter_rules():
         view = worker.app.view_functions[rule.endpoint]

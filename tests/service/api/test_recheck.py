@@ -12,7 +12,6 @@ import pytest
 
 from service.api.acl import resolver
 from service.domain import codec, commands
-from service.domain.levels import FEATURE_LEVEL
 from service.errors import OutcomeUnknown
 from service.ipc import protocol
 from service.worker.body import BodyBroken
@@ -30,8 +29,6 @@ class Doomed:
         self._acl = acl
         self._token = acl.token(MANAGER)
         self.header = {"X_Consul_Token": self._token["SecretID"]}
-        acl.worker.agent.tell(level=FEATURE_LEVEL)
-        acl.worker.until(lambda: acl.worker.client.node_state.level == FEATURE_LEVEL)
 
     def delete(self) -> None:
         """Delete the token."""

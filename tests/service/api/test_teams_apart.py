@@ -8,6 +8,7 @@ import gevent
 import pytest
 
 from service.api.sessions import ownership
+from service.domain.levels import FEATURE_LEVEL
 from tests.support.acl_keeper import Keeper
 from tests.support.simulated_fleet import Fleet
 
@@ -43,7 +44,6 @@ def permitted_uses(acl: Keeper, session: str, token: str, key: str) -> tuple[str
 @pytest.mark.parametrize("is_replaced", [True, False])
 def test_only_its_team_can_use_a_session(acl: Keeper, holds_key: bool, is_replaced: bool) -> None:
     """This also holds after the creator's deletion, and for each spelling of the id."""
-    acl.worker.raise_level()
     shop, blog = team(acl, "shop/"), team(acl, "blog/")
     session = new_session(acl, shop)
     if holds_key:
@@ -57,7 +57,8 @@ def test_only_its_team_can_use_a_session(acl: Keeper, holds_key: bool, is_replac
     assert permitted_uses(acl, session, shop, "shop/lock") == USES
 
 
-@pytest.mark.parametrize("level", [5, 6])
+@pytest.mark.parametrize("level", [5, FEATURE_LEVEL])
+@pytest.mark.parametrize("initial_level", [1])
 def test_keys_protect_a_session_from_before_the_upgrade(acl: Keeper, level: int) -> None:
     """Its creator is unknown, and can still use it."""
     shop, blog = team(acl, "shop/"), team(acl, "blog/")
@@ -87,7 +88,6 @@ def test_no_field_makes_a_session_large(acl: Keeper, fields: dict[str, Any]) -> 
 def test_a_token_gets_a_share_of_the_sessions(acl: Keeper, monkeypatch: pytest.MonkeyPatch) -> None:
     """Concurrent requests can't exceed it, and the end of a session frees its place."""
     monkeypatch.setattr(ownership, "SESSIONS_MAX", 8)
-    acl.worker.raise_level()
     shop, blog = team(acl, "shop/"), team(acl, "blog/")
     first = new_session(acl, shop)
     rush = [gevent.spawn(acl.put, "/v1/session/create", token=shop) for _ in range(20)]

@@ -37,10 +37,10 @@ from service.domain.commands import (
     RestorePart,
 )
 from service.features.backup import record_kinds
-from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
+from tests.support.state_node import open_machine
 
 pytestmark = pytest.mark.slow
 
@@ -320,17 +320,17 @@ def test_acl_tables_match_the_reference_model_regardless_of_batch_size(
         at = {name: Path(directory) / name for name in ("whole", "cut", "single", "copy")}
         for path in at.values():
             path.mkdir()
-        whole = KvMachine(at["whole"], REGISTRY)
-        cut = KvMachine(at["cut"], REGISTRY)
-        copy = KvMachine(at["copy"], REGISTRY)
+        whole = open_machine(at["whole"])
+        cut = open_machine(at["cut"])
+        copy = open_machine(at["copy"])
         assert apply(whole, entries, set()) == expected
         assert apply(cut, entries, cuts) == expected
-        single = KvMachine(at["single"], REGISTRY)
+        single = open_machine(at["single"])
         outcome = apply(single, entries[:half], set(range(half)))
         if half:
             transfer(single, copy)
         single.close()
-        single = KvMachine(at["single"], REGISTRY)
+        single = open_machine(at["single"])
         assert outcome + apply(single, entries, set(range(len(entries)))) == expected
         assert outcome + apply(copy, entries, cuts) == expected
         machines = [whole, cut, single, copy]

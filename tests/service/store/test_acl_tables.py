@@ -20,10 +20,10 @@ from service.domain.acl.records import (
 from service.domain.codec import encode, stamp
 from service.domain.commands import AclChange, Command, ReapTokens
 from service.domain.results import AclResult, decode_acl
-from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
+from tests.support.state_node import open_machine
 
 STAMP_MS = 1_000
 TOKEN = Token("a" * 36, secret_hash("s"), "s", policies=[MANAGEMENT_ID])
@@ -47,7 +47,7 @@ def test_change_based_on_an_outdated_acl_has_no_effect(tmp_path: Path) -> None:
     """A change that was judged by an older ACL does nothing; one judged by the present ACL is
     whole, with the leader's time and the entry's index.
     """
-    machine = KvMachine(tmp_path, REGISTRY)
+    machine = open_machine(tmp_path)
     assert decode_acl(
         apply(
             machine, AclChange(0, [management_policy(), anonymous_token(), TOKEN], bootstraps=True)
@@ -66,7 +66,7 @@ def test_change_based_on_an_outdated_acl_has_no_effect(tmp_path: Path) -> None:
     )
     assert set(found.tokens) == {TOKEN.accessor, ANONYMOUS_ID}
     assert found.indexes == dict.fromkeys(("acl", "acl-bootstrap", "acl-policies", "acl-tokens"), 1)
-    assert machine.take_changes().tables == [acl_rows.TABLE]
+    assert machine.take_changes().tables == [acl_rows.TABLE, "changes"]
     assert decode_acl(apply(machine, AclChange(1, deletes=[row_id(POLICIES, MANAGEMENT_ID)]))).ok
     assert not acl(tmp_path).policies
     assert acl(tmp_path).indexes["acl-tokens"] == 1
@@ -76,7 +76,7 @@ def test_change_based_on_an_outdated_acl_has_no_effect(tmp_path: Path) -> None:
 
 def test_token_and_policy_may_share_an_id(tmp_path: Path) -> None:
     """A client may choose a token's accessor: that of a policy's id does not touch the policy."""
-    machine = KvMachine(tmp_path, REGISTRY)
+    machine = open_machine(tmp_path)
     policy = Policy(TOKEN.accessor, "p", "", "")
     apply(machine, AclChange(0, [policy]))
     apply(machine, AclChange(1, [TOKEN]))
@@ -89,7 +89,7 @@ def test_token_expiry_is_decided_by_the_timestamp_of_the_log_entry(tmp_path: Pat
     """A lifetime counts from the entry's time; the entry that reaps decides by its own time
     alone.
     """
-    machine = KvMachine(tmp_path, REGISTRY)
+    machine = open_machine(tmp_path)
     apply(machine, AclChange(0, [msgspec.structs.replace(TOKEN, lifetime_ns=500 * 10**6)]))
     assert acl(tmp_path).tokens[TOKEN.accessor].expires_ns == 1_500 * 10**6
     apply(machine, ReapTokens(), 1_499)

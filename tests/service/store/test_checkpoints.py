@@ -91,10 +91,15 @@ def test_a_checkpoint_is_due_after_many_changes(
     """Counted since the last one began, whatever became of it: a reader that holds it up must not
     have it tried after each entry.
     """
-    monkeypatch.setattr(machine, "CHANGES_MAX", 9)
+    node.apply(KvPut(b"k", b"created"))
+    before = node.machine._connection.total_changes
+    node.apply(KvPut(b"k", b"replaced"))
+    rows_per_put = node.machine._connection.total_changes - before
+    node.machine.checkpoint()
+    monkeypatch.setattr(machine, "CHANGES_MAX", 3 * rows_per_put)
     due = []
     for number in range(4):
-        node.apply(KvPut(b"k", b"%d" % number))  # three rows: the key, and twice the applied index
+        node.apply(KvPut(b"k", b"%d" % number))
         due.append(node.machine.checkpoint_due())
     assert due == [False, False, True, True]
     connections = node.reader._connections or node.reader._replace(None)

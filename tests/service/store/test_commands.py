@@ -111,21 +111,21 @@ def test_gap_or_repetition_in_indexes_is_refused(node: Node, entry_of: EntryOf) 
     assert node.machine.applied() == (0, 0)
 
 
-def test_batch_of_puts_needs_one_sql_write(node: Node) -> None:
-    """A batch of puts, conditional ones too, costs one lookup at most and one write, between the
-    statements of the transaction: few hand-overs of the interpreter lock.
+def test_sql_statement_count_does_not_grow_with_a_batch_of_puts(node: Node) -> None:
+    """Each statement releases the GIL, so a batch shares them. CAS adds a single lookup."""
 
-    (SQLite reports a statement anew for each row that fires a trigger.)
-    """
+    def count_statements(numbers: range, cas: int | None = None) -> int:
+        # A set, because SQLite reports a statement again for each row that fires a trigger.
+        statements: set[str] = set()
+        node.machine._connection.set_trace_callback(statements.add)
+        node.apply(*(KvPut(b"%d" % number, b"v", cas=cas) for number in numbers))
+        node.machine._connection.set_trace_callback(None)
+        return len(statements)
+
     node.apply(KvPut(b"k", b"v"))
-    statements: list[str] = []
-    node.machine._connection.set_trace_callback(statements.append)
-    node.apply(*(KvPut(b"%d" % number, b"v") for number in range(64)))
-    assert [text.split()[0] for text in dict.fromkeys(statements)][1:-2] == ["INSERT"]
-    statements.clear()
-    node.apply(*(KvPut(b"%d" % number, b"w", cas=0) for number in range(60, 80)))
-    assert [text.split()[0] for text in dict.fromkeys(statements)][1:-2] == ["WITH", "INSERT"]
-    node.machine._connection.set_trace_callback(None)
+    small_batch = count_statements(range(2))
+    assert count_statements(range(2, 66)) == small_batch
+    assert count_statements(range(60, 80), cas=0) == small_batch + 1
 
 
 def test_empty_batch_does_nothing(node: Node) -> None:

@@ -21,9 +21,8 @@ import pytest
 from raft import Entry, EntryKind
 from service.agent.early_results import EarlyResults
 from service.domain import codec
-from service.domain.commands import Command, KvPut, Once, Permitted, RaiseLevel, Txn, TxnOperation
+from service.domain.commands import Command, KvPut, Once, Permitted, Txn, TxnOperation
 from service.domain.history import SetRetention, TrimHistory
-from service.domain.levels import FEATURE_LEVEL
 from service.domain.origin import Origin
 from service.domain.plain_puts import keys_of_puts
 from service.features.history import retention
@@ -132,7 +131,7 @@ def cost_of_writes(kind: str, node: Node, page: LeasePage) -> Counter[str]:
             commit([TrimHistory(0)])
         return was_full
 
-    commit([RaiseLevel(FEATURE_LEVEL), SetRetention(bytes_max=HISTORY_BYTES)])
+    commit([SetRetention(bytes_max=HISTORY_BYTES)])
     while not write_and_trim():
         pass
     counts: Counter[str] = Counter()
@@ -157,7 +156,6 @@ def cost_of_reads(directory: Path, page: LeasePage) -> Counter[str]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(engine, "open_reader", open_counted)
         with closing(Worker(directory)) as worker:
-            worker.raise_level()
             fill = Txn([TxnOperation("set", name, bytes(128)) for name in names])
             worker.agent.apply(codec.stamp(codec.encode(fill), STAMP_MS))
             page.publish(2**62, 1)

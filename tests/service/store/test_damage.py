@@ -9,8 +9,7 @@ import pytest
 from service.domain.codec import encode, stamp
 from service.domain.commands import KvPut
 from service.errors import StateUnreadable
-from service.features.state import REGISTRY
-from service.store.machine import KvMachine
+from tests.support.state_node import open_machine
 
 PAGE_BYTES = 4096
 
@@ -18,7 +17,7 @@ PAGE_BYTES = 4096
 def filled(directory: Path) -> int:
     """A closed state of some pages; the index it holds."""
     directory.mkdir()
-    machine = KvMachine(directory, REGISTRY)
+    machine = open_machine(directory)
     machine.apply(
         [
             (index, 1, stamp(encode(KvPut(b"key/%d" % index, b"v" * 300)), index))
@@ -32,7 +31,7 @@ def filled(directory: Path) -> int:
 
 def looked_at(directory: Path, other: Path) -> None:
     """Open the state, and have another node install a picture of it."""
-    machine = KvMachine(directory, REGISTRY)
+    machine = open_machine(directory)
     try:
         pieces: list[bytes] = []
         capture = machine.capture()
@@ -42,7 +41,7 @@ def looked_at(directory: Path, other: Path) -> None:
             capture.close()
     finally:
         machine.close()
-    receiver = KvMachine(other, REGISTRY)
+    receiver = open_machine(other)
     try:
         rest = iter(pieces)
         receiver.restore(200, 1, lambda _length: next(rest, b""))
@@ -59,13 +58,13 @@ def test_damaged_page_is_reported_and_does_not_spread(tmp_path: Path) -> None:
     pages = len(sound) // PAGE_BYTES
     assert pages > 10
     (tmp_path / "other").mkdir()
-    KvMachine(tmp_path / "other", REGISTRY).close()
+    open_machine(tmp_path / "other").close()
     for page in range(pages):
         content = bytearray(sound)
         content[page * PAGE_BYTES : page * PAGE_BYTES + 64] = b"\xa5" * 64
         (tmp_path / "live" / "state-1.db").write_bytes(content)
         with pytest.raises(StateUnreadable):
             looked_at(tmp_path / "live", tmp_path / "other")
-        untouched = KvMachine(tmp_path / "other", REGISTRY)
+        untouched = open_machine(tmp_path / "other")
         assert untouched.applied() == (0, 0)
         untouched.close()

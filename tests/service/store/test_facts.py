@@ -75,6 +75,7 @@ def test_the_numbers_and_texts_of_failures_never_change() -> None:
 
 @pytest.mark.parametrize(("level", "states"), [(5, 2), (6, 1)])
 @pytest.mark.parametrize("command", [STALE, KvLock(TxnOperation(HEART, b"k"))])
+@pytest.mark.parametrize("initial_level", [1])
 def test_unicode_tables_affect_the_state_only_below_level_6(
     make_node: Callable[[str], Node],
     monkeypatch: pytest.MonkeyPatch,
@@ -95,6 +96,7 @@ def test_unicode_tables_affect_the_state_only_below_level_6(
 @pytest.mark.parametrize(
     ("earlier", "expected"), [([], []), ([RaiseLevel(5)], [2, 2]), ([once(STALE)], [2, 2])]
 )
+@pytest.mark.parametrize("initial_level", [1])
 def test_only_a_cluster_that_was_in_use_compacts_its_log_at_level_6(
     node: Node, monkeypatch: pytest.MonkeyPatch, earlier: list[Command], expected: list[int]
 ) -> None:
@@ -121,7 +123,7 @@ def test_a_snapshot_may_have_another_layout_of_its_sql(
 ) -> None:
     """Another version of SQLAlchemy may indent the same table differently."""
     monkeypatch.setattr(schema, "creation", lambda item: creation(item).replace("\n\t", "\n  "))
-    assert snapshots._has_schema_of(node.machine._connection, REGISTRY.tables, 1)
+    assert snapshots._has_schema_of(node.machine._connection, REGISTRY.tables, node.machine.level)
 
 
 @pytest.mark.parametrize(("depth", "is_valid"), [(1, True), (100, False), (100_000, False)])

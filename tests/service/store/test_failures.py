@@ -308,6 +308,7 @@ PART = inspect.type_info(RestorePart)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("initial_level", [1])
 def test_arbitrary_entries_give_the_same_state_on_all_nodes(make_node: MakeNode, seed: int) -> None:
     """Nothing raises. Neither the cuts of the log nor who waits for results change the state."""
     dice = Random(seed)

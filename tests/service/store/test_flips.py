@@ -14,11 +14,11 @@ import pytest
 from service.domain.codec import encode, stamp
 from service.domain.commands import Command, KvDelete, KvDeleteTree, KvPut, ReapTombstones
 from service.errors import StateDamaged, StateUnreadable
-from service.features.state import REGISTRY
 from service.store.disk.digest import Digest
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 from tests.support.form import by_form
+from tests.support.state_node import open_machine
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -81,7 +81,7 @@ def answers(directory: Path, machine: KvMachine) -> Answers:
 def stopped(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The directory of a node that was stopped in order: no write-ahead log is left."""
     directory = tmp_path_factory.mktemp("stopped")
-    machine = KvMachine(directory, REGISTRY)
+    machine = open_machine(directory)
     for start in range(0, ENTRIES, 50):
         machine.apply(entries()[start : start + 50])
     machine.close()
@@ -99,7 +99,7 @@ def killed(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequ
     nothing of it, or nothing at all.
     """
     directory = tmp_path_factory.mktemp("killed")
-    machine = KvMachine(directory, REGISTRY)
+    machine = open_machine(directory)
     for start in range(0, ENTRIES, 50):
         machine.apply(entries()[start : start + 50])
         if request.param != "never" and start == ENTRIES // 2:
@@ -125,7 +125,7 @@ def look(directory: Path, sound: Answers) -> str:
     it up to date.
     """
     try:
-        machine = KvMachine(directory, REGISTRY)
+        machine = open_machine(directory)
     except StateDamaged:
         return "detected"
     except StateUnreadable:
@@ -142,7 +142,7 @@ def look(directory: Path, sound: Answers) -> str:
 
 def strike(directory: Path, name: str, count: int, workplace: Path) -> Counter[str]:
     """Flip one bit of a file at a time, each time from a sound copy."""
-    with closing(KvMachine(shutil.copytree(directory, workplace / "sound"), REGISTRY)) as machine:
+    with closing(open_machine(shutil.copytree(directory, workplace / "sound"))) as machine:
         sound = answers(workplace / "sound", machine)
     chosen = random.Random(f"{SEED}/{name}")
     content = (directory / name).read_bytes()

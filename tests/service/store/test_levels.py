@@ -1,9 +1,9 @@
 """The feature level of a state: its tables, its digest and its snapshots are those of the level."""
 
-from __future__ import annotations
-
+from collections.abc import Callable
+from contextlib import closing
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 
@@ -15,11 +15,7 @@ from service.features.state import REGISTRY
 from service.store import file_format
 from service.store.disk import schema
 from service.store.machine import KvMachine
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from tests.support.state_node import Node
+from tests.support.state_node import Node, entry
 
 
 def picture_of(node: Node) -> Callable[[int], bytes]:
@@ -42,6 +38,7 @@ def hand_over(source: Node, target: Node) -> None:
     target.machine.restore(*source.machine.applied(), picture_of(source))
 
 
+@pytest.mark.parametrize("initial_level", [FIRST])
 def test_feature_level_rises_and_never_falls(make_node: Callable[[str], Node]) -> None:
     """A new state is at the first level, whichever version makes it. Raising it is an entry like
     any other: it lasts, shows in the digest, and a lower or equal level changes nothing.
@@ -62,6 +59,7 @@ def test_feature_level_rises_and_never_falls(make_node: Callable[[str], Node]) -
     assert node.machine.digest().sha256 != before
 
 
+@pytest.mark.parametrize("initial_level", [FIRST])
 def test_table_exists_only_from_its_feature_level_on(
     make_node: Callable[[str], Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -93,6 +91,7 @@ def test_table_exists_only_from_its_feature_level_on(
         hand_over(early, behind)
 
 
+@pytest.mark.parametrize("initial_level", [FIRST])
 def test_snapshot_with_an_unsupported_feature_level_is_refused(
     make_node: Callable[[str], Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -109,3 +108,11 @@ def test_snapshot_with_an_unsupported_feature_level_is_refused(
     ):
         old.machine.restore(1, 1, picture)
     assert old.reader.get(b"k").applied == 1
+
+
+def test_fixtures_start_with_the_state_of_a_new_cluster(node: Node, tmp_path: Path) -> None:
+    """The template that tests copy must match what a real cluster's first entry produces."""
+    node.apply(None)
+    with closing(KvMachine(tmp_path, REGISTRY)) as real:
+        real.apply([(1, 1, entry(RaiseLevel(FEATURE_LEVEL)))])
+        assert (node.machine.level, node.machine.digest()) == (FEATURE_LEVEL, real.digest())

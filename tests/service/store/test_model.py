@@ -24,9 +24,9 @@ from service.domain.commands import (
     TxnOperation,
 )
 from service.domain.conditions import Condition
-from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 from service.store.reader import Reader
+from tests.support.state_node import open_machine
 
 pytestmark = pytest.mark.slow
 
@@ -228,7 +228,7 @@ def run(
     each batch.
     """
     directory.mkdir()
-    machine = KvMachine(directory, REGISTRY)
+    machine = open_machine(directory)
     outcomes: list[bool | None] = []
     changes = []
     ends = [*sorted(cut for cut in cuts if 0 < cut < len(log)), len(log)]
@@ -348,7 +348,7 @@ def test_write_returns_the_same_modify_index_as_the_reference_model(
     expected = versions(log)
     with TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as directory:
         for name, step in (("one", len(log)), ("single", 1)):
-            machine = KvMachine(_made(Path(directory) / name), REGISTRY)
+            machine = open_machine(_made(Path(directory) / name))
             for start in range(0, len(log), step):
                 numbered = list(enumerate(log[start : start + step], start + 1))
                 answers = machine.apply(

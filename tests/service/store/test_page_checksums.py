@@ -227,7 +227,11 @@ def test_wal_older_than_the_file_is_refused(node: Node, tmp_path: Path, lost: st
         assert KvMachine(killed, REGISTRY).applied() == (302, 1)
         return
     content = log.read_bytes()
-    log.write_bytes(content[: 32 + 8 * (24 + PAGE)])
+    # Drop the last transaction. Bytes 4 to 7 of a frame are nonzero only if it's a commit.
+    frame_bytes = 24 + PAGE
+    frames = range(32, len(content), frame_bytes)
+    commits = [start for start in frames if any(content[start + 4 : start + 8])]
+    log.write_bytes(content[: commits[-2] + frame_bytes])
     with pytest.raises(
         StateDamaged,
         match=(

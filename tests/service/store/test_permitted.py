@@ -26,8 +26,8 @@ from service.domain.commands import (
     TxnOperation,
 )
 from service.domain.results import WriteResult
-from service.features.state import REGISTRY
 from service.store.machine import KvMachine
+from tests.support.state_node import open_machine
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -41,7 +41,7 @@ MANY = 10**9
 @pytest.fixture
 def machine(tmp_path: Path) -> Iterator[KvMachine]:
     """An empty state."""
-    opened = KvMachine(tmp_path, REGISTRY)
+    opened = open_machine(tmp_path)
     yield opened
     opened.close()
 
@@ -201,7 +201,7 @@ def test_writes_authorized_by_an_outdated_acl_are_skipped_regardless_of_batch_si
 def _run(directory: Path, log: Sequence[Command], ends: Sequence[int]) -> tuple[set[int], Any]:
     """Which entries came too late, and what the state is then."""
     directory.mkdir()
-    machine = KvMachine(directory, REGISTRY)
+    machine = open_machine(directory)
     answers: list[bytes] = []
     for start, end in zip([0, *ends], ends, strict=False):
         answers += apply(machine, *log[start:end])

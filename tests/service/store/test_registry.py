@@ -12,6 +12,7 @@ from service.domain import codec, commands, results
 from service.domain.catalog.autopilot import DEFAULT
 from service.domain.commands import Command, KvDelete, KvLock, KvPut, Txn, TxnOperation
 from service.domain.entries import Session
+from service.domain.levels import FEATURE_LEVEL
 from service.features.backup import apply as backup
 from service.features.backup import export_rows, record_kinds
 from service.features.state import REGISTRY
@@ -67,7 +68,12 @@ def machine(tmp_path: Path) -> Iterator[KvMachine]:
     """A state with marks, a session, and the key ``k``."""
     with closing(KvMachine(tmp_path, MARKING)) as made:
         session = Session(SESSION, "", "n1", 0, "release", "", 0, None, None)
-        apply(made, commands.RaiseLevel(3), commands.SessionCreate(session), KvPut(b"k", b"v"))
+        apply(
+            made,
+            commands.RaiseLevel(FEATURE_LEVEL),
+            commands.SessionCreate(session),
+            KvPut(b"k", b"v"),
+        )
         yield made
 
 

@@ -21,8 +21,10 @@ from service.domain.commands import (
 )
 from service.domain.entries import Row, ServiceCheck, Session
 from service.domain.results import SessionResult, WriteResult
+from service.domain.stored_texts.failures import text_of
 from service.store.changes import Timer, TimerKind
 from service.store.reader import Sessions
+from tests.support.state_node import entry, failure_messages
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -125,11 +127,11 @@ def test_lock_without_a_valid_session_is_refused(node: Node, apply: Applying) ->
     """No session, one that does not exist, or what can't be an id: Consul's texts, and nothing is
     stored.
     """
-    assert apply(lock(b"k", "")).error == "missing session"
-    assert apply(lock(b"k", "", verb="unlock")).error == "missing session"
-    assert apply(lock(b"k", ONE)).error == f'invalid session "{ONE}"'
+    assert text_of(apply(lock(b"k", "")).error) == "missing session"
+    assert text_of(apply(lock(b"k", "", verb="unlock")).error) == "missing session"
+    assert text_of(apply(lock(b"k", ONE)).error) == f'invalid session "{ONE}"'
     assert (
-        apply(lock(b"k", "x")).error
+        text_of(apply(lock(b"k", "x")).error)
         == "failed session lookup: index error: UUID must be 36 characters"
     )
     assert apply(lock(b"k", "x", verb="unlock")) == WriteResult(ok=False, index=5)
@@ -227,7 +229,7 @@ def test_lost_lock_cannot_be_taken_during_its_delay(
     assert apply(lock(b"k", TWO)) == WriteResult(ok=False, index=5)
     assert apply(lock(b"k", "x")) == WriteResult(ok=False, index=6)
     txn = Txn([TxnOperation("lock", b"k", session=TWO), TxnOperation("get", b"nope")])
-    assert results.decode_txn(apply.raw(txn)).failures == [
+    assert failure_messages(results.decode_txn(apply.raw(txn))) == [
         (0, 'failed to lock key "k" due to lock delay')
     ]
     assert apply(KvPut(b"k", b"plain")).ok
@@ -322,7 +324,7 @@ def test_transaction_can_lock_write_and_unlock(node: Node, apply: Applying) -> N
             TxnOperation("lock", b"l", session=TWO),
         ]
     )
-    assert results.decode_txn(apply.raw(failing)).failures == [
+    assert failure_messages(results.decode_txn(apply.raw(failing))) == [
         (1, 'failed to unlock key "l", lock isn\'t held, or is held by another session'),
         (2, f'invalid session "{TWO}"'),
     ]
@@ -389,8 +391,6 @@ def test_digest_covers_sessions_and_lock_delays(make_node: Callable[[str], Node]
 
 
 def _entry(command: Command | None) -> bytes | None:
-    from tests.support.state_node import entry  # noqa: PLC0415 - a plain function beside the fixtures
-
     return entry(command)
 
 

@@ -15,6 +15,7 @@ from service.domain.commands import KvDelete, KvLock, KvPut, Once, SessionCreate
 from service.domain.entries import Row, Session
 from service.domain.results import TxnResult
 from service.store.apply import txn
+from tests.support.state_node import failure_messages
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -80,7 +81,7 @@ def test_operation_without_a_key_fails_before_any_runs(node: Node) -> None:
     named; only delete-tree may go without.
     """
     found = execute(node, write("set", b""), write("get", b"nope"), write("get-tree", b""))
-    assert found.failures == [(0, "Must provide key"), (2, "Must provide key")]
+    assert failure_messages(found) == [(0, "Must provide key"), (2, "Must provide key")]
     node.apply(KvPut(b"k", b"v"))
     assert execute(node, write("delete-tree", b"")).failures == []
     assert node.reader.list(b"").rows == []
@@ -128,7 +129,7 @@ def test_thousand_operations_are_applied_together(node: Node) -> None:
     """A thousand operations, more than one statement's worth, become visible together."""
     operations = [write("set", b"%04d" % number, b"v") for number in range(1000)]
     assert len(execute(node, *operations).rows) == 1000
-    assert execute(node, *operations, write("get", b"nope")).failures == [
+    assert failure_messages(execute(node, *operations, write("get", b"nope"))) == [
         (1000, 'key "nope" doesn\'t exist')
     ]
     again = execute(node, *operations, write("get", b"0007"))
@@ -193,16 +194,13 @@ def test_bulk_set_gives_the_same_result_as_the_general_path(
                     (index + 1 + at, term, codec.stamp(codec.encode(command), STAMP_MS))
                     for at, command in enumerate(batch)
                 ]
+                before = node.reader.list(b"").rows
                 answers += node.machine.apply(entries, awaited=awaited)
                 changes = node.machine.take_changes()
-                seen.append(
-                    (
-                        sorted(set(changes.keys)),
-                        changes.index,
-                        node.machine.applied(),
-                        node.reader.list(b""),
-                    )
-                )
+                after = node.reader.list(b"")
+                # A no-op put may be reported too, if it shares a statement with a real change.
+                assert {row.key for row in set(before) ^ set(after.rows)} <= set(changes.keys)
+                seen.append((changes.index, node.machine.applied(), after))
         found.append((seen, node.machine.digest()))
         answered.append(answers)
         node.close()
@@ -251,7 +249,7 @@ def test_result_size_is_limited(node: Node, monkeypatch: pytest.MonkeyPatch) -> 
         [write("get", b"a"), write("get", b"b")],
     ):
         found = execute(node, write("set", b"d"), *operations)
-        assert [text[:26] for _, text in found.failures] == [
+        assert [text[:26] for _, text in failure_messages(found)] == [
             "the results are longer tha" if operations[0].key else "Must provide key"
         ]
     assert node.reader.get(b"d").row is None

@@ -17,7 +17,7 @@ from service.agent.membership.bootstrap import VERSION, Hello
 from service.agent.membership.changes import Admission, MemberChanges
 from service.agent.membership.identity import Cluster
 from service.agent.membership.member_requests import MemberRequests
-from service.domain.levels import FIRST
+from service.domain.levels import FEATURE_LEVEL
 from service.ipc import membership as ask
 from service.ipc.problems import ProblemType
 
@@ -33,7 +33,7 @@ def be_impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def member_requests_of(
-    server: Any, call: Any, level: Callable[[], int] = lambda: FIRST
+    server: Any, call: Any, level: Callable[[], int] = lambda: FEATURE_LEVEL
 ) -> MemberRequests:
     """The handler of a server's requests about members. It admits every server."""
 
@@ -51,14 +51,14 @@ class MembershipCluster:
 
     def __init__(self, servers: Servers) -> None:
         self.servers = servers
-        self.required_level = FIRST
+        self.required_level = FEATURE_LEVEL
         self.at: dict[tuple[str, str], Callable[[bytes], Awaitable[tuple[int, bytes]]]] = {}
         self.members = {name: self._serve(name) for name in servers.running}
 
     def _serve(self, name: str) -> MemberRequests:
         made = member_requests_of(self.servers[name], self.call, lambda: self.required_level)
         self.at[name, member_requests.PATH] = made.handle_peer
-        self.introduce(Hello(VERSION, name, name, [], Cluster(OURS, [])), name)
+        self.introduce(Hello(VERSION, name, name, [], Cluster(OURS, []), level=FEATURE_LEVEL), name)
         return made
 
     async def call(
@@ -89,7 +89,7 @@ class MembershipCluster:
         servers.observations[id_] = []
         server = await servers.start(id_)
         server.know({other: other for other in servers.names})
-        self.introduce(Hello(VERSION, name, id_, [], None), id_)
+        self.introduce(Hello(VERSION, name, id_, [], None, level=FEATURE_LEVEL), id_)
 
     async def ask(self, name: str, operation: ask.Operation) -> ask.Reply:
         """Ask the membership of a server."""

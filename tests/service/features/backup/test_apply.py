@@ -93,7 +93,7 @@ def texts(node: Node, *commands: Command) -> list[str]:
         found.append(
             decode(node.machine.apply([(index, node.term, stamp(encode(command), 1_000))])[0]).error
         )
-    return found
+    return [text_of(error) for error in found]
 
 
 def test_restore_replaces_the_state_atomically(node: Node) -> None:

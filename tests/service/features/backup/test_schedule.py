@@ -20,7 +20,6 @@ from kvorum.archive.places import Directory
 from service.domain.commands import (
     Command,
     KvPut,
-    RaiseLevel,
     RecordBackup,
     RestoreBegin,
     RestoreCommit,
@@ -84,7 +83,6 @@ class Leader:
 @pytest.fixture
 def leader(node: Node) -> Leader:
     """The leader of a cluster without backups so far."""
-    node.apply(RaiseLevel(4))
     return Leader(node)
 
 
@@ -111,7 +109,7 @@ def test_new_backup_is_made_right_after_a_restore(leader: Leader) -> None:
     """A backup that was saved before the restore does not count, even if it ends later."""
     leader.outcome = Outcome(Backup(TAG, 1, MONDAY, 0).name)
     assert leader.tries_after(0)
-    leader.node.apply(RaiseLevel(5), RestoreBegin("r"), RestoreCommit("r", 0, 0, 0))
+    leader.node.apply(RestoreBegin("r"), RestoreCommit("r", 0, 0, 0))
     assert (leader.tries_after(1), leader.schedule.report()["backup"]["last"]) == (True, "")
     leader.outcome = Outcome(Backup(TAG, 5, MONDAY, 0).name)
     assert [leader.tries_after(1), leader.tries_after(1)] == [True, False]
@@ -174,7 +172,7 @@ def test_retention_removes_only_older_backups_of_this_cluster() -> None:
 @pytest.fixture
 def wanted(node: Node, tmp_path: Path) -> Job:
     """A job for a state with one good backup, and with a later change."""
-    node.apply(RaiseLevel(4), KvPut(b"a", b"1"))
+    node.apply(KvPut(b"a", b"1"))
     made = Job(str(node.directory), CLUSTER_ID, str(tmp_path / "backups"), "last=1", True)
     assert backup_worker.back_up(made).failure == ""
     node.apply(KvPut(b"b", b"2"))

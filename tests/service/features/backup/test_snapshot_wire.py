@@ -63,15 +63,14 @@ def test_restore_brings_back_the_saved_keys(worker: Any) -> None:
     assert worker.reader.list(b"gone").index == index
 
 
-def test_archive_of_a_real_consul_is_restored(worker: Any) -> None:
-    """The archive of a real Consul: keys with flags, the lock with its session, a deletion; what
-    has no place here is counted in a header.
+@pytest.mark.parametrize("same_node_name", [False, True])
+def test_archive_of_a_real_consul_is_restored(worker: Any, same_node_name: bool) -> None:
+    """Keys, flags, and tombstones are restored, and a header counts the unsupported records.
+
+    Sessions and their locks survive only if a member has the name of their Consul node.
     """
-    for _ in range(30):
-        worker.put("x")
-    worker.agent.machine.apply(
-        [(worker.agent.machine.applied_index + 1 + offset, 1, None) for offset in range(40)]
-    )
+    if same_node_name:
+        worker.agent.name = "real"
     reply = worker.call("PUT", SNAPSHOT, REAL.read_bytes())
     assert (reply.status, reply.body) == (200, b"")
     assert (
@@ -80,18 +79,22 @@ def test_archive_of_a_real_consul_is_restored(worker: Any) -> None:
         " states"
     )
     rows, sessions = state(worker)
+    locked = [("app/lock", 0, 15, 15)] if same_node_name else []
     assert [(row.key.decode(), row.flags, row.create_index, row.modify_index) for row in rows] == [
         ("app/bin", 0, 9, 25),
         ("app/empty", 0, 10, 10),
         ("app/flags", (1 << 64) - 1, 8, 8),
-        ("app/lock", 0, 15, 15),
+        *locked,
         ("app/ü", 0, 13, 13),
     ]
+    assert worker.index("/v1/kv/gone?recurse") == 12
+    if not same_node_name:
+        assert not sessions
+        return
     assert [(session.ttl, session.ttl_ns, session.behavior) for session in sessions] == [
         ("60s", 60 * 10**9, "delete"),
         ("", 0, "release"),
     ]
-    assert worker.index("/v1/kv/gone?recurse") == 12
     assert worker.call("PUT", f"/v1/kv/app/lock?release={sessions[0].id}", b"2").body == b"true"
 
 
@@ -312,7 +315,6 @@ def test_restore_is_refused_without_disk_space(
 def test_consuls_archive_does_not_turn_on_the_removal_of_dead_servers(worker: Any) -> None:
     """Consul's default would remove a node for good at a reboot. Our format keeps the choice."""
     path = "/v1/operator/autopilot/configuration"
-    worker.raise_level()
     worker.call("PUT", path, b'{"CleanupDeadServers":true}')
     own = worker.call("GET", f"{SNAPSHOT}?format=kvorum").body
     for saved, expected in ((REAL.read_bytes(), False), (own, True)):
@@ -350,7 +352,6 @@ def test_query_with_an_index_from_before_the_restore_sees_the_next_write(
     worker: Any, body: bytes
 ) -> None:
     """New indexes are above every index of the archive, wherever the archive contains it."""
-    worker.agent.tell(level=2)
     assert worker.call("PUT", SNAPSHOT, body).status == 200
     waiting = gevent.spawn(worker.index, "/v1/kv/app/?recurse&index=280&wait=5m")
     worker.until(lambda: worker.blocking.waiting)
@@ -385,7 +386,6 @@ def test_restore_ends_the_sessions_of_nodes_that_are_not_members(worker: Any) ->
         session = Session(id_, "", node, 10**9, behavior, "", 0, None, None, 2, 2)
         row = Row(id_[0].encode(), b"held", 0, 1, id_, 3, 3)
         packed += [consul_records.pack_session(session), consul_records.pack_key(row)]
-    worker.agent.tell(level=2)
     assert worker.call("PUT", SNAPSHOT, archive(*packed, index=280)).status == 200
     rows, sessions = state(worker)
     assert [session.id for session in sessions] == ids[:1]
@@ -398,7 +398,6 @@ def test_idempotency_keys_survive_restoring_an_archive_with_a_much_higher_index(
     worker: Any,
 ) -> None:
     """Skipped indexes do not count towards the age of an idempotency key, or change responses."""
-    worker.agent.tell(level=2)
     first = worker.call("PUT", "/v1/kv/a", b"1", Idempotency_Key="k")
     refused = worker.call("PUT", "/v1/kv/a", b"2", Idempotency_Key="k")
     assert worker.call("PUT", SNAPSHOT, archive(index=10**12)).status == 200
@@ -410,7 +409,6 @@ def test_idempotency_keys_survive_restoring_an_archive_with_a_much_higher_index(
 
 def test_restore_is_refused_if_the_raft_index_of_the_archive_exceeds_the_limit(worker: Any) -> None:
     """An archive above the limit is refused, unless the cluster has reached its index."""
-    worker.agent.tell(level=2)
     reply = worker.call("PUT", SNAPSHOT, archive(index=2**62 + 1))
     assert reply.body == b"the archive contains the index %d; the limit is %d" % (2**62 + 1, 2**62)
     assert worker.agent.machine.applied_index == 3
@@ -420,6 +418,7 @@ def test_restore_is_refused_if_the_raft_index_of_the_archive_exceeds_the_limit(w
     assert worker.call("PUT", "/v1/kv/a", b"2", If_Match=f'"{index}"').body == b"true"
 
 
+@pytest.mark.parametrize("initial_level", [1])
 def test_restoring_an_archive_with_a_higher_index_gets_501_below_feature_level_2(
     worker: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -50,7 +50,6 @@ class Cluster:
 
         self.machine.apply = logged
         self.machine.on_failed = self.failed.append
-        worker.raise_level()
 
     def apply(self, command: Any, stamp_ms: int = 0) -> int:
         """Apply a command, and return its data index."""
@@ -131,7 +130,7 @@ def cluster(make_worker: Callable[..., Any]) -> Cluster:
 @pytest.fixture
 def other(make_worker: Callable[..., Any]) -> Cluster:
     """Another one."""
-    return Cluster(make_worker())
+    return Cluster(make_worker(initial_level=FEATURE_LEVEL))
 
 
 def test_backup_covers_every_table_registered_as_archived() -> None:
@@ -156,8 +155,16 @@ def test_backup_with_values_larger_than_a_log_entry_can_be_restored(worker: Any)
     assert cluster.sql(query) == [(old, new)]
 
 
+@pytest.mark.parametrize("initial_level", [3])
+def test_snapshots_have_no_feature_tables_below_level_4(worker: Any) -> None:
+    """Older nodes couldn't restore them."""
+    archive = worker.call("GET", KVORUM).body
+    assert Reader(io.BytesIO(archive).read).read_all(lambda _: None).version == 1
+    assert not unpacked(archive)[1]
+
+
 def test_only_kvorums_format_includes_feature_tables(worker: Any) -> None:
-    """Only a request for kvorum's format gets tables, and only when all nodes know them."""
+    """Only a request for kvorum's format gets tables."""
 
     def saved(uri: str) -> tuple[int, bool]:
         archive = worker.call("GET", uri).body
@@ -165,9 +172,6 @@ def test_only_kvorums_format_includes_feature_tables(worker: Any) -> None:
             unpacked(archive)[1]
         )
 
-    worker.raise_level(3)
-    assert saved(KVORUM) == (1, False)
-    worker.raise_level()
     assert saved(KVORUM) == (KVORUM_VERSION, True)
     assert saved(CONSUL) == saved(CONSUL + "?format=consul") == (1, False)
     for method in ("GET", "PUT"):
@@ -393,14 +397,14 @@ def _set(table: str, row: int, **columns: object) -> Callable[[Tables], object]:
 
 
 CRAFTED: list[tuple[Callable[[Tables], object], str]] = [
-    (_set("revisions", 1, previous=9), "does not follow its previous"),
-    (_set("revisions", 2, previous=8), "not in the chain"),
+    (_set("revisions", 1, previous=8), "does not follow its previous"),
+    (_set("revisions", 2, previous=7), "not in the chain"),
     (_set("revisions", 1, number=7), "not in the chain"),
     (_set("revisions", 3, id=(1 << 63) - 1), "invalid id"),
     (_set("revisions", 0, id=9), "not in the order"),
     (_set("revisions", 0, old=b"x"), "contradictory"),
-    (_set("revisions", 1, old_create_index=99), "index that is not from 0 to 12"),
-    (_set("revisions", 1, at=8), "UNIQUE"),
+    (_set("revisions", 1, old_create_index=99), "index that is not from 0 to 11"),
+    (_set("revisions", 1, at=7), "UNIQUE"),
     (_set("revisions", 1, key="a"), "Expected `bytes`"),
     (_set("revisions", 1, old_flags=1 << 63), "invalid row"),
     (_set("revisions", 1, more=1), "invalid row"),
@@ -436,7 +440,7 @@ def test_restore_is_refused_if_the_archive_has_invalid_tables(
         assert (reply.status, problem in reply.body.decode()) == (500, True), (problem, reply.body)
         with pytest.raises(ArchiveInvalid, match=problem):
             restore.rehearse(io.BytesIO(crafted).read)
-    assert len(cluster.log) == 1
+    assert not cluster.log
     assert not list(cluster.worker.settings.data_dir.glob("archive-*"))
     reply = cluster.call("PUT", CONSUL + "?format=consul", crafted)
     assert reply.status == 200
@@ -456,13 +460,12 @@ def test_restore_recomputes_derived_columns(cluster: Cluster, archive: bytes) ->
     assert cluster.sql("SELECT * FROM actors") == []
 
 
-@pytest.mark.parametrize("level", [3, 5])
+@pytest.mark.parametrize("initial_level", [3, 5])
 def test_restoring_feature_tables_is_refused_at_too_low_a_feature_level(
-    worker: Any, archive: bytes, monkeypatch: pytest.MonkeyPatch, level: int
+    worker: Any, archive: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A cluster in the middle of an upgrade does not drop the history without notice."""
     monkeypatch.setattr(restore, "LEVEL_SECONDS_MAX", 0)
-    worker.raise_level(level)
     index = max(worker.put("a", b"%d" % number) for number in range(12))
     assert worker.call("PUT", CONSUL, archive).status == 501
     assert worker.agent.machine.applied_index == index

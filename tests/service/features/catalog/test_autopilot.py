@@ -19,10 +19,9 @@ from service.domain.catalog.autopilot import DEFAULT, AutopilotConfiguration, re
 from service.domain.commands import SetAutopilot
 from service.features.catalog import rows as catalog_rows
 from service.features.catalog.tasks import DEAD_MS, FAILED_MS, Autopilot, register
-from service.features.state import REGISTRY
-from service.store.machine import KvMachine
 from service.store.reader import Reader
 from tests.support.agent.contexts import make_context
+from tests.support.state_node import open_machine
 
 TICK_MS = 50
 ELECTION_MS = 500
@@ -38,7 +37,7 @@ class Cluster:
     leads = True
 
     def __init__(self, directory: Path, size: int) -> None:
-        self.machine = KvMachine(directory, REGISTRY)
+        self.machine = open_machine(directory)
         self.reader = Reader(directory)
         self.members = tuple(
             Member(f"i{number}", f"n{number}", f"host{number}:8300")

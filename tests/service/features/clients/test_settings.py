@@ -48,6 +48,7 @@ def test_reads_at_every_revision_agree_with_a_model(agents: Agents, seed: int) -
     assert found == {"Cluster": "c1", "Index": max(moments), "Revision": 0, "Keys": []}
 
 
+@pytest.mark.parametrize("initial_level", [3])
 def test_settings_written_before_the_history_began_use_their_write_index_as_revision(
     worker: Worker,
 ) -> None:
@@ -55,6 +56,7 @@ def test_settings_written_before_the_history_began_use_their_write_index_as_revi
     index = worker.put("app/a")
     worker.put("other")
     assert worker.call("GET", "/v1/settings?prefix=app/").status == 501
+    worker.raise_level()
     assert read(Agents(worker), "prefix=app/") == (index, [("app/a", b"v")])
 
 

@@ -26,6 +26,7 @@ from service.store.machine import KvMachine
 from service.store.reader import Reader
 from service.store.rewrite import Rewrite
 from tests.support.api_worker import Worker
+from tests.support.state_node import open_machine
 
 SECRET = b"hunter2-"
 
@@ -54,7 +55,7 @@ def directory(tmp_path: Path) -> Path:
 @pytest.fixture
 def machine(directory: Path) -> Iterator[KvMachine]:
     """A state whose file contains remains of values that were replaced before the history began."""
-    with closing(KvMachine(directory, REGISTRY)) as made:
+    with closing(open_machine(directory, initial_level=3)) as made:
         keys = [b"app/%d" % number for number in range(300)]
         apply(made, *(KvPut(key, SECRET * (number * 7 + 1)) for number, key in enumerate(keys)))
         made.checkpoint()
@@ -187,7 +188,6 @@ def test_a_purge_ends_an_unfinished_restore(machine: KvMachine, directory: Path)
 
 def test_write_retried_after_a_history_purge_is_not_applied_again(worker: Worker) -> None:
     """Only a stored result with an old value of a purged key goes, and no replay is applied."""
-    worker.raise_level()
 
     def send(key: str) -> Any:
         operations = [

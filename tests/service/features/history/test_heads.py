@@ -27,7 +27,6 @@ def test_paged_history_listing_shows_each_readable_key_once(
 ) -> None:
     """Each name appears once, although a page examines only a few keys."""
     monkeypatch.setattr(heads, "EXAMINED_MAX", 9)
-    acl.worker.raise_level()
     store(acl.worker, KEYS)
     deleted = KEYS[::3]
     for key in deleted:
@@ -45,9 +44,16 @@ def test_paged_history_listing_shows_each_readable_key_once(
 
 def test_retention_rules_of_hidden_keys_are_not_revealed(acl: Any) -> None:
     """A rule for keys that the token may not read has no effect on the response."""
-    acl.worker.raise_level()
     assert acl.put("/v1/retention", {"Values": [{"Prefix": "vault/", "Keep": False}]})[0] == 200
     limited = acl.token(RULES)["SecretID"]
     for prefix, expected in {"": "some", "a/": "all", "vault/x": "none"}.items():
         for token, kept in ((None, expected), (limited, "all")):
             assert json.loads(acl.get(f"/v1/heads?prefix={prefix}", token)[1])["KeptValues"] == kept
+
+
+def test_default_retention_rule_is_hidden_from_a_client_that_can_read_no_keys(acl: Any) -> None:
+    """The rule for the empty prefix is no exception."""
+    before = acl.get("/v1/heads", token="")
+    assert acl.put("/v1/retention", {"Values": [{"Prefix": "", "Keep": False}]})[0] == 200
+    assert acl.get("/v1/heads", token="") == before
+    assert json.loads(acl.get("/v1/heads", acl.token(RULES)["SecretID"])[1])["KeptValues"] == "none"

@@ -4,8 +4,11 @@ import tracemalloc
 from contextlib import closing
 from pathlib import Path
 
-from service.domain.commands import KvDeleteTree, KvPut, RaiseLevel
+import pytest
+
+from service.domain.commands import KvDeleteTree, KvPut
 from service.domain.history import Revert, SetRetention, TrimHistory
+from service.domain.levels import FEATURE_LEVEL
 from service.domain.origin import Origin
 from service.process.gc_tuning import return_free_memory
 from tests.support.state_node import Node, entry
@@ -16,7 +19,7 @@ def test_a_revert_of_many_large_values_holds_only_few_at_once(tmp_path: Path) ->
     value = bytes(200_000)
     with closing(Node(tmp_path)) as node:
         puts = (KvPut(b"app/%d" % number, value) for number in range(50))
-        node.apply(RaiseLevel(5), *puts, KvDeleteTree(b"app/"))
+        node.apply(*puts, KvDeleteTree(b"app/"))
         deleted = node.machine.applied()[0]
         tracemalloc.start()
         try:
@@ -46,15 +49,17 @@ def peak_kib() -> int:
     return int(Path("/proc/self/status").read_text().partition("VmHWM:")[2].split()[0])
 
 
-def test_first_history_cleanup_measures_the_history_size_in_bounded_memory(tmp_path: Path) -> None:
+@pytest.mark.parametrize("initial_level", [5, FEATURE_LEVEL])
+def test_first_history_cleanup_measures_the_history_size_in_bounded_memory(
+    tmp_path: Path, initial_level: int
+) -> None:
     """This trim counts the whole history, which can be larger than the node's memory."""
-    with closing(Node(tmp_path)) as node:
-        node.apply(RaiseLevel(5))
+    with closing(Node(tmp_path, initial_level=initial_level)) as node:
         for number in range(80):
             node.apply(KvPut(b"a", bytes([number]) * 500_000, origin=Origin(actor="blog")))
-        node.machine.apply([(82, 1, entry(SetRetention(bytes_max=2**20)))])
+        node.machine.apply([(81, 1, entry(SetRetention(bytes_max=2**20)))])
         return_free_memory()
         Path("/proc/self/clear_refs").write_text("5")  # resets the peak; see proc(5)
         before = peak_kib()
-        node.machine.apply([(83, 1, entry(TrimHistory(0)))])
+        node.machine.apply([(82, 1, entry(TrimHistory(0)))])
         assert peak_kib() - before < 20_000

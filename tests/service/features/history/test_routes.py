@@ -16,60 +16,46 @@ from tests.support.api_worker import Worker
 APP = 'key_prefix "app/" { policy = "write" } key "app/secret" { policy = "deny" }'
 
 
-@pytest.fixture
-def node(worker: Worker) -> Worker:
-    """A worker whose history has begun with the cluster."""
-    worker.raise_level()
-    return worker
-
-
-@pytest.fixture
-def guarded(acl: Keeper) -> Keeper:
-    """The same with access control."""
-    acl.worker.raise_level()
-    return acl
-
-
-def get(node: Any, uri: str, **more: Any) -> Any:
+def get(worker: Any, uri: str, **more: Any) -> Any:
     """The JSON of a successful read."""
-    reply = node.call("GET", uri, **more)
+    reply = worker.call("GET", uri, **more)
     assert reply.status == 200, reply
     return json.loads(reply.body)
 
 
-def post(node: Any, uri: str, body: Any, **more: Any) -> tuple[int, Any]:
+def post(worker: Any, uri: str, body: Any, **more: Any) -> tuple[int, Any]:
     """The status and the JSON of a POST."""
-    reply = node.call("POST", uri, json.dumps(body).encode(), **more)
+    reply = worker.call("POST", uri, json.dumps(body).encode(), **more)
     assert reply.status == 200 or reply.headers["Content-Type"] == "application/problem+json"
     return reply.status, json.loads(reply.body)
 
 
-def put_at(node: Worker, stamp_ms: int, value: bytes) -> int:
+def put_at(worker: Worker, stamp_ms: int, value: bytes) -> int:
     """Set the key ``k`` with a time stamp, and return the index."""
-    node.agent.apply(codec.stamp(codec.encode(KvPut(b"k", value)), stamp_ms))
-    return node.agent.machine.applied_index
+    worker.agent.apply(codec.stamp(codec.encode(KvPut(b"k", value)), stamp_ms))
+    return worker.agent.machine.applied_index
 
 
 def test_change_record_shows_who_made_the_change_even_after_the_token_is_deleted(
-    guarded: Keeper,
+    acl: Keeper,
 ) -> None:
     """The description is the one that the token had at the time, even after it was deleted."""
-    token = guarded.token(APP)
+    token = acl.token(APP)
     uri = f"/v1/acl/token/{token['AccessorID']}"
     headers = {"X_Change_Author": "zoë@laptop".encode().decode("latin-1"), "X_Change_Reason": "why"}
     for value in (b"first", b"second"):
-        guarded.put(uri, {"Description": value.decode(), "Policies": token["Policies"]})
-        guarded.call("PUT", "/v1/kv/app/k", value, token["SecretID"], **headers)
-    guarded.call("DELETE", uri)
-    second, first = get(guarded, "/v1/history/app/k")["revisions"]
+        acl.put(uri, {"Description": value.decode(), "Policies": token["Policies"]})
+        acl.call("PUT", "/v1/kv/app/k", value, token["SecretID"], **headers)
+    acl.call("DELETE", uri)
+    second, first = get(acl, "/v1/history/app/k")["revisions"]
     assert first["Actor"] == {"Accessor": token["AccessorID"], "Description": "first"}
     assert (second["Actor"]["Description"], second["Author"], second["Reason"]) == (
         "second",
         "zoë@laptop",
         "why",
     )
-    assert len(get(guarded, "/v1/changes?author=zo%C3%AB@laptop")["changes"]) == 2
-    status, text = guarded.get("/v1/changes")
+    assert len(get(acl, "/v1/changes?author=zo%C3%AB@laptop")["changes"]) == 2
+    status, text = acl.get("/v1/changes")
     deletion = json.loads(text)["changes"][0]
     assert (status, deletion["Kind"], deletion["Keys"]) == (200, "acl", [])
     assert deletion["Summary"] == f"deleted the token {token['AccessorID']} (second)"
@@ -78,22 +64,22 @@ def test_change_record_shows_who_made_the_change_even_after_the_token_is_deleted
 
 @pytest.mark.parametrize("limit", [1, 100])
 def test_search_by_author_or_token_finds_each_visible_change_once(
-    guarded: Keeper, monkeypatch: pytest.MonkeyPatch, limit: int
+    acl: Keeper, monkeypatch: pytest.MonkeyPatch, limit: int
 ) -> None:
     """Each request searches only a part of the history."""
     monkeypatch.setattr(changes, "SEARCH_CHANGES", 2)
-    token = guarded.token(APP)
+    token = acl.token(APP)
     for number, author in enumerate(["ZOË", "Bob", "bobby", *"xxxxxx", "BOB"]):
         header = author.encode().decode("latin-1")
-        guarded.call("PUT", f"/v1/kv/app/{number}", b"1", token["SecretID"], X_Change_Author=header)
-    guarded.call("PUT", "/v1/kv/app/secret", b"1", X_Change_Author="hidden bob")
+        acl.call("PUT", f"/v1/kv/app/{number}", b"1", token["SecretID"], X_Change_Author=header)
+    acl.call("PUT", "/v1/kv/app/secret", b"1", X_Change_Author="hidden bob")
 
     def search(text: str, *secret: str) -> list[str]:
         pages = []
         start = ""
         while start is not None:
             uri = f"/v1/changes?by={text}&limit={limit}&start={start}"
-            pages.append(json.loads(guarded.call("GET", uri, b"", *secret).body))
+            pages.append(json.loads(acl.call("GET", uri, b"", *secret).body))
             start = pages[-1]["next"]
         assert len(pages) > 2
         return [change["Author"] for page in pages for change in page["changes"]]
@@ -105,12 +91,12 @@ def test_search_by_author_or_token_finds_each_visible_change_once(
     assert search("%25") == []
 
 
-def test_rollback_to_the_first_revision_of_a_key_restores_its_first_value(node: Worker) -> None:
+def test_rollback_to_the_first_revision_of_a_key_restores_its_first_value(worker: Worker) -> None:
     """Scenario 1: the key has its first value, and is not deleted."""
-    first = node.put("k", b"1")
-    node.put("k", b"2")
-    assert post(node, "/v1/rollback", {"Key": "k", "To": first, "Force": True})[0] == 200
-    assert node.call("GET", "/v1/kv/k?raw").body == b"1"
+    first = worker.put("k", b"1")
+    worker.put("k", b"2")
+    assert post(worker, "/v1/rollback", {"Key": "k", "To": first, "Force": True})[0] == 200
+    assert worker.call("GET", "/v1/kv/k?raw").body == b"1"
 
 
 @pytest.mark.parametrize(
@@ -128,12 +114,12 @@ def test_rollback_to_the_first_revision_of_a_key_restores_its_first_value(node: 
     ],
 )
 def test_read_at_a_timestamp_returns_the_last_value_written_before_it(
-    node: Worker, moment: str, expected: Any
+    worker: Worker, moment: str, expected: Any
 ) -> None:
     """Scenario 4. Only the index orders changes."""
     for stamp_ms, value in ((10**12, b"1"), (10**12 + 10**9, b"2"), (10**12 + 10**7, b"3")):
-        put_at(node, stamp_ms, value)
-    reply = node.call("GET", f"/v1/kv/k?raw&at={moment}")
+        put_at(worker, stamp_ms, value)
+    reply = worker.call("GET", f"/v1/kv/k?raw&at={moment}")
     assert (reply.status, reply.body) == expected
     assert "X-Kvorum-At" in reply.headers
 
@@ -157,9 +143,9 @@ def test_read_at_a_timestamp_returns_the_last_value_written_before_it(
         "/v1/diff?from=1&to=999",
     ],
 )
-def test_invalid_query_gets_400_with_a_reason(node: Worker, uri: str) -> None:
+def test_invalid_query_gets_400_with_a_reason(worker: Worker, uri: str) -> None:
     """The status is 400, and the body says why."""
-    reply = node.call("GET", uri)
+    reply = worker.call("GET", uri)
     assert (reply.status, reply.headers["Content-Type"]) == (400, "application/problem+json")
     assert json.loads(reply.body)["detail"]
 
@@ -177,28 +163,28 @@ def test_invalid_query_gets_400_with_a_reason(node: Worker, uri: str) -> None:
         [],
     ],
 )
-def test_a_bad_rollback_changes_nothing(node: Worker, body: Any) -> None:
+def test_a_bad_rollback_changes_nothing(worker: Worker, body: Any) -> None:
     """A rollback needs a prefix or a key, a moment, and a guard."""
-    node.put("app/k")
-    assert post(node, "/v1/rollback", body)[0] == 400
-    assert node.call("GET", "/v1/kv/app/k").status == 200
+    worker.put("app/k")
+    assert post(worker, "/v1/rollback", body)[0] == 400
+    assert worker.call("GET", "/v1/kv/app/k").status == 200
 
 
 def test_history_routes_reveal_nothing_about_keys_that_the_token_may_not_read(
-    guarded: Keeper,
+    acl: Keeper,
 ) -> None:
     """Scenario 5: no list, count or reason reveals a change of only a hidden key."""
-    token = guarded.token(APP)["SecretID"]
-    guarded.put("/v1/kv/app/k", b"1")
-    since = guarded.worker.agent.machine.applied_index
-    guarded.call("PUT", "/v1/kv/app/secret", b"s", X_Change_Reason="classified")
+    token = acl.token(APP)["SecretID"]
+    acl.put("/v1/kv/app/k", b"1")
+    since = acl.worker.agent.machine.applied_index
+    acl.call("PUT", "/v1/kv/app/secret", b"s", X_Change_Reason="classified")
     hidden = since + 1
     missing = since + 2
-    guarded.worker.agent.apply(None)
+    acl.worker.agent.apply(None)
     operations = [
         {"KV": {"Verb": "set", "Key": key, "Value": "Mg=="}} for key in ("app/k", "app/secret")
     ]
-    guarded.put("/v1/txn", operations)
+    acl.put("/v1/txn", operations)
     for uri in (
         "/v1/changes?limit=1",
         "/v1/changes?prefix=app/secret",
@@ -208,90 +194,90 @@ def test_history_routes_reveal_nothing_about_keys_that_the_token_may_not_read(
         f"/v1/kv/?recurse&at={hidden}",
         f"/v1/kv/?keys&at={hidden}",
     ):
-        text = json.dumps(get(guarded, uri, token=token))
+        text = json.dumps(get(acl, uri, token=token))
         assert "secret" not in text
         assert "classified" not in text
-    assert get(guarded, "/v1/changes?limit=1", token=token)["next"] == str(since)
+    assert get(acl, "/v1/changes?limit=1", token=token)["next"] == str(since)
     for uri in ("/v1/history/app/secret", f"/v1/kv/app/secret?at={hidden}"):
-        assert guarded.call("GET", uri, token=token).status == 403
-    answers = [post(guarded, "/v1/revert", {"Index": at}, token=token) for at in (hidden, missing)]
+        assert acl.call("GET", uri, token=token).status == 403
+    answers = [post(acl, "/v1/revert", {"Index": at}, token=token) for at in (hidden, missing)]
     assert answers[0] == answers[1]
-    assert (
-        post(guarded, "/v1/revert", {"Index": missing + 1, "DryRun": True}, token=token)[0] == 403
-    )
+    assert post(acl, "/v1/revert", {"Index": missing + 1, "DryRun": True}, token=token)[0] == 403
     body = {"Prefix": "app/", "To": since, "DryRun": True}
-    assert post(guarded, "/v1/rollback", body, token=token)[0] == 403
-    assert post(guarded, "/v1/revert", {"Index": since, "Force": True}, token=token)[0] == 200
+    assert post(acl, "/v1/rollback", body, token=token)[0] == 403
+    assert post(acl, "/v1/revert", {"Index": since, "Force": True}, token=token)[0] == 200
 
 
 def test_request_without_permissions_triggers_no_history_search_by_timestamp(
-    guarded: Keeper, monkeypatch: pytest.MonkeyPatch
+    acl: Keeper, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The search for a time may read the whole history."""
     monkeypatch.setattr(past, "index_at", None)
     time = "2026-01-01T00:00:00Z"
     for uri in (f"/v1/changes?since={time}", f"/v1/diff?from={time}", f"/v1/kv/?keys&at={time}"):
-        assert guarded.get(uri, token="")[0] == 200
-    assert post(guarded, "/v1/revert", {"Index": time}, token="")[0] == 403
+        assert acl.get(uri, token="")[0] == 200
+    assert post(acl, "/v1/revert", {"Index": time}, token="")[0] == 403
 
 
 @pytest.mark.parametrize("request_line", ["DELETE /v1/history/app/k", "PUT /v1/retention"])
-def test_purges_and_limits_need_a_management_token(guarded: Keeper, request_line: str) -> None:
+def test_purges_and_limits_need_a_management_token(acl: Keeper, request_line: str) -> None:
     """The right to write all keys is not enough."""
-    token = guarded.token('key_prefix "" { policy = "write" } operator = "write"')["SecretID"]
+    token = acl.token('key_prefix "" { policy = "write" } operator = "write"')["SecretID"]
     method, uri = request_line.split()
-    assert guarded.call(method, uri, b"{}", token).status == 403
-    assert guarded.call(method, uri, b"{}").status == 200
+    assert acl.call(method, uri, b"{}", token).status == 403
+    assert acl.call(method, uri, b"{}").status == 200
 
 
-def test_revert_gets_409_and_names_the_key_if_a_later_write_changed_that_key(node: Worker) -> None:
+def test_revert_gets_409_and_names_the_key_if_a_later_write_changed_that_key(
+    worker: Worker,
+) -> None:
     """Scenario 6. With force, the revert succeeds, and can itself be reverted."""
-    node.put("a", b"1")
+    worker.put("a", b"1")
     operations = [{"KV": {"Verb": "set", "Key": key, "Value": "Mg=="}} for key in "ab"]
-    node.call("PUT", "/v1/txn", json.dumps(operations).encode())
-    change = node.agent.machine.applied_index
-    node.put("b", b"3")
-    status, problem = post(node, "/v1/revert", {"Index": change})
+    worker.call("PUT", "/v1/txn", json.dumps(operations).encode())
+    change = worker.agent.machine.applied_index
+    worker.put("b", b"3")
+    status, problem = post(worker, "/v1/revert", {"Index": change})
     assert (status, problem["keys"]) == (409, ["b"])
     assert '"b"' in problem["detail"]
-    _, done = post(node, "/v1/revert", {"Index": change, "Force": True})
-    assert get(node, "/v1/kv/?keys") == ["a"]
-    assert post(node, "/v1/revert", {"Index": done["Index"]})[1]["Count"] == 2
-    assert node.call("GET", "/v1/kv/b?raw").body == b"3"
+    _, done = post(worker, "/v1/revert", {"Index": change, "Force": True})
+    assert get(worker, "/v1/kv/?keys") == ["a"]
+    assert post(worker, "/v1/revert", {"Index": done["Index"]})[1]["Count"] == 2
+    assert worker.call("GET", "/v1/kv/b?raw").body == b"3"
 
 
-def test_a_repeated_revert_is_applied_once(node: Worker) -> None:
+def test_a_repeated_revert_is_applied_once(worker: Worker) -> None:
     """The second request with an idempotency key gets the first answer."""
-    body = {"Index": node.put("a")}
-    first = post(node, "/v1/revert", body, Idempotency_Key="once")
-    assert post(node, "/v1/revert", body, Idempotency_Key="once") == first
-    assert post(node, "/v1/revert", body)[0] == 409
+    body = {"Index": worker.put("a")}
+    first = post(worker, "/v1/revert", body, Idempotency_Key="once")
+    assert post(worker, "/v1/revert", body, Idempotency_Key="once") == first
+    assert post(worker, "/v1/revert", body)[0] == 409
 
 
 def test_rollback_of_too_many_keys_is_refused_and_changes_nothing(
-    node: Worker, monkeypatch: pytest.MonkeyPatch
+    worker: Worker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A rollback is atomic, so it never stops halfway."""
     monkeypatch.setattr(undo, "KEYS_MAX", 2)
     for key in "abc":
-        node.put(f"app/{key}")
-    assert post(node, "/v1/rollback", {"Prefix": "app/", "To": 0, "Force": True})[0] == 413
-    assert len(get(node, "/v1/kv/?keys")) == 3
+        worker.put(f"app/{key}")
+    assert post(worker, "/v1/rollback", {"Prefix": "app/", "To": 0, "Force": True})[0] == 413
+    assert len(get(worker, "/v1/kv/?keys")) == 3
 
 
 def test_change_with_many_keys_is_split_across_pages(
-    node: Worker, monkeypatch: pytest.MonkeyPatch
+    worker: Worker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each page has one part, and all but the last part say that more follows."""
     monkeypatch.setattr(changes, "PART_KEYS_MAX", 2)
     for key in ("a", "b", "c:%FF", "d", "e"):
-        node.call("PUT", f"/v1/kv/{key}", b"v")
-    since = node.agent.machine.applied_index
-    node.call("DELETE", "/v1/kv/?recurse")
+        worker.call("PUT", f"/v1/kv/{key}", b"v")
+    since = worker.agent.machine.applied_index
+    worker.call("DELETE", "/v1/kv/?recurse")
     parts = []
     start = ""
     while start is not None:
-        page = get(node, f"/v1/changes?since={since}&start={start}")
+        page = get(worker, f"/v1/changes?since={since}&start={start}")
         parts = [*parts, *page["changes"]]
         start = page["next"]
     assert [(part["Index"], len(part["Keys"]), part.get("More")) for part in parts] == [
@@ -301,7 +287,7 @@ def test_change_with_many_keys_is_split_across_pages(
     ]
 
 
-def test_two_prefixes_are_compared_by_relative_keys(node: Worker) -> None:
+def test_two_prefixes_are_compared_by_relative_keys(worker: Worker) -> None:
     """Equal keys are left out."""
     for key, value in {
         "dev/a": b"1",
@@ -310,14 +296,15 @@ def test_two_prefixes_are_compared_by_relative_keys(node: Worker) -> None:
         "prod/b": b"",
         "prod/c": b"2",
     }.items():
-        node.put(key, value)
-    found = get(node, "/v1/diff?prefix=dev/&other=prod/")["Keys"]
+        worker.put(key, value)
+    found = get(worker, "/v1/diff?prefix=dev/&other=prod/")["Keys"]
     assert [(difference["Key"], difference["Old"], difference["New"]) for difference in found] == [
         ("b", "MQ==", ""),
         ("c", None, "Mg=="),
     ]
 
 
+@pytest.mark.parametrize("initial_level", [3])
 def test_upgraded_cluster_keeps_old_values_only_after_a_retention_rule_enables_it(
     worker: Worker,
 ) -> None:
@@ -343,11 +330,11 @@ def test_upgraded_cluster_keeps_old_values_only_after_a_retention_rule_enables_i
     assert (found[-1]["Index"], found[-1]["Time"], found[-1]["Purged"]) == (before, None, True)
 
 
-def test_raising_the_feature_level_again_does_not_reset_the_history(node: Worker) -> None:
+def test_raising_the_feature_level_again_does_not_reset_the_history(worker: Worker) -> None:
     """A repeated command keeps the record."""
-    node.put("k")
-    node.agent.apply(codec.stamp(codec.encode(RaiseLevel(node.agent.machine.level)), 1))
-    assert get(node, "/v1/retention")["Values"] == []
+    worker.put("k")
+    worker.agent.apply(codec.stamp(codec.encode(RaiseLevel(worker.agent.machine.level)), 1))
+    assert get(worker, "/v1/retention")["Values"] == []
 
 
 @pytest.mark.parametrize(
@@ -364,50 +351,49 @@ def test_forwarded_client_address_is_recorded_only_if_the_proxy_is_trusted(
     make_worker: Any, monkeypatch: pytest.MonkeyPatch, trusted: str, forwarded: str, address: str
 ) -> None:
     """A client can't forge its address."""
-    node = make_worker(api_trusted_proxies=trusted)
-    node.raise_level()
+    worker = make_worker(api_trusted_proxies=trusted)
     monkeypatch.setattr("service.api.writes.client_of", lambda _: "::ffff:10.0.0.1")
-    node.call("PUT", "/v1/kv/k", b"v", X_Forwarded_For=forwarded)
-    assert get(node, "/v1/changes")["changes"][0]["Address"] == address
+    worker.call("PUT", "/v1/kv/k", b"v", X_Forwarded_For=forwarded)
+    assert get(worker, "/v1/changes")["changes"][0]["Address"] == address
 
 
-def apply_at(node: Worker, stamp_ms: int, *commands: Any) -> None:
+def apply_at(worker: Worker, stamp_ms: int, *commands: Any) -> None:
     """Apply commands with a time stamp."""
     for command in commands:
-        node.agent.apply(codec.stamp(codec.encode(command), stamp_ms))
+        worker.agent.apply(codec.stamp(codec.encode(command), stamp_ms))
 
 
 def test_key_can_be_rolled_back_to_a_previous_value_older_than_the_retention_period(
-    node: Worker,
+    worker: Worker,
 ) -> None:
     """The history has forgotten a later deletion of another key, but that does not concern it."""
-    good = put_at(node, 10**12, b"good")
-    apply_at(node, 10**12, KvPut(b"other", b""), KvDelete(b"other"))
-    apply_at(node, 2 * 10**12, TrimHistory(2 * 10**12))
-    node.put("k", b"bad")
-    assert node.call("GET", f"/v1/kv/?recurse&at={good}").status == 410
-    assert node.call("GET", f"/v1/kv/k?at={good - 1}").status == 410
-    assert post(node, "/v1/rollback", {"Key": "k", "To": good, "Force": True})[0] == 200
-    assert node.call("GET", "/v1/kv/k?raw").body == b"good"
+    good = put_at(worker, 10**12, b"good")
+    apply_at(worker, 10**12, KvPut(b"other", b""), KvDelete(b"other"))
+    apply_at(worker, 2 * 10**12, TrimHistory(2 * 10**12))
+    worker.put("k", b"bad")
+    assert worker.call("GET", f"/v1/kv/?recurse&at={good}").status == 410
+    assert worker.call("GET", f"/v1/kv/k?at={good - 1}").status == 410
+    assert post(worker, "/v1/rollback", {"Key": "k", "To": good, "Force": True})[0] == 200
+    assert worker.call("GET", "/v1/kv/k?raw").body == b"good"
 
 
 def test_revert_by_timestamp_gets_410_if_the_change_is_no_longer_in_the_history(
-    node: Worker,
+    worker: Worker,
 ) -> None:
     """The last change before that time that is still kept is a different one."""
-    apply_at(node, 1_000, KvPut(b"quiet", b""))
+    apply_at(worker, 1_000, KvPut(b"quiet", b""))
     for number in range(30):
-        put_at(node, 2_000 + number, b"%04d" % number * 100)
-    apply_at(node, 3_000, SetRetention(bytes_max=8_000), TrimHistory(0))
-    assert post(node, "/v1/revert", {"Index": "1970-01-01T00:00:02Z"})[0] == 410
+        put_at(worker, 2_000 + number, b"%04d" % number * 100)
+    apply_at(worker, 3_000, SetRetention(bytes_max=8_000), TrimHistory(0))
+    assert post(worker, "/v1/revert", {"Index": "1970-01-01T00:00:02Z"})[0] == 410
 
 
 def test_search_for_the_oldest_readable_index_never_runs_in_the_state_machine(
-    node: Worker, monkeypatch: pytest.MonkeyPatch
+    worker: Worker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The search can read the whole history, so it must not delay the entries of other clients."""
-    first, second = node.put("k", b"1"), node.put("k", b"2")
-    node.call("DELETE", "/v1/history/k")
+    first, second = worker.put("k", b"1"), worker.put("k", b"2")
+    worker.call("DELETE", "/v1/history/k")
     search = past.oldest_readable
 
     def read_only(connection: Any, *more: Any) -> int:
@@ -415,26 +401,27 @@ def test_search_for_the_oldest_readable_index_never_runs_in_the_state_machine(
         return search(connection, *more)
 
     monkeypatch.setattr(past, "oldest_readable", read_only)
-    status, problem = post(node, "/v1/rollback", {"Key": "k", "To": first, "Force": True})
+    status, problem = post(worker, "/v1/rollback", {"Key": "k", "To": first, "Force": True})
     assert (status, problem["oldest"]) == (410, second)
 
 
-def test_diff_still_works_after_an_unchanged_key_is_purged(node: Worker) -> None:
+def test_diff_still_works_after_an_unchanged_key_is_purged(worker: Worker) -> None:
     """The purged key was the same at both moments."""
-    before = node.put("password", b"1")
-    after = node.put("k")
-    node.put("password", b"2")
-    node.call("DELETE", "/v1/history/password")
+    before = worker.put("password", b"1")
+    after = worker.put("k")
+    worker.put("password", b"2")
+    worker.call("DELETE", "/v1/history/password")
     assert [
-        difference["Key"] for difference in get(node, f"/v1/diff?from={before}&to={after}")["Keys"]
+        difference["Key"]
+        for difference in get(worker, f"/v1/diff?from={before}&to={after}")["Keys"]
     ] == ["k"]
-    assert node.call("GET", f"/v1/diff?from={before}").status == 410
+    assert worker.call("GET", f"/v1/diff?from={before}").status == 410
 
 
-def test_comparison_says_that_keys_are_hidden(guarded: Keeper) -> None:
+def test_comparison_says_that_keys_are_hidden(acl: Keeper) -> None:
     """A hidden prefix must not look like an equal one."""
-    token = guarded.token(APP)["SecretID"]
-    reply = guarded.call("GET", "/v1/diff?prefix=app/a/&other=prod/", token=token)
+    token = acl.token(APP)["SecretID"]
+    reply = acl.call("GET", "/v1/diff?prefix=app/a/&other=prod/", token=token)
     assert reply.headers["X-Consul-Results-Filtered-By-ACLs"] == "true"
-    refused = guarded.call("GET", "/v1/kv/prod/k?at=1", token=token)
+    refused = acl.call("GET", "/v1/kv/prod/k?at=1", token=token)
     assert (refused.status, refused.headers["Content-Type"]) == (403, "application/problem+json")

@@ -9,6 +9,7 @@ from service.domain import codec, commands
 from service.domain.commands import Command, KvPut, RaiseLevel, Txn, TxnOperation
 from service.domain.entries import Session
 from service.domain.history import Purge, SetRetention, TrimHistory
+from service.domain.levels import FEATURE_LEVEL
 from service.domain.origin import Origin
 from service.features.history import retention, rows
 from tests.support.form import by_form
@@ -58,6 +59,7 @@ def apply(node: Node, log: list[Command], batch_entries: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(by_form(full=12, short=4)))
+@pytest.mark.parametrize("initial_level", [1])
 def test_shares_equal_a_recount_after_an_upgrade_under_load(
     make_node: Callable[[str], Node], monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -69,7 +71,7 @@ def test_shares_equal_a_recount_after_an_upgrade_under_load(
     follower.machine._connection.execute("PRAGMA reverse_unordered_selects = 1")
     beginnings: list[list[Command]] = [
         [RaiseLevel(4 if seed % 4 == 3 else 5), SetRetention(bytes_max=10_000 << seed % 5)],
-        [RaiseLevel(rows.ONE_WRITER_LEVEL)],
+        [RaiseLevel(FEATURE_LEVEL)],
         [],
         [commands.RestoreBegin("r"), commands.RestoreCommit("r", 0, 1, 1, last_index=5_000)],
     ]

@@ -86,9 +86,10 @@ def test_the_cause_names_the_gate(fleet: Fleet, kind: str) -> None:
     assert facts(fleet.until(id_)) == {"Kind": kind, "Gate": "errors", "Detail": "9"}
 
 
+@pytest.mark.parametrize("initial_level", [5])
 def test_rollouts_of_level_5_stay_readable_and_continue_at_level_6(worker: Worker) -> None:
     """A new leader takes over a failure of which only a sentence is stored."""
-    fleet = Fleet(worker, level=5)
+    fleet = Fleet(worker)
     others = fleet.start("a", "b"), fleet.start("c")
     old = fleet.call("POST", f"/v1/rollouts/{fleet.begin()}/abort")[1]
     assert (old["Reason"], old["Cause"], old["Stage"]) == ("someone asked for it", None, None)
@@ -126,17 +127,17 @@ def play_four_ends(fleet: Fleet) -> list[Any]:
     return [*ended, fleet.until(id_)]
 
 
-@pytest.mark.parametrize("level", [5, 6])
+@pytest.mark.parametrize("initial_level", [5, levels.FEATURE_LEVEL])
 def test_nonsense_in_the_wording_changes_no_decision_and_no_digest(
-    make_worker: Callable[[], Worker], monkeypatch: pytest.MonkeyPatch, level: int
+    make_worker: Callable[[], Worker], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only the sentences of the responses differ."""
     monkeypatch.setattr(time, "time", lambda: 1_800_000_000)
     monkeypatch.setattr(time, "time_ns", lambda: 1_800_000_000 * 10**9)
-    usual = Fleet(make_worker(), level=level)
+    usual = Fleet(make_worker())
     expected = play_four_ends(usual)
     with nonsense.in_this_process():
-        garbled = Fleet(make_worker(), level=level)
+        garbled = Fleet(make_worker())
         found = play_four_ends(garbled)
     assert [rollout["State"] for rollout in found] == [
         "withdrawn",

@@ -182,10 +182,10 @@ def test_a_request_that_is_no_proper_drill_changes_nothing(fleet: Fleet) -> None
     assert (fleet.shown(id_)["State"], fleet.value()) == ("trying", b"20")
 
 
-@pytest.mark.parametrize("level", [4, 5])
-def test_a_cluster_below_level_6_refuses_a_drill(worker: Worker, level: int) -> None:
+@pytest.mark.parametrize("initial_level", [4, 5])
+def test_a_cluster_below_level_6_refuses_a_drill(worker: Worker) -> None:
     """Already the plan says so."""
-    fleet = Fleet(worker, level=level)
+    fleet = Fleet(worker)
     fleet.start("a")
     assert fleet.request(Drill=True)[0] == fleet.request(Drill=True, DryRun=True)[0] == 501
     assert (fleet.value(), fleet.read(rows.active)) == (b"20", [])

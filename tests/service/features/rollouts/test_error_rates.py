@@ -33,8 +33,8 @@ class Traffic:
 class BusyFleet(Fleet):
     """Four instances under traffic. The first canary is ``a``."""
 
-    def __init__(self, worker: Worker, level: int = levels.FEATURE_LEVEL) -> None:
-        super().__init__(worker, level=level)
+    def __init__(self, worker: Worker) -> None:
+        super().__init__(worker)
         self.traffic = Traffic()
         self.start("a", "b", "c", "d")
 
@@ -297,9 +297,10 @@ def test_ignoring_error_rates_takes_the_authority_to_change_the_rule(
         guarded.begin(keys=keys, Prefix="app/db/")
 
 
+@pytest.mark.parametrize("initial_level", [6])
 def test_error_rates_wait_for_feature_level_7(worker: Worker) -> None:
     """During a rolling upgrade, the leader proposes nothing that a 1.3 node couldn't apply."""
-    busy = BusyFleet(worker, level=6)
+    busy = BusyFleet(worker)
     busy.traffic.canary_failed = 10
     assert busy.request(Steps=[1], IgnoreErrorRates=True, DryRun=True)[0] == 501
     assert outcome(busy, busy.begin()) == ("done", "not-evaluated")

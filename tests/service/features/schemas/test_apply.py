@@ -14,21 +14,18 @@ from service.domain.commands import (
     KvPut,
     Once,
     Permitted,
-    RaiseLevel,
     SetSchema,
     Txn,
     TxnOperation,
 )
 from service.domain.conditions import Condition
-from service.domain.levels import FEATURE_LEVEL
 from service.domain.results import UNCHECKED
 from tests.support.state_node import Node, entry
 
 BAD = KvPut(b"app/bad", b"1")
 LOG: list[tuple[Command, bool]] = [
-    (RaiseLevel(FEATURE_LEVEL), False),
     (KvPut(b"app/before", b"1"), False),
-    (SetSchema(b"app/", b"{}"), False),  # version 3
+    (SetSchema(b"app/", b"{}"), False),  # version 2
     (BAD, True),
     (KvPut(b"app-dev/a", b"1"), False),
     (Permitted(0, BAD), True),
@@ -38,11 +35,11 @@ LOG: list[tuple[Command, bool]] = [
     (Once("k", b"", BAD, b"", None, 9, 999), True),
     (KvLock(TxnOperation("lock", b"app/bad", session="s")), True),
     (Txn([TxnOperation("set", b"bad"), TxnOperation("set", b"app/bad")]), True),
-    (Checked(2, BAD), True),
-    (Checked(3, KvPut(b"app/checked", b"1")), False),
+    (Checked(1, BAD), True),
+    (Checked(2, KvPut(b"app/checked", b"1")), False),
     (KvDelete(b"app/missing"), False),
     (SetSchema(b"app/", b"{ }"), False),
-    (Checked(3, BAD), True),
+    (Checked(2, BAD), True),
     (SetSchema(b"app/", None), False),
     (KvPut(b"app/after", b"1"), False),
 ]

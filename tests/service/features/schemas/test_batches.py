@@ -12,7 +12,6 @@ from tests.service.features.schemas.test_routes import at_most, bind, elsewhere
 
 def prepare(worker: Any, mode: str = "enforce") -> None:
     """Allow numbers up to 50. The worker learns of the schema from the first write."""
-    worker.raise_level()
     bind(worker, "app/", at_most(50), mode)
     assert worker.call("PUT", "/v1/kv/app/first", b"1").status == 200
 

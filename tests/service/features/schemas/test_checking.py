@@ -12,9 +12,8 @@ from unittest.mock import patch
 import pytest
 from jsonschema import ValidationError
 
-from service.domain.commands import KvPut, RaiseLevel, SetSchema
+from service.domain.commands import KvPut, SetSchema
 from service.domain.effects import Checks
-from service.domain.levels import FEATURE_LEVEL
 from service.features.schemas import checking, validation
 from service.features.schemas.limits import TOO_COSTLY, Budget
 from service.features.schemas.rows import Binding
@@ -203,7 +202,6 @@ class State:
     def __init__(self, node: Node, directory: Path) -> None:
         self.node = node
         self.path = files.state_path(directory, node.machine.generation)
-        self.apply(RaiseLevel(FEATURE_LEVEL))
 
     def apply(self, *commands: Any) -> None:
         """Apply commands."""

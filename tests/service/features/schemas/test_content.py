@@ -100,6 +100,7 @@ def test_a_child_process_checks_documents(monkeypatch: pytest.MonkeyPatch) -> No
     assert judged(field(YAML), "a", b"size: 10") == "a/size must be at most 9"
 
 
+@pytest.mark.parametrize("initial_level", [rows.CONTENT_LEVEL - 1])
 def test_an_earlier_schema_keeps_its_meaning_until_it_is_bound_again(worker: Any) -> None:
     """Each archive brings back the meaning that its schemas had. Consul's format changes none."""
 
@@ -109,7 +110,6 @@ def test_an_earlier_schema_keeps_its_meaning_until_it_is_bound_again(worker: Any
         assert status == (422 if shown else 200)
         return shown
 
-    worker.raise_level(rows.CONTENT_LEVEL - 1)
     worker.put("app/a", b"size: 10")
     assert not bind(worker, "app/", field(YAML))["Violations"]
     before_upgrade = worker.call("GET", KVORUM).body

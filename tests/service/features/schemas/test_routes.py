@@ -42,13 +42,6 @@ def transaction(*pairs: tuple[str, bytes], verb: str = "set") -> bytes:
     return json.dumps([{"KV": operation} for operation in operations]).encode()
 
 
-@pytest.fixture
-def node(worker: Any) -> Any:
-    """A worker at the highest level."""
-    worker.raise_level()
-    return worker
-
-
 @pytest.mark.parametrize("case", CASES, ids=str)
 def test_live_settings_accept_the_same_values_as_schemas(case: Case) -> None:
     """They get no key that only stands for a folder."""
@@ -61,74 +54,76 @@ def test_live_settings_accept_the_same_values_as_schemas(case: Case) -> None:
     assert reason == case.reason
 
 
-def test_all_write_routes_enforce_the_schema_alike(node: Any) -> None:
+def test_all_write_routes_enforce_the_schema_alike(worker: Any) -> None:
     """A refused write changes nothing, and has the same reason everywhere."""
     for prefix, schema in SCHEMAS.items():
-        bind(node, prefix, schema)
-    session = json.loads(node.call("PUT", "/v1/session/create", b'{"LockDelay": "0s"}').body)["ID"]
+        bind(worker, prefix, schema)
+    session = json.loads(worker.call("PUT", "/v1/session/create", b'{"LockDelay": "0s"}').body)[
+        "ID"
+    ]
     for case in CASES:
         key = case.prefix + case.key
-        before = node.agent.machine.applied_index
+        before = worker.agent.machine.applied_index
         queries = ("cas=0", "ttl=1h", f"acquire={session}", f"release={session}", "")
-        replies = [node.call("PUT", f"/v1/kv/{key}?{query}", case.value) for query in queries]
+        replies = [worker.call("PUT", f"/v1/kv/{key}?{query}", case.value) for query in queries]
         replies += [
-            node.call("PUT", f"/v1/kv/{key}", case.value, app=node.app),
-            node.call("PUT", f"/v1/kv/{key}", case.value, If_Match="*"),
-            node.call("PUT", f"/v1/kv/{key}", case.value, Idempotency_Key=str(before)),
-            node.call("PUT", "/v1/txn", transaction(("other", b""), (key, case.value))),
+            worker.call("PUT", f"/v1/kv/{key}", case.value, app=worker.app),
+            worker.call("PUT", f"/v1/kv/{key}", case.value, If_Match="*"),
+            worker.call("PUT", f"/v1/kv/{key}", case.value, Idempotency_Key=str(before)),
+            worker.call("PUT", "/v1/txn", transaction(("other", b""), (key, case.value))),
         ]
         found = {(reply.status, reply.body.decode() * (reply.status != 200)) for reply in replies}
         assert found == {(422, case.refusal) if case.reason else (200, "")}, case
-        assert (node.reader.get(key.encode()).row is None) is bool(case.reason), case
-        for response, _commands in both_paths(node, put(key, case.value)):
+        assert (worker.reader.get(key.encode()).row is None) is bool(case.reason), case
+        for response, _commands in both_paths(worker, put(key, case.value)):
             assert response.endswith((case.refusal or "true").encode()), case
         asked = json.dumps({"Key": key, "Value": b64encode(case.value).decode()}).encode()
-        told = json.loads(node.call("POST", "/v1/schemas/check", asked).body)["Violations"]
+        told = json.loads(worker.call("POST", "/v1/schemas/check", asked).body)["Violations"]
         assert (
             "".join(f"{violation['Key']} {violation['Rule']}" for violation in told) == case.refusal
         )
-        assert node.call("DELETE", f"/v1/kv/{key}").status == 200
+        assert worker.call("DELETE", f"/v1/kv/{key}").status == 200
 
 
-def test_plan_and_apply_give_the_same_schema_error(node: Any) -> None:
+def test_plan_and_apply_give_the_same_schema_error(worker: Any) -> None:
     """The plan and the write give the same reason."""
     for prefix, schema in SCHEMAS.items():
-        bind(node, prefix, schema)
+        bind(worker, prefix, schema)
     for case in CASES:
         keys = [{"Key": case.prefix + case.key, "New": b64encode(case.value).decode()}]
         for more in ({"DryRun": True}, {}):
             body = json.dumps({"Prefix": case.prefix, "Keys": keys, **more}).encode()
-            reply = node.call("POST", "/v1/rollouts", body)
+            reply = worker.call("POST", "/v1/rollouts", body)
             found = reply.status, json.loads(reply.body).get("detail", "")
             assert found == (422 if case.reason else 200, case.refusal), (case, more)
-        node.call("DELETE", f"/v1/kv/{case.prefix}?recurse")
+        worker.call("DELETE", f"/v1/kv/{case.prefix}?recurse")
 
 
-def test_schema_can_be_bound_shown_and_removed(node: Any) -> None:
+def test_schema_can_be_bound_shown_and_removed(worker: Any) -> None:
     """The longest prefix counts, existing values are listed, and the changes are recorded."""
     for key in ("app/a", "app/inner/a", "app-dev/a"):
-        node.put(key, b"50")
-    bind(node, "app/inner/", at_most(99), "warn")
-    first = bind(node, "app", at_most(9))
+        worker.put(key, b"50")
+    bind(worker, "app/inner/", at_most(99), "warn")
+    first = bind(worker, "app", at_most(9))
     assert first["Violations"] == [{"Key": "app/a", "Rule": "must be at most 9"}]
-    assert bind(node, "app/", at_most(9)) == first
-    shown = json.loads(node.call("GET", "/v1/schema/app").body)
+    assert bind(worker, "app/", at_most(9)) == first
+    shown = json.loads(worker.call("GET", "/v1/schema/app").body)
     assert shown == {"Prefix": "app/", "Mode": "enforce", "Index": first["Index"]} | {
         "ChecksContent": True,
         "Schema": at_most(9),
     }
     assert not [*mismatches(first, ref("NewSchema")), *mismatches(shown, ref("BoundSchema"))]
     assert "/v1/schemas/check" in described()["paths"]
-    listed = json.loads(node.call("GET", "/v1/schemas?prefix=app/i").body)["Schemas"]
+    listed = json.loads(worker.call("GET", "/v1/schemas?prefix=app/i").body)["Schemas"]
     assert [(binding["Prefix"], binding["Mode"]) for binding in listed] == [("app/inner/", "warn")]
-    assert node.call("PUT", "/v1/kv/app-dev/a", b"x").status == 200
-    warned = node.call("PUT", "/v1/kv/app/inner/a", b"100")
+    assert worker.call("PUT", "/v1/kv/app-dev/a", b"x").status == 200
+    warned = worker.call("PUT", "/v1/kv/app/inner/a", b"100")
     assert warned.body == b"true"
     assert warned.headers["X-Kvorum-Warning"] == "app/inner/a must be at most 99"
-    assert [node.call("DELETE", "/v1/schema/app").status for _ in range(2)] == [200, 404]
-    assert node.call("GET", "/v1/schema/app").status == 404
-    assert node.call("PUT", "/v1/kv/app/a", b"x").status == 200
-    changes = json.loads(node.call("GET", "/v1/changes?prefix=app/").body)["changes"]
+    assert [worker.call("DELETE", "/v1/schema/app").status for _ in range(2)] == [200, 404]
+    assert worker.call("GET", "/v1/schema/app").status == 404
+    assert worker.call("PUT", "/v1/kv/app/a", b"x").status == 200
+    changes = json.loads(worker.call("GET", "/v1/changes?prefix=app/").body)["changes"]
     assert {change["Summary"] for change in changes if change["Kind"] == "schema"} == {
         "bound a schema in the mode warn",
         "bound a schema in the mode enforce",
@@ -136,11 +131,14 @@ def test_schema_can_be_bound_shown_and_removed(node: Any) -> None:
     }
 
 
+@pytest.mark.parametrize("initial_level", [3])
+def test_schemas_require_level_4(worker: Any) -> None:
+    """Their table doesn't exist before then."""
+    assert worker.call("GET", "/v1/schemas").status == 501
+
+
 def test_invalid_request_binds_no_schema(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each gets a problem, and binds nothing."""
-    worker.raise_level(3)
-    assert worker.call("GET", "/v1/schemas").status == 501
-    worker.raise_level()
     for path, body, status in (
         ("", b"{}", 400),
         ("a?mode=soft", b"{}", 400),
@@ -156,13 +154,13 @@ def test_invalid_request_binds_no_schema(worker: Any, monkeypatch: pytest.Monkey
     bind(worker, "a", at_most(1))
 
 
-def test_schema_constraints_of_a_key_are_described_in_one_sentence(node: Any) -> None:
+def test_schema_constraints_of_a_key_are_described_in_one_sentence(worker: Any) -> None:
     """The rule is one sentence for all limits of the key."""
-    bind(node, "shop/prod/", SCHEMAS["shop/prod/"])
+    bind(worker, "shop/prod/", SCHEMAS["shop/prod/"])
 
     def told(key: str) -> tuple[str, str]:
         body = json.dumps({"Key": f"shop/prod/{key}"}).encode()
-        found = json.loads(node.call("POST", "/v1/schemas/check", body).body)
+        found = json.loads(worker.call("POST", "/v1/schemas/check", body).body)
         return found["Rule"], found["Description"]
 
     about = "Connections of each process."
@@ -176,7 +174,6 @@ def test_schema_constraints_of_a_key_are_described_in_one_sentence(node: Any) ->
 
 def test_schema_of_unreadable_keys_is_hidden(acl: Keeper) -> None:
     """A token learns nothing about the schema of keys that it may not read."""
-    acl.worker.raise_level()
     assert acl.put("/v1/schema/app/", at_most(9))[0] == 200
     rules = {
         "none": 'key_prefix "other/" { policy = "write" }',
@@ -205,77 +202,77 @@ def test_schema_of_unreadable_keys_is_hidden(acl: Keeper) -> None:
     }
 
 
-def test_nodes_enforce_a_schema_that_the_worker_has_not_seen(node: Any) -> None:
+def test_nodes_enforce_a_schema_that_the_worker_has_not_seen(worker: Any) -> None:
     """The nodes stop its write on both paths. After a removal, its writes are plain again."""
-    elsewhere(node, b"app/", at_most(9))
-    for response, _commands in both_paths(node, put("app/a", b"10")):
+    elsewhere(worker, b"app/", at_most(9))
+    for response, _commands in both_paths(worker, put("app/a", b"10")):
         assert response.endswith(b"app/a must be at most 9")
-    assert node.reader.get(b"app/a").row is None
-    node.put("app/a", b"9")
-    elsewhere(node, b"app/", None)
-    node.put("app/a", b"10")
-    before = len(node.agent.received(protocol.Propose))
-    node.put("app/a", b"11")
-    assert len(node.agent.received(protocol.Propose)) == before + 1
-    assert not node.app.extensions["kvorum"].access.writes.checks.prefixes
+    assert worker.reader.get(b"app/a").row is None
+    worker.put("app/a", b"9")
+    elsewhere(worker, b"app/", None)
+    worker.put("app/a", b"10")
+    before = len(worker.agent.received(protocol.Propose))
+    worker.put("app/a", b"11")
+    assert len(worker.agent.received(protocol.Propose)) == before + 1
+    assert not worker.app.extensions["kvorum"].access.writes.checks.prefixes
 
 
-def test_write_is_rechecked_if_the_schema_changes_meanwhile(node: Any) -> None:
+def test_write_is_rechecked_if_the_schema_changes_meanwhile(worker: Any) -> None:
     """The write is checked again."""
-    bind(node, "app/", at_most(99))
-    writes = node.app.extensions["kvorum"].access.writes
+    bind(worker, "app/", at_most(99))
+    writes = worker.app.extensions["kvorum"].access.writes
     check = writes.check
 
     def overtaken(*arguments: Any) -> Any:
         passed = check(*arguments)
         writes.check = check
-        elsewhere(node, b"app/", at_most(9))
+        elsewhere(worker, b"app/", at_most(9))
         return passed
 
     writes.check = overtaken
-    assert node.call("PUT", "/v1/kv/app/a", b"50")[::2] == (422, b"app/a must be at most 9")
-    assert node.reader.get(b"app/a").row is None
+    assert worker.call("PUT", "/v1/kv/app/a", b"50")[::2] == (422, b"app/a must be at most 9")
+    assert worker.reader.get(b"app/a").row is None
 
 
 def test_retried_write_returns_its_original_result_even_if_a_new_schema_forbids_it(
-    node: Any,
+    worker: Any,
 ) -> None:
     """A refusal would say that the write had no effect."""
-    assert node.call("PUT", "/v1/kv/app/a", b"50", Idempotency_Key="k").status == 200
-    bind(node, "app/", at_most(9))
-    again = node.call("PUT", "/v1/kv/app/a", b"50", Idempotency_Key="k")
+    assert worker.call("PUT", "/v1/kv/app/a", b"50", Idempotency_Key="k").status == 200
+    bind(worker, "app/", at_most(9))
+    again = worker.call("PUT", "/v1/kv/app/a", b"50", Idempotency_Key="k")
     assert (again.body, again.headers["Idempotency-Replayed"]) == (b"true", "true")
-    assert node.call("PUT", "/v1/kv/app/a", b"50", Idempotency_Key="l").status == 422
+    assert worker.call("PUT", "/v1/kv/app/a", b"50", Idempotency_Key="l").status == 422
 
 
-def test_revert_and_rollback_succeed_even_if_the_old_value_violates_the_schema(node: Any) -> None:
+def test_revert_and_rollback_succeed_even_if_the_old_value_violates_the_schema(worker: Any) -> None:
     """The dry run names the value."""
-    old, new = node.put("app/a", b"50"), node.put("app/a", b"5")
-    bind(node, "app/", at_most(9))
+    old, new = worker.put("app/a", b"50"), worker.put("app/a", b"5")
+    bind(worker, "app/", at_most(9))
     for path, fields in (("revert", {"Index": new}), ("rollback", {"Prefix": "app/", "To": old})):
-        plan = node.call("POST", f"/v1/{path}", json.dumps(fields | {"DryRun": True}).encode())
+        plan = worker.call("POST", f"/v1/{path}", json.dumps(fields | {"DryRun": True}).encode())
         assert json.loads(plan.body)["Warnings"] == [{"Key": "app/a", "Rule": "must be at most 9"}]
-        done = node.call("POST", f"/v1/{path}", json.dumps(fields | {"Force": True}).encode())
-        assert (done.status, node.reader.get(b"app/a").row.value) == (200, b"50")
-        node.put("app/a", b"5")
+        done = worker.call("POST", f"/v1/{path}", json.dumps(fields | {"Force": True}).encode())
+        assert (done.status, worker.reader.get(b"app/a").row.value) == (200, b"50")
+        worker.put("app/a", b"5")
 
 
-def test_only_archives_with_tables_replace_the_schemas(node: Any) -> None:
+def test_only_archives_with_tables_replace_the_schemas(worker: Any) -> None:
     """An archive with tables replaces the schemas, and one in Consul's format keeps them."""
-    node.put("app/a", b"50")
-    bind(node, "app/", at_most(9))
-    archive = node.call("GET", KVORUM).body
-    of_consul = node.call("GET", "/v1/snapshot").body
-    bind(node, "app/", at_most(99))
-    bind(node, "new/", at_most(1))
-    node.put("app/a", b"60")
+    worker.put("app/a", b"50")
+    bind(worker, "app/", at_most(9))
+    archive = worker.call("GET", KVORUM).body
+    of_consul = worker.call("GET", "/v1/snapshot").body
+    bind(worker, "app/", at_most(99))
+    bind(worker, "new/", at_most(1))
+    worker.put("app/a", b"60")
     for body in (archive, of_consul):
-        version = node.agent.machine.checks.version
-        assert node.call("PUT", "/v1/snapshot", body).status == 200
-        assert node.agent.machine.checks.version > version
-        assert node.reader.get(b"app/a").row.value == b"50"
-        assert node.call("PUT", "/v1/kv/app/a", b"10").status == 422
-        assert node.call("PUT", "/v1/kv/new/a", b"10").status == 200
+        version = worker.agent.machine.checks.version
+        assert worker.call("PUT", "/v1/snapshot", body).status == 200
+        assert worker.agent.machine.checks.version > version
+        assert worker.reader.get(b"app/a").row.value == b"50"
+        assert worker.call("PUT", "/v1/kv/app/a", b"10").status == 422
+        assert worker.call("PUT", "/v1/kv/new/a", b"10").status == 200
 
 
 @pytest.mark.parametrize(
@@ -291,35 +288,37 @@ def test_only_archives_with_tables_replace_the_schemas(node: Any) -> None:
     ],
 )
 def test_broken_restored_schema_refuses_values_and_is_removable(
-    node: Any, row: dict[str, Any], is_restored: bool
+    worker: Any, row: dict[str, Any], is_restored: bool
 ) -> None:
     """A schema that can't be used refuses values, and can be shown and removed."""
-    bind(node, "app/", at_most(9))
-    archive = repacked(node.call("GET", KVORUM).body, lambda found: found["schemas"][0].update(row))
-    assert (node.call("PUT", "/v1/snapshot", archive).status == 200) is is_restored
-    assert node.call("PUT", "/v1/kv/app/a", b"1").status == (422 if is_restored else 200)
-    assert node.call("POST", "/v1/schemas/check", b'{"Key": "app/a"}').status == 200
-    assert json.loads(node.call("GET", "/v1/schema/app/").body)["Prefix"] == "app/"
-    assert node.call("DELETE", "/v1/schema/app/").status == 200
+    bind(worker, "app/", at_most(9))
+    archive = repacked(
+        worker.call("GET", KVORUM).body, lambda found: found["schemas"][0].update(row)
+    )
+    assert (worker.call("PUT", "/v1/snapshot", archive).status == 200) is is_restored
+    assert worker.call("PUT", "/v1/kv/app/a", b"1").status == (422 if is_restored else 200)
+    assert worker.call("POST", "/v1/schemas/check", b'{"Key": "app/a"}').status == 200
+    assert json.loads(worker.call("GET", "/v1/schema/app/").body)["Prefix"] == "app/"
+    assert worker.call("DELETE", "/v1/schema/app/").status == 200
 
 
 @pytest.mark.parametrize(("old", "new"), [("ports/0", "ports"), ("ports", "ports/0")])
-def test_array_cannot_be_stored_as_both_a_key_and_a_folder(node: Any, old: str, new: str) -> None:
+def test_array_cannot_be_stored_as_both_a_key_and_a_folder(worker: Any, old: str, new: str) -> None:
     """A transaction can replace one form by the other, and an old conflict blocks no write."""
-    bind(node, "a/", {"properties": {"ports": {"type": "array"}}})
+    bind(worker, "a/", {"properties": {"ports": {"type": "array"}}})
     old, new = f"a/{old}", f"a/{new}"
-    both = node.call("PUT", "/v1/txn", transaction((old, b"[]"), (new, b"[]")))
+    both = worker.call("PUT", "/v1/txn", transaction((old, b"[]"), (new, b"[]")))
     for key in ("a/ports/", old, "a/other", "a/other/x"):
-        assert node.call("PUT", f"/v1/kv/{key}", b"" if key[-1] == "/" else b"[]").status == 200
-    for reply in (both, node.call("PUT", f"/v1/kv/{new}", b"[]")):
+        assert worker.call("PUT", f"/v1/kv/{key}", b"" if key[-1] == "/" else b"[]").status == 200
+    for reply in (both, worker.call("PUT", f"/v1/kv/{new}", b"[]")):
         assert reply.status == 422
         assert reply.body == b"a/ports must be either one key or a folder of keys, not both"
     for verb, gone, added in (("delete", old, new), ("delete-tree", new, old)):
         steps = json.loads(transaction((added, b"[]")))
         steps.insert(0, {"KV": {"Verb": verb, "Key": gone}})
-        assert node.call("PUT", "/v1/txn", json.dumps(steps).encode()).status == 200
+        assert worker.call("PUT", "/v1/txn", json.dumps(steps).encode()).status == 200
     schema = {"properties": {"ports": {"type": "array"}}}
-    bind(node, "a/", schema, "warn")
-    assert node.call("PUT", f"/v1/kv/{new}", b"[]").status == 200
-    bind(node, "a/", schema)
-    assert node.call("PUT", f"/v1/kv/{new}", b"[1]").status == 200
+    bind(worker, "a/", schema, "warn")
+    assert worker.call("PUT", f"/v1/kv/{new}", b"[]").status == 200
+    bind(worker, "a/", schema)
+    assert worker.call("PUT", f"/v1/kv/{new}", b"[1]").status == 200

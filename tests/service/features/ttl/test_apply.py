@@ -45,9 +45,9 @@ def deadlines(node: Node) -> dict[bytes, int]:
 
 
 def start(node: Node, behavior: str = "delete") -> None:
-    """Raise the level, and create a session."""
+    """Create a session."""
     session = Session(SESSION, "", "n1", 0, behavior, "", 0, None, None)
-    at(node, 0, commands.RaiseLevel(3), commands.SessionCreate(session))
+    at(node, 0, commands.SessionCreate(session))
 
 
 def test_a_key_is_deleted_at_its_deadline(node: Node) -> None:
@@ -84,11 +84,11 @@ def test_renewal_wins_over_a_pending_expiry(node: Node) -> None:
         ([PUT], False),
         ([KvPut(b"other", b""), PUT, KvPut(b"last", b"")], False),
         ([KvPut(b"k", b"new")], False),
-        ([KvPut(b"k", b"v", cas=3)], False),
+        ([KvPut(b"k", b"v", cas=2)], False),
         ([KvConditional(PUT, Condition())], False),
         ([Txn([TxnOperation("set", b"k", b"v")])], False),
         ([Txn([TxnOperation("get", b"k"), TxnOperation("set", b"k", b"v")])], False),
-        ([Txn([TxnOperation("cas", b"k", b"v", index=3)])], False),
+        ([Txn([TxnOperation("cas", b"k", b"v", index=2)])], False),
         ([KvLock(LOCK)], False),
         ([Txn([LOCK])], False),
         ([KvDelete(b"k")], False),

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from service.domain import codec
-from service.domain.commands import Command, KvExpiring, KvPut, RaiseLevel
+from service.domain.commands import Command, KvExpiring, KvPut
 from service.features.ttl import tasks
 from tests.support.state_node import STAMP_MS, Node
 
@@ -32,10 +32,10 @@ def test_leader_expires_a_key_only_after_its_deadline_and_with_a_trusted_clock(
         )
         return asyncio.run(tasks.expire(context))
 
-    node.apply(RaiseLevel(3), KvExpiring(KvPut(b"k", b"v"), 5_000))
+    node.apply(KvExpiring(KvPut(b"k", b"v"), 5_000))
     assert step(4_000) == 1.1
     assert step(99_000, clock_agrees=False) is None
-    assert node.machine.applied_index == 2
+    assert node.machine.applied_index == 1
     assert step(5_100) == 0
     assert node.reader.get(b"k").row is None
-    assert (step(5_100), node.machine.applied_index) == (None, 3)
+    assert (step(5_100), node.machine.applied_index) == (None, 2)
