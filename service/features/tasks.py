@@ -1,4 +1,4 @@
-"""The features that run in the agent. Only ``service/agent/main.py`` imports this list."""
+"""The features that run in the agent. Only ``service/agent/__main__.py`` imports this list."""
 
 from service.agent.feature_context import Register
 from service.features.backup import tasks as backup

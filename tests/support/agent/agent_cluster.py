@@ -17,7 +17,7 @@ from raft.runtime.server import RaftServer
 from raft.testing.servers import until
 from raft.transport.http_client import call
 from raft.transport.security import Security, load_contexts
-from service.agent.main import Agent
+from service.agent.agent import Agent
 from service.agent.membership import member_requests, node_keys, removal, trust
 from service.agent.node_context import NodeContext
 from service.agent.worker_requests import WorkerRequests
