@@ -14,6 +14,7 @@ from service.domain.entries import Row
 from service.errors import CommandInvalid
 from service.features.backup import record_kinds, table_rows
 from service.store import statements
+from service.store.disk import engine, schema
 from service.store.file_format import to_signed
 from service.store.rows import sessions as session_rows
 from service.store.tables import Now, OnRestore, Restore, StateTable
@@ -118,17 +119,17 @@ def swap_in(
 ) -> None:
     """Replace the state with the staged archive. Unlock keys whose session does not exist.
 
-    :param tables: all tables of the state. Each declares whether a restore empties or keeps it.
+    :param tables: all declared tables. Each says whether a restore empties or keeps it.
     :raises CommandInvalid: when a stored record is invalid.
     """
     kinds = {kind.name: kind for table in tables for kind in table.records}
     archived = {
         table_rows.RECORD + table.name: table
         for table in tables
-        if table.archived and table.name in restore.tables
+        if table.archived and table.exists_at(restore.level) and table.name in restore.tables
     }
     now = Now(restore.index, restore.stamp_ms)
-    for table in tables:
+    for table in schema.at_level(tables, engine.level(connection)):
         if table.on_restore is OnRestore.EMPTY or table_rows.RECORD + table.name in archived:
             connection.execute(f"DELETE FROM {table.name}")  # noqa: S608  # no user input
     for (name,) in connection.execute("SELECT DISTINCT name FROM restoring_records").fetchall():
@@ -141,7 +142,7 @@ def swap_in(
         if name in kinds:
             kinds[name].put(connection, now, record_kinds.decode(kinds[name], body))
         elif name in archived:
-            table_rows.insert(connection, archived[name], body)
+            table_rows.insert(connection, archived[name], restore.level, body)
         elif name not in record_kinds.NAMES:  # otherwise this build lacks the record's feature
             raise CommandInvalid(f"an archive can't have a record with the name {name!r}")
     connection.execute(_RELEASE_LOST)
