@@ -2,15 +2,14 @@
 
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import closing
 from functools import cache
 from pathlib import Path
 
 import pytest
 
 from service.domain import codec, results
-from service.domain.commands import Command, KvDelete, KvPut, RaiseLevel
-from service.domain.levels import FEATURE_LEVEL, FIRST
+from service.domain.commands import Command, KvDelete, KvPut
+from service.domain.levels import FEATURE_LEVEL
 from service.domain.stored_texts.failures import text_of
 from service.features.state import REGISTRY
 from service.store.disk import files
@@ -28,11 +27,7 @@ def _empty_state(level: int, *_table_levels: int) -> dict[str, bytes]:
     :param _table_levels: only part of the cache key, because some tests patch the tables.
     """
     with tempfile.TemporaryDirectory() as place:
-        with closing(KvMachine(Path(place), REGISTRY)) as machine:
-            if level > FIRST:
-                # Migrate at index 0, so that a test's log starts at index 1 at every level.
-                machine._index = -1
-                machine.apply([(0, 0, entry(RaiseLevel(level)))])
+        KvMachine(Path(place), REGISTRY, initial_level=level).close()
         return {path.name: path.read_bytes() for path in Path(place).iterdir()}
 
 
@@ -103,7 +98,7 @@ def failure_messages(result: results.TxnResult) -> list[tuple[int, str]]:
 def initial_level() -> int:
     """Return the feature level at which the node and worker fixtures start.
 
-    To test an upgrade or an old level, use ``@pytest.mark.parametrize("initial_level", [6])``.
+    To test an upgrade, use ``@pytest.mark.parametrize("initial_level", [6])``.
     """
     return FEATURE_LEVEL
 
