@@ -145,8 +145,12 @@ class Peers:
         try:
             async with self._node.calling(member, RESPONSE_SECONDS) as caller:
                 for at in range(0, max(len(goodbyes), len(silent)), BATCH_MAX):
-                    some = goodbyes[at : at + BATCH_MAX], silent[at : at + BATCH_MAX]
-                    request = Request(self._node.cluster_id, member.id, None, *some)
+                    request = Request(
+                        self._node.cluster_id,
+                        member.id,
+                        goodbyes=goodbyes[at : at + BATCH_MAX],
+                        silent=silent[at : at + BATCH_MAX],
+                    )
                     for mark in (await ROUTE.ask(caller.call, request)).outdated:
                         self._table.forget(mark)
         except (OSError, ValueError) as error:

@@ -40,7 +40,7 @@ AUTH_RECORDS = StateTable(
         Column("create_index", Integer, nullable=False),
         Column("modify_index", Integer, nullable=False),
     ),
-    level=rows.LEVEL,
+    level=6,
     on_restore=OnRestore.KEEP,
     archived=Archived(
         indexes=["create_index", "modify_index"],

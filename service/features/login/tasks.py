@@ -32,5 +32,4 @@ def register(context: FeatureContext) -> None:
         partial(reap, context),
         purpose="remove expired logins",
         pause_seconds=PAUSE_SECONDS,
-        level=rows.LEVEL,
     )

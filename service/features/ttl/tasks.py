@@ -33,5 +33,4 @@ def register(context: FeatureContext) -> None:
         partial(expire, context),
         purpose="delete expired keys",
         pause_seconds=PAUSE_SECONDS,
-        level=rows.LEVEL,
     )

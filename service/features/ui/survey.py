@@ -70,7 +70,6 @@ class Response(msgspec.Struct, frozen=True):
     """A member's status, Raft events and request statistics, in response to a poll.
 
     :param id: the id of the responding node.
-    :param traffic: always empty. Nodes of release 1.2.0 require the field.
     """
 
     id: NodeId
@@ -79,7 +78,6 @@ class Response(msgspec.Struct, frozen=True):
     events: list[Event]
     histograms: dict[int, Traffic]
     journal: list[Event]
-    traffic: dict[int, object] = {}
 
 
 ROUTE = PeerRoute(PATH, Request, Response, RESPONSE_SECONDS, BODY_BYTES_MAX)

@@ -10,7 +10,6 @@ import pytest
 
 from service.features.clients.routes import settings
 from tests.support.acl_keeper import Keeper
-from tests.support.api_worker import Worker
 from tests.support.reporting import Agents
 
 
@@ -46,18 +45,6 @@ def test_reads_at_every_revision_agree_with_a_model(agents: Agents, seed: int) -
         assert read(agents, f"{query}&at={index}") == expected
     found = agents.call("GET", "/v1/settings?prefix=none/")[1]
     assert found == {"Cluster": "c1", "Index": max(moments), "Revision": 0, "Keys": []}
-
-
-@pytest.mark.parametrize("initial_level", [3])
-def test_settings_written_before_the_history_began_use_their_write_index_as_revision(
-    worker: Worker,
-) -> None:
-    """Before the history has begun, the route says that the cluster is too old."""
-    index = worker.put("app/a")
-    worker.put("other")
-    assert worker.call("GET", "/v1/settings?prefix=app/").status == 501
-    worker.raise_level()
-    assert read(Agents(worker), "prefix=app/") == (index, [("app/a", b"v")])
 
 
 def test_restore_marks_processes_as_outdated_until_they_read_again(agents: Agents) -> None:

@@ -55,7 +55,7 @@ def test_a_late_failure_has_no_suspect(
 
 
 @pytest.mark.parametrize("key", ["db", "db/retries", "app/db"])
-def test_the_rejected_key_names_the_change_even_for_an_old_client(agents: Agents, key: str) -> None:
+def test_the_rejected_key_names_the_change_even_without_an_onset(agents: Agents, key: str) -> None:
     """The rejected field can be inside a document."""
     good, _, bad, last = (agents.put(f"app/{name}") for name in ("a", "b", "db", "banner"))
     agents.report("a", Index=good, Rejected={"Index": last, "Key": key, "Rule": "is odd"})

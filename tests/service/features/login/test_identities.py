@@ -12,7 +12,7 @@ from service.domain import codec, rollouts
 from service.domain.acl.login import LogIn, SetAuthRecord
 from service.domain.commands import Command
 from service.domain.origin import Origin
-from service.features.login import pacing, rows, tasks
+from service.features.login import rows, tasks
 from tests.support.acl_keeper import ON
 from tests.support.api_worker import Worker
 from tests.support.identity_provider import IdentityProvider
@@ -101,7 +101,7 @@ def test_limits_stop_only_their_identity(site: LoginSite, monkeypatch: pytest.Mo
     """Too many logins, logouts or identities get status 429."""
     monkeypatch.setattr(rows, "LOGINS_MAX", 11)
     monkeypatch.setattr(rows, "IDENTITIES_MAX", 2)
-    monkeypatch.setattr(pacing, "monotonic", lambda: 0.0)
+    monkeypatch.setattr("service.features.login.logins.monotonic", lambda: 0.0)
     logins = [site.login() for _ in range(11)] + [site.login(sub="bob")]
     for subject in ("ada", "third"):
         assert refusal(site.try_login(site.provider.jwt(sub=subject))) == "too-many-logins"

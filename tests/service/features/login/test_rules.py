@@ -128,8 +128,8 @@ def test_client_secret_is_never_shown(site: LoginSite) -> None:
     assert "needs the secret itself" in site.put(path, shown)[1]
 
 
-def test_cluster_below_the_level_has_no_methods(acl: Keeper) -> None:
-    """Reads and logins work while the tables do not exist."""
+def test_new_cluster_has_no_methods(acl: Keeper) -> None:
+    """Listings are empty, and logins are rejected."""
     for path in ("auth-methods", "binding-rules", "oidc/methods"):
         assert acl.get(f"/v1/acl/{path}") == (200, "[]")
     reply = acl.call("POST", "/v1/acl/login", {"AuthMethod": "ci", "BearerToken": "a"})

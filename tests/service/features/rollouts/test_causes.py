@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from service.domain import codec, levels
+from service.domain import codec
 from service.domain.rollouts import (
     Cause,
     CauseKind,
@@ -86,35 +86,6 @@ def test_the_cause_names_the_gate(fleet: Fleet, kind: str) -> None:
     assert facts(fleet.until(id_)) == {"Kind": kind, "Gate": "errors", "Detail": "9"}
 
 
-@pytest.mark.parametrize("initial_level", [5])
-def test_rollouts_of_level_5_stay_readable_and_continue_at_level_6(worker: Worker) -> None:
-    """A new leader takes over a failure of which only a sentence is stored."""
-    fleet = Fleet(worker)
-    others = fleet.start("a", "b"), fleet.start("c")
-    old = fleet.call("POST", f"/v1/rollouts/{fleet.begin()}/abort")[1]
-    assert (old["Reason"], old["Cause"], old["Stage"]) == ("someone asked for it", None, None)
-    id_ = fleet.begin()
-    fleet.live(1)
-    others[0].fields |= FAILING
-    fleet.live(3)
-    waiting = fleet.shown(id_)["Waiting"]
-    assert waiting == "b to recover; it turned unhealthy after 1 s: no pool"
-    assert max(map(levels.needed, fleet.proposed)) == 5
-
-    worker.raise_level()
-    fleet.term += 1
-    fleet.live(1)
-    assert fleet.shown(id_)["Waiting"] == waiting
-    others[1].fields |= FAILING
-    assert facts(fleet.until(id_)) == {
-        "Kind": "instance-failed",
-        "Instance": "b",
-        "Failure": "unknown",
-        "Detail": "turned unhealthy after 1 s: no pool",
-    }
-    assert fleet.shown(old["ID"]) == old
-
-
 def play_four_ends(fleet: Fleet) -> list[Any]:
     """Return a rollout that fails, one that is reverted, one that is done, and one that yields."""
     process = fleet.start("a")
@@ -127,7 +98,6 @@ def play_four_ends(fleet: Fleet) -> list[Any]:
     return [*ended, fleet.until(id_)]
 
 
-@pytest.mark.parametrize("initial_level", [5, levels.FEATURE_LEVEL])
 def test_nonsense_in_the_wording_changes_no_decision_and_no_digest(
     make_worker: Callable[[], Worker], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -160,7 +130,7 @@ def test_the_end_of_a_rollout_is_small_whatever_the_clients_report() -> None:
     """Many groups and a long key are cut off."""
     skipped = (GroupRecord(b"", "g" * 256, GroupState.LATE),) * 5_000
     cause = Cause(CauseKind.CONFIRMED, remarks=Remarks(skipped, unread=Names(("k" * 100_000,))))
-    command = recording.end_command(ROLLOUT, Decision("done", cause), levels.FACTS_LEVEL)
+    command = recording.end_command(ROLLOUT, Decision("done", cause))
     assert len(codec.encode(command)) < 10_000
     assert wording.reason(command.reason).endswith("the trial skipped 4980 more groups")
 

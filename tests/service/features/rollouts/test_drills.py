@@ -5,7 +5,6 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from service.domain import levels
 from service.domain.commands import KvExpiring, KvPut
 from service.domain.origin import Origin
 from service.domain.rollouts import (
@@ -22,9 +21,9 @@ from service.domain.rollouts import (
     WriteRollout,
 )
 from service.features.rollouts import rows
+from service.features.rollouts.tasks import read_metrics
 from service.features.schemas import rows as schema_rows
 from service.features.ttl import rows as ttl_rows
-from tests.support.api_worker import Worker
 from tests.support.simulated_fleet import BAKE_SECONDS, Fleet, Process
 
 ILL = {"Check": {"Failing": True, "Problem": "no pool"}}
@@ -42,7 +41,7 @@ def outcome(fleet: Fleet, id_: str) -> tuple[str, str]:
     """Wait for the end, and check the limits of every drill. Return its verdict and its cause."""
     found = fleet.until(id_)
     assert (found["State"], fleet.value(), len(fleet.testers()) <= 1) == ("withdrawn", b"20", True)
-    assert fleet.read(rows.numbers) == (0, 0, 0, 0), "an alert would fire"
+    assert not any(fleet.read(read_metrics).values()), "an alert would fire"
     return found["Drill"]["Verdict"], found["Cause"]["Kind"]
 
 
@@ -104,7 +103,7 @@ def judge(fleet: Fleet, gate: Process, trial: dict[str, Any], control: dict[str,
     [
         ({"Failed": True}, {"Passed": 0, "Control": True}, ("caught", "recovered")),
         ({"Failed": True}, {"Failed": True, "Control": True}, ("inconclusive", "control-failed")),
-        ({"Failed": True}, {"Passed": 0}, ("inconclusive", "overdue")),  # of release 1.2
+        ({"Failed": True}, {"Passed": 0}, ("inconclusive", "overdue")),  # not a control run
         ({"Passed": 0}, {}, ("missed", "unnoticed")),
         ({}, {}, ("inconclusive", "overdue")),
     ],
@@ -143,7 +142,6 @@ def test_the_nodes_refuse_each_command_that_would_spread_a_drill(fleet: Fleet) -
 
     keys = [NewValue(b"dated", b"1"), NewValue(b"size", b"2")]
     start = StartRollout(b"app/", keys, ["1"], chosen=[Instance("b", [])], first=RECORD, drill=True)
-    assert levels.needed(start) == 6
     for malformed in (replace(start, steps=[]), replace(start, first=None)):
         fleet.apply(malformed)
         assert (fleet.value(), fleet.read(rows.active)) == (b"20", [])
@@ -180,15 +178,6 @@ def test_a_request_that_is_no_proper_drill_changes_nothing(fleet: Fleet) -> None
     id_ = fleet.begin()
     assert fleet.request({"app/size": b"20", "app/new": b""}, Drill=True)[0] == 409
     assert (fleet.shown(id_)["State"], fleet.value()) == ("trying", b"20")
-
-
-@pytest.mark.parametrize("initial_level", [4, 5])
-def test_a_cluster_below_level_6_refuses_a_drill(worker: Worker) -> None:
-    """Already the plan says so."""
-    fleet = Fleet(worker)
-    fleet.start("a")
-    assert fleet.request(Drill=True)[0] == fleet.request(Drill=True, DryRun=True)[0] == 501
-    assert (fleet.value(), fleet.read(rows.active)) == (b"20", [])
 
 
 def test_a_backup_keeps_verdicts_and_a_restore_ends_a_drill(fleet: Fleet) -> None:

@@ -158,7 +158,7 @@ function wordsOf(rollout) {
     const lead = "They are reverted if a tenth of a group fails.";
     return { title: "The keys are written.", lead };
   }
-  // A rollout that has ended below feature level 6 has only sentences.
+  // A rollout that ended before release 1.3 has only sentences.
   if (!Cause) return { title: h(`span.${tone}`, word), lead: untrusted(withPublicIds(Summary)) };
   const state = h(`span.${tone}`, `${word}: `);
   const detail = culpritOf(rollout)
