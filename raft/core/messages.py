@@ -223,8 +223,7 @@ class TimeoutNow(_Base):
 
     :param round: the last round of heartbeats that the recipient answered before the leader sent
         this message. If the recipient received that round more than an election timeout ago, this
-        message is late, and the recipient ignores it. The round is 0 if the leader uses protocol
-        version 1, which does not have this field.
+        message is late, and the recipient ignores it.
     :sent by: leader
     :acted on by: follower, pre-candidate, candidate
     :after: nothing

@@ -2,8 +2,7 @@
 (dissertation, section 6.4.1).
 
 Such a request is an ordinary :class:`ReadIndexRequest` whose id (``context``) contains the flag
-:data:`raft.runtime.reads.LEASE_WILL_DO`. A leader with an older version of this library ignores the
-flag, and confirms the read by a round of heartbeats.
+:data:`raft.runtime.reads.LEASE_WILL_DO`.
 """
 
 from collections.abc import Callable

@@ -19,10 +19,7 @@ Settle = Callable[[int | RaftError], None]
 
 
 LEASE_WILL_DO = 1 << 62
-"""A flag in the number of a read request. It allows the leader to answer under its lease. A leader
-with an older version of this library ignores the flag, and confirms the read by a round of
-heartbeats.
-"""
+"""A flag in the number of a read request. It allows the leader to answer under its lease."""
 
 
 @dataclass(slots=True)

@@ -209,7 +209,7 @@ class ClientConnection(asyncio.Protocol):
         ours, theirs = bindings_of(self._transport)
         if (proof := guard.prove(ours)) or not guard.accepted(self.credential):
             status, body = await self.ask(frame_request(request_head(address, PROOF_PATH), proof))
-            if status == OK:  # earlier versions don't have this path
+            if status == OK:
                 self.credential = self.credential._replace(proven=guard.verify(body, theirs))
 
     @property
