@@ -1,4 +1,4 @@
-"""The watch under faults, older servers, moments, and safe output."""
+"""The watch under faults, Consul servers, moments, and safe output."""
 
 import json
 import time
@@ -110,7 +110,7 @@ def test_reading_an_old_revision_fails_on_a_server_without_history(
     node.store("k", b"now")
     ran = kvorum(*line.split())
     assert (ran.code, ran.out) == (1, b"")
-    assert "kvorum 1.1" in ran.err or "does not support" in ran.err
+    assert "requires a kvorum server" in ran.err or "does not support" in ran.err
 
 
 def test_purge_warns_about_unreachable_members(node: Any, kvorum: Any) -> None:

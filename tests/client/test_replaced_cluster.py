@@ -13,7 +13,7 @@ from tests.support.trial_node import PREFIX, TrialNode
 
 
 def test_watch_ends_if_the_cluster_was_replaced() -> None:
-    """The stand-in accepts any index, like a node of version 1.1."""
+    """A resumed watch sends the original cluster's ID, which the new cluster rejects."""
     with TrialNode(size=1) as node, Client(node.url) as client:
         watch = client.watch(since=1)
         remote = Remote(client, Prefixes(PREFIX))

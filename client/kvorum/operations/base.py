@@ -58,7 +58,7 @@ class Base:
     @property
     def filtered(self) -> bool:
         """Whether the latest response may lack keys, because the token may not read the whole
-        prefix. Servers before kvorum 1.1 and Consul 1.11 do not report this.
+        prefix. Consul only reports this since version 1.11.
         """
         return self._node.headers.get(answers.FILTERED_HEADER) == "true"
 
@@ -89,12 +89,11 @@ class Base:
         request: Request,
         decode: Callable[[Any], _Result],
         subject: str = "history",
-        since: str = "1.1",
     ) -> _Result:
         """Send a request to one of kvorum's own routes, and decode the JSON of the response."""
         response = self._node.send(request)
         if response.status_code in {404, 405} and not answers.problem(response):
-            problem = f"{self.url} has no {subject}; that needs kvorum {since} or newer"
+            problem = f"{self.url} has no {subject}; this requires a kvorum server"
             raise ClientError(problem, status=404)
         if response.status_code != 200:
             raise self._node.refused(request, response)
@@ -108,11 +107,6 @@ def with_json(
     """A request whose body is a JSON object."""
     body = json.dumps(fields).encode()
     return Request(method, path, body=body, headers={**headers, "Content-Type": "application/json"})
-
-
-def emergency_field(emergency: bool) -> dict[str, Any]:
-    """The field ``Emergency`` of a body. It is absent if false, because release 1.1 refuses it."""
-    return {"Emergency": True} if emergency else {}
 
 
 def read_mode(consistency: str) -> dict[str, str | int | bytes]:
