@@ -17,7 +17,7 @@ from service.api.http.params import Params
 from service.api.http.responses import JSON, OK, json, json_response, pretty
 from service.api.http.types import ResponseTuple
 from service.api.reads.queries import Query, Source
-from service.api.services import local_rights, request_params, services
+from service.api.services import local_params, local_rights, request_params, services
 from service.domain.acl.records import POLICIES, ROLES, TOKENS, Token, complete_times, row_id
 from service.domain.acl.rules import READ, WRITE
 from service.domain.results import AclResult
@@ -52,8 +52,11 @@ def change_body() -> bytes:
 
 
 def write_params() -> Params:
-    """Parse the query parameters of a request that changes the ACL."""
-    params = request_params(parameters.parse_for_write)
+    """Parse the query parameters of an ACL write. Call this before changing anything.
+
+    :raises RequestRefused: if a parameter is invalid or ``?dc`` names another datacenter.
+    """
+    params = local_params(parameters.parse_for_write)
     parameters.check_headers(request.environ, params)
     return params
 
@@ -96,13 +99,14 @@ def read_records(
 
 def delete_record(actor: str, kind: str, id_: str) -> ResponseTuple:
     """Delete a record. The request also succeeds if the record does not exist."""
+    params = write_params()
 
     def build(acl: Everything) -> Draft | None:
         known = {TOKENS: set(acl.tokens), POLICIES: set(acl.policies), ROLES: set(acl.roles)}[kind]
         return Draft(deletes=[row_id(kind, id_)]) if id_ in known else None
 
     change_acl(actor, build)
-    return json_response(b"true", indent=write_params().pretty)
+    return json_response(b"true", indent=params.pretty)
 
 
 def as_stored(record: Any, old: Any, done: AclResult | None) -> Any:
