@@ -4,13 +4,13 @@
 from collections.abc import Iterable
 from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Unpack
 
 from raft.config import RaftConfig
 from raft.core.model import Boundary, Configuration, HardState, Member
 from raft.errors import ConfigInvalid
 from raft.ports.machine import StateMachine
-from raft.runtime.server import Ports, RaftServer
+from raft.runtime.server import Hooks, Ports, RaftServer
 from raft.transport.address import parse_address
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ def open_node(
     config: RaftConfig | None = None,
     bind: str | None = None,
     security: "Security | None" = None,
-    **hooks: Any,
+    **hooks: Unpack[Hooks],
 ) -> RaftServer:
     """Open a node that stores its log in SQLite and talks to its peers over HTTP.
 

@@ -9,7 +9,7 @@ voters.
 """
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from raft.core.model import Boundary, Configuration, Entry, EntryKind, Member, NodeId, Promotion
@@ -258,21 +258,29 @@ def decode_configuration(data: bytes) -> Configuration:
     """
     try:
         fields = json.loads(data)
-        groups = {"voters": tuple(Member(*member) for member in fields.pop("voters"))}
-        groups |= {
-            name: tuple(Member(*member) for member in fields.pop(name, ())) for name in _GROUPS[1:]
-        }
-        leaves = fields.pop("leaves_by_itself", False)
-        promotions = tuple(Promotion(*promotion) for promotion in fields.pop("promotions", ()))
+        configuration = Configuration(
+            voters=_decode_members(fields.pop("voters")),
+            learners=_decode_members(fields.pop("learners", ())),
+            outgoing=_decode_members(fields.pop("outgoing", ())),
+            learners_next=_decode_members(fields.pop("learners_next", ())),
+            leaves_by_itself=fields.pop("leaves_by_itself", False),
+            promotions=tuple(
+                Promotion(learner=learner, replaces=replaces)
+                for learner, replaces in fields.pop("promotions", ())
+            ),
+        )
     except (ValueError, KeyError, AttributeError, TypeError, RecursionError) as error:
         raise MalformedMessage(f"the configuration can't be decoded: {error}") from error
     if fields:
         raise MalformedMessage(
             f"the configuration has unknown fields: {', '.join(map(str, sorted(fields)))}"
         )
-    configuration = Configuration(**groups, leaves_by_itself=leaves, promotions=promotions)
     check_configuration(configuration)
     return configuration
+
+
+def _decode_members(rows: Iterable[list[str]]) -> tuple[Member, ...]:
+    return tuple(Member(id=id_, name=name, address=address) for id_, name, address in rows)
 
 
 _GROUPS = ("voters", "learners", "outgoing", "learners_next")

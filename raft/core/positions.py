@@ -67,7 +67,9 @@ def decode_positions(data: bytes) -> tuple[Position, ...]:
     :raises MalformedMessage: when the bytes are not valid positions.
     """
     try:
-        found = tuple(Position(*fields) for fields in json.loads(data))
+        found = tuple(
+            Position(node=node, term=term, index=index) for node, term, index in json.loads(data)
+        )
     except (ValueError, TypeError, RecursionError) as error:
         raise MalformedMessage(f"the positions can't be decoded: {error}") from error
     for node, term, index in found:

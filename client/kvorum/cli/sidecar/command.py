@@ -5,7 +5,6 @@ import logging
 import os
 import re
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -68,7 +67,9 @@ def _loopback(text: str) -> Address:
     ],
 )
 @instance_options
-@click.option("--dir", type=Path, metavar="DIR", help="Write each key as a file in DIR/current/.")
+@click.option(
+    "--dir", "directory", type=Path, metavar="DIR", help="Write each key as a file in DIR/current/."
+)
 @click.option(
     "--render",
     type=_document,
@@ -104,18 +105,54 @@ def _loopback(text: str) -> Address:
     f" {START_SECONDS:g} with --restart, otherwise {RELOAD_SECONDS:g}.",
 )
 @node_options
-def sidecar(*, nodes: Nodes, **given: Any) -> None:
+def sidecar(
+    *,
+    nodes: Nodes,
+    prefixes: tuple[str, ...],
+    allow_empty: tuple[str, ...],
+    directory: Path | None,
+    render: tuple[str, ...],
+    modes: tuple[tuple[str, int], ...],
+    file_group: int | None,
+    listen: Address | None,
+    validate: str | None,
+    reload: str | None,
+    restart: str | None,
+    check: str | None,
+    process: str | None,
+    timeout: float,
+    start_period: float | None,
+    name: str | None,
+    group: str | None,
+) -> None:
     """Give keys to a running program as files or by Consul's API, and join rollouts for it.
 
     If a command fails or hangs, the change is rejected, and the program keeps the old keys. In a
     rollout, --restart runs on the first instance of each group. Without --reload, it runs for every
     change. Send SIGUSR1 before you stop the program, so that its end is no failure.
     """
-    if given["start_period"] is None:
-        given["start_period"] = START_SECONDS if given["restart"] else RELOAD_SECONDS
-    if given["file_group"] is not None:
-        given["modes"] = (("*", 0o640), *given["modes"])
-    options = Options(**given)
+    if start_period is None:
+        start_period = START_SECONDS if restart else RELOAD_SECONDS
+    if file_group is not None:
+        modes = (("*", 0o640), *modes)
+    options = Options(
+        prefixes=prefixes,
+        allow_empty=allow_empty,
+        dir=directory,
+        render=render,
+        modes=modes,
+        file_group=file_group,
+        listen=listen,
+        validate=validate,
+        reload=reload,
+        restart=restart,
+        check=check,
+        process=process,
+        timeout=timeout,
+        start_period=start_period,
+        name=name,
+        group=group,
+    )
     if not options.dir and (options.render or options.validate or not options.listen):
         raise click.UsageError("give --dir or --listen; --render and --validate need --dir")
     act_as_init_if_first()
