@@ -223,7 +223,7 @@ class TimeoutNow(_Base):
 
     :param round: the last round of heartbeats that the recipient answered before the leader sent
         this message. If the recipient received that round more than an election timeout ago, this
-        message is late, and the recipient ignores it.
+        message is late, and the recipient ignores it. A round of 0 skips this check.
     :sent by: leader
     :acted on by: follower, pre-candidate, candidate
     :after: nothing

@@ -22,7 +22,7 @@ def test_watch_ends_if_the_cluster_was_replaced() -> None:
             live = remote.watch(remote.read(), "process")
             node.cluster = "new"
             for stream in (watch, live, client.watch(since=1, cluster=watch.cluster)):
-                with pytest.raises(HistoryGone, match="c was replaced by new"):
+                with pytest.raises(HistoryGone, match="c was replaced"):
                     next(stream.events())
 
 

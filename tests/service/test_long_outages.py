@@ -87,12 +87,14 @@ def test_worker_reconnects_to_its_agent_after_a_long_outage(
     worker: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The socket is missing meanwhile."""
-    real = agent_client.connect
+    real = agent_client.Connection
     attempts = count()
     files = open_files()
     monkeypatch.setattr(agent_client, "RECONNECT_SECONDS_MAX", 0)
     monkeypatch.setattr(
-        agent_client, "connect", lambda path: real(path if next(attempts) >= FAILURES else "/gone")
+        agent_client,
+        "Connection",
+        lambda path: real(path if next(attempts) >= FAILURES else "/gone"),
     )
     worker.agent.drop()
     worker.until(lambda: worker.client.connection == 2)

@@ -159,6 +159,11 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _stream(self, position: int) -> None:
         node = self.server
+        if (named := self.headers["X-Kvorum-Cluster"]) not in {None, "*", node.cluster}:
+            self.send_response(410)
+            self.end_headers()
+            self.wfile.write(f"the cluster {named} was replaced".encode())
+            return
         self._respond(f"event: heartbeat\nid: {position}\n\n")
         with node.changed:
             while not node.is_closed:
