@@ -34,6 +34,7 @@ MARKS = StateTable(
     ),
     level=3,
     on_restore=OnRestore.EMPTY,
+    cleared_by_writes=True,
     triggers={
         "marks_put": "BEFORE INSERT ON kv BEGIN DELETE FROM marks WHERE key = NEW.key; END",
         "marks_delete": "AFTER DELETE ON kv BEGIN DELETE FROM marks WHERE key = OLD.key; END",

@@ -194,13 +194,10 @@ def test_bulk_set_gives_the_same_result_as_the_general_path(
                     (index + 1 + at, term, codec.stamp(codec.encode(command), STAMP_MS))
                     for at, command in enumerate(batch)
                 ]
-                before = node.reader.list(b"").rows
                 answers += node.machine.apply(entries, awaited=awaited)
                 changes = node.machine.take_changes()
                 after = node.reader.list(b"")
-                # A no-op put may be reported too, if it shares a statement with a real change.
-                assert {row.key for row in set(before) ^ set(after.rows)} <= set(changes.keys)
-                seen.append((changes.index, node.machine.applied(), after))
+                seen.append((set(changes.keys), changes.index, node.machine.applied(), after))
         found.append((seen, node.machine.digest()))
         answered.append(answers)
         node.close()

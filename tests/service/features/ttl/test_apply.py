@@ -159,3 +159,12 @@ def test_a_leader_refuses_a_ttl_out_of_range() -> None:
     """A larger number would not fit into the table."""
     with pytest.raises(CommandInvalid):
         codec.admit(codec.encode(KvExpiring(PUT, 2**63)), STAMP_MS)
+
+
+def test_a_batched_no_op_put_is_reported_only_if_it_clears_a_ttl(node: Node) -> None:
+    """Sharing an SQL statement with real changes doesn't make a put a change."""
+    start(node)
+    at(node, 0, EXPIRING, KvPut(b"same", b"v"))
+    node.machine.take_changes()
+    at(node, 0, PUT, KvPut(b"same", b"v"), KvPut(b"new", b"v"))
+    assert sorted(node.machine.take_changes().keys) == [b"k", b"new"]
