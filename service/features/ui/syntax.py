@@ -127,4 +127,4 @@ def _toml(text: str) -> SyntaxResult:
 
 if __name__ == "__main__":
     os.nice(10)  # The node's requests are more urgent.
-    json.dump(check(sys.stdin.buffer.read().decode(), sys.argv[1]), sys.stdout)
+    json.dump(check(sys.stdin.buffer.read().decode(), sys.argv[1])._asdict(), sys.stdout)

@@ -2,7 +2,7 @@
 
 import json
 import sys
-from typing import Annotated, Any, Literal, cast
+from typing import Annotated, Literal
 
 import msgspec
 from gevent import subprocess
@@ -64,20 +64,22 @@ def validate(body: Annotated[Text, Body(BODY_BYTES_MAX)]) -> documents.SyntaxChe
         text = f"Too many texts wait for a check; the limit is {WAITING_MAX}."
         raise Problem(429, text, (("Retry-After", "1"),))
     with limits.places:
-        if len(body.text) <= THREAD_CHARACTERS_MAX[body.format]:
-            fields = limits.thread.apply(syntax.check, (body.text, body.format))
-        else:
+        if len(body.text) > THREAD_CHARACTERS_MAX[body.format]:
             with limits.one_child:
-                fields = _check_in_child(syntax.__file__, body)
-    return cast("documents.SyntaxCheck", syntax.SyntaxResult(*fields)._asdict())
+                return _check_in_child(syntax.__file__, body)
+        result: syntax.SyntaxResult = limits.thread.apply(syntax.check, (body.text, body.format))
+    return documents.SyntaxCheck(
+        valid=result.valid, message=result.message, line=result.line, column=result.column
+    )
 
 
-def _check_in_child(program: str, body: Text) -> Any:
-    """Run the module ``syntax`` as a program, and return the fields of its verdict."""
+def _check_in_child(program: str, body: Text) -> documents.SyntaxCheck:
+    """Run the module ``syntax`` as a program, and return its result."""
     argv = [sys.executable, "-P", program, body.format]
     text = body.text.encode()
     try:
         done = subprocess.run(argv, input=text, capture_output=True, timeout=CHILD_SECONDS_MAX)
-        return json.loads(done.stdout)
+        return msgspec.convert(json.loads(done.stdout), documents.SyntaxCheck)
     except (OSError, ValueError, subprocess.TimeoutExpired):
-        return None, "the node could not complete the check"
+        message = "the node could not complete the check"
+        return documents.SyntaxCheck(valid=None, message=message, line=None, column=None)
