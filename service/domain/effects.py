@@ -140,30 +140,22 @@ class Checks(NamedTuple):
 
     :param version: the index at which the rules for the values have last changed.
     :param indexes: for each prefix, the index at which its rules were set.
-    :param has_digests: whether all nodes support versions that are a hash of only the schemas that
-        apply to a write; see :meth:`version_for`.
     :param protected: the prefixes that change only by a rollout; None if there are none.
     """
 
     version: int = 0
     prefixes: tuple[bytes, ...] = ()
     indexes: tuple[int, ...] = ()
-    has_digests: bool = False
     protected: Prefixes | None = None
-
-    def version_for(self, names: list[bytes]) -> int:
-        """Return a version number for the schemas that apply to these keys and folders. With
-        ``has_digests``, it depends only on these schemas; otherwise it changes with any schema.
-        """
-        return self._digest(names) if self.has_digests else self.version
 
     def is_current(self, version: int, names: list[bytes]) -> bool:
         """Whether ``version`` (from :meth:`version_for`) still matches the schemas that apply to
         the keys and folders in ``names``.
         """
-        return version == self.version or version == self._digest(names)
+        return version == self.version or version == self.version_for(names)
 
-    def _digest(self, names: list[bytes]) -> int:
+    def version_for(self, names: list[bytes]) -> int:
+        """Return a version number that depends only on the schemas of these keys and folders."""
         folders = tuple(name for name in names if name[-1:] in {b"", b"/"})
         digest = blake2b(digest_size=7)
         for prefix, index in zip(self.prefixes, self.indexes, strict=True):

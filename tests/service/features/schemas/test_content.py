@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from service.features.schemas import content, isolation, rows
+from service.features.schemas import content, isolation
 from service.features.schemas.limits import TOO_COSTLY, TooCostly
 from tests.service.features.backup.test_tables import KVORUM
 from tests.service.features.schemas.test_checking import NUMBER, field, judged
@@ -100,7 +100,7 @@ def test_a_child_process_checks_documents(monkeypatch: pytest.MonkeyPatch) -> No
     assert judged(field(YAML), "a", b"size: 10") == "a/size must be at most 9"
 
 
-@pytest.mark.parametrize("initial_level", [rows.CONTENT_LEVEL - 1])
+@pytest.mark.parametrize("initial_level", [6])
 def test_an_earlier_schema_keeps_its_meaning_until_it_is_bound_again(worker: Any) -> None:
     """Each archive brings back the meaning that its schemas had. Consul's format changes none."""
 
@@ -111,8 +111,14 @@ def test_an_earlier_schema_keeps_its_meaning_until_it_is_bound_again(worker: Any
         return shown
 
     worker.put("app/a", b"size: 10")
-    assert not bind(worker, "app/", field(YAML))["Violations"]
+    bind(worker, "app/", field(YAML))
+    assert is_checked()
+    checked_at_level_6 = worker.call("GET", KVORUM).body
+    # A schema that was bound before release 1.3 has no row in this table.
+    worker.agent.machine._connection.execute("DELETE FROM content_checks")
     before_upgrade = worker.call("GET", KVORUM).body
+    assert worker.call("PUT", KVORUM, before_upgrade).status == 200
+    assert not is_checked()
     worker.raise_level()
     assert not is_checked()
     after_upgrade = worker.call("GET", KVORUM).body
@@ -130,6 +136,7 @@ def test_an_earlier_schema_keeps_its_meaning_until_it_is_bound_again(worker: Any
         (bound_again, True),
         (after_upgrade, False),
         (of_consul, False),
+        (checked_at_level_6, True),
     ]:
         assert worker.call("PUT", "/v1/snapshot", archive).status == 200
         assert is_checked() is expected

@@ -131,12 +131,6 @@ def test_schema_can_be_bound_shown_and_removed(worker: Any) -> None:
     }
 
 
-@pytest.mark.parametrize("initial_level", [3])
-def test_schemas_require_level_4(worker: Any) -> None:
-    """Their table doesn't exist before then."""
-    assert worker.call("GET", "/v1/schemas").status == 501
-
-
 def test_invalid_request_binds_no_schema(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each gets a problem, and binds nothing."""
     for path, body, status in (
