@@ -115,7 +115,7 @@ class Header(NamedTuple):
 class Piece(NamedTuple):
     """A batch of rows of one database table, stored as one record of an archive.
 
-    :param level: the feature level (version of the replicated data format) that added the table.
+    :param level: the feature level that last changed the table's format.
     :param count: the number of rows.
     :param rows: the list of rows, encoded as MessagePack with separate types for text and bytes.
     """

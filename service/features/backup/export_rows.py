@@ -4,9 +4,6 @@ from collections.abc import Iterator
 from sqlite3 import Connection
 from typing import NamedTuple
 
-import msgspec
-
-from service.domain.catalog.autopilot import AutopilotConfiguration, Stored
 from service.domain.entries import Row
 from service.store import index_offset, statements
 from service.store.rows import scans
@@ -15,7 +12,6 @@ from service.store.rows import sessions as session_rows
 _KEYS = (
     "SELECT key, value, flags, lock_index, session, create_index, modify_index FROM kv ORDER BY key"
 )
-_AUTOPILOT = "SELECT configuration, create_index, modify_index FROM autopilot"
 _TOMBSTONES = "SELECT key, x'', modify_index FROM tombstones ORDER BY key"
 
 
@@ -53,18 +49,3 @@ def tombstones(connection: Connection) -> Iterator[list[tuple[bytes, int]]]:
     """Return the tombstones page by page: each deleted key with the index of its deletion."""
     for page in scans.pieces(connection.execute(_TOMBSTONES)):
         yield [(key, index) for key, _, index in page]
-
-
-def autopilot(connection: Connection) -> Stored | None:
-    """Read the autopilot's configuration for an archive; None if it is unset or has no table."""
-    if not connection.execute("SELECT 1 FROM sqlite_schema WHERE name = 'autopilot'").fetchall():
-        return None
-    row = connection.execute(_AUTOPILOT).fetchone()
-    if row is None:
-        return None
-    configuration, create_index, modify_index = row
-    return Stored(
-        configuration=msgspec.msgpack.decode(configuration, type=AutopilotConfiguration),
-        create_index=create_index,
-        modify_index=modify_index,
-    )

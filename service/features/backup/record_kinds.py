@@ -29,8 +29,9 @@ AclIndexes = dict[str, int]
 bootstrapped. Every archive with ACL records contains these indexes.
 """
 
-MORE_OF_KEY, MORE_OF_RECORD, MORE_LEVEL = "more-of-key", "more-of-record", 5
-"""Records that continue the last value or record, and the feature level that knows them."""
+MORE_OF_KEY = "more-of-key"
+MORE_OF_RECORD = "more-of-record"
+"""Records that continue the previous value or record."""
 
 
 def encode(body: Any) -> bytes:

@@ -5,7 +5,6 @@ from sqlite3 import Connection
 from sqlalchemy import CheckConstraint, Column, Integer, LargeBinary, Text
 
 from service.features.backup import rows
-from service.features.backup.schedule import ledger
 from service.store.tables import OnRestore, StateTable, kv, strict_table
 
 
@@ -67,7 +66,7 @@ LEDGER = StateTable(
         Column("failure", Text, nullable=False),
         Column("failures", Integer, nullable=False),
     ),
-    level=ledger.LEVEL,
+    level=4,
     on_restore=OnRestore.KEEP,  # it describes this cluster, not the archive's
 )
 

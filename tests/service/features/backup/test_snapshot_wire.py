@@ -416,13 +416,3 @@ def test_restore_is_refused_if_the_raft_index_of_the_archive_exceeds_the_limit(w
     index = worker.put("a")
     assert worker.call("PUT", SNAPSHOT, worker.call("GET", SNAPSHOT).body).status == 200
     assert worker.call("PUT", "/v1/kv/a", b"2", If_Match=f'"{index}"').body == b"true"
-
-
-@pytest.mark.parametrize("initial_level", [1])
-def test_restoring_an_archive_with_a_higher_index_gets_501_below_feature_level_2(
-    worker: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """While a member may not support the jump, the restore sends no command."""
-    monkeypatch.setattr(restore, "LEVEL_SECONDS_MAX", 0)
-    assert worker.call("PUT", SNAPSHOT, archive(index=280)).status == 501
-    assert worker.agent.machine.applied_index == 3

@@ -20,7 +20,7 @@ from kvorum.archive.state_bin import Piece
 from service.domain import codec, commands
 from service.domain.entries import Row, Session
 from service.domain.history import Purge, Revert, SetRetention, TrimHistory
-from service.domain.levels import FEATURE_LEVEL
+from service.domain.levels import BASELINE, FEATURE_LEVEL
 from service.features.backup import archived_tables, consul_records, restore, table_rows
 from service.features.history import restoring, rows
 from service.features.state import REGISTRY
@@ -128,15 +128,23 @@ def cluster(make_worker: Callable[..., Any]) -> Cluster:
 
 
 @pytest.fixture
-def other(make_worker: Callable[..., Any]) -> Cluster:
-    """Another one."""
-    return Cluster(make_worker(initial_level=FEATURE_LEVEL))
+def saved_level() -> int:
+    """The feature level of the cluster that saves the backups."""
+    return FEATURE_LEVEL
+
+
+@pytest.fixture
+def other(make_worker: Callable[..., Any], saved_level: int) -> Cluster:
+    """A second cluster, whose backups the first one restores."""
+    return Cluster(make_worker(initial_level=saved_level))
 
 
 def test_backup_covers_every_table_registered_as_archived() -> None:
     """Otherwise, archives would lack a table whose declaration is not in a ``rows.py``."""
     found = {table.name for table in archived_tables.at_level(FEATURE_LEVEL)}
-    assert found == {table.name for table in REGISTRY.tables if table.archived}
+    assert found == {
+        table.name for table in REGISTRY.tables if table.archived and not table.removed_in
+    }
     assert {"deadlines", state_bin.HISTORY} <= found
 
 
@@ -153,14 +161,6 @@ def test_backup_with_values_larger_than_a_log_entry_can_be_restored(worker: Any)
     assert max(len(data) for _, _, data in cluster.log) <= limit
     query = "SELECT old, value FROM revisions JOIN kv USING (key) WHERE number = 2"
     assert cluster.sql(query) == [(old, new)]
-
-
-@pytest.mark.parametrize("initial_level", [3])
-def test_snapshots_have_no_feature_tables_below_level_4(worker: Any) -> None:
-    """Older nodes couldn't restore them."""
-    archive = worker.call("GET", KVORUM).body
-    assert Reader(io.BytesIO(archive).read).read_all(lambda _: None).version == 1
-    assert not unpacked(archive)[1]
 
 
 def test_only_kvorums_format_includes_feature_tables(worker: Any) -> None:
@@ -350,10 +350,14 @@ def unpacked(archive: bytes) -> tuple[list[Row], Tables, int]:
     """The keys, the tables and the index of an archive."""
     keys: list[Row] = []
     tables: Tables = {}
-    columns = {table.name: table.table.columns.keys() for table in REGISTRY.tables}
 
     def take(read: Callable[[int], bytes]) -> None:
-        for record in state_bin.read(Unpacker(read))[1]:
+        header, records = state_bin.read(Unpacker(read))
+        columns = {
+            table.name: [column.name for column in table.columns_at(header.level)]
+            for table in REGISTRY.tables
+        }
+        for record in records:
             if record.number == state_bin.KEY:
                 keys.append(consul_records.key_of(record))
             elif record.number == state_bin.TABLE:
@@ -367,7 +371,7 @@ def unpacked(archive: bytes) -> tuple[list[Row], Tables, int]:
 
 
 def repacked(
-    archive: bytes, edit: Callable[[Tables], object], level: int = 4, saved_ms: int = 1
+    archive: bytes, edit: Callable[[Tables], object], level: int = FEATURE_LEVEL, saved_ms: int = 1
 ) -> bytes:
     """An archive with edited tables."""
     keys, tables, index = unpacked(archive)
@@ -429,12 +433,14 @@ CRAFTED: list[tuple[Callable[[Tables], object], str]] = [
 ]
 
 
+@pytest.mark.parametrize("saved_level", [BASELINE, FEATURE_LEVEL])
 def test_restore_is_refused_if_the_archive_has_invalid_tables(
-    cluster: Cluster, archive: bytes
+    cluster: Cluster, archive: bytes, saved_level: int
 ) -> None:
     """The error names the problem, no command is sent, and ``inspect`` finds the same problem."""
-    cases = [(repacked(archive, edit), problem) for edit, problem in CRAFTED]
+    cases = [(repacked(archive, edit, saved_level), problem) for edit, problem in CRAFTED]
     cases.append((repacked(archive, lambda _: None, level=99), "needs feature level 99"))
+    cases.append((repacked(archive, lambda _: None, level=5), "temporary kvorum 1.3 node"))
     for crafted, problem in cases:
         reply = cluster.call("PUT", CONSUL, crafted)
         assert (reply.status, problem in reply.body.decode()) == (500, True), (problem, reply.body)
@@ -460,12 +466,43 @@ def test_restore_recomputes_derived_columns(cluster: Cluster, archive: bytes) ->
     assert cluster.sql("SELECT * FROM actors") == []
 
 
-@pytest.mark.parametrize("initial_level", [3, 5])
+@pytest.mark.parametrize("initial_level", [BASELINE])
 def test_restoring_feature_tables_is_refused_at_too_low_a_feature_level(
     worker: Any, archive: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A cluster in the middle of an upgrade does not drop the history without notice."""
     monkeypatch.setattr(restore, "LEVEL_SECONDS_MAX", 0)
     index = max(worker.put("a", b"%d" % number) for number in range(12))
-    assert worker.call("PUT", CONSUL, archive).status == 501
+    reply = worker.call("PUT", CONSUL, archive)
+    assert reply.status == 501
+    assert b"Finish upgrading every node" in reply.body
     assert worker.agent.machine.applied_index == index
+
+
+@pytest.mark.parametrize("saved_level", [BASELINE])
+def test_restoring_an_older_backup_matches_restoring_it_before_the_upgrade(
+    cluster: Cluster, other: Cluster, make_worker: Callable[..., Any]
+) -> None:
+    """Both paths run the same migrations, so they end with the same schema and rows."""
+    other.put("a", "1")
+    other.apply(Revert(other.put("a", "2")))
+    other.apply(commands.SetSchema(b"app/", b"{}"))
+    assert other.call("PUT", "/v1/protection/app/", b'{"Steps": [1]}').status == 200
+    last_index = other.machine.data_index
+    archive = other.save()
+
+    upgraded = Cluster(make_worker(initial_level=BASELINE))
+    upgraded.restore(archive)
+    upgraded.worker.raise_level()
+    cluster.restore(archive)
+
+    assert cluster.sql("SELECT prefix, checks_content FROM schemas") == [(b"app/", 1)]
+    for source in (
+        "(SELECT name, sql FROM sqlite_schema ORDER BY name)",
+        f"changes WHERE at <= {last_index}",
+        "revisions",
+        "schemas",
+        "protections",
+    ):
+        query = f"SELECT * FROM {source}"
+        assert cluster.sql(query) == upgraded.sql(query)
