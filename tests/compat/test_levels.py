@@ -28,6 +28,8 @@ from service.store.disk import schema
 
 HERE = Path(__file__).parent
 LATER_FIELDS = levels.FIELDS | levels.IGNORED_FIELDS
+RULE_FIELDS = {name: level for name, level in levels.FIELDS.items() if name.startswith("Trial.")}
+"""Protection rules can gain fields, because they are stored with ``levels.encode_at``."""
 RELEASED_NAMES = {
     "InstanceRecord": "WitnessRecord",
     "Blame": "Standing",
@@ -38,7 +40,7 @@ RELEASED_NAMES = {
 HELP = """
 Nodes of earlier versions take part in rolling upgrades, so what they know can't change. What is
 new needs a feature level: name it in service/domain/levels.py (CONTRIBUTING.md says how). What the
-state keeps can't get another field at all: each node writes it anew, and digests would differ.
+state stores as MessagePack can gain a field only if it's written with levels.encode_at.
 """
 
 
@@ -49,7 +51,7 @@ def listing(level: int) -> str:
     kinds = [(kind.name, kind) for table in tables for kind in table.records]
     parts = {
         "commands": _classes([Command], level, fields=LATER_FIELDS),
-        "kept in the state": _classes(kept, level, fields={}),
+        "kept in the state": _classes(kept, level, fields=RULE_FIELDS),
         "archives on their way": [f"{name}: {_told(field.type, level)}" for name, field in kinds],
         "verbs of transactions": [
             verb for verb in _VERBS if levels.VERBS.get(verb, FIRST) <= level
