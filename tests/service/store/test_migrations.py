@@ -19,20 +19,20 @@ from service.store.row_mapper import RowMapper
 from service.store.tables import OnRestore, StateTable, Trigger, added_in, strict_table
 from tests.support.state_node import entry
 
-ON_PUT = "AFTER INSERT ON kv BEGIN INSERT INTO notes (key) VALUES (NEW.key); END"
-ON_NOTE = "AFTER INSERT ON notes BEGIN INSERT INTO pins VALUES (NEW.key); END"
-ON_UPDATE = "AFTER UPDATE ON notes BEGIN DELETE FROM notes WHERE key = NEW.key; END"
+ON_PUT = "AFTER INSERT ON kv BEGIN INSERT INTO labels (key) VALUES (NEW.key); END"
+ON_LABEL = "AFTER INSERT ON labels BEGIN INSERT INTO pins VALUES (NEW.key); END"
+ON_UPDATE = "AFTER UPDATE ON labels BEGIN DELETE FROM labels WHERE key = NEW.key; END"
 UPGRADE = [(2, 1, entry(RaiseLevel(7)))]
 
 
-class Note(NamedTuple):
+class Label(NamedTuple):
     """A row whose second column replaces the ``pins`` table at level 7."""
 
     key: bytes
     is_pinned: bool = False
 
 
-NOTES = RowMapper("notes", Note)
+LABELS = RowMapper("labels", Label)
 
 
 def declare(name: str, *parts: Any, **options: Any) -> StateTable:
@@ -45,25 +45,25 @@ def new_release(after_migration: Callable[[Connection], object] = lambda _: None
     """Return a registry that uses every kind of schema change."""
 
     def migrate(connection: Connection) -> None:
-        connection.execute("UPDATE notes SET is_pinned = key IN (SELECT key FROM pins)")
+        connection.execute("UPDATE labels SET is_pinned = key IN (SELECT key FROM pins)")
         after_migration(connection)
 
-    notes = declare(
-        "notes",
+    labels = declare(
+        "labels",
         added_in(7, Column("is_pinned", Integer, nullable=False, server_default=text("0"))),
-        added_in(7, Index("pinned_notes", "is_pinned")),
+        added_in(7, Index("pinned_labels", "is_pinned")),
         migrations={7: migrate},
         triggers={
             "on_put": ON_PUT,
-            "on_note": Trigger(ON_NOTE, removed_in=7),
+            "on_label": Trigger(ON_LABEL, removed_in=7),
             "on_update": Trigger(ON_UPDATE, added_in=7),
         },
     )
-    return Registry(StatePart([notes, declare("pins", removed_in=7)]))
+    return Registry(StatePart([labels, declare("pins", removed_in=7)]))
 
 
 def start(directory: Path, registry: Registry) -> closing[KvMachine]:
-    """Create a level-6 state with one pinned note."""
+    """Create a level-6 state with one pinned label."""
     directory.mkdir(exist_ok=True)
     machine = KvMachine(directory, registry, initial_level=6)
     machine.apply([(1, 1, entry(KvPut(b"a", b"")))])
@@ -72,8 +72,8 @@ def start(directory: Path, registry: Registry) -> closing[KvMachine]:
 
 def test_declared_changes_have_no_effect_until_their_level(tmp_path: Path) -> None:
     """Old and new releases have the same schema text and digest during a rolling upgrade."""
-    notes = declare("notes", triggers={"on_put": ON_PUT, "on_note": ON_NOTE})
-    old_release = Registry(StatePart([notes, declare("pins")]))
+    labels = declare("labels", triggers={"on_put": ON_PUT, "on_label": ON_LABEL})
+    old_release = Registry(StatePart([labels, declare("pins")]))
     with start(tmp_path / "old", old_release) as old, start(tmp_path / "new", new_release()) as new:
         assert new.digest() == old.digest()
         assert schema.schema_text(new._connection) == schema.schema_text(old._connection)
@@ -86,21 +86,21 @@ def test_migrated_file_has_the_schema_of_a_new_file(tmp_path: Path) -> None:
         migrated = schema.schema_text(machine._connection)
         assert migrated == schema.schema_text_of(machine.registry.tables, 7)
     names = {name for _, name, _, _ in migrated}
-    assert {"pinned_notes", "on_put", "on_update"} <= names
-    assert not {"pins", "on_note"} & names
+    assert {"pinned_labels", "on_put", "on_update"} <= names
+    assert not {"pins", "on_label"} & names
 
 
 def test_added_column_is_written_and_digested_from_its_level_on(tmp_path: Path) -> None:
     """The same write works at both levels."""
     with start(tmp_path, new_release()) as machine:
-        NOTES.insert(machine._connection, Note(b"b", is_pinned=True))
-        assert NOTES.find(machine._connection, "WHERE key = ?", (b"b",)) == Note(b"b")
+        LABELS.insert(machine._connection, Label(b"b", is_pinned=True))
+        assert LABELS.find(machine._connection, "WHERE key = ?", (b"b",)) == Label(b"b")
         machine.apply(UPGRADE)
         before = machine.digest()
-        NOTES.replace(machine._connection, Note(b"b", is_pinned=False))
+        LABELS.replace(machine._connection, Label(b"b", is_pinned=False))
         assert machine.digest() != before
         with pytest.raises(dbapi2.OperationalError, match="no column named is_pinned"):
-            RowMapper("kv", Note).insert(machine._connection, Note(b"c"))
+            RowMapper("kv", Label).insert(machine._connection, Label(b"c"))
 
 
 def test_open_reader_sees_the_migration_in_its_next_transaction(tmp_path: Path) -> None:
@@ -112,10 +112,10 @@ def test_open_reader_sees_the_migration_in_its_next_transaction(tmp_path: Path) 
         reader.execute("BEGIN")
         assert engine.level(reader) == 6
         machine.apply(UPGRADE)
-        assert NOTES.select(reader) == [Note(b"a")]
+        assert LABELS.select(reader) == [Label(b"a")]
         assert reader.execute("SELECT key FROM pins").fetchall() == [(b"a",)]
         reader.execute("COMMIT")
-        assert NOTES.select(reader) == [Note(b"a", is_pinned=True)]
+        assert LABELS.select(reader) == [Label(b"a", is_pinned=True)]
         assert engine.level(reader) == 7
 
 
@@ -147,4 +147,4 @@ def test_unsafe_additions_are_rejected_when_declared() -> None:
     with pytest.raises(ValueError, match="can't be unique"):
         added_in(7, Index("owners", "owner", unique=True))
     with pytest.raises(ValueError, match="must come last"):
-        declare("notes", added_in(7, Column("owner", Text)), Column("title", Text))
+        declare("labels", added_in(7, Column("owner", Text)), Column("title", Text))
