@@ -89,6 +89,10 @@ class StateDamaged(StateUnreadable):
     """
 
 
+class DataTooOld(StateUnreadable):
+    """A state file, Raft snapshot, or log entry is from below the baseline feature level."""
+
+
 class ForeignDirectory(KvorumError):
     """The data directory belongs to another node, another cluster or a newer version."""
 

@@ -23,7 +23,7 @@ from service.agent.reloading import Reloading
 from service.agent.tasks.leader_loop import Step, repeat_on_leader
 from service.domain.codec import encode
 from service.domain.commands import Command
-from service.domain.levels import FIRST
+from service.domain.levels import BASELINE
 from service.ipc.feature_requests import Handlers
 from service.settings import Settings
 from service.store.changes import Changes
@@ -80,7 +80,7 @@ class FeatureContext:
         *,
         purpose: str,
         pause_seconds: float,
-        level: int = FIRST,
+        level: int = BASELINE,
         tables: Collection[str] = (),
     ) -> None:
         """Call ``step`` repeatedly while this node leads, starting as soon as it becomes the

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from service.domain.levels import FIRST
+from service.domain.levels import BASELINE
 
 BUCKETS_SECONDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
 
@@ -152,8 +152,8 @@ class NodeReport(msgspec.Struct, frozen=True):
     uptime_seconds: float = 0.0
     lease: bool = False
     peers: list[PeerReport] = []
-    level: int = FIRST
-    level_known: int = FIRST
+    level: int = BASELINE
+    level_known: int = BASELINE
     level_held_by: list[str] = []
     waits_for: str = ""
     durations: dict[str, Durations] = {}

@@ -82,6 +82,7 @@ def test_the_public_server_methods_keep_their_signatures() -> None:
         "ports",
         "stamp",
         "precede",
+        "accept",
         "on_applied",
         "on_lease",
         "foresee",

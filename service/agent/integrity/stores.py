@@ -9,7 +9,6 @@ from raft.storage.sqlite import SqliteLog
 from service.agent.machine import translate_errors
 from service.agent.membership import identity
 from service.agent.membership.identity import Identity
-from service.domain.levels import BASELINE
 from service.settings.node_name import remember_name
 from service.store.machine import FIRST_GENERATION, KvMachine
 from service.store.registry import Registry
@@ -44,9 +43,7 @@ def open_stores(
         me = identity.load_identity(log, name)
         remember_name(data_dir, name)
         with translate_errors("open the state", data_dir, opening=True):
-            return Stores(
-                log, me, KvMachine(data_dir, registry, generation, initial_level=BASELINE)
-            )
+            return Stores(log, me, KvMachine(data_dir, registry, generation, initial_level=None))
     except BaseException:
         log.close()
         raise

@@ -24,6 +24,7 @@ class StateReport:
         contains the reason.
     :ivar superseded_by: the generation of the state file that has replaced this file; 0 if this
         file is in use.
+    :ivar is_blank: whether the state is waiting for the first command of its log.
     :ivar problems: descriptions of all problems that were found.
     """
 
@@ -31,6 +32,7 @@ class StateReport:
     digest: Digest | None = None
     tombstones: int = 0
     superseded_by: int = 0
+    is_blank: bool = False
     problems: list[str] = field(default_factory=list)
 
 
@@ -46,6 +48,7 @@ def inspect_state(path: Path, original: Path, tables: Sequence[StateTable]) -> S
     try:
         with closing(engine.open_still(path)) as connection:
             report.format_version = connection.execute("PRAGMA user_version").fetchone()[0]
+            report.is_blank = engine.is_blank(connection)
             findings = [
                 row[0] for row in connection.execute(f"PRAGMA quick_check({_FINDINGS_MAX})")
             ]

@@ -6,7 +6,6 @@ the repeated write of another token take effect twice.
 
 from sqlite3 import Connection
 
-LEVEL = 5
 TABLE = "evicted_requests"
 KEYS_MAX = 1_000
 """For each token. A change needs a new feature level."""

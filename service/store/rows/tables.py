@@ -13,8 +13,6 @@ from service.store.rows import (
     acl,
     evicted_requests,
     idempotency,
-    internal_values,
-    session_creators,
     sessions,
 )
 from service.store.tables import Now, OnRestore, RecordKind, Restore, StateTable, strict_table
@@ -57,7 +55,7 @@ SESSION_CREATORS = StateTable(
         Column("writable", LargeBinary, nullable=False),  # msgpack: keys and prefixes
         sqlite_with_rowid=False,
     ),
-    level=session_creators.LEVEL,
+    level=6,
     on_restore=OnRestore.EMPTY,
     triggers={
         "session_ended": "AFTER DELETE ON sessions"
@@ -135,7 +133,7 @@ TOKEN_SECRETS = StateTable(
         Index("token_secrets_by_token", "token", "expires_ms"),
         sqlite_with_rowid=False,
     ),
-    level=acl.SECRETS_LEVEL,
+    level=6,
     on_restore=OnRestore.EMPTY,
     triggers={
         "secrets_end_with_token": (
@@ -169,7 +167,7 @@ EVICTED_REQUESTS = StateTable(
         Column("id", Text, nullable=False, index=True),
         Column("owner", Text, nullable=False, index=True),
     ),
-    level=evicted_requests.LEVEL,
+    level=5,
     on_restore=OnRestore.KEEP,
 )
 
@@ -180,7 +178,7 @@ INTERNAL_VALUES = StateTable(
         Column("value", LargeBinary, nullable=False),
         sqlite_with_rowid=False,
     ),
-    level=internal_values.LEVEL,
+    level=2,
     on_restore=OnRestore.KEEP,
 )
 """Values that only the nodes use. No client can read them."""

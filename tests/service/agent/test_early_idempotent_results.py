@@ -72,15 +72,15 @@ def random_command(dice: Random) -> Command:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(by_form(full=20, short=2)))
-@pytest.mark.parametrize("initial_level", [1])
+@pytest.mark.parametrize("initial_level", [6])
 def test_each_early_result_equals_the_applied_one(
     node: Node, predict: EarlyResults, seed: int
 ) -> None:
     """The state lags behind, its level rises, and other leaders commit some of the entries."""
     dice = Random(seed)
     log: list[Command] = []
-    for level in range(3, FEATURE_LEVEL + 1):
-        log += [RaiseLevel(level), *(random_command(dice) for _ in range(400))]
+    for level in range(6, FEATURE_LEVEL + 1):
+        log += [RaiseLevel(level), *(random_command(dice) for _ in range(1_000))]
     entries = entries_of(log, 1)
     predicted: list[bytes | None] = []
     applied: list[bytes] = []

@@ -103,7 +103,7 @@ def test_a_task_starts_when_the_node_begins_to_lead(leader: Leader) -> None:
     leader.run(scenario)
 
 
-@pytest.mark.parametrize("initial_level", [1])
+@pytest.mark.parametrize("initial_level", [6])
 def test_a_task_waits_for_its_feature_level(leader: Leader) -> None:
     """Its tables may not exist before."""
 

@@ -15,11 +15,11 @@ from raft.testing.servers import Servers
 from service.agent.machine import ObservedMachine
 from service.agent.membership import bootstrap
 from service.agent.membership.bootstrap import VERSION, Hello
-from service.agent.tasks.feature_level import FeatureLevels, refuse_old_members
+from service.agent.tasks.feature_level import FeatureLevels
 from service.domain.codec import encode
 from service.domain.commands import KvPut, RaiseLevel
-from service.domain.levels import FEATURE_LEVEL, FIRST, MEMBER_LEVEL_MIN
-from service.errors import FormationFailed, LevelTooLow
+from service.domain.levels import BASELINE, FEATURE_LEVEL
+from service.errors import LevelTooLow
 from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 from tests.support.steady_loop import no_pauses  # noqa: F401 - a fixture
@@ -38,8 +38,11 @@ class Leader:
     leads = True
 
     def __init__(self, directory: Path) -> None:
-        self.machine = ObservedMachine(KvMachine(directory, REGISTRY), directory)
+        self.machine = ObservedMachine(
+            KvMachine(directory, REGISTRY, initial_level=BASELINE), directory
+        )
         self.levels = FeatureLevels(self.machine, self.call)
+        self.levels.attach(self)  # type: ignore[arg-type]  # all that it needs
         self.known: dict[str, int | None] = {
             "n2": FEATURE_LEVEL,
             "n3": FEATURE_LEVEL,
@@ -105,7 +108,7 @@ class Leader:
 
 @pytest.fixture
 def leader(tmp_path: Path) -> Iterator[Leader]:
-    """A leader whose cluster is at the first level."""
+    """A leader whose cluster is at the baseline level."""
     made = Leader(tmp_path)
     yield made
     made.machine.store.close()
@@ -118,13 +121,13 @@ def test_feature_level_rises_once_all_members_support_it(leader: Leader) -> None
     for name, level, told in (
         ("n2", 0, "n2 does not answer"),
         ("n3", None, "n3 knows level 1"),
-        ("n4", FIRST, "n4 knows level 1"),
+        ("n4", BASELINE, f"n4 knows level {BASELINE}"),
     ):
         before = dict(leader.known)
         leader.known[name] = level
         if level == 0:
             del leader.known[name]
-        assert leader.poll() == FIRST
+        assert leader.poll() == BASELINE
         assert leader.levels.held_by == [told]
         leader.known = before
     assert leader.commands == []
@@ -137,16 +140,16 @@ def test_feature_level_rises_once_all_members_support_it(leader: Leader) -> None
 def test_feature_level_is_ignored_if_reported_by_a_server_with_the_wrong_id(leader: Leader) -> None:
     """Only the incarnation that the configuration names can tell what that member knows."""
     leader.members[1] = Member("old", "n2", "n2")
-    assert leader.poll() == FIRST
+    assert leader.poll() == BASELINE
     assert leader.levels.held_by == ["n2 does not answer: n2 is i2"]
 
 
 def test_feature_level_does_not_rise_until_a_new_member_confirms_support(leader: Leader) -> None:
     """The level does not rise on answers to an earlier configuration."""
     leader.joins = [Member("i5", "n5", "n5")]
-    assert leader.poll() == FIRST
-    leader.known["n5"] = FIRST
-    assert leader.poll() == FIRST
+    assert leader.poll() == BASELINE
+    leader.known["n5"] = BASELINE
+    assert leader.poll() == BASELINE
     leader.known["n5"] = FEATURE_LEVEL
     assert leader.poll() == FEATURE_LEVEL
 
@@ -157,33 +160,23 @@ def test_joining_server_must_support_a_feature_level_as_soon_as_it_is_proposed(
     """From the moment at which the new level is on its way, a server must know it; in another term
     only the state counts.
     """
-    assert leader.levels.required() == FIRST
+    assert leader.levels.required() == BASELINE
 
     async def propose(_batch: list[bytes]) -> None:
         """Nothing comes back from the others."""
 
     leader.propose = propose  # type: ignore[method-assign]  # as if no quorum answered
-    assert leader.poll() == FIRST
+    assert leader.poll() == BASELINE
     assert leader.levels.required() == FEATURE_LEVEL
     leader.term += 1
-    assert leader.levels.required() == FIRST
-
-
-def test_node_refuses_to_start_beside_a_member_that_is_two_releases_behind(leader: Leader) -> None:
-    """A stopped member, or a stranger at a member's former address, is no obstacle."""
-    members = {"i2": "n2", "i3": "n3", "former": "n4", "i5": "n5"}
-    leader.known = {"n2": MEMBER_LEVEL_MIN, "n3": FEATURE_LEVEL, "n4": FIRST}
-    asyncio.run(refuse_old_members(leader.call, members))
-    leader.known["n3"] = MEMBER_LEVEL_MIN - 1
-    with pytest.raises(FormationFailed, match="release on n3; first upgrade all nodes"):
-        asyncio.run(refuse_old_members(leader.call, members))
+    assert leader.levels.required() == BASELINE
 
 
 def test_command_above_the_clusters_feature_level_never_enters_the_log(tmp_path: Path) -> None:
     """A leader refuses a command that its cluster does not know, also one that a follower passes
     on; the other commands of the cluster go on.
     """
-    machine = KvMachine(tmp_path, REGISTRY)
+    machine = KvMachine(tmp_path, REGISTRY, initial_level=BASELINE)
     observed = ObservedMachine(machine, tmp_path)
     check = FeatureLevels(observed, None)  # type: ignore[arg-type]  # no member is asked
 
@@ -205,7 +198,7 @@ def test_command_above_the_clusters_feature_level_never_enters_the_log(tmp_path:
     asyncio.run(asyncio.wait_for(scenario(), 60))
     with pytest.raises(
         LevelTooLow,
-        match=f"needs feature level {FEATURE_LEVEL + 1}; the cluster uses level {FIRST}",
+        match=f"needs feature level {FEATURE_LEVEL + 1}; the cluster uses level {BASELINE}",
     ):
         check.stamp(FUTURE)
     machine.close()

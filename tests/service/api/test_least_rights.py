@@ -8,10 +8,8 @@ from typing import Any
 import gevent
 import pytest
 
-from service.domain import codec, commands
+from service.domain import commands
 from service.domain.acl import rules
-from service.domain.levels import FEATURE_LEVEL
-from service.domain.results import decode_txn
 from service.store.disk import engine
 from service.store.rows import acl as acl_rows
 from service.store.rows import sessions as session_rows
@@ -165,7 +163,6 @@ def keys_of(reply: Any) -> list[str]:
     return [result["KV"]["Key"] for result in json.loads(reply.body)["Results"]]
 
 
-@pytest.mark.parametrize("initial_level", [2, FEATURE_LEVEL])
 def test_forbidden_reads_are_removed_from_a_transaction_before_it_is_replicated(acl: Any) -> None:
     """The errors of other operations keep their positions. As in Consul, a transaction that only
     reads also reports a forbidden key that is missing.
@@ -219,15 +216,6 @@ def test_transaction_with_writes_has_a_lower_result_size_limit_than_a_read_only_
     assert acl.put("/v1/txn", [kv("get-tree", "a"), kv("delete", "b")])[0] == 409
 
 
-@pytest.mark.parametrize("initial_level", [2])
-def test_get_or_empty_with_a_write_requires_level_3(acl: Any) -> None:
-    """Older nodes don't know the verb."""
-    assert acl.put("/v1/txn", [kv("get-or-empty", "a"), kv("delete", "c")])[0] == 501
-    older = commands.Txn([commands.TxnOperation("get-or-empty", b"a")])
-    result = decode_txn(acl.worker.agent.apply(codec.stamp(codec.encode(older), 1)))
-    assert result.failures == [(0, 'unknown KV verb "get-or-empty"')]
-
-
 def test_get_or_empty_returns_an_empty_entry_for_a_missing_key(acl: Any) -> None:
     """This holds both in read-only transactions and in those that write."""
     store(acl, "a")
@@ -278,9 +266,9 @@ def test_idempotency_keys_belong_to_their_token(acl: Any) -> None:
     assert attempt(acl, secret, b"2") == (422, False)
 
 
-@pytest.mark.parametrize("initial_level", [2])
+@pytest.mark.parametrize("initial_level", [6])
 def test_write_retried_after_a_cluster_upgrade_is_applied_once(acl: Any) -> None:
-    """The stored result is found, although the row has no owner and the command has changed."""
+    """The stored result survives the migration."""
     secret = acl.token(APP)["SecretID"]
     operations = [kv("get-tree", "s"), kv("get-tree", "a"), kv("set", "app/b")]
     first = acl.call("PUT", "/v1/txn", operations, secret, Idempotency_Key="t")

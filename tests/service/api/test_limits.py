@@ -217,13 +217,6 @@ def test_cache_control_max_age_with_two_sign_characters_is_refused(
     assert worker.call("GET", "/v1/kv/x", Cache_Control=f"max-age={age}").status == status
 
 
-@pytest.mark.parametrize("initial_level", [2])
-def test_write_errors_quote_the_whole_key_below_level_3(worker: Any) -> None:
-    """Older nodes must store the same result."""
-    long = "k" * 20_000
-    assert long.encode() in _txn(worker, {"Verb": "cas", "Key": long, "Index": 5}).body
-
-
 def test_errors_quote_the_start_of_long_text(worker: Any) -> None:
     """Error responses stay small, however long the input is."""
     long = "k" * 20_000

@@ -8,7 +8,6 @@ import gevent
 import pytest
 
 from service.api.sessions import ownership
-from service.domain.levels import FEATURE_LEVEL
 from tests.support.acl_keeper import Keeper
 from tests.support.simulated_fleet import Fleet
 
@@ -57,14 +56,12 @@ def test_only_its_team_can_use_a_session(acl: Keeper, holds_key: bool, is_replac
     assert permitted_uses(acl, session, shop, "shop/lock") == USES
 
 
-@pytest.mark.parametrize("level", [5, FEATURE_LEVEL])
-@pytest.mark.parametrize("initial_level", [1])
-def test_keys_protect_a_session_from_before_the_upgrade(acl: Keeper, level: int) -> None:
-    """Its creator is unknown, and can still use it."""
+def test_keys_protect_a_session_without_a_recorded_creator(acl: Keeper) -> None:
+    """Such a session can date from before 1.3. Its creator can still use it."""
     shop, blog = team(acl, "shop/"), team(acl, "blog/")
     holder, waiter = new_session(acl, shop), new_session(acl, shop)
     acl.put(f"/v1/kv/shop/leader?acquire={holder}", token=shop)
-    acl.worker.raise_level(level)
+    acl.worker.agent.machine._connection.execute("DELETE FROM session_creators")
     assert permitted_uses(acl, holder, blog, "blog/lock") == ()
     assert permitted_uses(acl, holder, shop, "shop/a") == USES
     assert permitted_uses(acl, waiter, shop, "shop/b") == USES

@@ -78,7 +78,6 @@ def test_join_addresses_are_parsed_and_validated() -> None:
         ("KVORUM_API_BIND", "::1:8500"),
         ("KVORUM_PEER_ADVERTISE", "0.0.0.0:8300"),
         ("KVORUM_API_ADVERTISE", "[::]:8500"),
-        ("KVORUM_WORKER_CLASS", "sync"),
         ("KVORUM_DATA_DIR", "a\nb"),
         ("KVORUM_PEER_BIND", "127.0.0.1:8500"),
         ("KVORUM_SOCKET_PATH", "/" + "a" * 120),

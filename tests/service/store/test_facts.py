@@ -1,14 +1,11 @@
-"""From feature level 6 on, the state machine stores the facts of a failure, and not its text."""
+"""The state machine stores the facts of a failure, and not its text."""
 
-import asyncio
 from collections.abc import Callable
-from types import SimpleNamespace
 
 import pytest
 
-from service.agent.tasks import old_entries
 from service.domain import quoting
-from service.domain.commands import Command, KvLock, Once, RaiseLevel, Txn, TxnOperation
+from service.domain.commands import Command, KvLock, Once, Txn, TxnOperation
 from service.domain.results import FailureCode, OperationFailure
 from service.domain.stored_texts.failures import text_of
 from service.features.rollouts.rows import is_candidate
@@ -66,56 +63,27 @@ def apply(node: Node, *commands: Command) -> None:
 
 
 def test_the_numbers_and_texts_of_failures_never_change() -> None:
-    """Earlier levels store the texts, and later ones store the numbers."""
+    """The state stores the numbers, and Consul clients match on the texts."""
     failures = [OperationFailure(code, b"k\xff", 2, "w", 103) for code in FailureCode]
     assert [f"{failure.code} {text_of(failure)}" for failure in failures] == TEXTS.splitlines()
     shortened = OperationFailure(FailureCode.KEY_EXISTS, b"k", 600)
     assert text_of(shortened) == 'key "k"... (length 600) exists'
 
 
-@pytest.mark.parametrize(("level", "states"), [(5, 2), (6, 1)])
 @pytest.mark.parametrize("command", [STALE, KvLock(TxnOperation(HEART, b"k"))])
-@pytest.mark.parametrize("initial_level", [1])
-def test_unicode_tables_affect_the_state_only_below_level_6(
+def test_unicode_tables_do_not_affect_the_state(
     make_node: Callable[[str], Node],
     monkeypatch: pytest.MonkeyPatch,
     command: Txn | KvLock,
-    level: int,
-    states: int,
 ) -> None:
     """Two nodes quote the same character in different ways."""
     digests = set()
     for name, shown in (("old", "\\U0001fa77"), ("new", HEART)):
         monkeypatch.setitem(quoting._SHOWN, ord(HEART), shown)
         node = make_node(name)
-        apply(node, RaiseLevel(level), once(command))
+        apply(node, once(command))
         digests.add(node.machine.digest())
-    assert len(digests) == states
-
-
-@pytest.mark.parametrize(
-    ("earlier", "expected"), [([], []), ([RaiseLevel(5)], [2, 2]), ([once(STALE)], [2, 2])]
-)
-@pytest.mark.parametrize("initial_level", [1])
-def test_only_a_cluster_that_was_in_use_compacts_its_log_at_level_6(
-    node: Node, monkeypatch: pytest.MonkeyPatch, earlier: list[Command], expected: list[int]
-) -> None:
-    """A postponed compaction is repeated, and a finished one is not repeated after a restart."""
-    monkeypatch.setattr(old_entries, "POLL_SECONDS", 0)
-    apply(node, *earlier, RaiseLevel(6), RaiseLevel(6))
-    status = SimpleNamespace(boundary_index=0)
-    attempts = []
-
-    async def erase(index: int) -> bool:
-        status.boundary_index = index if attempts else 0
-        attempts.append(index)
-        return status.boundary_index > 0
-
-    server = SimpleNamespace(status=lambda: status, erase=erase)
-    machine = SimpleNamespace(store=node.machine)
-    for _ in range(2):
-        asyncio.run(old_entries.compact(server, machine, node.directory))
-    assert attempts == expected
+    assert len(digests) == 1
 
 
 def test_a_snapshot_may_have_another_layout_of_its_sql(

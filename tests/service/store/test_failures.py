@@ -308,7 +308,7 @@ PART = inspect.type_info(RestorePart)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-@pytest.mark.parametrize("initial_level", [1])
+@pytest.mark.parametrize("initial_level", [6])
 def test_arbitrary_entries_give_the_same_state_on_all_nodes(make_node: MakeNode, seed: int) -> None:
     """Nothing raises. Neither the cuts of the log nor who waits for results change the state."""
     dice = Random(seed)
@@ -318,7 +318,7 @@ def test_arbitrary_entries_give_the_same_state_on_all_nodes(make_node: MakeNode,
     other.on_failed = lambda failure: told["other"].append(failure.index)
     for batch in range(40):
         log = [data for _ in range(20) for data in drawn_entries(dice)][: dice.randrange(1, 20)]
-        if batch == 20:  # below their level, many commands fail before they reach their tables
+        if batch == 20:  # the migration must cope with whatever the entries have stored
             log.append(codec.encode(RaiseLevel(FEATURE_LEVEL)))
         before = len(told["one"])
         assert failed(apply(machine, log)) == told["one"][before:]

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from service.domain.commands import FireEvent, KvPut, RaiseLevel
-from service.domain.levels import FEATURE_LEVEL, FIRST
+from service.domain.levels import BASELINE, FEATURE_LEVEL
 from service.errors import StateUnreadable
 from service.features.events import rows as event_rows
 from service.features.state import REGISTRY
@@ -38,20 +38,20 @@ def hand_over(source: Node, target: Node) -> None:
     target.machine.restore(*source.machine.applied(), picture_of(source))
 
 
-@pytest.mark.parametrize("initial_level", [FIRST])
+@pytest.mark.parametrize("initial_level", [BASELINE])
 def test_feature_level_rises_and_never_falls(make_node: Callable[[str], Node]) -> None:
-    """A new state is at the first level, whichever version makes it. Raising it is an entry like
+    """Raising the level is an entry like
     any other: it lasts, shows in the digest, and a lower or equal level changes nothing.
     """
     node = make_node("node")
     other = make_node("other")
-    assert node.machine.level == FIRST
+    assert node.machine.level == BASELINE
     node.apply(KvPut(b"k", b"v"), RaiseLevel(FEATURE_LEVEL), KvPut(b"l", b"v"))
     other.apply(KvPut(b"k", b"v"), None, KvPut(b"l", b"v"))
     assert node.machine.digest() != other.machine.digest()
     assert node.reader.get(b"l").applied == 3
     before = node.machine.digest().sha256
-    node.apply(RaiseLevel(FEATURE_LEVEL), RaiseLevel(FIRST))
+    node.apply(RaiseLevel(FEATURE_LEVEL), RaiseLevel(BASELINE))
     assert node.machine.level == FEATURE_LEVEL
     node.close()
     node.machine = KvMachine(node.directory, REGISTRY)
@@ -59,7 +59,7 @@ def test_feature_level_rises_and_never_falls(make_node: Callable[[str], Node]) -
     assert node.machine.digest().sha256 != before
 
 
-@pytest.mark.parametrize("initial_level", [FIRST])
+@pytest.mark.parametrize("initial_level", [BASELINE])
 def test_table_exists_only_from_its_feature_level_on(
     make_node: Callable[[str], Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -68,7 +68,7 @@ def test_table_exists_only_from_its_feature_level_on(
     """
     with monkeypatch.context() as later:
         moved = [
-            replace(definition, level=2) if definition.name == "events" else definition
+            replace(definition, level=FEATURE_LEVEL) if definition.name == "events" else definition
             for definition in REGISTRY.tables
         ]
         later.setattr(REGISTRY, "tables", moved)
@@ -81,17 +81,22 @@ def test_table_exists_only_from_its_feature_level_on(
         assert node.reader.get(b"k").applied == 1
         hand_over(node, behind)
         assert behind.machine.digest() == node.machine.digest()
-        node.apply(RaiseLevel(2), FireEvent("00000000-0000-0000-0000-000000000000", b"e"))
+        node.apply(
+            RaiseLevel(FEATURE_LEVEL), FireEvent("00000000-0000-0000-0000-000000000000", b"e")
+        )
         assert node.reader.get(b"k").applied == 3
         assert [event.name for event in node.reader.tables(event_rows.every)[0]] == [b"e"]
         hand_over(node, behind)
-        assert (behind.machine.level, behind.machine.digest()) == (2, node.machine.digest())
+        assert (behind.machine.level, behind.machine.digest()) == (
+            FEATURE_LEVEL,
+            node.machine.digest(),
+        )
         early = make_node("early")
-    with pytest.raises(StateUnreadable, match="differ from those of feature level 1"):
+    with pytest.raises(StateUnreadable, match=f"differ from those of feature level {BASELINE}"):
         hand_over(early, behind)
 
 
-@pytest.mark.parametrize("initial_level", [FIRST])
+@pytest.mark.parametrize("initial_level", [BASELINE])
 def test_snapshot_with_an_unsupported_feature_level_is_refused(
     make_node: Callable[[str], Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -113,6 +118,6 @@ def test_snapshot_with_an_unsupported_feature_level_is_refused(
 def test_fixtures_start_with_the_state_of_a_new_cluster(node: Node, tmp_path: Path) -> None:
     """The template that tests copy must match what a real cluster's first entry produces."""
     node.apply(None)
-    with closing(KvMachine(tmp_path, REGISTRY)) as real:
+    with closing(KvMachine(tmp_path, REGISTRY, initial_level=None)) as real:
         real.apply([(1, 1, entry(RaiseLevel(FEATURE_LEVEL)))])
         assert (node.machine.level, node.machine.digest()) == (FEATURE_LEVEL, real.digest())

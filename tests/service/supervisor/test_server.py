@@ -196,11 +196,3 @@ def test_orphaned_processes_are_reaped(start_node: Start, wait_for: Wait) -> Non
     wait_for(lambda: any("agent orphan" in line for line in node.events), "the orphan")
     orphan = node.pid_of("agent orphan")
     wait_for(lambda: not os.path.exists(f"/proc/{orphan}"), "the orphan's end")  # noqa: PTH110 - a path of /proc
-
-
-@pytest.mark.parametrize(("value", "warnings"), [("", 0), ("gevent", 1)])
-def test_a_deprecated_setting_is_ignored(start_node: Start, value: str, warnings: int) -> None:
-    """A node with the setting ``worker_class`` starts, and warns once."""
-    node = start_node(KVORUM_WORKER_CLASS=value)
-    node.wait_started()
-    assert node.log.count("worker_class is deprecated and ignored") == warnings

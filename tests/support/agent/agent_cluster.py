@@ -73,7 +73,7 @@ class Node(Agent):
         return self.context.waits_for if self.context else "starting"
 
     def is_settled(self) -> bool:
-        """Whether the node votes, knows a leader, and keeps records of keys."""
+        """Whether the node votes, knows a leader, and has applied its first command."""
         if self.waits_for or not self.context or not self.context.running:
             return False
         configuration = self.server.status().configuration
@@ -81,7 +81,7 @@ class Node(Agent):
             self.server.leader is not None
             and self.server.node_id in configuration.voter_ids
             and not configuration.is_joint
-            and self.context.machine.store.level >= node_keys.LEVEL
+            and not self.context.machine.store.is_blank
         )
 
     async def stop(self) -> None:

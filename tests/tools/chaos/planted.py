@@ -93,7 +93,7 @@ BUGS: tuple[Bug, ...] = (
         Promise.ONCE,
         "The leader acknowledges a reused Idempotency-Key early, as if the key were new.",
         "service/agent/early_results.py",
-        "return idempotency.unused(connection, keys, level)",
+        "return idempotency.unused(connection, keys)",
         "return set(keys)",
         "kill",
     ),

@@ -8,7 +8,6 @@ from typing import NamedTuple
 from kvorum.archive import container
 from service.domain.codec import decode, encode, stamp
 from service.domain.commands import Command, RestoreBegin, RestoreCommit
-from service.domain.levels import BASELINE
 from service.features.backup.parts import Parts
 from service.features.backup.save import write_state
 from service.features.state import REGISTRY
@@ -34,7 +33,7 @@ class Recorder:
     """
 
     def __init__(self, folder: Path) -> None:
-        self._machine = KvMachine(folder, REGISTRY, initial_level=BASELINE)
+        self._machine = KvMachine(folder, REGISTRY, initial_level=None)
         self.reader = Reader(folder)
         self.batches: list[Batch] = []
         self.now_ms = STAMP_MS

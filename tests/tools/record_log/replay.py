@@ -44,7 +44,6 @@ def replay(job: Job, folder: Path) -> Report:
     """Apply a log to a new state in ``folder``."""
     if job.driver == "sqlcipher3":
         sys.modules["pysqlite3"] = None  # type: ignore[assignment]  # hides the package
-    from service.domain.levels import BASELINE
     from service.features.state import REGISTRY
     from service.store.dbapi import dbapi2
     from service.store.disk import engine
@@ -53,7 +52,7 @@ def replay(job: Job, folder: Path) -> Report:
     for pragmas in (engine._WRITER, engine._READER):
         pragmas["reverse_unordered_selects"] = int(job.reverses_rows)
     report = Report(dbapi2.__package__, unicodedata.unidata_version)
-    machine = KvMachine(folder, REGISTRY, initial_level=BASELINE)
+    machine = KvMachine(folder, REGISTRY, initial_level=None)
     for batch in job.batches:
         results = machine.apply(batch, awaited=not job.is_follower)
         report.results.update(enumerate(results, batch[0][0]))
@@ -61,7 +60,7 @@ def replay(job: Job, folder: Path) -> Report:
             report.digests[machine.applied_index] = machine.digest().sha256
             if job.is_follower:
                 machine.close()
-                machine = KvMachine(folder, REGISTRY, initial_level=BASELINE)
+                machine = KvMachine(folder, REGISTRY, initial_level=None)
     machine.close()
     return report
 

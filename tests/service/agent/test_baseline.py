@@ -1,0 +1,129 @@
+"""New clusters start at the current level, and nodes never replay entries below the baseline."""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from kvorum.addresses import Address
+from raft.testing.servers import until
+from service.agent.membership import bootstrap
+from service.agent.membership.identity import Identity
+from service.agent.tasks import feature_level
+from service.agent.tasks.feature_level import FeatureLevels
+from service.domain.codec import decode, encode
+from service.domain.commands import KvPut, RaiseLevel
+from service.domain.history import Purge
+from service.domain.levels import BASELINE, FEATURE_LEVEL
+from service.errors import FormationFailed
+from service.settings.addresses import Member
+from service.store import baseline
+from service.store.disk import files
+from tests.support.agent.agent_cluster import AgentCluster, Node, run, settled
+
+pytestmark = pytest.mark.slow
+
+PUT = encode(KvPut(b"key", b"value"))
+
+
+@contextmanager
+def writing_an_old_log() -> Iterator[None]:
+    """Make new clusters begin their log with an ordinary command, as 1.3 can."""
+    precede = FeatureLevels.precede
+
+    def put_first(levels: FeatureLevels, _commands: object) -> list[bytes]:
+        first = precede(levels, [])
+        return [PUT, *first] if first else []
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(FeatureLevels, "precede", put_first)
+        patch.setattr(baseline, "check_first_command", lambda *_: None)
+        yield
+
+
+async def lose_state(cluster: AgentCluster, node: Node) -> Node:
+    """Restart a node with its log but without a usable state."""
+    await node.stop()
+    corrupt_current(Path(node.flags["data_dir"]))
+    return cluster.start(node.flags)
+
+
+def corrupt_current(data_dir: Path) -> None:
+    """Overwrite the file that names the current state."""
+    (data_dir / files.CURRENT).write_text("garbage")
+
+
+@pytest.mark.parametrize("level", [BASELINE, FEATURE_LEVEL])
+def test_first_command_sets_the_level_of_the_founders(
+    monkeypatch: pytest.MonkeyPatch, level: int
+) -> None:
+    """The leader doesn't need another response from them, so a paused founder has no effect."""
+
+    async def no_response(*_: object) -> list[None]:
+        return [None]
+
+    monkeypatch.setattr(feature_level, "ask_all", no_response)
+    monkeypatch.setattr(bootstrap, "FEATURE_LEVEL", level)
+
+    async def scenario(cluster: AgentCluster) -> None:
+        for node in await cluster.form("a", "b"):
+            first = feature_level._first_command(node.context.levels._stored_entries())
+            assert decode(first.data)[1] == RaiseLevel(level)
+            assert node.context.machine.store.level == level
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("keeps_log", [False, True])
+def test_node_without_a_state_waits_until_the_old_log_is_compacted(keeps_log: bool) -> None:
+    """It neither votes nor serves reads until a purge, and then recovers without a restart."""
+
+    async def scenario(cluster: AgentCluster) -> None:
+        with writing_an_old_log():
+            nodes = await cluster.form("a", "b", "c")
+        lost, _, other = sorted(nodes, key=lambda node: node.server.leads)
+        node = await (lose_state(cluster, lost) if keeps_log else cluster.wipe(lost))
+        await until(lambda: "catch up automatically" in node.waits_for, "the entries are declined")
+        assert node.context.refuses_reads
+        assert node.context.machine.store.is_blank
+        assert node.server.node_id not in other.server.status().configuration.voter_ids
+
+        await other.server.propose([encode(Purge(b"no-such-key", tree=False))])
+        await settled(node)
+        assert not node.context.refuses_reads
+        assert node.context.machine.store.digest().keys == 1
+
+    run(scenario)
+
+
+def test_single_node_keeps_its_old_log_for_the_previous_release() -> None:
+    """It stays up to explain the problem, and leaves no blank state behind when it stops."""
+
+    async def scenario(cluster: AgentCluster) -> None:
+        with writing_an_old_log():
+            [node] = await cluster.form("a")
+        node = await lose_state(cluster, node)
+        await until(lambda: "not repaired" in node.waits_for, "the repair is refused")
+        assert "start this node once with kvorum 1.3" in node.waits_for
+        assert node.context.refuses_reads
+        await node.stop()
+        assert node.task.result() == 0
+        assert files.generations(Path(node.flags["data_dir"])) == []
+
+    run(scenario)
+
+
+def test_founders_must_support_the_baseline() -> None:
+    """An older node couldn't apply the first command."""
+    initial = ["a=a:8300", "b=b:8300"]
+
+    async def call(*_: object) -> tuple[int, bytes]:
+        hello = bootstrap.Hello(bootstrap.VERSION, "b", "id-b", initial, None, BASELINE - 1)
+        return 200, msgspec.json.encode(hello)
+
+    members = [Member(name, Address(name, 8300)) for name in "ab"]
+    with pytest.raises(FormationFailed, match="with b: every member must support feature level"):
+        asyncio.run(bootstrap.Bootstrap(Identity(1, "a", "id-a"), members, None, call).find())
