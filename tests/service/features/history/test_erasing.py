@@ -14,10 +14,9 @@ import pytest
 
 from raft.errors import NodeStopped
 from service.domain import codec, results
-from service.domain.commands import Command, KvPut, RaiseLevel, RestoreBegin, RestorePart
+from service.domain.commands import Command, KvPut, RestoreBegin, RestorePart
 from service.domain.entries import Row
 from service.domain.history import Purge, SetRetention
-from service.domain.levels import FEATURE_LEVEL
 from service.errors import StateDamaged, StateUnreadable
 from service.features.history import erasing, rows
 from service.features.state import REGISTRY
@@ -54,13 +53,14 @@ def directory(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def machine(directory: Path) -> Iterator[KvMachine]:
-    """A state whose file contains remains of values that were replaced before the history began."""
-    with closing(open_machine(directory, initial_level=3)) as made:
+    """A state whose file contains remains of values that were replaced but never in the history."""
+    with closing(open_machine(directory)) as made:
+        apply(made, SetRetention(rules={b"": False}))
         keys = [b"app/%d" % number for number in range(300)]
         apply(made, *(KvPut(key, SECRET * (number * 7 + 1)) for number, key in enumerate(keys)))
         made.checkpoint()
         apply(made, *(KvPut(key, b"new") for key in keys))
-        apply(made, RaiseLevel(FEATURE_LEVEL), Purge(b"app/", tree=True))
+        apply(made, Purge(b"app/", tree=True))
         yield made
 
 

@@ -4,11 +4,8 @@ import tracemalloc
 from contextlib import closing
 from pathlib import Path
 
-import pytest
-
 from service.domain.commands import KvDeleteTree, KvPut
 from service.domain.history import Revert, SetRetention, TrimHistory
-from service.domain.levels import FEATURE_LEVEL
 from service.domain.origin import Origin
 from service.process.gc_tuning import return_free_memory
 from tests.support.state_node import Node, entry
@@ -49,12 +46,9 @@ def peak_kib() -> int:
     return int(Path("/proc/self/status").read_text().partition("VmHWM:")[2].split()[0])
 
 
-@pytest.mark.parametrize("initial_level", [5, FEATURE_LEVEL])
-def test_first_history_cleanup_measures_the_history_size_in_bounded_memory(
-    tmp_path: Path, initial_level: int
-) -> None:
+def test_first_history_cleanup_measures_the_history_size_in_bounded_memory(tmp_path: Path) -> None:
     """This trim counts the whole history, which can be larger than the node's memory."""
-    with closing(Node(tmp_path, initial_level=initial_level)) as node:
+    with closing(Node(tmp_path)) as node:
         for number in range(80):
             node.apply(KvPut(b"a", bytes([number]) * 500_000, origin=Origin(actor="blog")))
         node.machine.apply([(81, 1, entry(SetRetention(bytes_max=2**20)))])

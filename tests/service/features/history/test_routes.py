@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from service.domain import codec
-from service.domain.commands import KvDelete, KvPut, RaiseLevel
+from service.domain.commands import KvDelete, KvPut
 from service.domain.history import SetRetention, TrimHistory
 from service.features.history import changes, past, undo
 from tests.support.acl_keeper import Keeper
@@ -304,20 +304,15 @@ def test_two_prefixes_are_compared_by_relative_keys(worker: Worker) -> None:
     ]
 
 
-@pytest.mark.parametrize("initial_level", [3])
-def test_upgraded_cluster_keeps_old_values_only_after_a_retention_rule_enables_it(
-    worker: Worker,
-) -> None:
-    """Before the level has risen, the routes answer 501. Afterwards, who and when are recorded."""
+def test_old_values_are_only_kept_while_the_retention_rule_allows_it(worker: Worker) -> None:
+    """Changes are recorded either way, but they can't be reverted without the old value."""
     before = worker.put("k", b"0")
-    for uri in ("/v1/changes", "/v1/history/k", "/v1/kv/k?at=1", "/v1/retention"):
-        assert worker.call("GET", uri).status == 501
-    worker.raise_level()
-    began = worker.agent.machine.applied_index
+    worker.call("PUT", "/v1/retention", b'{"Values": [{"Prefix": "", "Keep": false}]}')
+    disabled = worker.agent.machine.applied_index
     assert get(worker, "/v1/retention")["Values"] == [{"Prefix": "", "Keep": False}]
     first = worker.put("k", b"1")
     assert post(worker, "/v1/revert", {"Index": first})[0] == 410
-    for index in (before, began):
+    for index in (before, disabled):
         assert json.loads(worker.call("GET", f"/v1/kv/k?at={index}").body)["oldest"] == first
     worker.call("PUT", "/v1/retention", b'{"Values": [{"Prefix": "", "Keep": true}]}')
     worker.put("k", b"2")
@@ -327,14 +322,7 @@ def test_upgraded_cluster_keeps_old_values_only_after_a_retention_rule_enables_i
         "MQ==",
         None,
     ]
-    assert (found[-1]["Index"], found[-1]["Time"], found[-1]["Purged"]) == (before, None, True)
-
-
-def test_raising_the_feature_level_again_does_not_reset_the_history(worker: Worker) -> None:
-    """A repeated command keeps the record."""
-    worker.put("k")
-    worker.agent.apply(codec.stamp(codec.encode(RaiseLevel(worker.agent.machine.level)), 1))
-    assert get(worker, "/v1/retention")["Values"] == []
+    assert (found[-1]["Index"], found[-1]["Purged"]) == (before, True)
 
 
 @pytest.mark.parametrize(

@@ -8,10 +8,10 @@ import pytest
 from service.domain import codec, commands
 from service.domain.commands import Command, KvPut, RaiseLevel, Txn, TxnOperation
 from service.domain.entries import Session
-from service.domain.history import Purge, SetRetention, TrimHistory
+from service.domain.history import Purge, Rollback, SetRetention, TrimHistory
 from service.domain.levels import FEATURE_LEVEL
 from service.domain.origin import Origin
-from service.features.history import retention, rows
+from service.features.history import retention
 from tests.support.form import by_form
 from tests.support.history_shares import check_shares
 from tests.support.state_node import Node
@@ -41,6 +41,7 @@ def random_command(dice: Random) -> Command:
         commands.SessionCreate(SESSION),
         commands.KvLock(TxnOperation("lock", key, value, session=SESSION.id), origin),
         commands.SessionDestroy(SESSION.id),
+        Rollback(key, tree=False, to=dice.randrange(900), origin=origin),
         Purge(key, tree=False, origin=origin),
     ]
     return dice.choice(usual * 3 + rare)
@@ -59,7 +60,7 @@ def apply(node: Node, log: list[Command], batch_entries: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(by_form(full=12, short=4)))
-@pytest.mark.parametrize("initial_level", [1])
+@pytest.mark.parametrize("initial_level", [6])
 def test_shares_equal_a_recount_after_an_upgrade_under_load(
     make_node: Callable[[str], Node], monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -70,7 +71,7 @@ def test_shares_equal_a_recount_after_an_upgrade_under_load(
     follower = make_node("follower")
     follower.machine._connection.execute("PRAGMA reverse_unordered_selects = 1")
     beginnings: list[list[Command]] = [
-        [RaiseLevel(4 if seed % 4 == 3 else 5), SetRetention(bytes_max=10_000 << seed % 5)],
+        [SetRetention(bytes_max=10_000 << seed % 5)],
         [RaiseLevel(FEATURE_LEVEL)],
         [],
         [commands.RestoreBegin("r"), commands.RestoreCommit("r", 0, 1, 1, last_index=5_000)],
@@ -83,6 +84,4 @@ def test_shares_equal_a_recount_after_an_upgrade_under_load(
         state = leader.machine._connection
         assert not retention.is_due(0, state)
         assert not state.execute(GAPS).fetchall()
-        if leader.machine.level >= rows.ONE_WRITER_LEVEL:
-            assert check_shares(state) >= 3
-            assert not state.execute("SELECT 1 FROM charges").fetchall()
+        assert check_shares(state) >= 3
