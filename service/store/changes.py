@@ -4,6 +4,8 @@ from collections.abc import Iterable
 from enum import Enum, auto
 from typing import NamedTuple
 
+from service.domain.change_facts import NO_FACTS, ChangeFacts
+
 REPLACED = "*"
 """The table name that stands for all tables. It is reported when a restore has replaced the whole
 state. After a restore, indexes can be lower than before.
@@ -45,19 +47,22 @@ class Timer(NamedTuple):
 
 
 class Notice(NamedTuple):
-    """Describes the effect of a log entry in words, for the change history.
+    """Describes the effect of a log entry for the change history.
 
     :param index: the index of the log entry, as clients see it.
     :param kind: what has changed, such as ``acl`` or ``members``.
-    :param summary: a short text without secrets, such as ``deleted the policy shop``.
+    :param summary: short display text without secrets, such as ``deleted the policy shop``. If
+        there are facts, it only adds details, such as a rollout's steps. It's never parsed.
     :param prefix: a client may see the notice if it may read all keys with this prefix. With None,
         the client needs a management token.
+    :param facts: what the entry did, in a form that code can rely on.
     """
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
     kind: str
-    summary: str
+    summary: str = ""
     prefix: bytes | None = None
+    facts: ChangeFacts = NO_FACTS
 
 
 class Changes(NamedTuple):

@@ -19,6 +19,7 @@ import pytest
 from service.domain import levels
 from service.domain.acl.records import Record
 from service.domain.catalog.autopilot import AutopilotConfiguration
+from service.domain.change_facts import ChangeFacts
 from service.domain.commands import Command
 from service.domain.levels import FIRST
 from service.domain.results import Result
@@ -47,6 +48,8 @@ state stores as MessagePack can gain a field only if it's written with levels.en
 def listing(level: int) -> str:
     """All that a level knows, as text."""
     kept = [*get_args(Result), *get_args(Record), AutopilotConfiguration]
+    if level >= 7:
+        kept.append(ChangeFacts)
     tables = schema.at_level(REGISTRY.tables, level)
     kinds = [(kind.name, kind) for table in tables for kind in table.records]
     parts = {

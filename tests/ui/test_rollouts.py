@@ -59,7 +59,7 @@ def test_a_bad_rollout_started_in_the_editor_is_withdrawn(
     tab.audit()
     assert api.entry("shop/bad/pool_size")["Value"] == b"20"
     tab.follow("Changes")
-    tab.page.get_by_role("link", name=f"Rollout {rollout['ID']} began").press("Enter")
+    tab.page.get_by_role("link", name=f"Rollout {rollout['ID']} started").press("Enter")
     expect(tab.page.locator(".diff :is(del, ins)")).to_have_text(["20", "2"])
 
 
@@ -141,7 +141,7 @@ def test_editor_of_a_protected_key_starts_the_rules_rollout(tab: Tab, api: Api) 
         tab.sees("The keys are written", "h1")
     tab.follow("Changes")
     tab.sees("flood")
-    tab.sees("This was an emergency: skipped the trial.")
+    tab.sees("This was an emergency: skipped the canary phase.")
 
 
 def test_a_drill_is_marked_and_cannot_be_promoted(tab: Tab, api: Api) -> None:

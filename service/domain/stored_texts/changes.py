@@ -1,11 +1,9 @@
-"""The sentences that the history stores about changes, and the function that decodes them.
+"""The sentences that the history stores about changes.
 
 The descriptions of the builtin ACL records are here too, because each node creates these records.
 """
 
-import re
 from collections.abc import Iterable
-from typing import NamedTuple
 
 from service.domain.catalog.servers import ServerRecord
 from service.domain.rollouts import Trial
@@ -14,8 +12,6 @@ SUMMARY_CHARACTERS_MAX = 1_000
 _NAME_BYTES_MAX = 200
 _SEPARATOR = "; "
 
-EMERGENCY = "emergency: skipped the trial"
-REPAIR = "(repair)"
 PROTECTION_REMOVED = "removed the protection"
 SCHEMA_REMOVED = "removed the schema"
 
@@ -25,50 +21,6 @@ TOKEN_EXPIRED = "the token has expired"  # noqa: S105 - not a secret
 
 MANAGEMENT_DESCRIPTION = "Builtin Policy that grants unlimited access"
 ANONYMOUS_DESCRIPTION = "Anonymous Token"
-
-_ROLLOUT = re.compile(rf"(?:{EMERGENCY}{_SEPARATOR})?rollout ([0-9]{{1,19}}) ")
-_REPAIR = re.compile(
-    rf"(?:rollout [0-9]+ was withdrawn{_SEPARATOR})*rollout [0-9]+ {re.escape(REPAIR)} "
-)
-_REVERT = re.compile(r"reverted change ([0-9]{1,19})\Z")
-
-
-class ChangeFacts(NamedTuple):
-    """What a change has done, apart from writing its keys.
-
-    :ivar is_emergency: whether it has skipped the trial of a protected prefix.
-    :ivar rollout: the id of the first rollout that it has started, promoted, written or ended.
-    :ivar is_undo: whether it is a revert or a rollback.
-    :ivar reverts: the index of the change that it has reverted.
-    :ivar is_repair: whether it has started or written a rollout that was declared as a repair.
-    """
-
-    is_emergency: bool = False
-    rollout: int | None = None
-    is_undo: bool = False
-    reverts: int | None = None
-    is_repair: bool = False
-
-
-def facts_of(kind: str, summary: str) -> ChangeFacts:
-    """Decode the stored summary of a change. No other code may look into a summary.
-
-    A client's text can't forge a fact. The summary of a change of keys contains no such text. That
-    of a rollout can end with such text, so only its beginning counts. Other kinds have no facts.
-
-    :param kind: the kind of the change in the history, such as ``keys``.
-    """
-    if kind not in ("keys", "rollout"):
-        return ChangeFacts()
-    rollout = _ROLLOUT.match(summary)
-    facts = ChangeFacts(summary.startswith(EMERGENCY), int(rollout[1]) if rollout else None)
-    facts = facts._replace(is_repair=bool(_REPAIR.match(summary)))
-    if kind == "rollout":
-        return facts
-    # A summary of the greatest length may be cut off within a number.
-    revert = _REVERT.search(summary) if len(summary) < SUMMARY_CHARACTERS_MAX else None
-    is_undo = "reverted" in summary or "rolled back" in summary
-    return facts._replace(is_undo=is_undo, reverts=int(revert[1]) if revert else None)
 
 
 def summary_of(sentences: Iterable[str]) -> str:
@@ -81,16 +33,6 @@ def shown(name: bytes) -> str:
     depend on a node's version of Unicode.
     """
     return f'"{name[:_NAME_BYTES_MAX].decode("utf-8", "backslashreplace")}"'
-
-
-def reverted(index: int) -> str:
-    """Describe the revert of the change at ``index``."""
-    return f"reverted change {index}"
-
-
-def rolled_back(index: int) -> str:
-    """Describe a rollback to ``index``."""
-    return f"rolled back to index {index}"
 
 
 def purged(name: bytes, revision: int | None, *, tree: bool) -> str:

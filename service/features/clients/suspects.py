@@ -6,7 +6,6 @@ from sqlite3 import Connection
 from typing import NamedTuple
 
 from service.domain.acl.authorizer import Range
-from service.domain.stored_texts.changes import facts_of
 from service.features.clients.model import Onset, Report
 from service.features.clients.states import ranges_of
 from service.features.history import changes, past, rows
@@ -77,7 +76,7 @@ class Search:
             written = [
                 change
                 for change in self._between(self._ranges, rollout, self._now)
-                if facts_of(change.kind, change.summary).rollout == rollout
+                if change.facts.first_rollout == rollout
             ]
             return self._judge(written) if written else Finding(ROLLOUT)
         if onset.is_immediate:
@@ -132,7 +131,7 @@ class Search:
         suspects = tuple(
             change
             for index, change in of_keys.items()
-            if undone.isdisjoint((index, facts_of(change.kind, change.summary).reverts))
+            if undone.isdisjoint((index, change.facts.reverts))
         )
         if suspects:
             return Finding(CHANGE, suspects)

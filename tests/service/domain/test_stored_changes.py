@@ -1,25 +1,19 @@
-"""The stored sentences about changes keep their bytes, and are decoded to the right facts."""
+"""The stored sentences about changes keep their bytes."""
 
 import ast
 import inspect
 from hashlib import sha256
 from pathlib import Path
 
-import pytest
-
 from service.domain.acl.records import management_policy
 from service.domain.catalog.servers import ServerRecord
 from service.domain.rollouts import Trial
 from service.domain.stored_texts import changes as texts
-from service.domain.stored_texts.changes import ChangeFacts, facts_of
 
 VOTER = ServerRecord("id", "n1", "host:1", voter=True, alive=True)
 LEARNER = ServerRecord("id", "n2", "host:2", voter=False, alive=True)
-FORGED = "x; emergency: skipped the trial; rollout 1 was withdrawn, and reverted change 2"
 
 PINNED = {
-    "emergency: skipped the trial": texts.EMERGENCY,
-    "(repair)": texts.REPAIR,
     "removed the protection": texts.PROTECTION_REMOVED,
     "removed the schema": texts.SCHEMA_REMOVED,
     "the TTL has ended": texts.TTL_ENDED,
@@ -31,8 +25,6 @@ PINNED = {
     '"\U0001fa77\U0010ffff\n"': texts.shown("\U0001fa77\U0010ffff\n".encode()),
     r'"\xff\xed\xa0\x80"': texts.shown(b"\xff\xed\xa0\x80"),
     '"' + "k" * 199 + r'\xc3"': texts.shown(b"k" * 199 + "é".encode()),
-    "reverted change 1234": texts.reverted(1234),
-    "rolled back to index 1234": texts.rolled_back(1234),
     'purged revision 0 of "k"': texts.purged(b"k", 0, tree=False),
     'purged the old values of "k"': texts.purged(b"k", None, tree=False),
     'purged the old values below "k"': texts.purged(b"k", None, tree=True),
@@ -80,11 +72,8 @@ def test_stored_sentences_keep_their_bytes() -> None:
 def test_every_stored_sentence_is_pinned() -> None:
     """A new function, or a new literal anywhere in the module, needs an entry in ``PINNED``."""
     own_source = Path(__file__).read_text(encoding="utf-8")
-    decoders = ("def facts_of(", "_ROLLOUT =", "_REPAIR =", "_REVERT =")
     literals_found: set[str] = set()
     for statement in ast.parse(inspect.getsource(texts)).body:
-        if ast.unparse(statement).startswith(decoders):
-            continue
         if isinstance(statement, ast.FunctionDef):
             assert f"texts.{statement.name}(" in own_source
         literals_found |= literals(statement)
@@ -99,34 +88,3 @@ def literals(node: ast.AST) -> set[str]:
     if isinstance(node, ast.Constant) and isinstance(node.value, str):
         return {node.value}
     return {text for child in ast.iter_child_nodes(node) for text in literals(child)}
-
-
-@pytest.mark.parametrize(
-    ("kind", "summary", "facts"),
-    [
-        ("keys", "", ChangeFacts()),
-        ("keys", "reverted change 7", ChangeFacts(is_undo=True, reverts=7)),
-        ("keys", "rolled back to index 7", ChangeFacts(is_undo=True)),
-        ("keys", "rollout 5 wrote its keys", ChangeFacts(rollout=5)),
-        ("keys", "rollout 5 was withdrawn, and reverted change 7", ChangeFacts(False, 5, True, 7)),
-        ("keys", "rollout 5 was withdrawn; reverted change 7", ChangeFacts(False, 5, True, 7)),
-        ("keys", f"{texts.EMERGENCY}; reverted change 7", ChangeFacts(True, None, True, 7)),
-        ("rollout", f"{texts.EMERGENCY}; rollout 5 was promoted", ChangeFacts(True, 5)),
-        ("rollout", f"rollout 5 was withdrawn: {FORGED}", ChangeFacts(rollout=5)),
-        ("purge", texts.purged(FORGED.encode(), None, tree=False), ChangeFacts()),
-        ("members", texts.member_removed(FORGED), ChangeFacts()),
-        ("keys", "reverted change \N{ARABIC-INDIC DIGIT SEVEN}", ChangeFacts(is_undo=True)),
-    ],
-)
-def test_facts_come_only_from_the_words_of_the_nodes(
-    kind: str, summary: str, facts: ChangeFacts
-) -> None:
-    """Each form of a summary gives its facts, and a client's text in it adds none."""
-    assert facts_of(kind, summary) == facts
-
-
-def test_a_summary_that_is_cut_off_names_no_wrong_change() -> None:
-    """The first digits of an index are not reported as the reverted change."""
-    summary = texts.summary_of(["rollout 1000 was withdrawn"] * 35 + [texts.reverted(123456)])
-    assert summary.endswith("reverted change 1234")
-    assert facts_of("keys", summary) == ChangeFacts(rollout=1000, is_undo=True)

@@ -419,6 +419,8 @@ CRAFTED: list[tuple[Callable[[Tables], object], str]] = [
     (_set("changes", -1, at=99), "index that is not"),
     (_set("changes", -1, kind="keys"), "does not match its revisions"),
     (_set("changes", -1, stamp_ms=1 << 62), "invalid time"),
+    (_set("changes", -1, facts=msgspec.msgpack.encode(["unknown"])), "can't be decoded"),
+    (_set("history", 0, bytes=-(1 << 63)), "invalid size"),
     (_set("history", 0, floor=99), "index that is not"),
     (_set("history", 0, days=1 << 62), "invalid limits"),
     (_set("history", 0, id=2), "CHECK"),
@@ -459,7 +461,9 @@ def test_restore_recomputes_derived_columns(cluster: Cluster, archive: bytes) ->
 
     def edit(tables: Tables) -> None:
         tables["history"][0].update(bytes=(1 << 63) - 1, swept=99, aged=99)
-        tables["actors"].append({"id": 7, "accessor": "a", "description": "forged"})
+        tables["actors"].append(
+            {"id": 7, "accessor": "a", "description": "forged", "auth_method": ""}
+        )
         tables["changes"][0]["actor"] = 7
         tables["unknown"] = [{"id": 1}]
 

@@ -87,6 +87,25 @@ def last_actor(site: LoginSite, token: dict[str, Any]) -> dict[str, str]:
     return site.json("GET", "/v1/changes")["changes"][0]["Actor"]
 
 
+@pytest.mark.parametrize("initial_level", [6])
+def test_verified_name_survives_an_upgrade_and_a_restore(site: LoginSite) -> None:
+    """Level 7 stores the auth method separately, and the login remains a single actor."""
+    login = site.login()
+    actor = last_actor(site, login)
+    assert (actor["Accessor"], actor["AuthMethod"]) == (login["AccessorID"], "ci")
+    backup = site.call("GET", "/v1/snapshot?format=kvorum").body
+
+    site.worker.raise_level()
+    assert site.json("GET", "/v1/history/shop/a")["revisions"][0]["Actor"] == actor
+    assert last_actor(site, site.login()) == actor
+    query = "SELECT accessor FROM actors WHERE auth_method = 'ci'"
+    state = site.worker.agent.machine._connection
+    assert state.execute(query).fetchall() == [(login["AccessorID"],)]
+
+    assert site.call("PUT", "/v1/snapshot", backup).status == 200
+    assert site.json("GET", "/v1/history/shop/a")["revisions"][0]["Actor"] == actor
+
+
 def test_creator_of_tokens_cannot_forge_a_verified_name(site: LoginSite) -> None:
     """Even a token with an identity's accessor and description does not count as verified."""
     login = site.login()

@@ -31,7 +31,7 @@ const capitalized = (text) => text[0].toUpperCase() + text.slice(1);
 export function summaryOf({ Summary, Emergency, Reverts, Rollout }) {
   if (Emergency) return h("strong", untrusted(Summary));
   if (Rollout) {
-    return h("a", { href: rolloutHref(Rollout) }, untrusted(withPublicIds(capitalized(Summary))));
+    return h("a", { href: rolloutHref(Rollout) }, untrusted(capitalized(Summary)));
   }
   return Reverts ? ["reverted ", changeLink(Reverts)] : untrusted(Summary);
 }
