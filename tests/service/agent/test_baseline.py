@@ -9,9 +9,11 @@ import msgspec
 import pytest
 
 from kvorum.addresses import Address
+from raft.storage.sqlite import SqliteLog
 from raft.testing.servers import until
 from service.agent.membership import bootstrap
 from service.agent.membership.identity import Identity
+from service.agent.raft_lifecycle import Ended, RaftLifecycle
 from service.agent.tasks import feature_level
 from service.agent.tasks.feature_level import FeatureLevels
 from service.domain.codec import decode, encode
@@ -22,7 +24,7 @@ from service.errors import FormationFailed
 from service.settings.addresses import Member
 from service.store import baseline
 from service.store.disk import files
-from tests.support.agent.agent_cluster import AgentCluster, Node, run, settled
+from tests.support.agent.agent_cluster import AgentCluster, Node, free_address, run, settled
 
 pytestmark = pytest.mark.slow
 
@@ -127,3 +129,40 @@ def test_founders_must_support_the_baseline() -> None:
     members = [Member(name, Address(name, 8300)) for name in "ab"]
     with pytest.raises(FormationFailed, match="with b: every member must support feature level"):
         asyncio.run(bootstrap.Bootstrap(Identity(1, "a", "id-a"), members, None, call).find())
+
+
+def test_invited_founder_is_accepted_after_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The others start the cluster before it can record its secret."""
+    resumed = asyncio.Event()
+    start_raft = RaftLifecycle.run
+
+    async def start_c_late(lifecycle: RaftLifecycle, store: SqliteLog) -> Ended:
+        if lifecycle._settings.name == "c":
+            await lifecycle._http.stop()
+            await resumed.wait()
+            await lifecycle._http.start()
+        return await start_raft(lifecycle, store)
+
+    monkeypatch.setattr(RaftLifecycle, "run", start_c_late)
+
+    async def scenario(cluster: AgentCluster) -> None:
+        addresses = {name: free_address() for name in "abc"}
+        initial = ",".join(f"{name}=https://{address}" for name, address in addresses.items())
+        a, b, c = (
+            cluster.start(
+                cluster.unpack(cluster.invite(name, addresses["a"])),
+                join="",
+                initial_cluster=initial,
+                peer_bind=address,
+                peer_advertise=address,
+            )
+            for name, address in addresses.items()
+        )
+        try:
+            await settled(a)
+            await settled(b)
+        finally:
+            resumed.set()
+        await settled(c)
+
+    run(scenario)
