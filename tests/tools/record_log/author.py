@@ -107,7 +107,7 @@ class Author:
     def __init__(self, reader: Reader, level: int, seed: int) -> None:
         self.now_ms = STAMP_MS
         self._reader = reader
-        self._level = level
+        self.level = level
         self._random = random.Random(seed)
         self._restore: tuple[str, int] = ("", 0)
         self._rollouts = RolloutAuthor(reader, self._random, self._acl_index)
@@ -158,7 +158,7 @@ class Author:
         weights = [weight for weight, _ in self._kinds]
         while True:
             command = self._random.choices(self._kinds, weights)[0][1]()
-            if levels.needed(command) <= self._level:
+            if levels.needed(command) <= self.level:
                 return command
 
     def size(self) -> int:

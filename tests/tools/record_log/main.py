@@ -14,6 +14,7 @@ from tempfile import TemporaryDirectory
 import msgspec
 
 from service.domain.commands import Command, KvDelete, RaiseLevel
+from service.domain.levels import BASELINE, FEATURE_LEVEL
 from tests.tools.record_log.author import BATCH_MS, STAMP_MS, Author
 from tests.tools.record_log.rare_cases import RareCases
 from tests.tools.record_log.recorder import Batch, Recorder
@@ -27,7 +28,7 @@ WRONG_CLOCK = 40
 
 
 def record(level: int, seed: int, digest_every: int = 6) -> list[Batch]:
-    """Generate and apply a log of a feature level, which must be 6 or higher.
+    """Generate and apply a log of a feature level.
 
     :param digest_every: one in so many random batches gets a digest. Digests take most of the time.
     """
@@ -38,18 +39,36 @@ def record(level: int, seed: int, digest_every: int = 6) -> list[Batch]:
             RareCases(recorder, in_once=in_once).add_outcomes()
             recorder.apply(*reset)
         reset = recorder.save()
-        add_random(recorder, level, seed, digest_every)
+        add_random(recorder, [level] * BATCHES, seed, digest_every)
         recorder.apply(*reset)
         # These cases come last, because their large state makes each digest slow.
         RareCases(recorder, in_once=True).exceed_limits()
     return recorder.batches
 
 
-def add_random(recorder: Recorder, level: int, seed: int, digest_every: int) -> None:
-    """Apply random commands. Each follows its variants, so that these still fit the state."""
-    author = Author(recorder.reader, level, seed)
+def record_upgrade(seed: int) -> list[Batch]:
+    """Generate and apply a log that migrates a populated state from the baseline level.
+
+    The level rises between the save and the restore, so the log migrates an older backup too.
+    """
+    levels = [BASELINE] * (RESTORED - 10) + [FEATURE_LEVEL] * 30
+    with TemporaryDirectory() as folder, closing(Recorder(Path(folder))) as recorder:
+        recorder.apply(RaiseLevel(BASELINE))
+        add_random(recorder, levels, seed, digest_every=10)
+    return recorder.batches
+
+
+def add_random(recorder: Recorder, levels: list[int], seed: int, digest_every: int) -> None:
+    """Apply random commands. Each follows its variants, so that these still fit the state.
+
+    :param levels: the feature level of each batch.
+    """
+    author = Author(recorder.reader, levels[0], seed)
     variants = Variants(seed)
-    for number in range(BATCHES):
+    for number, level in enumerate(levels):
+        if level > author.level:
+            recorder.apply(RaiseLevel(level))
+            author.level = level
         ahead = 0 if (number + 1) % WRONG_CLOCK else WRONG_CLOCK // 2
         author.now_ms = recorder.now_ms = STAMP_MS + (number + ahead) * BATCH_MS
         batch: list[Command | bytes | None] = []
