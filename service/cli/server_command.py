@@ -4,7 +4,6 @@ except for secrets.
 
 import os
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -98,9 +97,6 @@ def _invited(
         say(f"the certificate of this node is in {place}; later starts need no invitation")
     else:
         settings = invited.stored_settings(place)
-        if settings:
-            with suppress(OSError):  # a node that an earlier version invited has no secret yet
-                invited.provide_secret(place)
         if "initial_cluster" in given:
             settings.pop("join", None)
     if "discover" in given:
