@@ -5,11 +5,14 @@ from typing import NamedTuple
 
 import msgspec
 
-from service.domain.catalog.autopilot import AutopilotConfiguration, Stored
+from service.domain.catalog.autopilot import Stored
 from service.domain.catalog.servers import Server
+from service.store.row_mapper import RowMapper
 
 SERVERS, AUTOPILOT = "servers", "autopilot"
 """The names of the tables."""
+_SERVERS = RowMapper(SERVERS, Server)
+_AUTOPILOT = RowMapper(AUTOPILOT, Stored)
 _MOVE = (
     "INSERT INTO table_indexes VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET modify_index ="
     " excluded.modify_index"
@@ -31,31 +34,18 @@ class Servers(NamedTuple):
 
 def read_servers(connection: Connection) -> Servers:
     """All members."""
-    rows = connection.execute("SELECT * FROM servers ORDER BY name, id").fetchall()
+    servers = _SERVERS.select(connection, "ORDER BY name, id")
     indexes = dict(
         connection.execute(
             "SELECT name, modify_index FROM table_indexes WHERE name IN ('nodes', 'checks')"
         ).fetchall()
     )
-    servers = [
-        Server(
-            id=id_,
-            name=name,
-            address=address,
-            voter=bool(voter),
-            alive=bool(alive),
-            create_index=create_index,
-            modify_index=modify_index,
-            check_index=check_index,
-        )
-        for id_, name, address, voter, alive, create_index, modify_index, check_index in rows
-    ]
     return Servers(servers, indexes.get("nodes", 1), indexes.get("checks", 1))
 
 
 def put_server(connection: Connection, server: Server) -> None:
     """Store a member. An existing record of the same member is replaced."""
-    connection.execute("INSERT OR REPLACE INTO servers VALUES (?, ?, ?, ?, ?, ?, ?, ?)", server)
+    _SERVERS.replace(connection, server)
 
 
 def delete_server(connection: Connection, server_id: str) -> None:
@@ -72,17 +62,7 @@ def move_indexes(connection: Connection, index: int, *, nodes: bool, checks: boo
 
 def read_autopilot(connection: Connection) -> Stored | None:
     """Read the autopilot's configuration; None if it was never set."""
-    row = connection.execute(
-        "SELECT configuration, create_index, modify_index FROM autopilot"
-    ).fetchone()
-    if row is None:
-        return None
-    configuration, create_index, modify_index = row
-    return Stored(
-        configuration=msgspec.msgpack.decode(configuration, type=AutopilotConfiguration),
-        create_index=create_index,
-        modify_index=modify_index,
-    )
+    return _AUTOPILOT.find(connection)
 
 
 def put_autopilot(connection: Connection, stored: Stored) -> None:

@@ -6,6 +6,7 @@ from service.features.events.model import Event
 
 TABLE = "events"
 FIRST_LTIME = 2  # the LTime of Consul's first event
+_COLUMNS = "ltime, id, name, payload, node_filter, service_filter, tag_filter"
 
 
 def newest(connection: Connection) -> int:
@@ -18,8 +19,12 @@ def newest(connection: Connection) -> int:
 
 def add(connection: Connection, event: Event) -> None:
     """Store an event."""
-    filters = [text.encode("utf-8", "surrogateescape") for text in event[4:]]
-    connection.execute("INSERT INTO events VALUES (?, ?, ?, ?, ?, ?, ?)", (*event[:4], *filters))
+    filters = event.node_filter, event.service_filter, event.tag_filter
+    encoded = [text.encode("utf-8", "surrogateescape") for text in filters]
+    connection.execute(
+        f"INSERT INTO events ({_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?)",  # noqa: S608  # no user input
+        (event.ltime, event.id, event.name, event.payload, *encoded),
+    )
 
 
 def forget(connection: Connection, up_to: int) -> None:
@@ -29,7 +34,7 @@ def forget(connection: Connection, up_to: int) -> None:
 
 def every(connection: Connection) -> list[Event]:
     """All events, the oldest first."""
-    rows = connection.execute("SELECT * FROM events ORDER BY ltime").fetchall()
+    rows = connection.execute(f"SELECT {_COLUMNS} FROM events ORDER BY ltime")  # noqa: S608  # no user input
     return [
         Event(
             ltime=ltime,

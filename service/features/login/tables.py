@@ -2,8 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from sqlite3 import Connection
-from typing import Any
+from sqlite3 import Connection, Cursor
 
 from sqlalchemy import Column, Integer, LargeBinary, Text
 
@@ -12,14 +11,14 @@ from service.store.rows import acl as acl_rows
 from service.store.tables import Archived, OnRestore, Restore, StateTable, strict_table
 
 
-def _decodes(row: Any) -> bool:
-    record = rows.AuthRecord(*row)
-    try:
-        if record.id == rows.record_id(record.method):
-            return model.decode_method(record.document).Name == record.method
-        rule = model.decode_rule(record.document)
-    except ValueError:
-        return False
+def _decodes(cursor: Cursor) -> bool:
+    return all(map(_is_valid, rows.RECORDS.decode(cursor)))
+
+
+def _is_valid(record: rows.AuthRecord) -> bool:
+    if record.id == rows.record_id(record.method):
+        return model.decode_method(record.document).Name == record.method
+    rule = model.decode_rule(record.document)
     return (rows.record_id(rule=rule.ID), rule.AuthMethod) == (record.id, record.method)
 
 

@@ -1,6 +1,8 @@
 """The state machine stores the facts of a failure, and not its text."""
 
+import sqlite3
 from collections.abc import Callable
+from contextlib import closing
 
 import pytest
 
@@ -8,7 +10,8 @@ from service.domain import quoting
 from service.domain.commands import Command, KvLock, Once, Txn, TxnOperation
 from service.domain.results import FailureCode, OperationFailure
 from service.domain.stored_texts.failures import text_of
-from service.features.rollouts.rows import is_candidate
+from service.features.backup.archived_tables import _is_valid
+from service.features.rollouts.rows import are_candidates
 from service.features.state import REGISTRY
 from service.store.disk import schema, snapshots
 from service.store.tables import creation
@@ -98,4 +101,6 @@ def test_a_snapshot_may_have_another_layout_of_its_sql(
 def test_an_archive_may_not_hide_deep_nesting_in_a_record(depth: int, is_valid: bool) -> None:
     """A worker on a newer Python could accept a record that stops a node on an older one."""
     with_unknown_field = b"\x91\x94\xc4\x01k\xc0\xc0" + b"\x91" * depth + b"\xc0"
-    assert is_candidate((1, with_unknown_field)) == is_valid
+    with closing(sqlite3.connect(":memory:")) as connection:
+        cursor = connection.execute("SELECT 1 AS id, ? AS keys", (with_unknown_field,))
+        assert _is_valid(are_candidates, cursor) == is_valid
