@@ -1,5 +1,6 @@
 """Stores rollouts the way release 1.3 does, until the cluster reaches feature level 7."""
 
+from sqlite3 import Connection
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -18,3 +19,23 @@ def encode(rollout: "Rollout") -> bytes:
         last_field = "ended_ms"
     count = rollout.__struct_fields__.index(last_field) + 1
     return msgspec.msgpack.encode(msgspec.structs.astuple(rollout)[:count])
+
+
+def last_emergency_ms(connection: Connection) -> int:
+    """Return the time of the last emergency change in Unix milliseconds, or 0 if there was none."""
+    query = "SELECT coalesce(max(modify_index), 0) FROM table_indexes WHERE name = 'emergency-ms'"
+    return int(connection.execute(query).fetchone()[0])
+
+
+def store_emergency(connection: Connection, stamp_ms: int) -> None:
+    """Record the time of an emergency change in a column that otherwise holds indexes."""
+    connection.execute("REPLACE INTO table_indexes VALUES ('emergency-ms', ?)", (stamp_ms,))
+
+
+def migrate_emergency(connection: Connection) -> None:
+    """Move the time of the last emergency change to its own column."""
+    connection.execute(
+        "INSERT INTO last_emergency (id, at_ms)"
+        " SELECT 1, modify_index FROM table_indexes WHERE name = 'emergency-ms'"
+    )
+    connection.execute("DELETE FROM table_indexes WHERE name = 'emergency-ms'")
