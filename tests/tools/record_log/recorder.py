@@ -70,6 +70,7 @@ class Recorder:
             last_index=parts.last_index,
             tables=list(parts.tables),
             saved_ms=self.now_ms if parts.tables else 0,
+            saved_level=parts.level,
         )
         staged = (decode(stamp(data, 0))[1] for data in parts.written())
         return [RestoreBegin(parts.id), *staged, commit]
