@@ -1,7 +1,8 @@
-"""Fills a cluster with data, and reads them before and after an upgrade."""
+"""Fills a cluster with data, and reads it back before and after an upgrade."""
 
 import json
 from typing import Any
+from urllib.parse import quote
 from uuid import uuid4
 
 import requests
@@ -39,17 +40,36 @@ class Data:
         self.reader = ""
         self._session = ""
 
-    def ask(self, node: Node, method: str, path: str, body: Any = None) -> requests.Response:
-        """One request with the token of management.
+    def ask(
+        self,
+        node: Node,
+        method: str,
+        path: str,
+        body: Any = None,
+        headers: dict[str, str] | None = None,
+    ) -> requests.Response:
+        """Send a request with the management token, unless ``headers`` has another one.
 
         :raises requests.HTTPError: when it fails.
         """
-        headers = {"X-Consul-Token": self.secret}
+        headers = {"X-Consul-Token": self.secret} | (headers or {})
         data = body if isinstance(body, bytes) else json.dumps(body).encode() if body else None
         url = f"{node.url}/v1/{path}"
         answer = requests.request(method, url, headers=headers, data=data, timeout=30)
-        answer.raise_for_status()
+        if not answer.ok:
+            raise requests.HTTPError(f"{method} {url}: {answer.status_code} {answer.text}")
         return answer
+
+    def changes(self, node: Node, prefix: str) -> dict[int, dict[str, Any]]:
+        """Return all changes under a prefix by their index, as ``/v1/changes`` reports them."""
+        changes: dict[int, dict[str, Any]] = {}
+        start = ""
+        while True:
+            page = self.ask(node, "GET", f"changes?prefix={prefix}{start}").json()
+            changes |= {change["Index"]: change for change in page["changes"]}
+            if page["next"] is None:
+                return changes
+            start = f"&start={quote(str(page['next']))}"
 
     def make(self) -> None:
         """Make the data, each part at another node, and put them back from an archive."""
@@ -63,18 +83,23 @@ class Data:
         archive = self.ask(self._nodes[1], "GET", "snapshot").content
         self.ask(self._nodes[2], "DELETE", f"kv/{PREFIX}?recurse")
         self.ask(self._nodes[2], "PUT", "snapshot", archive)
+        self.ask(self._nodes[0], "PUT", f"kv/{PREFIX}expiring?ttl=24h", b"value")
 
     def shown(self, node: Node) -> dict[str, Any]:
         """What a node shows of the data, and what it lets a token do."""
         paths = (*SHOWN, f"session/info/{self._session}")
         found: dict[str, Any] = {path: self.ask(node, "GET", path).json() for path in paths}
+        for schema in self.ask(node, "GET", "schemas").json()["Schemas"]:
+            prefix = schema["Prefix"]
+            for path in (f"schema/{prefix}", f"protection/{prefix}"):
+                found[path] = self.ask(node, "GET", path).json()
         headers = {"X-Consul-Token": self.reader}
         for method in ("GET", "PUT"):
             url = f"{node.url}/v1/kv/{PREFIX}0"
             answer = requests.request(method, url, headers=headers, timeout=30)
             found[f"{method} with a token that may read"] = answer.status_code
-        found["a stored failure"] = fail_transaction(node, "the-same-request-each-time")
-        found["a new failure"] = fail_transaction(node, str(uuid4()))
+        found["a stored failure"] = _fail_transaction(node, "the-same-request-each-time")
+        found["a new failure"] = _fail_transaction(node, str(uuid4()))
         return found
 
     def _make_acl(self, node: Node) -> None:
@@ -102,12 +127,14 @@ class Data:
         self.ask(node, "PUT", f"kv/{PREFIX}lock?acquire={self._session}", b"held")
 
 
-def fail_transaction(node: Node, idempotency_key: str, size: int = 1) -> str:
-    """Let the nodes store a failure that names a character of Unicode 15. Return the response.
+def api_port(node: Node) -> int:
+    """Return the port of a node's HTTP API."""
+    return int(node.url.rpartition(":")[2])
 
-    :param size: the number of operations, and of characters in their key.
-    """
-    body = [{"KV": {"Verb": "cas", "Key": "\U0001fa77" * size, "Index": 7}}] * size
+
+def _fail_transaction(node: Node, idempotency_key: str) -> str:
+    """Store a failed transaction whose key has a Unicode 15 character, and return the response."""
+    body = [{"KV": {"Verb": "cas", "Key": "\U0001fa77", "Index": 7}}]
     headers = {"Idempotency-Key": idempotency_key}
     answer = requests.put(f"{node.url}/v1/txn", json=body, headers=headers, timeout=30)
     assert answer.status_code == 409, answer.text
