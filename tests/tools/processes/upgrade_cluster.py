@@ -32,9 +32,26 @@ class UpgradeCluster:
         """Start a new cluster on a release, and give it data of every kind."""
         for node in self.cluster.nodes:
             node.python = python
-        self.cluster.start_all()
+            node.start()
+        self._write_at_level_1()
+        self.cluster.wait_ready()
+        self.await_level(self.cluster.leader().status()["node"]["feature_level_known"])
         self.data.make()
         self.history.record(self.cluster.leader())
+
+    def _write_at_level_1(self) -> None:
+        """Begin the log with a level-1 entry, which otherwise depends on a race at startup.
+
+        The leader can't raise the level while one of the founding nodes is paused.
+        """
+        nodes = self.cluster.nodes
+        wait_until(
+            lambda: all("now belongs to cluster" in node.log() for node in nodes),
+            "the cluster forms",
+            START_SECONDS,
+        )
+        with nodes[-1].paused():
+            wait_until(lambda: self.data.ask(nodes[0], "PUT", "session/create"), "a write succeeds")
 
     def remember_data(self) -> None:
         """Save the responses that :meth:`check_data` expects from now on."""
