@@ -128,7 +128,7 @@ def _only_method(client: Client) -> str:
 def _with_jwt(client: Client, method: str, path: Path) -> Any:
     fields = {"AuthMethod": method, "BearerToken": TokenFile(path, "--jwt-file").current().secret}
     request = with_json("POST", "/v1/acl/login", fields)._replace(reads=True)  # safe to repeat
-    return client._ask(request, dict, "login", "1.3")  # noqa: SLF001 - private only for applications
+    return client._ask(request, dict, "login")  # noqa: SLF001 - private only for applications
 
 
 def _with_browser(client: Client, method: str, port: int, no_browser: bool) -> Any:
