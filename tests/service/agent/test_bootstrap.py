@@ -71,7 +71,7 @@ class Network:
 def hello(name: str, **changes: Any) -> bytes:
     """What an empty node of that name tells, once it has reached the others."""
     founders = {member.name: f"{member.name}-a" for member in MEMBERS}
-    told = Hello(VERSION, name, f"{name}-a", INITIAL, None, founders=founders)
+    told = Hello(VERSION, name, f"{name}-a", INITIAL, None, FEATURE_LEVEL, founders=founders)
     return msgspec.json.encode(msgspec.structs.replace(told, **changes))
 
 

@@ -12,6 +12,7 @@ import pytest
 from service.agent.membership import bootstrap
 from service.agent.membership.bootstrap import VERSION, Bootstrap, Hello, NotAMember, Search
 from service.agent.membership.identity import FORMAT, Cluster, Identity
+from service.domain.levels import FEATURE_LEVEL
 from tests.support.agent.forming_world import NAME, World
 from tests.support.form import by_form
 
@@ -68,7 +69,17 @@ def test_no_two_clusters_share_a_founding_member_despite_disk_loss(size: int, ex
 
 def empty(name: str, **changes: Any) -> Hello:
     """What an empty node says."""
-    hello = Hello(VERSION, name, f"{name}-0", [], None, address=name, discover=NAME, founders={})
+    hello = Hello(
+        VERSION,
+        name,
+        f"{name}-0",
+        [],
+        None,
+        FEATURE_LEVEL,
+        address=name,
+        discover=NAME,
+        founders={},
+    )
     return msgspec.structs.replace(hello, **changes)
 
 

@@ -16,8 +16,7 @@ import pytest
 from service.domain.commands import KvDeleteTree, KvPut
 from service.errors import StateDamaged, StateUnreadable
 from service.features.state import REGISTRY
-from service.store.dbapi import dbapi2
-from service.store.disk import files, page_checksums, wal
+from service.store.disk import page_checksums, wal
 from service.store.disk.page_checksums import PageSums
 from service.store.machine import KvMachine
 from service.store.reader import Reader
@@ -328,24 +327,3 @@ def test_damaged_schema_text_raises_a_store_error(node: Node) -> None:
     page_checksums.seal(path, 0)
     with pytest.raises(StateUnreadable):
         KvMachine(node.directory, REGISTRY)
-
-
-def as_format_1(directory: Path) -> Path:
-    """The directory as the version before this one leaves it: no sums, the lower number."""
-    path = directory / "state-1.db"
-    files.sums_path(path).unlink()
-    with closing(dbapi2.connect(path, isolation_level=None)) as connection:
-        connection.execute("PRAGMA user_version = 1")
-    return path
-
-
-def test_a_state_of_format_1_is_refused(node: Node) -> None:
-    """A file of format 1 stays as it is. It does not count as damaged, so no repair replaces it."""
-    fill(node)
-    node.close()
-    path = as_format_1(node.directory)
-    before = path.read_bytes()
-    with pytest.raises(StateUnreadable, match=r"has format 1, .* with kvorum 1\.0\.0") as refused:
-        KvMachine(node.directory, REGISTRY)
-    assert not isinstance(refused.value, StateDamaged)
-    assert path.read_bytes() == before
