@@ -1,8 +1,6 @@
 """The sentences that the log and the state contain about rollouts."""
 
-from service.domain.rollouts import (
-    RevertObstacle,
-)
+from service.domain.rollouts import RevertObstacle
 
 LEADER = "the leader"
 INSTANCES_FAILED = "too many instances have failed"

@@ -419,7 +419,6 @@ CRAFTED: list[tuple[Callable[[Tables], object], str]] = [
     (_set("changes", -1, at=99), "index that is not"),
     (_set("changes", -1, kind="keys"), "does not match its revisions"),
     (_set("changes", -1, stamp_ms=1 << 62), "invalid time"),
-    (_set("changes", -1, facts=msgspec.msgpack.encode(["unknown"])), "can't be decoded"),
     (_set("history", 0, bytes=-(1 << 63)), "invalid size"),
     (_set("history", 0, floor=99), "index that is not"),
     (_set("history", 0, days=1 << 62), "invalid limits"),
@@ -442,6 +441,8 @@ def test_restore_is_refused_if_the_archive_has_invalid_tables(
 ) -> None:
     """The error names the problem, no command is sent, and ``inspect`` finds the same problem."""
     cases = [(repacked(archive, edit, saved_level), problem) for edit, problem in CRAFTED]
+    unknown_action = _set("changes", -1, facts=msgspec.msgpack.encode(["unknown"]))
+    cases.append((repacked(archive, unknown_action, FEATURE_LEVEL), "can't be decoded"))
     cases.append((repacked(archive, lambda _: None, level=99), "needs feature level 99"))
     cases.append((repacked(archive, lambda _: None, level=5), "temporary kvorum 1.3 node"))
     for crafted, problem in cases:
