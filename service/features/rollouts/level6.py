@@ -1,19 +1,15 @@
 """Stores rollouts the way release 1.3 does, until the cluster reaches feature level 7."""
 
 from sqlite3 import Connection
-from typing import TYPE_CHECKING
 
 import msgspec
 
-if TYPE_CHECKING:
-    from service.features.rollouts.rows import Rollout
 
-
-def encode(rollout: "Rollout") -> bytes:
+def encode(rollout: msgspec.Struct, *, has_progress: bool, is_repair_or_drill: bool) -> bytes:
     """Encode a rollout to the same bytes as release 1.3, which omits unused trailing fields."""
-    if rollout.is_repair or rollout.drill:
+    if is_repair_or_drill:
         last_field = "drill"
-    elif rollout.progress:
+    elif has_progress:
         last_field = "version"
     else:
         last_field = "ended_ms"
