@@ -135,6 +135,7 @@ class UpgradeCluster:
             )
             result = client.check(index)
         assert result["verdict"] == "equal", result
+        print(f"digests match on {len(result['nodes'])} nodes at index {index}", flush=True)
 
     def check_data(self) -> None:
         """Assert that every node still returns the remembered data and history."""
@@ -146,6 +147,10 @@ class UpgradeCluster:
         """Check the digests, the remembered data, and every recorded change."""
         self.check_digests()
         self.check_data()
+        self.check_history()
+
+    def check_history(self) -> None:
+        """Assert that every node reports each recorded change correctly."""
         for node in self.cluster.nodes:
             self.history.check(node)
 
