@@ -441,8 +441,9 @@ def test_restore_is_refused_if_the_archive_has_invalid_tables(
 ) -> None:
     """The error names the problem, no command is sent, and ``inspect`` finds the same problem."""
     cases = [(repacked(archive, edit, saved_level), problem) for edit, problem in CRAFTED]
-    unknown_action = _set("changes", -1, facts=msgspec.msgpack.encode(["unknown"]))
-    cases.append((repacked(archive, unknown_action, FEATURE_LEVEL), "can't be decoded"))
+    if saved_level > BASELINE:
+        unknown_action = _set("changes", -1, facts=msgspec.msgpack.encode(["unknown"]))
+        cases.append((repacked(archive, unknown_action), "can't be decoded"))
     cases.append((repacked(archive, lambda _: None, level=99), "needs feature level 99"))
     cases.append((repacked(archive, lambda _: None, level=5), "temporary kvorum 1.3 node"))
     for crafted, problem in cases:
