@@ -4,14 +4,17 @@ from collections.abc import Iterator
 from sqlite3 import Connection
 from typing import NamedTuple
 
+from service.domain.catalog.autopilot import Stored
 from service.domain.entries import Row
 from service.store import index_offset, statements
+from service.store.row_mapper import RowMapper
 from service.store.rows import scans
 from service.store.rows import sessions as session_rows
 
 _KEYS = (
     "SELECT key, value, flags, lock_index, session, create_index, modify_index FROM kv ORDER BY key"
 )
+_AUTOPILOT = RowMapper("autopilot", Stored)
 _TOMBSTONES = "SELECT key, x'', modify_index FROM tombstones ORDER BY key"
 
 
@@ -49,3 +52,10 @@ def tombstones(connection: Connection) -> Iterator[list[tuple[bytes, int]]]:
     """Return the tombstones page by page: each deleted key with the index of its deletion."""
     for page in scans.pieces(connection.execute(_TOMBSTONES)):
         yield [(key, index) for key, _, index in page]
+
+
+def autopilot(connection: Connection) -> Stored | None:
+    """Read the autopilot configuration. Return None if it's unset or this build has no catalog."""
+    if not connection.execute("SELECT 1 FROM sqlite_schema WHERE name = 'autopilot'").fetchall():
+        return None
+    return _AUTOPILOT.find(connection)
