@@ -34,7 +34,6 @@ class Client(threading.Thread):
     :param pause_seconds: the pause after each write and its read.
     :ivar requests: how many it has made; ``repeated`` of them failed once or more.
     :ivar violations: requests that failed each time, and answers that contradict earlier ones.
-    :ivar acknowledged: the ``time.monotonic()`` at which each write was acknowledged.
     """
 
     def __init__(
@@ -47,7 +46,6 @@ class Client(threading.Thread):
         super().__init__(daemon=True, name=f"patient client {number}")
         self.requests = self.repeated = 0
         self.violations: list[str] = []
-        self.acknowledged: list[float] = []
         self.stopping = threading.Event()
         self._prefix = f"{PREFIX}{number}/"
         self._links = [Connection([port], 0) for port in ports]
@@ -85,7 +83,6 @@ class Client(threading.Thread):
         if self._ask("PUT", f"/v1/kv/{key}", value).status != HTTPStatus.OK:
             self._unknown.add(key)
             return
-        self.acknowledged.append(time.monotonic())
         self._written[key] = value
         self._unknown.discard(key)
         self._expect(self._ask("GET", f"/v1/kv/{key}?raw").body == value, key)

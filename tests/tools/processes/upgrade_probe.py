@@ -1,0 +1,48 @@
+"""Measures how long a cluster goes without acknowledging a write."""
+
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from http import HTTPStatus
+from itertools import pairwise
+
+from tests.support.links import Connection
+
+INTERVAL_SECONDS = 0.1
+
+
+class WriteProbe:
+    """Writes through each node from its own thread.
+
+    Clients that rotate through the nodes can't measure this, because they all end up waiting for
+    the node that's starting.
+    """
+
+    def __init__(self, ports: Sequence[int]) -> None:
+        self._threads = [threading.Thread(target=self._write, args=(port,)) for port in ports]
+        self._stopping = threading.Event()
+        self._acknowledged: list[float] = []
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Keep writing during the block."""
+        for thread in self._threads:
+            thread.start()
+        try:
+            yield
+        finally:
+            self._stopping.set()
+            for thread in self._threads:
+                thread.join()
+
+    def longest_pause(self, since: float = 0) -> float:
+        """Return the longest gap between writes, in seconds, since a ``time.monotonic()``."""
+        gaps = pairwise(sorted(self._acknowledged))
+        return max(end - start for start, end in gaps if end > since)
+
+    def _write(self, port: int) -> None:
+        with closing(Connection([port], 0)) as connection:
+            while not self._stopping.wait(INTERVAL_SECONDS):
+                if connection.ask("PUT", "/v1/kv/probe").status == HTTPStatus.OK:
+                    self._acknowledged.append(time.monotonic())
