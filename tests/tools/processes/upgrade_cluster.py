@@ -17,6 +17,8 @@ CURRENT = sys.executable
 """Releases are identified by their environment's interpreter. This one runs the working tree."""
 COMPACTED = "are erased from this node's files"
 INSTALLED = "installed a snapshot"
+STATE_SCAN_SECONDS = 600
+"""The timeout for hashing or copying the state, which takes minutes on a busy machine."""
 
 
 class UpgradeCluster:
@@ -77,7 +79,7 @@ class UpgradeCluster:
             env=os.environ | environment,
             capture_output=True,
             text=True,
-            timeout=600,
+            timeout=STATE_SCAN_SECONDS,
             check=False,
         )
         assert result.returncode == 0, result
@@ -88,7 +90,7 @@ class UpgradeCluster:
         wait_until(
             lambda: all(COMPACTED in node.log() for node in self.cluster.nodes),
             "every node has compacted its log",
-            START_SECONDS,
+            STATE_SCAN_SECONDS,
         )
 
     def restart(self, node: Node, python: str) -> None:
@@ -108,7 +110,7 @@ class UpgradeCluster:
     def await_snapshot(self, node: Node) -> None:
         """Wait until an empty node has caught up from a Raft snapshot and is a member."""
         wait_until(
-            lambda: INSTALLED in node.log(), f"{node.name} installs a snapshot", START_SECONDS
+            lambda: INSTALLED in node.log(), f"{node.name} installs a snapshot", STATE_SCAN_SECONDS
         )
         self.cluster.wait_ready()
         wait_until(
@@ -131,7 +133,7 @@ class UpgradeCluster:
             wait_until(
                 lambda: client.check(index)["verdict"] != "computing",
                 "all nodes have a digest",
-                START_SECONDS,
+                STATE_SCAN_SECONDS,
             )
             result = client.check(index)
         assert result["verdict"] == "equal", result
