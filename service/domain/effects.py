@@ -104,7 +104,6 @@ def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a ca
             | history.Purge()
             | history.SetRetention()
             | history.TrimHistory()
-            | rollouts.AdvanceRollout()
             | rollouts.UpdateRollout()
             | rollouts.PromoteRollout()
             | commands.RestoreBegin()

@@ -101,11 +101,10 @@ class RolloutAuthor:
         end = replace(end, expected=expected, confirms=self._chance(0.5))
         end = replace(end, requests=REQUESTS if end.withdraws else None)
         end = replace(end, unregistered=[] if end.confirms else [RECENT])
-        advance = rollouts.AdvanceRollout(rollout.id, rollout.step, chosen, 3)
         promote = rollouts.PromoteRollout(rollout.id, origin)
         update = self._update(rollout)
         likely = end if rollout.written else write
-        options: list[Command] = [likely, update, update, update, advance, write, promote, end]
+        options: list[Command] = [likely, update, update, update, update, write, promote, end]
         return self._choose(options)
 
     def _chance(self, share: float) -> bool:

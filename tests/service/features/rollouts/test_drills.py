@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from service.domain.commands import KvExpiring, KvPut
 from service.domain.origin import Origin
 from service.domain.rollouts import (
-    AdvanceRollout,
     Blame,
     Instance,
     InstanceRecord,
@@ -133,7 +132,6 @@ def test_the_nodes_refuse_each_command_that_would_spread_a_drill(fleet: Fleet) -
     for command in (
         PromoteRollout(int(id_)),
         WriteRollout(int(id_), 1, [], 0, fleet.read(schema_rows.checks).version),
-        AdvanceRollout(int(id_), 1, [Instance("b", [])], 2),
         UpdateRollout(int(id_), 0, Progress(1000), [RECORD]),
     ):
         assert b"drill-limit" in fleet.apply(command)
