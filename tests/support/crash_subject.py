@@ -12,8 +12,8 @@ from unittest.mock import patch
 from service.domain.codec import encode, stamp
 from service.domain.commands import KvDelete, KvDeleteTree, KvPut, ReapTombstones
 from service.features.state import REGISTRY
-from service.store import machine as machines
 from service.store import statements
+from service.store.disk import wal
 from service.store.machine import KvMachine
 from service.store.transaction import Transaction
 
@@ -31,7 +31,7 @@ class KvSubject:
         """Open the machine, or make it. Few pages are a long log here, so that checkpoints have it
         start anew.
         """
-        machines.LOG_FRAMES_MAX = 10
+        wal.FRAMES_MAX = 10
         return KvMachine(directory, REGISTRY)
 
     def command(self, index: int, term: int) -> bytes:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import threading
+from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from service.domain.commands import KvPut
-from service.store import machine, statements
+from service.store import statements
 from service.store.disk import files, wal
 from service.store.disk.page_checksums import PageSums
 
@@ -55,7 +56,7 @@ def test_long_wal_is_reset_under_load(node: Node, monkeypatch: pytest.MonkeyPatc
     """However fast entries follow each other: the last step of a checkpoint holds them back, and
     the next entry is written to the log's beginning.
     """
-    monkeypatch.setattr(machine, "LOG_FRAMES_MAX", 20)
+    monkeypatch.setattr(wal, "FRAMES_MAX", 20)
     log = wal.path_of(files.state_path(node.directory, 1))
     pages = node.machine._pages
     steps = 0
@@ -85,26 +86,29 @@ def test_long_wal_is_reset_under_load(node: Node, monkeypatch: pytest.MonkeyPatc
     assert node.machine.checkpoint() == node.machine.applied_index
 
 
-def test_a_checkpoint_is_due_after_many_changes(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Counted since the last one began, whatever became of it: a reader that holds it up must not
-    have it tried after each entry.
-    """
-    node.apply(KvPut(b"k", b"created"))
-    before = node.machine._connection.total_changes
-    node.apply(KvPut(b"k", b"replaced"))
-    rows_per_put = node.machine._connection.total_changes - before
-    node.machine.checkpoint()
-    monkeypatch.setattr(machine, "CHANGES_MAX", 3 * rows_per_put)
-    due = []
-    for number in range(4):
-        node.apply(KvPut(b"k", b"%d" % number))
-        due.append(node.machine.checkpoint_due())
-    assert due == [False, False, True, True]
-    connections = node.reader._connections or node.reader._replace(None)
-    with connections.borrow() as connection:
-        connection.execute(statements.META).fetchone()
-        node.apply(KvPut(b"k", b"held"))
+def write_until_due(node: Node, value_bytes: int) -> float:
+    """Write until a checkpoint is due, and return the size of the WAL in MiB."""
+    path = wal.path_of(files.state_path(node.directory, 1))
+    while not node.machine.checkpoint_due():
+        node.apply(KvPut(b"%d" % node.machine.applied_index, bytes(value_bytes)))
+        assert path.stat().st_size < 32 * 2**20
+    return path.stat().st_size / 2**20
+
+
+@pytest.mark.parametrize("value_bytes", [1, 200_000])
+def test_checkpoint_is_due_when_the_wal_reaches_its_limit(node: Node, value_bytes: int) -> None:
+    """The limit doesn't depend on how many rows changed, and applies again after a checkpoint."""
+    for _ in range(2):
+        assert 16 < write_until_due(node, value_bytes) < 17
         node.machine.checkpoint()
         assert not node.machine.checkpoint_due()
+
+
+def test_wal_shrinks_after_a_reader_blocked_checkpoints(node: Node) -> None:
+    """A blocked checkpoint is retried after 4 MiB instead of after every write."""
+    with closing(node.machine.hold()):
+        write_until_due(node, 200_000)
+        node.machine.checkpoint()
+        assert 20 < write_until_due(node, 200_000) < 22
+    node.machine.checkpoint()
+    assert 16 < write_until_due(node, 200_000) < 17
