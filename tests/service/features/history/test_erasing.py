@@ -13,8 +13,10 @@ from typing import Any
 import pytest
 
 from raft.errors import NodeStopped
+from service.agent.machine import ObservedMachine
+from service.agent.tasks.free_space import Usage, read_usage
 from service.domain import codec, results
-from service.domain.commands import Command, KvPut, RestoreBegin, RestorePart
+from service.domain.commands import Command, KvDeleteTree, KvPut, RestoreBegin, RestorePart
 from service.domain.entries import Row
 from service.domain.history import Purge, SetRetention
 from service.errors import StateDamaged, StateUnreadable
@@ -163,8 +165,10 @@ def test_erasing_is_postponed_while_the_disk_is_too_full(
 
     context: Any = SimpleNamespace(
         settings=SimpleNamespace(data_dir=directory),
-        node=SimpleNamespace(machine=SimpleNamespace(free_bytes=free_bytes)),
-        read={rows.read_last_purge: 7, erasing._used_bytes: 2**30}.get,
+        node=SimpleNamespace(
+            machine=SimpleNamespace(free_bytes=free_bytes, store=SimpleNamespace(generation=1))
+        ),
+        read={rows.read_last_purge: 7, read_usage: Usage(2**30, 0)}.get,
     )
     monkeypatch.setattr(erasing, "POLL_SECONDS", 0)
     monkeypatch.setattr(erasing, "PAUSE_SECONDS", 0)
@@ -218,3 +222,30 @@ def test_write_retried_after_a_history_purge_is_not_applied_again(worker: Worker
     again = worker.call("PUT", "/v1/kv/app/old", b"new", Idempotency_Key="put")
     assert again.headers["Idempotency-Replayed"] == "true"
     assert worker.call("GET", "/v1/kv/count?raw").body == b"last"
+
+
+@pytest.mark.parametrize("purge_finished", [True, False])
+def test_reclaiming_shrinks_the_file_without_repeating_or_skipping_a_purge(
+    machine: KvMachine, directory: Path, *, purge_finished: bool
+) -> None:
+    """The replicated state stays the same, so each node can reclaim space on its own."""
+    apply(machine, *(KvPut(b"large/%d" % number, bytes(200_000)) for number in range(20)))
+    apply(machine, KvDeleteTree(b"large/"))
+    apply(machine, *(Purge(b"large/%d" % number) for number in range(20)))
+    machine.checkpoint()
+    digest, size = machine.digest(), files.state_path(directory, 1).stat().st_size
+    applier = SimpleNamespace(call=lambda work, done: done(work()))
+    context: Any = SimpleNamespace(
+        settings=SimpleNamespace(data_dir=directory),
+        node=SimpleNamespace(machine=ObservedMachine(machine, directory), publish_changes=list),
+        server=SimpleNamespace(driver=SimpleNamespace(applier=applier)),
+        read=lambda query: query(machine._connection),
+    )
+    purge = erasing._unfinished(context)
+    if purge_finished:
+        (directory / erasing.DONE_FILE).write_bytes(erasing._done(purge, 1))
+    assert context.read(read_usage).free_bytes > size / 2
+    asyncio.run(erasing._reclaim(context))
+    assert files.state_path(directory, 2).stat().st_size < size / 2
+    assert machine.digest() == digest
+    assert erasing._unfinished(context) == (0 if purge_finished else purge)
