@@ -46,6 +46,7 @@ class StateDigest(msgspec.Struct, frozen=True):
     :param keys: the number of keys in the state. ``keys`` and ``sha256`` are set only when the
         digest is complete.
     :param problem: the reason why there is no digest.
+    :param snapshot_index: where the node's state came from (:mod:`service.store.disk.lineage`).
     """
 
     stage: Stage
@@ -53,6 +54,7 @@ class StateDigest(msgspec.Struct, frozen=True):
     sha256: str = ""
     seconds: float = 0.0
     problem: str = ""
+    snapshot_index: int | None = None
 
 
 class Digests:
@@ -104,6 +106,11 @@ class Digests:
         with self._lock:
             found = self._found.get(index)
         return found or StateDigest(Stage.BEHIND if applied < index else Stage.MISSED)
+
+    def is_computing(self) -> bool:
+        """Return whether a digest is being computed."""
+        with self._lock:
+            return self._thread is not None and self._thread.is_alive()
 
     def stop(self) -> None:
         """Cancel the computation of a digest, and wait until its thread has ended. Idempotent."""

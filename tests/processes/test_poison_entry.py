@@ -1,5 +1,6 @@
 """Commands that can't be applied, on real processes: no node stops for one."""
 
+import re
 from pathlib import Path
 from subprocess import run
 from sys import executable
@@ -79,10 +80,11 @@ def test_a_command_that_fails_on_every_node_stops_no_node(cluster: Cluster) -> N
             f"{node.name} has counted it",
         )
     wait_until(
-        lambda: (
-            "all nodes still have the same state" in "".join(node.log() for node in cluster.nodes)
+        lambda: any(
+            re.search(r"all replicas match .*the command at", node.log()) for node in cluster.nodes
         ),
         "the states were compared",
+        seconds=120,  # A scheduled comparison can delay this one by a minute.
     )
     follower.kill()
     cluster.start_all()

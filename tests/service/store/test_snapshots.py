@@ -91,7 +91,12 @@ def test_restore_replaces_everything(node: Node, make_node: MakeNode) -> None:
     other.machine.restore(55, 1, io.BytesIO(image_of(capture)).read)
     capture.close()
     assert other.machine.generation == 2
-    assert names_in(other.directory) == {"CURRENT", "state-2.db", "state-2.db-sums"}
+    assert names_in(other.directory) == {
+        "CURRENT",
+        "state-2.db",
+        "state-2.db-sums",
+        "state-lineage",
+    }
     with other.reader._replace(None).borrow() as connection:
         connection.execute(statements.META).fetchone()
         for made in (node, other):

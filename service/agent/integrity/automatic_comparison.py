@@ -1,0 +1,119 @@
+"""Schedules replica comparisons, which catch corruption that page checksums miss.
+
+Each node only counts the comparisons it ran itself, and its first one is due shortly after it
+starts. Elections and restarts therefore bring the next comparison forward instead of postponing it,
+and the schedule needs no replicated state.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+from raft import Observation, PeerContact
+from raft.runtime.server import RaftServer
+from service.agent.tasks.leader_loop import repeat_on_leader
+from service.domain.codec import encode
+from service.domain.commands import CheckState
+from service.domain.results import decode
+
+log = logging.getLogger(__name__)
+
+POLL_SECONDS = 1.0
+STARTUP_SECONDS = 30.0
+INTERVAL_SECONDS = 3_600.0
+RETRY_SECONDS = 600.0
+"""The interval until all replicas match. It also keeps the mismatch alert firing without gaps."""
+GAP_SECONDS_MIN = 60.0
+"""Limits the cost of requested comparisons, since every node reads its entire state."""
+TIMEOUT_SECONDS = 600.0
+Gather = Callable[[int], Awaitable[dict[str, Any]]]
+
+
+class AutomaticComparison:
+    """Compares the replicas hourly and on request, while this node is the leader.
+
+    :param gather: collects every member's digest at a log index (``StateComparison.gather``).
+    :param is_busy: returns whether a digest is being computed. A new comparison would cancel it.
+    :param clock: returns monotonic time, in seconds.
+    """
+
+    def __init__(
+        self,
+        gather: Gather,
+        is_busy: Callable[[], bool],
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._gather = gather
+        self._is_busy = is_busy
+        self._clock = clock
+        self._not_before = clock()
+        self._due = clock() + STARTUP_SECONDS
+        self._requested = ""
+        self._differences = 0
+
+    @property
+    def numbers(self) -> dict[str, float]:
+        """Metrics: how many of this node's comparisons found a mismatch."""
+        return {"state_differences_total": float(self._differences)}
+
+    def request(self, reason: str) -> None:
+        """Ask for a comparison soon. A follower keeps the request until it becomes the leader."""
+        self._requested = reason
+
+    def observe(self, observation: Observation) -> None:
+        """Request a comparison when a Raft snapshot is about to copy this node's state."""
+        if isinstance(observation, PeerContact) and observation.state == "snapshot":
+            self.request("a member needs a snapshot")
+
+    async def run(self, server: RaftServer) -> None:
+        """Run comparisons until canceled."""
+        server.observe(self.observe)
+        await repeat_on_leader(
+            server,
+            partial(self.step, server),
+            purpose="compare the replicas",
+            pause_seconds=POLL_SECONDS,
+        )
+
+    async def step(self, server: RaftServer) -> None:
+        """Run one comparison if it's due.
+
+        :raises RaftError: if the comparison couldn't be started. It remains due.
+        """
+        now = self._clock()
+        if now < (self._not_before if self._requested else self._due) or self._is_busy():
+            return
+        if len(server.status().configuration.members) == 1:
+            return
+        (result,) = await server.propose([encode(CheckState())])
+        reason, self._requested = self._requested or "scheduled", ""
+        self._due = now + RETRY_SECONDS
+        response = await self._wait_for_verdict(decode(result).index)
+        self._not_before = self._clock() + GAP_SECONDS_MIN
+        if response["verdict"] == "equal":
+            self._due = now + INTERVAL_SECONDS
+        self._report(response, reason)
+
+    async def _wait_for_verdict(self, index: int) -> dict[str, Any]:
+        deadline = self._clock() + TIMEOUT_SECONDS
+        response = await self._gather(index)
+        while response["verdict"] == "computing" and self._clock() < deadline:
+            await asyncio.sleep(POLL_SECONDS)
+            response = await self._gather(index)
+        return response
+
+    def _report(self, response: dict[str, Any], reason: str) -> None:
+        index = response["index"]
+        digests = ", ".join(
+            f"{node['name']}: {node['sha256'] or node['stage']}" for node in response["nodes"]
+        )
+        if response["verdict"] == "equal":
+            log.info("all replicas match at index %d (%s)", index, reason)
+        elif response["verdict"] == "different":
+            self._differences += 1
+            log.error("replicas differ at index %d (%s): %s", index, reason, digests)
+        else:
+            log.info("replica comparison incomplete at index %d (%s): %s", index, reason, digests)

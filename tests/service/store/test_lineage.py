@@ -1,0 +1,36 @@
+"""A node remembers whether it copied its state from another node."""
+
+from contextlib import closing
+from io import BytesIO
+from pathlib import Path
+
+from service.features.state import REGISTRY
+from service.store.disk import lineage
+from service.store.machine import KvMachine
+from service.store.rewrite import Rewrite
+
+
+def test_snapshot_index_survives_rewrites_and_restarts(tmp_path: Path) -> None:
+    """Only installing a snapshot changes it."""
+    with closing(KvMachine(tmp_path, REGISTRY, generation=3)) as machine:
+        machine.apply([(1, 1, None), (2, 1, None)])
+        assert machine.snapshot_index == 0
+        snapshot = BytesIO()
+        with closing(machine.capture()) as capture:
+            capture.write(snapshot.write)
+        snapshot.seek(0)
+        machine.restore(2, 1, snapshot.read)
+        machine.apply([(3, 1, None)])
+        with closing(Rewrite(machine, tmp_path)) as rewrite:
+            rewrite.prepare()
+            rewrite.finish()
+            machine.adopt()
+    with closing(KvMachine(tmp_path, REGISTRY)) as machine:
+        assert machine.snapshot_index == 2
+
+
+def test_unrecorded_generation_is_unknown(tmp_path: Path) -> None:
+    """An older version can install a snapshot without updating the record."""
+    assert lineage.read(tmp_path, 2) is None
+    lineage.record(tmp_path, 2, 0)
+    assert [lineage.read(tmp_path, generation) for generation in (1, 2, 3)] == [0, 0, None]
