@@ -129,10 +129,11 @@ class Inspection:
         return (index, term) == self.end if self.replaces_log else self.log.term_at(index) == term
 
 
-def inspect(path: Path) -> Inspection:
+def inspect(path: Path, *, ignore_checksums: bool = False) -> Inspection:
     """Read and verify all data in a directory. Nothing is changed. The caller must ensure that no
     node uses the directory during the inspection.
 
+    :param ignore_checksums: check the state's structure instead of its page checksums.
     :raises DataUnusable: when ``path`` is not a directory, or the disk can't be read.
     """
     if not path.is_dir():
@@ -142,7 +143,7 @@ def inspect(path: Path) -> Inspection:
         found = Inspection(path, log, inspect_snapshots(path / "snapshots"))
         found.damages += log.damages
         _read_records(found)
-        _read_state(found)
+        _read_state(found, ignore_checksums=ignore_checksums)
     except (RaftError, OSError) as error:
         raise DataUnusable(f"{path} can't be inspected: {error}") from error
     if REMOVED_RECORD in log.records:
@@ -175,7 +176,7 @@ def _read_records(found: Inspection) -> None:
         found.notes.append("the node belongs to no cluster yet")
 
 
-def _read_state(found: Inspection) -> None:
+def _read_state(found: Inspection, *, ignore_checksums: bool) -> None:
     try:
         generation = files.read_current(found.path)
     except StateUnreadable as error:
@@ -201,7 +202,7 @@ def _read_state(found: Inspection) -> None:
         found.damages.append(Damage("state", 0, f"{path.name} is missing"))
         return
     with still(path) as file:
-        found.state = inspect_state(file, path, REGISTRY.tables)
+        found.state = inspect_state(file, path, REGISTRY.tables, ignore_checksums=ignore_checksums)
     found.damages += [
         Damage(path.name, found.applied[0], problem) for problem in found.state.problems
     ]

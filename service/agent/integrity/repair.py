@@ -144,7 +144,7 @@ class Repair:
             raise _refused(
                 damage,
                 "the settings discover, initial_cluster and join name no other node, so this may be"
-                " the last copy of the data",
+                " the last copy of the data (see `kvorum data accept --help`)",
             )
         log.warning(
             "%s; this node asks the other members whether it can safely discard its data",

@@ -7,7 +7,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from service.errors import StateUnreadable
+from service.errors import StateDamaged, StateUnreadable
 from service.store.disk import engine
 from service.store.disk.digest import Digest, digest
 from service.store.disk.page_checksums import PageSums
@@ -36,22 +36,24 @@ class StateReport:
     problems: list[str] = field(default_factory=list)
 
 
-def inspect_state(path: Path, original: Path, tables: Sequence[StateTable]) -> StateReport:
+def inspect_state(
+    path: Path, original: Path, tables: Sequence[StateTable], *, ignore_checksums: bool = False
+) -> StateReport:
     """Read a whole state file, verify its structure and its checksums, and report the findings.
 
     :param path: a complete state file without a write-ahead log. No process may write to this file.
     :param original: the path of the state file in the data directory, if ``path`` is a copy of this
         file. The checksums are beside the original file.
     :param tables: the declarations of all replicated tables.
+    :param ignore_checksums: run SQLite's full integrity check instead of verifying page checksums.
     """
     report = StateReport()
+    pragma = "integrity_check" if ignore_checksums else "quick_check"
     try:
         with closing(engine.open_still(path)) as connection:
             report.format_version = connection.execute("PRAGMA user_version").fetchone()[0]
             report.is_blank = engine.is_blank(connection)
-            findings = [
-                row[0] for row in connection.execute(f"PRAGMA quick_check({_FINDINGS_MAX})")
-            ]
+            findings = [row[0] for row in connection.execute(f"PRAGMA {pragma}({_FINDINGS_MAX})")]
             report.problems += [
                 f"SQLite finds: {finding}" for finding in findings if finding != "ok"
             ]
@@ -67,14 +69,19 @@ def inspect_state(path: Path, original: Path, tables: Sequence[StateTable]) -> S
         report.problems.append(str(error))
     except engine.DATABASE_ERRORS as error:
         report.problems.append(f"the file can't be read: {error}")
-    report.problems += _page_problems(original, report.digest)
+    report.problems += _page_problems(original, report.digest, ignore_checksums=ignore_checksums)
     return report
 
 
-def _page_problems(path: Path, held: Digest | None) -> list[str]:
+def _page_problems(path: Path, held: Digest | None, *, ignore_checksums: bool) -> list[str]:
     try:
-        with closing(PageSums(path)) as pages:
-            pages.check(mend=False)
+        pages = PageSums(path)
+    except StateUnreadable as error:
+        return [] if ignore_checksums and isinstance(error, StateDamaged) else [str(error)]
+    try:
+        with closing(pages):
+            if not ignore_checksums:
+                pages.check(mend=False)
             if held is not None:
                 pages.check_index(held.index)
     except StateUnreadable as error:

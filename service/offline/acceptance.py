@@ -1,0 +1,42 @@
+"""Accepts a state file that no longer matches its page checksums, when it's the last copy."""
+
+from contextlib import closing
+from pathlib import Path
+
+from service.errors import StateUnreadable
+from service.offline.directory import DataUnusable, Inspection, inspect
+from service.process.files import sync
+from service.store.disk import engine, files, page_checksums
+
+_WRITE_ERRORS: tuple[type[Exception], ...] = (OSError, StateUnreadable, *engine.DATABASE_ERRORS)
+
+
+def verify(directory: Path) -> Inspection:
+    """Check everything in a data directory except the state's page checksums.
+
+    :raises DataUnusable: if there's a problem that new checksums wouldn't fix.
+    """
+    found = inspect(directory, ignore_checksums=True)
+    if found.damages:
+        raise DataUnusable(
+            f"{directory} failed the integrity check ({found.damages[0]}); nothing was changed."
+            " Use another node's data or restore a backup"
+        )
+    return found
+
+
+def accept(found: Inspection) -> None:
+    """Recompute the checksums of a verified, locked directory. Safe to repeat after a crash.
+
+    :raises DataUnusable: if another program has the state open, or a write fails.
+    """
+    path = files.state_path(found.path, found.generation)
+    try:
+        with closing(engine.open_writer(path)) as connection:
+            busy, _, _ = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+        if busy:
+            raise DataUnusable(f"another program is using {path}; close it and try again")
+        sync(path)
+        page_checksums.seal(path, found.applied[0])
+    except _WRITE_ERRORS as error:
+        raise DataUnusable(f"failed to update the checksums of {path}: {error}") from error
