@@ -293,6 +293,7 @@ def test_restored_state_has_checksums(node: Node, make_node: Callable[[str], Nod
         "CURRENT",
         "state-2.db",
         "state-2.db-sums",
+        "state-lineage",
     ]
     turn(other.directory / "state-2.db", 3)
     with pytest.raises(StateDamaged, match=r"state-2\.db: page 3 of"):
