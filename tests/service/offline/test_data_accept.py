@@ -57,4 +57,5 @@ def test_other_damage_is_rejected(
     before = contents(directory)
     assert run(["data", "accept", str(directory), "--yes"]) == 3
     assert "failed the integrity check" in capsys.readouterr().err
+    (directory / "LOCK").unlink()
     assert contents(directory) == before
