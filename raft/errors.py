@@ -34,6 +34,7 @@
     ├── ConfigInvalid
     ├── StorageError
     │   ├── StorageFailed
+    │   │   ├── StorageDetached
     │   │   └── StorageFull
     │   ├── StorageCorrupt
     │   │   └── AcknowledgedDataLost
@@ -326,6 +327,10 @@ class StorageFull(StorageFailed):
     This error means that a write failed. If a sync fails because the disk is full, the error is
     :class:`StorageFailed`, because the content of the disk is unknown after a failed sync.
     """
+
+
+class StorageDetached(StorageFailed):
+    """An open log file was deleted, moved, or replaced, so a restart wouldn't find new writes."""
 
 
 class StorageCorrupt(StorageError):

@@ -30,12 +30,14 @@ class Read:
         clock.
     :ivar lease: whether the leader may confirm the read under its lease, without a round of
         heartbeats.
+    :ivar always_forward: whether a follower asks the leader even if forwarding is disabled.
     :ivar attempts: the number of requests for this read, including the present one.
     """
 
     settle: Settle
     deadline: float
     lease: bool = False
+    always_forward: bool = False
     attempts: int = 1
 
 
@@ -99,8 +101,9 @@ class Reads:
         self._new = []
 
     def refuse(self, error: RaftError) -> None:
-        """Fail with ``error`` the queued reads that were not yet sent to the leader."""
-        refused, self._new = self._new, []
+        """Fail the queued reads with ``error``, except those that are always forwarded."""
+        refused = [read for read in self._new if not read.always_forward]
+        self._new = [read for read in self._new if read.always_forward]
         for read in refused:
             read.settle(error)
 

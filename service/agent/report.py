@@ -31,6 +31,7 @@ def create_report(node: NodeContext, numbers: Mapping[str, float]) -> dict[str, 
     :param numbers: further values for ``/metrics``.
     """
     store = node.machine.store
+    condition, reason = node.conditions.current
     base = NodeReport(
         name=node.identity.name,
         id=node.identity.incarnation,
@@ -43,7 +44,8 @@ def create_report(node: NodeContext, numbers: Mapping[str, float]) -> dict[str, 
         level=store.level,
         level_known=FEATURE_LEVEL,
         level_held_by=node.levels.held_by if node.levels else [],
-        waits_for=node.waits_for,
+        condition=condition,
+        waits_for=reason,
         warnings=node.warnings(),
         unreachable=node.discovery.unreachable if node.discovery else [],
         durations=node.durations,

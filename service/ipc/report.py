@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from service.domain.levels import BASELINE
+from service.ipc.condition import Condition
 
 BUCKETS_SECONDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
 
@@ -121,7 +122,8 @@ class NodeReport(msgspec.Struct, frozen=True):
     :param level_known: the highest feature level that this node's version supports.
     :param level_held_by: the members that prevent a higher feature level, because they do not
         support it or do not respond. Empty if this node is not the leader.
-    :param waits_for: the reason why the node is not ready; empty if it is ready.
+    :param condition: what keeps the node from doing its job, if anything.
+    :param waits_for: the reason for the condition; empty if it's ``ok``.
     :param numbers: further values for ``/metrics``; :mod:`service.api.monitoring.metric_names`
         explains them.
     :param durations: histograms for ``/metrics``.
@@ -155,6 +157,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     level: int = BASELINE
     level_known: int = BASELINE
     level_held_by: list[str] = []
+    condition: Condition = Condition.OK
     waits_for: str = ""
     durations: dict[str, Durations] = {}
     warnings: list[str] = []

@@ -80,6 +80,12 @@ class Repair:
         self._data_dir = settings.data_dir
         self._times: deque[float] = deque(maxlen=REPAIRS_MAX)
         self._senders = [(target, sender_for(target, call)) for target in seeds(settings)]
+        self._count = 0
+
+    @property
+    def numbers(self) -> dict[str, float]:
+        """The repair metrics, by name."""
+        return {"repairs_total": float(self._count)}
 
     async def heal(
         self, damage: StorageCorrupt, report: Callable[[str], None] = lambda _reason: None
@@ -101,6 +107,7 @@ class Repair:
                 f"{REPAIRS_MAX} repairs were necessary within an hour; the disk may be defective",
             )
         self._times.append(now)
+        self._count += 1
         if isinstance(damage, StateCorrupt) and await asyncio.to_thread(
             _can_rebuild, self._data_dir
         ):

@@ -2,10 +2,12 @@
 the state.
 """
 
+from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
 from raft.storage.sqlite import SqliteLog
+from service.agent.integrity.catch_up import CatchUp
 from service.agent.machine import translate_errors
 from service.agent.membership import identity
 from service.agent.membership.identity import Identity
@@ -20,6 +22,7 @@ class Stores(NamedTuple):
     log: SqliteLog
     identity: Identity
     state: KvMachine
+    catch_up: CatchUp
 
 
 def open_stores(
@@ -38,12 +41,14 @@ def open_stores(
     :raises KvorumError: when the directory belongs to another node, or the state can't be used for
         another reason.
     """
-    log = SqliteLog(data_dir)
-    try:
+    with ExitStack() as on_failure:
+        log = SqliteLog(data_dir)
+        on_failure.callback(log.close)
         me = identity.load_identity(log, name)
         remember_name(data_dir, name)
         with translate_errors("open the state", data_dir, opening=True):
-            return Stores(log, me, KvMachine(data_dir, registry, generation, initial_level=None))
-    except BaseException:
-        log.close()
-        raise
+            state = KvMachine(data_dir, registry, generation, initial_level=None)
+        on_failure.callback(state.close)
+        catch_up = CatchUp(data_dir, state, log.hard_state().commit)
+        on_failure.pop_all()
+    return Stores(log, me, state, catch_up)

@@ -7,6 +7,7 @@ import msgspec
 from service.api.cluster.diagnosis import Problem
 from service.api.openapi.annotations import note, one_of
 from service.ipc import membership
+from service.ipc.condition import Condition
 from service.ipc.report import BackupReport, CacheReport, PeerReport
 
 
@@ -34,6 +35,7 @@ class NodeStatus(msgspec.Struct):
     snapshot_index: int
     generation: int
     uptime_seconds: float
+    condition: Annotated[str, one_of(*(condition.value for condition in Condition))]
     waits_for: str
 
 

@@ -27,11 +27,12 @@ blueprint = NativeBlueprint(__name__, any_datacenter=True)
 
 
 @blueprint.get("/v1/cluster/status")
-@permission(may_read("operator"))
+@permission(may_read("operator"), needs_data=False)
 def show_status() -> Status:
     """Show the Raft state of this node."""
     report = services().report()
     node = msgspec.structs.asdict(report) | {
+        "condition": report.condition.value,
         "feature_level": report.level,
         "feature_level_known": report.level_known,
         "feature_level_held_by": report.level_held_by,

@@ -24,7 +24,7 @@ blueprint = Blueprint("node", __name__)
 
 
 @blueprint.get("/v1/status/leader")
-@permission(OPEN)
+@permission(OPEN, needs_data=False)
 def show_leader() -> Response:
     """Show the leader's address for peers; empty if no leader is known."""
     local_params()
@@ -33,7 +33,7 @@ def show_leader() -> Response:
 
 
 @blueprint.get("/v1/status/peers")
-@permission(OPEN)
+@permission(OPEN, needs_data=False)
 def list_peers() -> Response:
     """List the addresses of the voters."""
     local_params()

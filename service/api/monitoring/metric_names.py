@@ -19,6 +19,11 @@ METRICS = {
         GAUGE,
         "1 if the node's agent responds. If it is 0, most other metrics are missing.",
     ),
+    "node_condition": (
+        GAUGE,
+        "1 for the node's current condition and 0 for the others. Only an `ok` node can be ready.",
+    ),
+    "repairs_total": (COUNTER, "The number of times this node began to repair its corrupt files."),
     "raft_has_leader": (GAUGE, "1 if this node knows a leader."),
     "raft_is_leader": (GAUGE, "1 if this node is the leader."),
     "raft_lease_held": (

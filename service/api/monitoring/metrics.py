@@ -18,6 +18,7 @@ from prometheus_client.core import Metric
 from service.api.cluster.diagnosis import margin_of
 from service.api.http.errors import READ_METHODS
 from service.api.monitoring.metric_names import METRICS, PREFIX
+from service.ipc.condition import Condition
 from service.ipc.report import BUCKETS_SECONDS, Durations, NodeReport, WorkerNumbers
 from service.ipc.traffic import BOUNDS_SECONDS, Histogram, Traffic
 from service.process.logs import dropped_lines
@@ -149,6 +150,8 @@ def _of_worker(found: WorkerNumbers) -> Iterator[Sample]:
 
 def _of_node(report: NodeReport) -> Iterator[Sample]:
     yield "build_info", {"version": report.version, "python": platform.python_version()}, 1
+    for condition in Condition:
+        yield "node_condition", {"condition": condition.value}, condition is report.condition
     numbers = {
         "raft_has_leader": report.leader is not None,
         "raft_is_leader": report.role == "leader",

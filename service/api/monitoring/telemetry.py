@@ -37,7 +37,7 @@ blueprint = Blueprint("telemetry", __name__)
 
 
 @blueprint.get("/v1/agent/metrics")
-@permission(may_read("agent"))
+@permission(may_read("agent"), needs_data=False)
 def metrics() -> ResponseTuple:
     """Show the metrics of this node."""
     params = request_params(parse_for_write)

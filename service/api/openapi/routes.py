@@ -40,7 +40,7 @@ blueprint = NativeBlueprint(__name__, any_datacenter=True)
 
 
 @blueprint.get("/v1/openapi.json")
-@permission(OPEN)
+@permission(OPEN, needs_data=False)
 def describe() -> Schema:
     """Show this description."""
     return services().instance(_current_document)  # any client may ask, so do the work only once

@@ -27,7 +27,7 @@ class RequiredIndex:
         :param place: for a single existing key: the key's place in the shared memory
             (:func:`service.ipc.shared_memory.place_of`).
         """
-        if freshness.fresh or self._backend.node_state.refuses_reads:
+        if freshness.fresh:
             return None if freshness.consistent else self._backend.lease_index(place)
         try:
             applied, _ = self._state.versions()

@@ -79,7 +79,7 @@ class Cache:
         """
         backend = self._backend
         # The time in an entry can be forged. So the node's own contact limits the age, too.
-        usable = contact(backend).milliseconds < age_ms_max and not backend.node_state.refuses_reads
+        usable = contact(backend).milliseconds < age_ms_max
         settled = backend.settled_index() if usable else 0
         required = settled or self._reads.required.confirmed(Freshness(fresh=True))
         return self._reads.read(query, fresh=True, required=required), bool(settled)

@@ -299,13 +299,14 @@ def vitals_of(node: NodeContext, url: str) -> Vitals:
     """
     now = now_ms()
     server = node.running
+    _, reason = node.conditions.current
     base = Vitals(
         now,
         now - int(node.uptime_seconds * 1000),
         node.version,
         url,
         node.machine.free_bytes(),
-        node.waits_for,
+        reason,
         certificate_warnings=node.certificates.warnings,
         raft_warnings=node.raft_log.warnings,
     )

@@ -13,6 +13,7 @@ from service.agent import worker_requests as module
 from service.domain.levels import FEATURE_LEVEL
 from service.domain.results import CommandFailed, encode
 from service.ipc import protocol
+from service.ipc.condition import Condition
 from service.ipc.membership import Reply
 from service.ipc.shared_memory import LeaseView
 from service.settings import load
@@ -134,14 +135,15 @@ def test_request_times_out_if_no_cluster_forms() -> None:
     """
 
     async def scenario(node: Node) -> None:
-        node.waits_for = "waiting for n3 to form the cluster"
+        reason = "waiting for n3 to form the cluster"
+        node.conditions.report(Condition.JOINING, reason)
         node.ask(protocol.Propose([1, 2], [b"a", b"b"]))
         node.ask(protocol.Barrier(3))
         while len(node.worker.sent) < 2:  # noqa: ASYNC110 - the handler's own tasks run meanwhile
             await asyncio.sleep(0.001)
         assert node.worker.sent == [
-            protocol.Failed([1, 2], "no-leader", node.waits_for),
-            protocol.Failed([3], "no-leader", node.waits_for),
+            protocol.Failed([1, 2], "no-leader", reason),
+            protocol.Failed([3], "no-leader", reason),
         ]
         node.serve()
         await asyncio.sleep(0.01)
@@ -223,7 +225,15 @@ def test_worker_gets_the_node_state_on_connect_and_change() -> None:
     async def scenario(node: Node) -> None:
         node.greet()
         assert node.worker.last() == protocol.NodeState(
-            False, False, 0.0, 9, 4, False, "the cluster is not formed yet", level=FEATURE_LEVEL
+            False,
+            False,
+            0.0,
+            9,
+            4,
+            False,
+            "the cluster is not formed yet",
+            level=FEATURE_LEVEL,
+            condition=Condition.JOINING,
         )
         node.serve()
         node.server.observers[0]("anything")
@@ -307,11 +317,11 @@ def test_membership_requests_are_forwarded_and_answered() -> None:
             "the cluster is not formed yet",
             "rejected",
         )
-        node.waits_for = ""
+        node.conditions.clear(Condition.JOINING)
         node.serve(node.server, answer)
         assert await answered(node) == (200, {"asked": "x"})
         node.requests.retire()
-        node.waits_for = "this node was removed"
+        node.conditions.report(Condition.REMOVED, "this node was removed")
         status, refused = await answered(node)
         assert (status, refused["detail"]) == (503, "this node was removed")
         node.greet()

@@ -70,7 +70,7 @@ class Node(Agent):
         """The reason why the node is not ready."""
         if self.task.done():
             self.task.result()
-        return self.context.waits_for if self.context else "starting"
+        return self.context.conditions.current[1] if self.context else "starting"
 
     def is_settled(self) -> bool:
         """Whether the node votes, knows a leader, and has applied its first command."""

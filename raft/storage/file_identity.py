@@ -1,0 +1,31 @@
+"""Detects that an open file was deleted or replaced, which doesn't make writes to it fail."""
+
+import os
+from pathlib import Path
+
+from raft.errors import StorageDetached
+from raft.storage.failures import from_os
+
+
+class FileIdentity:
+    """Remembers which file a path refers to. Keep the file open so that its inode isn't reused."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._opened = path.stat()
+
+    def check(self) -> None:
+        """Verify that the path still refers to the same file.
+
+        :raises StorageDetached: if it doesn't.
+        :raises StorageFailed: if the path can't be checked.
+        """
+        operation = "checking the log files"
+        try:
+            found = self._path.stat()
+        except (FileNotFoundError, NotADirectoryError):
+            raise StorageDetached(operation, f"{self._path} was deleted or moved") from None
+        except OSError as error:
+            raise from_os(operation, error, self._path) from error
+        if not os.path.samestat(self._opened, found):
+            raise StorageDetached(operation, f"{self._path} was replaced by another file")
