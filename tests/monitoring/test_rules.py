@@ -95,6 +95,15 @@ CASES: dict[str, tuple[Series, list[str]]] = {
         each("raft_has_leader", "1x4 0 1x35") | {"n1 raft_is_leader": "1x4 0 1x35"},
         [],
     ),
+    "a node catches up": ({'n3 node_condition condition="ok"': "0x8 1x30"}, []),
+    "a node stays unready": (
+        {'n3 node_condition condition="ok"': "0x40"},
+        ['NodeNotReady instance="n3"'],
+    ),
+    "a data directory is deleted": (
+        {'n3 node_condition condition="data-deleted"': "0x4 1x35"},
+        ['DataAtRisk instance="n3",condition="data-deleted"'],
+    ),
     "no leader": (LEADERLESS, ["NoLeader"]),
     "a follower is cut off for a moment": ({"n3 raft_has_leader": "1x4 0x4 1x30"}, []),
     "all nodes are down": (down("n1") | down("n2") | down("n3"), ["NoLeader"]),

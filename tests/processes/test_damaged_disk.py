@@ -368,3 +368,4 @@ def test_a_node_whose_data_are_deleted_is_not_ready(tmp_path: Path) -> None:
         shutil.rmtree(node.data_dir)
         wait_until(lambda: "log.db was deleted" in node.unready(), "it says why it is not ready")
         assert "log.db was deleted" in node.status()["node"]["waits_for"]
+        assert node.status()["node"]["condition"] == "data-deleted"

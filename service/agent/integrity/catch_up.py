@@ -43,7 +43,7 @@ class CatchUp:
             self._save(self._target)
 
     def reason(self) -> str:
-        """Return why the node can't serve its data yet, or an empty string once it has caught up."""
+        """Return why the node can't serve its data yet, or an empty string if it can."""
         if self._target is not None and self._state.applied_index >= self._target:
             return ""
         return "this node started without data and hasn't caught up with the cluster yet"

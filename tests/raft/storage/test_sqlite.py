@@ -16,6 +16,7 @@ from raft.core.model import Boundary, Entry, EntryKind, HardState
 from raft.errors import (
     DirectoryLocked,
     InvariantViolation,
+    StorageDetached,
     StorageError,
     StorageFailed,
     StorageVersion,
@@ -305,3 +306,14 @@ def test_erasing_leaves_no_byte_of_removed_entries(store: SqliteLog, tmp_path: P
     with closing(SqliteLog(tmp_path)) as reopened:
         assert reopened.load() == (Boundary(5_000, 1), kept)
         assert (reopened.hard_state().term, reopened.get("name")) == (1, b"n1")
+
+
+def test_write_fails_after_the_files_are_replaced(store: SqliteLog, tmp_path: Path) -> None:
+    """Tools like rsync rename a copy over each file, so a restart wouldn't find the write."""
+    for name in ("log.db", "log.db-wal"):
+        (tmp_path / "copy").write_bytes((tmp_path / name).read_bytes())
+        (tmp_path / "copy").replace(tmp_path / name)
+    with pytest.raises(StorageDetached, match=r"log\.db-wal was replaced"):
+        store.put("record", b"value")
+    with pytest.raises(StorageDetached, match=r"log\.db was replaced"):
+        store.check_in_place()

@@ -11,6 +11,7 @@ import pytest
 from kvorum.addresses import Address
 from raft.storage.sqlite import SqliteLog
 from raft.testing.servers import until
+from service.agent.integrity.catch_up import CatchUp
 from service.agent.membership import bootstrap
 from service.agent.membership.identity import Identity
 from service.agent.raft_lifecycle import Ended, RaftLifecycle
@@ -136,12 +137,12 @@ def test_invited_founder_is_accepted_after_a_pause(monkeypatch: pytest.MonkeyPat
     resumed = asyncio.Event()
     start_raft = RaftLifecycle.run
 
-    async def start_c_late(lifecycle: RaftLifecycle, store: SqliteLog) -> Ended:
+    async def start_c_late(lifecycle: RaftLifecycle, store: SqliteLog, catch_up: CatchUp) -> Ended:
         if lifecycle._settings.name == "c":
             await lifecycle._http.stop()
             await resumed.wait()
             await lifecycle._http.start()
-        return await start_raft(lifecycle, store)
+        return await start_raft(lifecycle, store, catch_up)
 
     monkeypatch.setattr(RaftLifecycle, "run", start_c_late)
 

@@ -34,8 +34,8 @@ BUGS: tuple[Bug, ...] = (
         Promise.LINEARIZABLE,
         "A node that knows no leader answers reads from its own state.",
         "service/api/reads/required_index.py",
-        "if freshness.fresh or ",
-        "if (freshness.fresh and self._backend.node_state.leader_known) or ",
+        "if freshness.fresh:",
+        "if freshness.fresh and self._backend.node_state.leader_known:",
         "minority",
     ),
     Bug(

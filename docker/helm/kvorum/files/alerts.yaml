@@ -44,6 +44,23 @@ groups:
           summary: The leader of {{ $labels.job }} can't reach {{ $labels.peer }}.
           runbook_url: docs/operations/troubleshooting.md#a-dead-node
 
+      - alert: KvorumNodeNotReady
+        expr: group without (condition) (kvorum_node_condition{condition="ok"} == 0)
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The node {{ $labels.instance }} is running but not ready. Its /readyz says why.
+          runbook_url: docs/operations/monitoring.md#node-conditions
+
+      - alert: KvorumDataAtRisk
+        expr: kvorum_node_condition{condition=~"data-deleted|diverged"} == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: The node {{ $labels.instance }} may hold the last copy of some data. Don't restart or wipe it.
+          runbook_url: docs/operations/monitoring.md#node-conditions
+
       # A limit in entries would be too low for a busy cluster, and too high for a quiet one.
       - alert: KvorumFollowerLagging
         expr: |
