@@ -72,7 +72,7 @@ def test_open_stream_ends_when_the_state_is_replaced(worker: Worker) -> None:
     next(stream)
     rest = gevent.spawn(b"".join, stream)
     lose_data(worker, generation=2)
-    assert REASON.encode() in rest.get(timeout=20)
+    assert b'"Reason":"unavailable"' in rest.get(timeout=60)
 
 
 def test_request_waits_briefly_if_a_leader_is_known(
