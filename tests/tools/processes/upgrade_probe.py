@@ -44,5 +44,6 @@ class WriteProbe:
     def _write(self, port: int) -> None:
         with closing(Connection([port], 0)) as connection:
             while not self._stopping.wait(INTERVAL_SECONDS):
-                if connection.ask("PUT", "/v1/kv/probe").status == HTTPStatus.OK:
+                # Unlike a plain write, a check-and-set has to wait until it's applied.
+                if connection.ask("PUT", "/v1/kv/probe?cas=0").status == HTTPStatus.OK:
                     self._acknowledged.append(time.monotonic())
