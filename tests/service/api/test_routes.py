@@ -176,6 +176,18 @@ def test_livez_answers_and_readyz_names_what_is_missing(worker: Any) -> None:
     assert worker.call("GET", "/livez").status == 200
 
 
+def test_livez_fails_only_while_a_running_agent_is_silent(worker: Any) -> None:
+    """Any message revives the node, and an agent that isn't listening yet isn't hung."""
+    worker.client.silent_seconds = 29.9
+    worker.until(lambda: worker.call("GET", "/livez").status == 503)
+    worker.agent.tell(leader_known=False)
+    worker.until(lambda: worker.call("GET", "/livez").status == 200)
+    worker.agent.stop()
+    worker.until(lambda: not worker.client.connected)
+    worker.client.silent_seconds = 60
+    worker.until(lambda: worker.call("GET", "/livez").status == 200)
+
+
 def test_a_node_that_can_not_read_is_not_ready(
     worker: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
