@@ -12,7 +12,7 @@ from tests.tools.chaos.planted import BUGS, Bug
 from tests.tools.chaos.record import Promise
 from tests.tools.chaos.schedule import LEADER, Planned, episodes
 
-LOSE_A_VOTE = {"members", "wiped-disk", "older-copy"}
+LOSE_A_VOTE = {"members", "wiped-disk", "deleted-data", "older-copy"}
 
 
 def plan(seed: int, nodes: int = 3) -> list[list[Planned]]:

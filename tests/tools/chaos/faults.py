@@ -5,6 +5,7 @@ cluster must do the rest by itself.
 """
 
 import sys
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -14,6 +15,8 @@ from tests.support.containers import run
 from tests.tools.chaos.cluster import REDIS, Cluster
 
 EMPTY_DISK = "find /data -mindepth 1 -delete"
+STALL_SECONDS = 7.0
+"""Long enough for a node to detect a stall and transfer leadership."""
 
 
 @dataclass
@@ -138,6 +141,13 @@ def slow_disk(aim: Aim) -> Iterator[str]:
         yield f"the disk of {aim.node} needs {ms / 1000:g} s for each sync"
 
 
+def hung_state(aim: Aim) -> Iterator[str]:
+    """Writes to the state database hang."""
+    with aim.cluster.turned(aim.node, "state_hung", 1):
+        time.sleep(STALL_SECONDS)
+        yield f"writes to the state database hang on {aim.node}"
+
+
 def full_disk(aim: Aim) -> Iterator[str]:
     """A disk is full."""
     mode, effect = aim.random.choice(((1, "no file can grow"), (2, "every write fails")))
@@ -150,6 +160,15 @@ def wiped_disk(aim: Aim) -> Iterator[str]:
     aim.cluster.control("kill", aim.node)
     aim.cluster.on_machine(aim.node, EMPTY_DISK)
     yield f"{aim.node} is killed, and its disk is wiped"
+    aim.cluster.control("start", aim.node)
+
+
+def deleted_data(aim: Aim) -> Iterator[str]:
+    """Data is deleted under a running node."""
+    # The node may create or remove files meanwhile, which makes find fail.
+    aim.cluster.on_machine(aim.node, f"for _ in 1 2 3; do {EMPTY_DISK} && exit; done; exit 1")
+    yield f"the data directory is emptied while {aim.node} runs, and the node later restarts"
+    aim.cluster.control("stop", aim.node)
     aim.cluster.control("start", aim.node)
 
 
@@ -274,12 +293,13 @@ class Kind:
 
 
 _NETWORK = (minority, one_way, bridge, lost_packets, large_packets, new_address)
+_PROCESS = (stop_process, kill_process, pause_process)
 _CLAIMS = {
     # A node notices an older copy only if the others answer in time (docs/design/consensus.md).
     Claim.CLUSTER: (older_copy, rolling_restart),
-    Claim.VOTE: (members, wiped_disk),
+    Claim.VOTE: (members, wiped_disk, deleted_data),
     Claim.ALL_NODES: (kill_all,),
-    Claim.NODE: (stop, kill, pause, stop_process, kill_process, pause_process, full_disk),
+    Claim.NODE: (stop, kill, pause, *_PROCESS, full_disk, hung_state),
     Claim.REDIS: (kill_redis, pause_redis, full_redis, older_redis),
     Claim.NOTHING: (*_NETWORK, slow_disk, clock),
 }

@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from tests.support.containers import ClusterError
+from tests.support.containers import TOP, ClusterError
 from tests.tools.chaos import planted, project
 from tests.tools.chaos.cluster import Cluster
 from tests.tools.chaos.faults import KINDS
@@ -37,7 +37,9 @@ def main() -> int:
     options.output.mkdir(parents=True, exist_ok=True)
     print(f"Building the images, and starting {options.nodes} nodes. The seed is {options.seed}.")
     try:
-        with project.started(options.nodes, options.plant, options.output) as cluster:
+        with project.started(
+            options.nodes, options.plant, options.output, options.source
+        ) as cluster:
             record = _run(cluster, options)
             print("Removing the containers.")
     except (ClusterError, KeyboardInterrupt) as error:
@@ -57,6 +59,7 @@ def _parse() -> argparse.Namespace:
     add("--faults", type=_some_of(KINDS), help=f"only some of: {', '.join(KINDS)}")
     add("--workloads", type=_some_of(WORKLOADS), help=f"only some of: {', '.join(WORKLOADS)}")
     add("--plant", choices=[bug.name for bug in planted.BUGS], help="a bug that must be caught")
+    add("--source", type=Path, default=TOP, help="build the nodes from another checkout")
     add("--output", type=Path, default=Path("build/chaos"), help="the folder for the report")
     options = parser.parse_args()
     if not 0 < options.minutes <= 24 * 60:
@@ -104,12 +107,12 @@ def _describe(record: Record, options: argparse.Namespace) -> None:
     """Add what is needed to repeat the run."""
     settings = f"SEED={options.seed} MINUTES={options.minutes:g} NODES={options.nodes}"
     record.command = f"make chaos {settings}"
-    if options.faults or options.workloads:
+    if options.faults or options.workloads or options.source != TOP:
         given = [argument for argument in sys.argv[1:] if not argument.startswith("--seed=")]
         seed = [] if "--seed" in given else ["--seed", str(options.seed)]
         record.command = " ".join([".venv/bin/python -m tests.tools chaos", *given, *seed])
     record.planted = options.plant.sentence if options.plant else ""
-    record.version = document.tested_version()
+    record.version = document.tested_version() if options.source == TOP else str(options.source)
     record.machine = document.machine()
 
 

@@ -26,11 +26,12 @@ AWAIT_CERTIFICATE = 'until test -s "$$KVORUM_PEER_TLS_CERT"; do sleep 0.1; done;
 
 
 @contextmanager
-def started(nodes: int, bug: Bug | None, logs: Path) -> Iterator[Cluster]:
+def started(nodes: int, bug: Bug | None, logs: Path, source: Path) -> Iterator[Cluster]:
     """Build the images, start a cluster, and remove it after the block.
 
     :param bug: is planted in every node, or in the commands that this process starts from now on.
     :param logs: the folder that gets the log of each node at the end.
+    :param source: the checkout to build the nodes from.
     :raises ClusterError: Docker has failed.
     """
     ports = dict(zip((f"node{n + 1}" for n in range(nodes)), _free_ports(), strict=False))
@@ -38,7 +39,7 @@ def started(nodes: int, bug: Bug | None, logs: Path) -> Iterator[Cluster]:
     folder = str(Path(__file__).with_name("image"))
     build = ["docker", "build", "--tag", MACHINE_IMAGE, "--build-arg", base, folder]
     containers.run(build, BUILD_SECONDS_MAX)
-    with containers.built_image("chaos") as name, tempfile.TemporaryDirectory() as work:
+    with containers.built_image("chaos", source) as name, tempfile.TemporaryDirectory() as work:
         file = Path(work, "compose.json")
         mounts = _plant(bug, name, Path(work)) if bug else []
         file.write_text(json.dumps(_project(name, ports, mounts)))

@@ -23,6 +23,7 @@ class Promise(Enum):
     GATES = "No change is written without its gate's pass."
     SIDECARS = "A sidecar serves whole revisions, and the old values after a withdrawal."
     CACHED = "A cached read is never older than its node's state or acknowledged writes."
+    STALE = "A stale read never reports a key missing that every node had and nobody deleted."
     LOGINS = "The secret of a login works until its logout or expiry, and never afterwards."
     RECOVERY = "The cluster recovers from each fault by itself."
     EQUAL = "All nodes hold equal state."

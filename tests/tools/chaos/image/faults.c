@@ -1,10 +1,12 @@
-/* Preloaded into every process of a node: a slow disk, a full disk, and a wrong time of day.
+/* Preloaded into every process of a node: a slow, hung, or full disk, and a wrong time of day.
  * Monotonic clocks stay right (docs/design/reads.md). cluster.py turns the knobs while the node runs. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <stdint.h>
+#include <stdio.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <sys/time.h>
@@ -13,7 +15,7 @@
 
 #define REAL(name) ({ static __typeof__(name) *real; real ? real : (real = dlsym(RTLD_NEXT, #name)); })
 
-static volatile struct { int64_t sync_ms, disk_full, clock_seconds; } none, *knobs = &none;
+static volatile struct { int64_t sync_ms, disk_full, clock_seconds, state_hung; } none, *knobs = &none;
 static dev_t data_device;
 
 __attribute__((constructor)) static void map_knobs(void) {
@@ -36,11 +38,21 @@ static int no_space(int file, off_t offset, size_t bytes) {
     return errno = ENOSPC;
 }
 
+/* Block writes to the state database and its WAL. The Raft log keeps working. */
+static void hang_on_state(int file) {
+    char link[32], path[256] = {0};
+    if (!knobs->state_hung) return;
+    snprintf(link, sizeof link, "/proc/self/fd/%d", file);
+    if (readlink(link, path, sizeof path - 1) < 0 || !strstr(path, "/data/state-")) return;
+    while (knobs->state_hung) usleep(50000);
+}
+
 ssize_t write(int file, const void *data, size_t bytes) {
     return no_space(file, -1, bytes) ? -1 : REAL(write)(file, data, bytes);
 }
 
 ssize_t pwrite(int file, const void *data, size_t bytes, off_t offset) {
+    hang_on_state(file);
     return no_space(file, offset, bytes) ? -1 : REAL(pwrite)(file, data, bytes, offset);
 }
 

@@ -13,6 +13,7 @@ from tests.tools.chaos.workloads.protection import Protection
 from tests.tools.chaos.workloads.rollouts import Rollouts
 from tests.tools.chaos.workloads.settings import Settings
 from tests.tools.chaos.workloads.sidecars import Sidecars
+from tests.tools.chaos.workloads.stale import Stale
 from tests.tools.chaos.workloads.turnover import Turnover
 from tests.tools.chaos.workloads.writes import Writes
 
@@ -27,6 +28,7 @@ WORKLOADS: dict[str, Callable[[Run], Workload]] = {
     "protection": Protection,
     "sidecars": Sidecars,
     "cached": Cached,
+    "stale": Stale,
     "logins": Logins,
     "equal": Equal,  # last, because the other checks write
 }

@@ -22,8 +22,9 @@ from tests.tools.chaos.workloads import key_order
 from tests.tools.chaos.workloads.key_order import MISSING, Operation, Version
 
 PREFIX = "chaos/keys/"
-KEYS = ("a", "b", "c", "d")
-DELETED = ("c", "d")
+KEYS = ("a", "b", "c1", "c2")
+DELETED_PREFIX = "c"
+DELETED = tuple(key for key in KEYS if key.startswith(DELETED_PREFIX))
 """Only these keys are deleted, because a deletion of unknown outcome excuses a missing key."""
 WRITERS = 3
 WRITES_PER_SECOND = 48
@@ -158,7 +159,8 @@ def _get_together(connection: Connection, round_: Round, dice: Random, query: st
 
 def _write(connection: Connection, round_: Round, dice: Random) -> Operation:
     """Send a write of any kind, with a new value."""
-    request = dice.choices((_put, _cas, _delete, _write_together, _invalid), (7, 4, 2, 6, 1))[0]
+    requests = (_put, _cas, _delete, _delete_prefix, _write_together, _invalid)
+    request = dice.choices(requests, (7, 4, 2, 1, 6, 1))[0]
     write = request(connection, round_, dice, f"{dice.getrandbits(48):012x}")
     write.refused |= write.answer.outcome is Outcome.REJECTED
     if request is not _invalid and write.answer.outcome is Outcome.ANSWERED:
@@ -187,6 +189,13 @@ def _delete(connection: Connection, round_: Round, dice: Random, _value: str) ->
     key = dice.choice(DELETED)
     answer = connection.send("DELETE", f"/v1/kv/{round_.prefix}{key}")
     return Operation(f"DELETE {key}", answer, {key: ""}, refused=_is_false(answer))
+
+
+def _delete_prefix(connection: Connection, round_: Round, _dice: Random, _value: str) -> Operation:
+    target = f"{DELETED_PREFIX}?recurse"
+    answer = connection.send("DELETE", f"/v1/kv/{round_.prefix}{target}")
+    writes = dict.fromkeys(DELETED, "")
+    return Operation(f"DELETE {target}", answer, writes, refused=_is_false(answer))
 
 
 def _write_together(connection: Connection, round_: Round, dice: Random, value: str) -> Operation:
