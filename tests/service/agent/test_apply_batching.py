@@ -159,6 +159,20 @@ def test_unapplied_entries_count_towards_max_stale(streaming: ApplyBatching) -> 
     run(scenario)
 
 
+def test_a_stuck_batch_counts_toward_max_stale() -> None:
+    """Heartbeats keep arriving, but the follower's state isn't getting any newer."""
+
+    async def scenario(node: Node) -> None:
+        node.serve()
+        node.server.leads = False
+        node.server.applier.watchdog.call_seconds = 1_000
+        behind = node.greet().last().contact
+        node.server.applier.watchdog.call_seconds = 0
+        assert node.greet().last().contact - behind >= 1_000
+
+    run(scenario)
+
+
 def test_large_batch_reports_its_changed_keys_up_to_a_byte_limit() -> None:
     """Otherwise each batch would evaluate all blocking queries. But the keys must fit a frame."""
     changes = ChangeLog()
