@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from service.errors import NoLeader
+from service.ipc.condition import Condition
 
 TEXT = "text/plain; charset=utf-8"
 LEADER = "127.0.0.1:8300"
@@ -186,6 +187,14 @@ def test_livez_fails_only_while_a_running_agent_is_silent(worker: Any) -> None:
     worker.until(lambda: not worker.client.connected)
     worker.client.silent_seconds = 60
     worker.until(lambda: worker.call("GET", "/livez").status == 200)
+
+
+def test_livez_never_fails_once_the_data_is_deleted(worker: Any) -> None:
+    """A restart would close the last handles to the deleted files."""
+    worker.agent.tell(condition=Condition.DATA_DELETED)
+    worker.until(lambda: worker.client.node_state.condition is Condition.DATA_DELETED)
+    worker.client.silent_seconds = 60
+    assert worker.call("GET", "/livez").status == 200
 
 
 def test_a_node_that_can_not_read_is_not_ready(

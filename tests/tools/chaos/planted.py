@@ -220,6 +220,16 @@ BUGS: tuple[Bug, ...] = (
         "pass",
         "older-redis",
     ),
+    # Stale reads
+    Bug(
+        "empty-node",
+        Promise.STALE,
+        "A node with an empty disk answers stale reads before it has caught up.",
+        "service/api/reads/queries.py",
+        "(state := self._backend.node_state).lacks_data:",
+        "False:",
+        "wiped-disk",
+    ),
     # Login
     Bug(
         "silent-logout",
