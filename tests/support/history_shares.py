@@ -1,8 +1,9 @@
 """Compares the shares of the history with a recount."""
 
+from collections import Counter
 from sqlite3 import Connection
 
-from service.features.history import rows, shares
+from service.features.history import level6, rows, shares
 
 _RECOUNT = f"""
     SELECT actor, sum(record), total(value) FROM (
@@ -23,4 +24,10 @@ def check_shares(connection: Connection) -> int:
     assert not shares.backlog(connection)
     assert connection.execute(_SHARES).fetchall() == recount
     assert rows.read_ledger(connection).bytes == sum(record + value for _, record, value in recount)
+    if not level6.is_active(connection):
+        totals = Counter[int]()
+        for writer, record, value in recount:
+            totals[shares.token_of(writer)] += record + value
+        ranked = connection.execute("SELECT id, token_bytes FROM writers ORDER BY id").fetchall()
+        assert ranked == [(writer, totals[shares.token_of(writer)]) for writer, _, _ in recount]
     return len(recount)
