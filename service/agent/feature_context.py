@@ -200,7 +200,7 @@ class FeatureContext:
         See docs/design/members.md.
         A task that compares stored times with the clock must do nothing while this is False.
         """
-        return self.node.discovery is not None and self.node.discovery.clock_agrees()
+        return self.node.clock_agrees()
 
 
 Register = Callable[[FeatureContext], None]

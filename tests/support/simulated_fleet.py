@@ -53,6 +53,7 @@ class Fleet(Agents):
         super().__init__(worker)
         self.token = token
         self.term = 1
+        self.clock_agrees = lambda: True
         self.processes: list[Process] = []
         self.proposed: list[Command] = []
         self.node = self.nodes[0]

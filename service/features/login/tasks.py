@@ -9,6 +9,7 @@ from service.domain.results import failure
 from service.features.login import rows
 
 PAUSE_SECONDS = 60.0
+CLOCK_RETRY_SECONDS = 2.0
 GRACE_MS = 60_000
 """An expired login stays this long, so that the history can still name its last writes. Workers
 refuse the secret from the moment of its expiry.
@@ -20,8 +21,10 @@ async def reap(context: FeatureContext) -> float | None:
     until_ms = time.time_ns() // 1_000_000 - GRACE_MS
     due = context.read(partial(rows.expired_logins, until_ms=until_ms))
     unused = context.read(rows.unused_identities)
-    if not (due or unused) or not context.clock_agrees():
+    if not (due or unused):
         return None
+    if not context.clock_agrees():
+        return CLOCK_RETRY_SECONDS
     (result,) = await context.propose(ReapLogins(until_ms))
     return 0 if len(due) == rows.REAPED_MAX and not failure(result) else None
 

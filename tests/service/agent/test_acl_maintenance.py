@@ -62,6 +62,7 @@ class Node:
         self.restart()
         self.now_ns = 1_000 * SECOND_NS
         self.leads = True
+        self.clock_agrees = True
         self.leader = "n1"
         self.failing = 0
         self.proposed: list[Command] = []
@@ -75,6 +76,7 @@ class Node:
             self._settings,
             AclSwitch(self._settings, lambda _: None),
             self.told.append,
+            clock_agrees=lambda: self.clock_agrees,
         )  # type: ignore[arg-type]  # stands in for the server
 
     async def propose(self, data: list[bytes]) -> list[bytes]:
@@ -217,6 +219,18 @@ def test_leader_deletes_a_token_when_it_expires(
     settle(node)
     assert node.proposed[before:] == [ReapTokens()]
     assert set(node.acl().tokens) == {ANONYMOUS_ID, "1" * 36}
+
+
+def test_leader_with_a_wrong_clock_deletes_no_tokens(make_node: Callable[..., Node]) -> None:
+    """Deletion is permanent, so it waits until a majority agrees on the time."""
+    node = make_node(enabled="true")
+    settle(node)
+    node.put(token(lifetime_ns=90 * SECOND_NS))
+    node.now_ns += 1_000 * SECOND_NS
+    node.clock_agrees = False
+    assert node.maintenance.due() is None
+    node.clock_agrees = True
+    assert node.maintenance.due() == ReapTokens()
 
 
 def test_tokens_are_not_read_while_the_acl_is_unchanged(make_node: Callable[..., Node]) -> None:

@@ -1,6 +1,7 @@
 """Old deletions are forgotten after a while, on the leader's word."""
 
 import asyncio
+import math
 from typing import Any
 
 import pytest
@@ -38,11 +39,14 @@ def _fast(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tombstones, "INTERVAL_SECONDS", 0)
 
 
-def run(server: Server, looks: int) -> None:
+def run(server: Server, looks: int, *, wrong_clock_from: float = math.inf) -> None:
     """Let it go on until it has looked so often."""
 
+    def clock_agrees() -> bool:
+        return server.looks < wrong_clock_from
+
     async def main() -> None:
-        task = asyncio.create_task(tombstones.run(server, server.data_index))  # type: ignore[arg-type]  # stands in for it
+        task = asyncio.create_task(tombstones.run(server, server.data_index, clock_agrees))  # type: ignore[arg-type]  # stands in for it
         while server.looks < looks:  # noqa: ASYNC110 - the task runs meanwhile
             await asyncio.sleep(0)
         task.cancel()
@@ -61,6 +65,14 @@ def test_tombstones_are_kept_for_fifteen_cleanup_intervals() -> None:
     server = Server(leads=True)
     run(server, tombstones.KEEP_INTERVALS + 3)
     assert server.proposed[:2] == [ReapTombstones(10), ReapTombstones(20)]
+
+
+def test_wrong_clock_postpones_the_cleanup_for_a_limited_time() -> None:
+    """A brief jump can't cancel a restore, and lasting skew can't make tombstones pile up."""
+    server = Server(leads=True)
+    first = tombstones.KEEP_INTERVALS + 1
+    run(server, first + tombstones.POSTPONED_MAX + 2, wrong_clock_from=first)
+    assert server.proposed[0] == ReapTombstones(10 * (tombstones.POSTPONED_MAX + 1))
 
 
 def test_follower_never_proposes_a_tombstone_cleanup() -> None:
