@@ -18,7 +18,9 @@ from raft.storage.failures import from_os
 log = logging.getLogger(__name__)
 
 _STATE = re.compile(r"CURRENT(\.new)?|state-.*|capture-.*")
-_WHOLE = re.compile(rf"log\.(db|db-wal|db-shm|db-journal|witness)|snapshots|{_STATE.pattern}")
+_WHOLE = re.compile(
+    rf"log\.(db|db-wal|db-shm|db-journal|witness)|snapshots|catch-up-index|{_STATE.pattern}"
+)
 _TIME = r"[0-9]{8}T[0-9]{6}\.[0-9]{6}Z"
 _UNFINISHED = ".unfinished"
 
