@@ -8,6 +8,7 @@ COMMANDS = {
     "compare": ("compare.main", "speed beside Consul, etcd or another checkout (15 minutes)"),
     "failover": ("failover", "time from killing the leader to the next acknowledged write"),
     "million": ("million", "a million keys, here and in Consul: load, memory, disk, restart"),
+    "writers": ("writers", "CPU per write with a full history, after 20 and 10,000 tokens"),
 }
 """The module and the summary of each command. A module is imported only when its command runs."""
 
