@@ -107,10 +107,10 @@ class Digests:
             found = self._found.get(index)
         return found or StateDigest(Stage.BEHIND if applied < index else Stage.MISSED)
 
-    def is_computing(self) -> bool:
-        """Return whether a digest is being computed."""
+    def latest_index(self) -> int:
+        """Return the log index of the last comparison this node took part in, or 0."""
         with self._lock:
-            return self._thread is not None and self._thread.is_alive()
+            return max(self._found, default=0)
 
     def stop(self) -> None:
         """Cancel the computation of a digest, and wait until its thread has ended. Idempotent."""

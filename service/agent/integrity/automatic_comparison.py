@@ -36,23 +36,24 @@ class AutomaticComparison:
     """Compares the replicas hourly and on request, while this node is the leader.
 
     :param gather: collects every member's digest at a log index (``StateComparison.gather``).
-    :param is_busy: returns whether a digest is being computed. A new comparison would cancel it.
+    :param latest_index: returns the log index of the last comparison, manual or not, or 0.
     :param clock: returns monotonic time, in seconds.
     """
 
     def __init__(
         self,
         gather: Gather,
-        is_busy: Callable[[], bool],
+        latest_index: Callable[[], int],
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._gather = gather
-        self._is_busy = is_busy
+        self._latest_index = latest_index
         self._clock = clock
         self._not_before = clock()
         self._due = clock() + STARTUP_SECONDS
         self._requested = ""
         self._differences = 0
+        self._waiting_since: float | None = None
 
     @property
     def numbers(self) -> dict[str, float]:
@@ -84,18 +85,27 @@ class AutomaticComparison:
         :raises RaftError: if the comparison couldn't be started. It remains due.
         """
         now = self._clock()
-        if now < (self._not_before if self._requested else self._due) or self._is_busy():
+        if now < (self._not_before if self._requested else self._due):
             return
-        if len(server.status().configuration.members) == 1:
+        if len(server.status().configuration.members) == 1 or await self._should_wait(now):
             return
         (result,) = await server.propose([encode(CheckState())])
         reason, self._requested = self._requested or "scheduled", ""
+        self._waiting_since = None
         self._due = now + RETRY_SECONDS
         response = await self._wait_for_verdict(decode(result).index)
         self._not_before = self._clock() + GAP_SECONDS_MIN
         if response["verdict"] == "equal":
             self._due = now + INTERVAL_SECONDS
         self._report(response, reason)
+
+    async def _should_wait(self, now: float) -> bool:
+        """Let members finish the previous comparison, since a new one would cancel it."""
+        if self._waiting_since is None:
+            self._waiting_since = now
+        if not (index := self._latest_index()) or now >= self._waiting_since + TIMEOUT_SECONDS:
+            return False
+        return any(node["stage"] == "computing" for node in (await self._gather(index))["nodes"])
 
     async def _wait_for_verdict(self, index: int) -> dict[str, Any]:
         deadline = self._clock() + TIMEOUT_SECONDS
