@@ -12,9 +12,12 @@ from enum import Enum, auto
 from random import Random
 
 from tests.support.containers import run
+from tests.tools.chaos import observer
 from tests.tools.chaos.cluster import REDIS, Cluster
 
 EMPTY_DISK = "find /data -mindepth 1 -delete"
+START_SECONDS_MAX = 60.0
+EMPTY_SECONDS = 2.0
 STALL_SECONDS = 7.0
 """Long enough for a node to detect a stall and transfer leadership."""
 
@@ -169,7 +172,15 @@ def deleted_data(aim: Aim) -> Iterator[str]:
     aim.cluster.on_machine(aim.node, f"for _ in 1 2 3; do {EMPTY_DISK} && exit; done; exit 1")
     yield f"the data directory is emptied while {aim.node} runs, and the node later restarts"
     aim.cluster.control("stop", aim.node)
-    aim.cluster.control("start", aim.node)
+    # An empty node usually catches up before its web server starts. Keep it isolated until
+    # clients have had a chance to read from it.
+    with aim.cluster.dropping(_both_ways([aim.node], aim.others)):
+        aim.cluster.control("start", aim.node)
+        url = f"{aim.cluster.urls[aim.node]}/livez"
+        deadline = time.monotonic() + START_SECONDS_MAX
+        while not observer.ask(url)[0] and time.monotonic() < deadline:
+            time.sleep(0.2)
+        time.sleep(EMPTY_SECONDS)
 
 
 def older_copy(aim: Aim) -> Iterator[str]:

@@ -228,7 +228,7 @@ BUGS: tuple[Bug, ...] = (
         "service/api/reads/queries.py",
         "(state := self._backend.node_state).lacks_data:",
         "False:",
-        "wiped-disk",
+        "deleted-data",
     ),
     # Login
     Bug(
