@@ -8,6 +8,7 @@
     ├── CommandUnknown            the command belongs to a later version
     ├── UpgradeNeeded             the next log entry has a command of a later version
     ├── StateUnreadable           the state file can't be opened
+    │   ├── DataTooOld            the data is from below the baseline feature level
     │   └── StateDamaged          the state file is damaged
     ├── ForeignDirectory          the data directory belongs to another node
     ├── FormationFailed           the members' settings or releases don't fit, or a name is in use
