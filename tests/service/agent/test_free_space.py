@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
+from service.agent.integrity.free_space import ReclaimSchedule, Usage
 from service.agent.integrity.full_disk import MIB
-from service.agent.tasks.free_space import ReclaimSchedule, Usage
 
 WASTEFUL = Usage(used_bytes=80 * MIB, free_bytes=40 * MIB)
 

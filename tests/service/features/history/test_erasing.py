@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from raft.errors import NodeStopped
+from service.agent.integrity.free_space import Usage, read_usage
 from service.agent.machine import ObservedMachine
-from service.agent.tasks.free_space import Usage, read_usage
 from service.domain import codec, results
 from service.domain.commands import Command, KvDeleteTree, KvPut, RestoreBegin, RestorePart
 from service.domain.entries import Row
