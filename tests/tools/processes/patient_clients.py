@@ -17,8 +17,7 @@ PREFIX = "own/"
 FAILURE = 500
 """From this status on a request has failed; below it, it was answered."""
 PAUSE_SECONDS = 0.02
-RENEWED_EVERY = 20
-"""So many writes, which take much less than the TTL."""
+RENEW_SECONDS = 1.0
 SESSION = json.dumps({"TTL": "30s", "LockDelay": "0s"}).encode()
 
 
@@ -62,9 +61,11 @@ class Client(threading.Thread):
         lock = f"{self._prefix}lock"
         self._ask("PUT", f"/v1/kv/{lock}?acquire={session}", lock.encode())
         self._written[lock] = lock.encode()
+        renew_at = time.monotonic()
         for number in count():
             self._write(f"{self._prefix}{number if number % 2 else 'latest'}", b"%d" % number)
-            if number % RENEWED_EVERY == 0:
+            if time.monotonic() >= renew_at:
+                renew_at = time.monotonic() + RENEW_SECONDS
                 self._ask("PUT", f"/v1/session/renew/{session}")
                 self._expect(session in self._ask("GET", f"/v1/kv/{lock}").body.decode(), lock)
             if self.stopping.wait(self._pause_seconds):

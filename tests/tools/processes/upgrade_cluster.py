@@ -4,6 +4,7 @@ import os
 import re
 import subprocess
 import sys
+from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,7 @@ CURRENT = sys.executable
 """Releases are identified by their environment's interpreter. This one runs the working tree."""
 COMPACTED = "are erased from this node's files"
 INSTALLED = "installed a snapshot"
+OUTCOME_UNKNOWN = 9
 STATE_SCAN_SECONDS = 600
 """The timeout for hashing or copying the state, which takes minutes on a busy machine."""
 
@@ -59,13 +61,13 @@ class UpgradeCluster:
         """Save the responses that :meth:`check_data` expects from now on."""
         self._remembered = self._read_data(self.cluster.leader())
 
-    def follow_guide(self, heading: str) -> None:
+    def follow_guide(self, heading: str, exit_codes: Collection[int] = (0,)) -> None:
         """Run the commands in one section of the upgrade guide, exactly as printed."""
         section = GUIDE.read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
         (commands,) = re.findall(r"(?s)```sh\n(.*?)```", section)
-        self.shell(commands)
+        self.shell(commands, exit_codes)
 
-    def shell(self, commands: str) -> None:
+    def shell(self, commands: str, exit_codes: Collection[int] = (0,)) -> None:
         """Run shell commands against the leader, using the CLI from the leader's release."""
         leader = self.cluster.leader()
         environment = {
@@ -82,11 +84,12 @@ class UpgradeCluster:
             timeout=STATE_SCAN_SECONDS,
             check=False,
         )
-        assert result.returncode == 0, result
+        assert result.returncode in exit_codes, result
 
     def compact_logs(self) -> None:
         """Follow the guide's compaction step, and wait for every node to finish it."""
-        self.follow_guide("Compact the Raft log")
+        # With a full history, the purge can outlast its request. The logs show whether it worked.
+        self.follow_guide("Compact the Raft log", exit_codes=(0, OUTCOME_UNKNOWN))
         wait_until(
             lambda: all(COMPACTED in node.log() for node in self.cluster.nodes),
             "every node has compacted its log",
