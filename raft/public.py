@@ -63,6 +63,7 @@ from raft.errors import RaftError as RaftError
 from raft.errors import ReadRefused as ReadRefused
 from raft.errors import Rejected as Rejected
 from raft.errors import StorageCorrupt as StorageCorrupt
+from raft.errors import StorageDetached as StorageDetached
 from raft.errors import StorageError as StorageError
 from raft.errors import StorageFailed as StorageFailed
 from raft.errors import StorageFull as StorageFull

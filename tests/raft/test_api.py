@@ -62,7 +62,7 @@ def test_the_public_server_methods_keep_their_signatures() -> None:
         "observe": ["observer"],
         "failure": [],
         "propose": ["commands", "within"],
-        "barrier": ["within", "lease"],
+        "barrier": ["within", "lease", "always_forward"],
         "change": ["wanted", "within", "seen"],
         "read": ["function", "within", "lease"],
         "snapshot": [],
