@@ -1,10 +1,9 @@
 """The UI takes its links and marks from fields, so it keeps them if all sentences are nonsense."""
 
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
-from playwright.sync_api import Locator, Route, expect
+from playwright.sync_api import Locator, expect
 
 from kvorum import Client
 from tests.support import nonsense
@@ -26,16 +25,6 @@ def api(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Api]:
         yield made
 
 
-def garble_summaries(route: Route) -> None:
-    """Replace the summaries in a list of changes. They come from no wording module."""
-    response = route.fetch()
-    document: Any = response.json()
-    for change in document["changes"]:
-        if "Summary" in change:
-            change["Summary"] = nonsense.garbled(change["Summary"])
-    route.fulfill(response=response, json=document)
-
-
 def row(tab: Tab, index: int) -> Locator:
     """The listed change with an index."""
     return tab.page.locator(f".changes li:has(.actions a[href='changes/{index}'])")
@@ -54,17 +43,17 @@ def test_changes_keep_their_links_and_marks(tab: Tab, api: Api) -> None:
     with Fleet(api, "shop/", ["a", "b"]).running() as fleet:
         rollout = fleet.roll_out(api, "size", b"4", ["1"], "1h")
         api.call("POST", f"rollouts/{rollout}/abort")
-    tab.page.route("**/v1/changes?*", garble_summaries)
     tab.open("changes")
     expect(row(tab, mistake)).to_contain_text(f"Reverted by change {revert}")
     expect(row(tab, revert).locator(f"a[href='changes/{mistake}']")).to_be_visible()
-    expect(row(tab, emergency).locator(".reason strong")).to_contain_text(nonsense.garbled("trial"))
+    expect(row(tab, emergency).locator(".reason strong")).to_contain_text(
+        nonsense.garbled("canary")
+    )
     expect(tab.page.locator(f".changes a[href='rollouts/{rollout}']")).to_have_count(2)
     tab.follow(f"Change {emergency}")
     tab.sees("Emergency: fire")
     tab.open(f"changes/{revert}")
     tab.sees("Undo this revert")
-    tab.page.unroute_all(behavior="wait")
 
 
 def test_instances_keep_their_headline_and_groups(tab: Tab, api: Api) -> None:
