@@ -11,6 +11,7 @@ from unittest.mock import patch
 
 from service.domain.codec import encode, stamp
 from service.domain.commands import KvDelete, KvDeleteTree, KvPut, ReapTombstones
+from service.domain.history import SetRetention
 from service.features.state import REGISTRY
 from service.store import statements
 from service.store.disk import wal
@@ -36,6 +37,8 @@ class KvSubject:
 
     def command(self, index: int, term: int) -> bytes:
         """Always the same for an index and a term."""
+        if index == 1:  # old values would make each fingerprint slower than the last
+            return stamp(encode(SetRetention(rules={b"key/": False})), index)
         chosen = random.Random(f"{index}/{term}")
         key = b"key/%d/%d" % (chosen.randrange(3), chosen.randrange(10))
         rare = (

@@ -17,7 +17,7 @@ from tests.tools.crashes.main import (
 from tests.tools.crashes.plan import FOLLOWER, LEADER, RECEIVER, Apply, Arrive, Compact, Operation
 from tests.tools.crashes.recording import NoRecorder, build
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow]
+pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(900)]
 SUBJECT = "tests.support.crash_subject:KvSubject"
 IMAGES = 60
 
