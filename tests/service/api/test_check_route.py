@@ -25,6 +25,7 @@ class Backend:
     """
 
     met = False
+    node_state = MagicMock(lacks_data=False)
 
     def __init__(self, error: BackendError | None = None) -> None:
         self.error = error
