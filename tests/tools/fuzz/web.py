@@ -129,7 +129,9 @@ class Path(NamedTuple):
 @cache
 def paths() -> tuple[Path, ...]:
     """Every path of the application, with its methods."""
-    app = create_app(MagicMock(), MagicMock(), load({}), BLUEPRINTS)
+    backend = MagicMock()
+    backend.node_state.lacks_data = False
+    app = create_app(backend, MagicMock(), load({}), BLUEPRINTS)
     client = app.test_client()
     found = [Path(rule, ("GET",)) for rule in _FILES]
     for rule in app.url_map.iter_rules():
