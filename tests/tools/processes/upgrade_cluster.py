@@ -142,10 +142,17 @@ class UpgradeCluster:
         assert result["verdict"] == "equal", result
         print(f"digests match on {len(result['nodes'])} nodes at index {index}", flush=True)
 
-    def check_data(self) -> None:
-        """Assert that every node still returns the remembered data and history."""
+    def check_data(self, *, after_restore: bool = False) -> None:
+        """Assert that every node still returns the remembered data and history.
+
+        :param after_restore: ignore login identities. A restore ends all logins, and the leader
+            removes their identities at some point in the next minute.
+        """
         for node in self.cluster.nodes:
-            differences = lost(self._remembered, self._read_data(node))
+            expected, actual = self._remembered, self._read_data(node)
+            if after_restore:
+                expected, actual = _without_logins(expected), _without_logins(actual)
+            differences = lost(expected, actual)
             assert not differences, f"{node.name} returns different data: {differences}"
 
     def check(self) -> None:
@@ -164,3 +171,8 @@ class UpgradeCluster:
         for change in changes.values():
             change.pop("Summary", None)  # a release may reword it
         return self.data.shown(node) | {"changes": changes}
+
+
+def _without_logins(data: dict[str, Any]) -> dict[str, Any]:
+    tokens = [token for token in data["acl/tokens"] if not token.get("AuthMethod")]
+    return data | {"acl/tokens": tokens}
