@@ -20,7 +20,7 @@ from tests.support.ui.shop import Api
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(900)]
 
 PROGRAM = """
-import dataclasses, os, signal, sys, kvorum
+import dataclasses, os, sys, time, kvorum
 App = dataclasses.make_dataclass("App", [("retries", int), ("banner", str)])
 
 def healthy():
@@ -33,7 +33,8 @@ name = str(os.getpid())
 settings = kvorum.settings(App, sys.argv[1:], name=name, timings=timings)
 settings.health_check(healthy)
 kvorum.register()
-signal.pause()
+while True:  # unlike signal.pause(), this handles a signal that arrives just before the call
+    time.sleep(1)
 """
 
 
