@@ -2,6 +2,7 @@
 
 import errno
 import os
+import shutil
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -103,12 +104,62 @@ def test_folders_last_and_no_moment_shows_a_mixture(
 def test_tree_keeps_its_group_modes_and_empty_folders(tmp_path: Path) -> None:
     """A placeholder that can't be a folder is ignored."""
     group_id = os.getegid() or 33
+    (tmp_path / "out").mkdir(mode=0o700)
     files = files_of({"a": b"", "hooks/up": b""}, [], ["conf.d/", "a/", "a/b/", "../", ""])
     Directory(tmp_path / "out", Access([("*", 0o640), ("hooks/*", 0o750)], group_id)).switch(files)
     paths = [tmp_path / "out", *(tmp_path / "out/current").rglob("*")]
     modes = {path.name: path.stat().st_mode & 0o777 for path in paths}
     assert modes == {"out": 0o750, "a": 0o640, "hooks": 0o750, "up": 0o750, "conf.d": 0o750}
     assert {path.stat().st_gid for path in paths} == {group_id}
+
+
+@pytest.mark.parametrize(("before", "after"), [(0o600, 0o644), (0o644, 0o600)])
+def test_restart_applies_a_new_mode(tmp_path: Path, before: int, after: int) -> None:
+    """The directories that an earlier sidecar created don't get in the way."""
+    root = tmp_path / "parent/out"
+    for mode in before, after:
+        access = Access([("*", mode)])
+        Directory(root, access).switch({"size": b"1"})
+        (root / "sidecar.pid").unlink()  # stands in for the exit that releases the lock
+    paths = root.parent, root, root / ".versions", root / "current", root / "current/size"
+    modes = [path.stat().st_mode & 0o777 for path in paths]
+    assert modes == [0o755, 0o755, access.folder_mode, access.folder_mode, after]
+
+
+def test_deleted_directory_is_recreated_for_its_readers(tmp_path: Path) -> None:
+    """The files' group can still reach them."""
+    root = tmp_path / "out"
+    directory = Directory(root, ACCESS)
+    shutil.rmtree(root)
+    directory.switch({"size": b"1"})
+    assert root.stat().st_mode & 0o777 == 0o755
+
+
+@pytest.mark.parametrize("root", [".", "out"])
+@pytest.mark.parametrize(
+    ("existing", "mode", "warns"),
+    [
+        (0o700, 0o600, False),
+        (0o700, 0o640, True),
+        (0o750, 0o640, False),
+        (0o750, 0o644, True),
+        (0o711, 0o644, False),
+    ],
+)
+def test_private_directory_is_reported_and_stays_private(
+    *,
+    tmp_path: Path,
+    caplog: pytest.LogCaptureFixture,
+    root: str,
+    existing: int,
+    mode: int,
+    warns: bool,
+) -> None:
+    """The warning covers both ``--dir`` and its parents, and includes the fix."""
+    tmp_path.chmod(existing)
+    Directory(tmp_path / root, Access([("*", mode)]))
+    assert (f"chmod a+x {tmp_path}\n" in caplog.text) == warns
+    assert tmp_path.stat().st_mode & 0o777 == existing
 
 
 def test_typo_behind_an_absolute_path_is_refused(tmp_path: Path) -> None:

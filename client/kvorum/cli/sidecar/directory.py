@@ -1,7 +1,9 @@
 """Switches ``DIR/current`` between complete versions, so that watchers of files notice it."""
 
 import fcntl
+import logging
 import os
+import stat
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -18,6 +20,10 @@ _LIVE = "live"
 """The folder to which ``current`` points. It lasts, because a watcher stays with its folder."""
 _SPARE = "spare"
 """Takes the place of the live folder while that has a mixture of two versions."""
+_ROOT_MODE = 0o755
+"""``.versions`` controls access to the files, so ``DIR`` doesn't have to change with ``--mode``."""
+
+log = logging.getLogger("kvorum")
 
 
 class Directory:
@@ -41,6 +47,8 @@ class Directory:
         with self._explained():
             self._make_root()
             self._lock()
+            self._admit_group()
+            self._warn_if_unreachable()
             self._take_way_back()
 
     def prepare(self, files: Keys) -> None:
@@ -120,18 +128,35 @@ class Directory:
             os.fsync(descriptor)
 
     def _make_root(self) -> None:
-        """Create ``DIR``, and let the files' group enter it."""
-        group_id = self._access.group_id
-        missing = [parent for parent in self._root.parents if not parent.exists()]
-        self._root.mkdir(parents=True, exist_ok=True)
-        if group_id < 0:
+        """Create ``DIR`` and any missing parents, regardless of the umask."""
+        for folder in (*reversed(self._root.parents), self._root):
+            if not folder.exists():
+                folder.mkdir(exist_ok=True)
+                with opened(folder, os.O_DIRECTORY) as descriptor:
+                    os.fchmod(descriptor, os.fstat(descriptor).st_mode | _ROOT_MODE)
+
+    def _admit_group(self) -> None:
+        """Let the group from ``--file-group`` enter a private ``DIR`` that this user owns."""
+        if self._access.group_id < 0:
             return
-        for folder in (*missing, self._root):
-            with opened(folder) as descriptor:
-                status = os.fstat(descriptor)
-                if status.st_uid == os.geteuid() and not status.st_mode & 0o001:
-                    os.fchown(descriptor, -1, group_id)
-                    os.fchmod(descriptor, status.st_mode | 0o050)
+        with opened(self._root) as descriptor:
+            status = os.fstat(descriptor)
+            if status.st_uid == os.geteuid() and not status.st_mode & stat.S_IXOTH:
+                os.fchown(descriptor, -1, self._access.group_id)
+                os.fchmod(descriptor, status.st_mode | stat.S_IRGRP | stat.S_IXGRP)
+
+    def _warn_if_unreachable(self) -> None:
+        """Log each directory that blocks the files' readers. It may be private on purpose."""
+        for folder in (self._root, *self._root.parents):
+            status = folder.stat()
+            if self._access.is_blocked_by(status):
+                log.warning(
+                    "%s has mode %o, which blocks users that --mode or --file-group allows; if"
+                    " your application can't read its files, run: chmod a+x %s",
+                    folder,
+                    stat.S_IMODE(status.st_mode),
+                    folder,
+                )
 
     def _lock(self) -> None:
         lock = os.open(self._root / "sidecar.pid", os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
@@ -150,7 +175,8 @@ class Directory:
         with self._explained():
             if versions.is_symlink():
                 versions.unlink()
-            versions.mkdir(parents=True, exist_ok=True)
+            self._make_root()
+            versions.mkdir(exist_ok=True)
             with opened(versions, os.O_DIRECTORY) as top:
                 folders = Folders(top, self._access)
                 folders.claim()
