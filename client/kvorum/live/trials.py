@@ -57,6 +57,8 @@ class Receipts:
     :param changed: called when :attr:`candidate` has changed.
     :ivar candidate: the rollout values that the process should try; None if there are none.
     :ivar next_seconds: the longest time until the next report.
+    :ivar has_active_rollout: whether the last response indicated a rollout under the process's
+        prefixes. Unlike :attr:`is_watched`, it keeps its value during an outage.
     """
 
     def __init__(
@@ -64,6 +66,7 @@ class Receipts:
     ) -> None:
         self.candidate = candidate
         self.next_seconds = math.inf
+        self.has_active_rollout = False
         self._trial_seconds = trial_seconds
         self._changed = changed
         self._cluster = ""
@@ -86,6 +89,7 @@ class Receipts:
                     return
                 self._cluster, self._index = cluster, int(index)
             self.next_seconds = max(_NEXT_SECONDS_MIN, float(receipt.get("Next") or math.inf))
+            self.has_active_rollout = self.next_seconds < math.inf
             candidate = self._named(trial) if (trial := receipt.get("Trial")) else None
         if candidate is not None:
             candidate.until = time.monotonic() + self._trial_seconds

@@ -163,13 +163,15 @@ def test_private_directory_is_reported_and_stays_private(
 
 
 def test_typo_behind_an_absolute_path_is_refused(tmp_path: Path) -> None:
-    """The old files return, so the repair passes."""
+    """The old files return, so the repair passes. Cleanup leaves no copy of the rejected ones."""
     command = f"! grep -s typo {tmp_path}/current/list"
     directory = Directory(tmp_path, ACCESS, lambda folder: Shell(60).validate(command, folder))
     directory.switch({"list": b"old"})
     with pytest.raises(Invalid, match="--validate"):
         directory.switch({"list": b"typo"})
     assert directory.shows({"list": b"old"})
+    directory.keep_only({"list": b"old"})
+    assert {file.read_text() for file in tmp_path.glob(".versions/*/list")} == {"old"}
     directory.prepare({"list": b"repair"})
     directory.switch({"list": b"repair"})
 

@@ -89,13 +89,15 @@ class Directory:
                 folders.remove_files(_SPARE)  # this wakes a watcher that has followed the detour
 
     def keep_only(self, *kept: Keys) -> None:
-        """Delete the folders of all other versions."""
+        """Delete the files of all other versions."""
         versions = set(map(digest, kept))
         self._accepted &= versions
         with suppress(Invalid), self._writing() as folders:
             for name in set(folders.names()) - versions - {_LIVE, _SPARE, self._shown()}:
                 folders.rename(name, _DRAFT)
                 folders.remove(_DRAFT)
+            if _SPARE in folders.names() and self._shown() != _SPARE:
+                folders.remove_files(_SPARE)  # left by a rejected or interrupted switch
 
     def _try_in_place(self, target: str, validate: Callable[[Path], None]) -> None:
         """Validate again behind ``current``, because files can name others by absolute paths."""
