@@ -1,14 +1,20 @@
-"""The recipes of the sidecar run as printed, on three machines and three nodes with ACLs."""
+"""The sidecar recipes run as printed and under traffic, on three machines and a cluster with ACLs.
+
+Run with ``-rP`` to see how many requests failed on each machine during a good change.
+"""
 
 import os
 import re
 import shutil
-from collections.abc import Iterator
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
+import psycopg
 import pytest
 
 from tests.support.acl_cluster import AclCluster
@@ -17,6 +23,7 @@ from tests.support.form import IS_FULL, by_form
 from tests.support.installed import Program
 from tests.support.machines import Machine, machines
 from tests.support.terminal import TOP
+from tests.support.traffic import Traffic, downloading, get, keeping_alive, sending
 
 pytestmark = [
     pytest.mark.processes,
@@ -24,6 +31,48 @@ pytestmark = [
     pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for namespaces"),
 ]
 WITHDRAWN = 15
+
+
+class Clients(NamedTuple):
+    """One machine's traffic: requests on new connections, and one long-lived connection."""
+
+    requests: Traffic
+    long_lived: Traffic
+
+
+@contextmanager
+def web_clients(port: int = 80) -> Iterator[Clients]:
+    """Request a page ten times per second while a download is in progress."""
+    with (
+        sending(partial(get, f"http://127.0.0.1:{port}/")) as requests,
+        downloading("http://127.0.0.1/download") as download,
+    ):
+        yield Clients(requests, download)
+
+
+@contextmanager
+def prometheus_clients() -> Iterator[Clients]:
+    """Run a query ten times per second, both on new connections and on a persistent one."""
+    url = "http://127.0.0.1:9090/api/v1/query?query=up"
+    with sending(partial(get, url)) as requests, keeping_alive(url) as connection:
+        yield Clients(requests, connection)
+
+
+@contextmanager
+def database_clients(port: int) -> Iterator[Clients]:
+    """Log in and run a query four times per second while a transaction is open."""
+    url = f"postgresql://health:secret@127.0.0.1:{port}/shop?sslmode=disable"
+
+    def query() -> None:
+        with psycopg.connect(url) as connection:
+            connection.execute("select 1")
+
+    with (
+        psycopg.connect(url) as session,
+        sending(query, pause_seconds=0.25) as requests,
+        sending(lambda: session.execute("select 1"), pause_seconds=1) as transaction,
+    ):
+        yield Clients(requests, transaction)
 
 
 @dataclass(frozen=True)
@@ -34,6 +83,7 @@ class Case:
     :ivar change: options of ``apply`` that give the program the number ``$VALUE``.
     :ivar typo: a value for which the files are invalid.
     :ivar ask: a command with which the program itself shows the number.
+    :ivar clients: sends traffic to the program.
     """
 
     program: str
@@ -41,32 +91,59 @@ class Case:
     change: str
     typo: str
     ask: str
+    clients: Callable[[], AbstractContextManager[Clients]] = web_clients
 
 
+# Without Debian's five-second limit, a restart that waits for the download fails on any machine.
+NGINX = """
+echo STOP_SCHEDULE=QUIT/600 >> /etc/default/nginx
+truncate -s 10G /var/www/html/download
+service nginx start
+"""
+BACKEND = """
+mkdir /run/backend
+truncate -s 10G /run/backend/download
+python -m http.server --bind 127.0.0.1 --directory /run/backend 8000 &
+until curl -sI 127.0.0.1:8000; do sleep 0.1; done
+"""
 DATABASE = """
 service postgresql start
 runuser -u postgres -- psql -c "create user health password 'secret'" -c 'create database shop'
 echo '*:*:*:health:secret' > .pgpass; chmod 600 .pgpass
 """
+# Stop with SIGINT, which waits for open transactions, as Debian's systemd unit does.
 PGBOUNCER = r"""
+sed -i 's|--retry 30|--retry INT/600|' /etc/init.d/pgbouncer
 echo '"health" "secret"' > /etc/pgbouncer/userlist.txt
 sed -i -e '/^\[databases]/a shop = host=127.0.0.1' -e '/^\[pgbouncer]/a stats_users = health' \
   /etc/pgbouncer/pgbouncer.ini
 service pgbouncer start
 """
 HAPROXY = """
-printf 'frontend shop\n bind :80\n http-request return status 200\n' >> /etc/haproxy/haproxy.cfg
+cat >> /etc/haproxy/haproxy.cfg <<END
+backend files
+  server local 127.0.0.1:8000
+frontend shop
+  bind :80
+  default_backend files
+END
 service haproxy start
 """
 TRAEFIK = """
 mkdir -p /etc/traefik/routes
 echo 'http: {routers: {shop: {rule: "Path(`/`)", service: ping@internal}}}' \
   > /etc/traefik/routes/shop.yaml
+cat > /etc/traefik/routes/files.yaml <<'END'
+http:
+  routers: {files: {rule: "Path(`/download`)", service: files}}
+  services: {files: {loadBalancer: {servers: [{url: "http://127.0.0.1:8000"}]}}}
+END
 cat > /etc/init.d/traefik <<END
 #!/bin/sh
-start-stop-daemon --stop --retry KILL/60 --pidfile /run/traefik.pid
+start-stop-daemon --stop --retry TERM/60 --pidfile /run/traefik.pid
 start-stop-daemon --start --background --make-pidfile --pidfile /run/traefik.pid \
   --exec $(command -v traefik) -- --global.checknewversion=false --ping.manualrouting \
+  --entrypoints.web.transport.lifecycle.gracetimeout=100ms \
   --api.insecure --entrypoints.web.address=:80 --providers.file.directory=/etc/traefik/routes
 END
 chmod +x /etc/init.d/traefik
@@ -75,7 +152,7 @@ service traefik restart
 CASES = {
     "nginx": Case(
         "nginx",
-        "service nginx start",
+        NGINX,
         "--set 'users=a:{PLAIN}b' --set \"conf.d/shop.conf=server { listen 81; root /var/www/html;"
         ' auth_basic shop; auth_basic_user_file users; add_header Size $VALUE; }"',
         "1; lisen 82",
@@ -83,7 +160,7 @@ CASES = {
     ),
     "HAProxy": Case(
         "haproxy",
-        HAPROXY,
+        BACKEND + HAPROXY,
         '--set "new.map=127.0.0.1 $VALUE" --set "haproxy.cfg=$(cat haproxy/haproxy.cfg)\n'
         ' http-after-response set-header Size %[src,map_ip_int(/etc/haproxy/new.map)]\n"',
         "1\n10.0.0.300 1",
@@ -91,7 +168,7 @@ CASES = {
     ),
     "Traefik": Case(
         "traefik",
-        TRAEFIK,
+        BACKEND + TRAEFIK,
         '--set "shop.yaml=$(sed "s/service:/priority: $VALUE, &/" routes/shop.yaml)"',
         "{1",
         "curl -s 127.0.0.1:8080/api/http/routers/shop@file",
@@ -102,6 +179,7 @@ CASES = {
         '--set "prometheus.yml=$(sed "s/monitor: .*/monitor: $VALUE/" prometheus/prometheus.yml)"',
         "{1",
         "curl -s 127.0.0.1:9090/api/v1/status/config",
+        prometheus_clients,
     ),
     "pgbouncer": Case(
         "pgbouncer",
@@ -109,6 +187,7 @@ CASES = {
         '--set "pgbouncer.ini=$(cat pgbouncer/pgbouncer.ini)\nserver_lifetime = $VALUE\n"',
         "1O",
         "psql -h 127.0.0.1 -p 6432 -U health pgbouncer -c 'show config'",
+        partial(database_clients, 6432),
     ),
     "PostgreSQL": Case(
         "pg_ctlcluster",
@@ -116,13 +195,15 @@ CASES = {
         '--set "conf.d/shop.conf=work_mem = $VALUE"',
         "1O",
         "psql -h 127.0.0.1 -U health shop -c 'show work_mem'",
+        partial(database_clients, 5432),
     ),
     "A template": Case(
         "vault",
-        "service nginx start; echo test > /etc/vault-token; until vault status; do sleep 1; done",
+        NGINX + "echo test > /etc/vault-token; until vault status; do sleep 1; done",
         '--set "banner=$VALUE" --set "status=20${VALUE: -1}"',
         "1O",
         "curl -s 127.0.0.1:8080",
+        partial(web_clients, 8080),
     ),
 }
 
@@ -147,6 +228,24 @@ def fleet(with_acls: AclCluster, title: str, tmp_path: Path) -> Iterator[list[Ma
         for machine in started:
             machine.run(case.setup)
         yield started
+
+
+@contextmanager
+def under_traffic(fleet: list[Machine], case: Case, restarts: int) -> Iterator[None]:
+    """Send traffic to every machine, and check that at most ``restarts`` of them drop any.
+
+    How many requests a restart drops depends on the machine's speed, so it's only printed.
+    """
+    results = []
+    with ExitStack() as stack:
+        for machine in fleet:
+            with machine.network():
+                results.append(stack.enter_context(case.clients()))
+        yield
+    for requests, long_lived in results:
+        print(f"requests: {requests}\n  long-lived connection: {long_lived}")  # noqa: T201
+    disrupted = [clients for clients in results if any(traffic.failures for traffic in clients)]
+    assert len(disrupted) <= restarts
 
 
 @pytest.mark.parametrize("title", by_form(full=list(CASES), short=["Traefik"]))
@@ -184,7 +283,8 @@ def test_recipe_passes_good_changes_and_stops_bad_ones(
     for machine in fleet:
         machine.run(start, KVORUM_HTTP_TOKEN=token)
     passes("7340", write)  # afterwards, a restart by the recipe can't count as a crash any more
-    passes("7341")
+    with under_traffic(fleet, case, restarts=1 if "--restart" in start else 0):
+        passes("7341")
     if IS_FULL:
         for bad, repair in (roll_out, "7342"), (drill.replace("--drill", "--steps 1"), "7343"):
             assert re.search("other 2 .*never saw the change", apply(bad, WITHDRAWN, case.typo))

@@ -1,5 +1,6 @@
 """Copies of this machine, each with its own files, processes and loopback. They need root."""
 
+import ctypes
 import os
 import subprocess
 import sys
@@ -57,6 +58,27 @@ class Machine:
         output = Path(log.name).read_text()
         assert code in {None, done.returncode}, f"{script}\nended with {done.returncode}:\n{output}"
         return output
+
+    @contextmanager
+    def network(self) -> Iterator[None]:
+        """Use this machine's loopback in the current thread. Sockets and threads that are created
+        in the block keep using it afterward.
+        """
+        with (
+            Path("/proc/thread-self/ns/net").open("rb") as original,
+            Path(f"/proc/{self.pid}/ns/net").open("rb") as target,
+        ):
+            _enter_namespace(target.fileno())
+            try:
+                yield
+            finally:
+                _enter_namespace(original.fileno())
+
+
+def _enter_namespace(descriptor: int) -> None:
+    # os.setns requires Python 3.12.
+    if ctypes.CDLL(None, use_errno=True).setns(descriptor, 0):
+        raise OSError(ctypes.get_errno(), "setns failed")
 
 
 @contextmanager

@@ -66,7 +66,7 @@ def sending(request: Callable[[], object], pause_seconds: float = 0.1) -> Iterat
 
 
 def get(url: str) -> bytes:
-    """Fetch a URL on a new connection, without retries. Any status but 200 raises an exception."""
+    """Fetch a URL on a new connection, without retries. Any status but 2xx raises an exception."""
     with _connect(url) as connection:
         return _request(connection, url).read()
 
@@ -106,7 +106,7 @@ def _connect(url: str) -> closing[HTTPConnection]:
 def _request(connection: HTTPConnection, url: str) -> HTTPResponse:
     connection.request("GET", urlsplit(url)._replace(scheme="", netloc="").geturl())
     response = connection.getresponse()
-    if response.status != 200:
+    if not 200 <= response.status < 300:
         response.close()
         raise HTTPException(f"status {response.status}")
     return response
