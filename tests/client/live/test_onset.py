@@ -15,6 +15,9 @@ from kvorum.live.lifecycle.onset import Onsets
         pytest.param("1-", (0, 1), id="from the start"),
         pytest.param("1+ 2- 3- 3+ 3-", (1, 2), id="a relapse"),
         pytest.param("1+ 2- 3+ 4-", (3, 4), id="a second incident"),
+        pytest.param("1+ 2- 2+ 3+ 3-", (1, 2), id="a change between two failures"),
+        pytest.param("1+ 2- 2+ 2- 2+ 3-", (1, 2), id="a change just before a third failure"),
+        pytest.param("1- 1+ 2+ 2-", (2, 2), id="a delayed failure after a slow start"),
     ],
 )
 def test_the_onset_is_the_first_failed_check(checks: str, expected: tuple[int, int]) -> None:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from kvorum.live.report_fields import Failure, Report
 
 RELAPSE_SECONDS = 300.0
-"""A process that fails again within this time, at the same revision, continues its failure."""
+"""A process that fails again within this time may be continuing its previous failure."""
 
 
 class _Onset(NamedTuple):
@@ -27,6 +27,7 @@ class Onsets:
         self._reported_at = -math.inf
         self._reported_with = 0, ""
         self._is_broken = False  # whether the last report had bad health or a crash
+        self._is_intermittent = False  # whether the reported failure has come back before
         self._rejection: _Onset | None = None
 
     def note_check(self, revision: int, rollout: str, *, has_passed: bool) -> None:
@@ -36,11 +37,22 @@ class Onsets:
             self._good = revision
             self._streak = None
         elif self._streak is None:
-            is_soon = now - self._reported_at < RELAPSE_SECONDS
-            is_relapse = is_soon and self._reported_with == (revision, rollout)
+            is_relapse = self._is_relapse(now, revision, rollout)
             self._streak = (
                 self._reported if is_relapse else _Onset(now, revision, self._good, rollout)
             )
+
+    def _is_relapse(self, now: float, revision: int, rollout: str) -> bool:
+        """Return whether a new failure continues the one that was last reported."""
+        if self._reported is None or now - self._reported_at >= RELAPSE_SECONDS:
+            return False
+        if self._reported_with == (revision, rollout):
+            return True
+        if rollout or self._reported.rollout:
+            return False
+        # A change has arrived in between. It starts a new failure if it never passed a check or if
+        # the earlier one was only a slow start, unless the process was already flapping.
+        return self._is_intermittent or (self._good == revision and self._reported.good > 0)
 
     def describe(
         self, report: Report, first: int, applied: int, *, has_crashed: bool
@@ -65,6 +77,8 @@ class Onsets:
             good = self._good or (applied if revision != first else 0)
             is_known = self._is_broken and self._reported_with == (revision, rollout)
             known = self._streak or (self._reported if is_known else None)
+            if not self._is_broken:
+                self._is_intermittent = known is not None and known is self._reported
             onset = self._reported = known or _Onset(now, revision, good, rollout)
             self._reported_at = now
             self._reported_with = revision, rollout
