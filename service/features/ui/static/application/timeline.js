@@ -11,7 +11,12 @@ import { mark } from "../parts/notice.js";
 
 const PAUSE_MS = 15_000;
 const STEP_MS = 60_000;
-const SPANS_MS = { "24 hours": 86_400_000, hour: 3_600_000 };
+const HOUR_MS = 3_600_000;
+const DAY_MS = 24 * HOUR_MS;
+const SPANS_MS = [
+  ...[2, 4, 6, 10, 20, 30].map((minutes) => minutes * STEP_MS),
+  ...[1, 2, 4, 6, 12, 24].map((hours) => hours * HOUR_MS),
+];
 /** Changes that are closer than this share a mark, so that a finger can hit it. */
 const MARK_PX = 30;
 /** One failure among thousands of instances must be visible. */
@@ -21,7 +26,7 @@ const UNAVAILABLE = [403, 404, 501];
 /** An element that follows the timeline of a prefix until `signal` fires. */
 export async function timeline(path, signal) {
   const element = h("div.timeline");
-  const state = { day: null, isOld: false, span: "24 hours", chosen: null };
+  const state = { day: null, isOld: false, zoomMs: null, chosen: null };
   function draw(changed = {}) {
     Object.assign(state, changed);
     const width = element.querySelector(".marks")?.clientWidth || innerWidth;
@@ -43,8 +48,30 @@ export async function timeline(path, signal) {
   return element;
 }
 
-function view({ day, isOld, span, chosen }, width, draw) {
-  const [endMs, spanMs] = [Date.parse(day.Time), SPANS_MS[span]];
+/** The shortest span that covers every sample, or every change if there are no samples. */
+function fittedSpanMs({ Time, Samples, Changes }) {
+  const oldest = Samples[0] ?? Changes.at(-1);
+  const ageMs = oldest ? Date.parse(Time) - Date.parse(oldest.Time) : DAY_MS;
+  return SPANS_MS.find((spanMs) => spanMs >= ageMs) ?? DAY_MS;
+}
+
+function spanName(spanMs) {
+  if (spanMs === HOUR_MS) return "hour";
+  return spanMs < HOUR_MS ? `${spanMs / STEP_MS} minutes` : `${spanMs / HOUR_MS} hours`;
+}
+
+/** Buttons for the other spans. Going back to the fitted span lets the axis grow with the data again. */
+function zoomButtons(shownMs, fittedMs, draw) {
+  const spans = new Set([Math.min(HOUR_MS, fittedMs), fittedMs, DAY_MS]);
+  spans.delete(shownMs);
+  return h("div.zoom", [...spans].map((spanMs) =>
+    h("button.plain", { onclick: () => draw({ zoomMs: spanMs === fittedMs ? null : spanMs }) },
+      `Show the last ${spanName(spanMs)}`)));
+}
+
+function view({ day, isOld, zoomMs, chosen }, width, draw) {
+  const fittedMs = fittedSpanMs(day);
+  const [endMs, spanMs] = [Date.parse(day.Time), zoomMs ?? fittedMs];
   const x = ({ Time }, laterMs = 0) =>
     Math.min(100, 100 - (100 * (endMs - Date.parse(Time) - laterMs)) / spanMs);
   const samples = day.Samples.filter((sample) => x(sample) >= 0);
@@ -52,19 +79,18 @@ function view({ day, isOld, span, chosen }, width, draw) {
   const groups = nearby(changes, (change) => (x(change) * width) / 100);
   const open = groups.find((group) => group.some(({ Index }) => Index === chosen));
   const top = Math.max(1, ...samples.map(({ Healthy, Failing }) => Healthy + Failing));
-  const other = Object.keys(SPANS_MS).find((name) => name !== span);
+  const timeStyle = spanMs < HOUR_MS ? "medium" : "short";
   const markOf = (group) => svg("foreignObject", { x: `${x(group[0])}%`, width: 26, height: 26 },
     changeMark(group, group === open, () => draw({ chosen: group !== open && group[0].Index })));
-  return section(`The last ${span}`,
-    h("button.plain", { onclick: () => draw({ span: other }) }, `Show the last ${other}`),
+  return section(`The last ${spanName(spanMs)}`, zoomButtons(spanMs, fittedMs, draw),
     h("p.legend",
       h("span", mark("good"), " healthy"), h("span", mark("bad"), " failing"),
-      h("span", "A gap has no samples. Marks count changes, and square marks include a rollout.")),
+      h("span", "Each minute shows its worst sample. Markers count changes; square ones include a rollout.")),
     h("div.chart",
       svg("svg.marks", groups.toReversed().map(markOf)),
       h("div.scale", h("span", samples.length > 0 && number(top)), h("span", "0")),
       plot(samples, changes, x, top),
-      h("div.times", [1, 0.5, 0].map((share) => h("span", moment(endMs - share * spanMs))))),
+      h("div.times", [1, 0.5, 0].map((share) => h("span", moment(endMs - share * spanMs, timeStyle))))),
     h("div", { role: "status" }, open && h("ul", open.map(changeRow))),
     [
       isOld && "The node did not send new samples, so the chart is out of date.",
@@ -108,8 +134,8 @@ function plot(samples, changes, x, top) {
     svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
       svg("path.grid", { d: "M0 0h100M0 100h100" }),
       svg("path.healthy", { d: bars(({ Healthy, Failing }) => Healthy && Healthy + Failing) }),
-      svg("path.milestone", { d: changes.map((change) => `M${x(change)} 0V100`).join("") }),
-      svg("path.failing", { d: bars(({ Failing }) => Failing) })),
+      svg("path.failing", { d: bars(({ Failing }) => Failing) }),
+      svg("path.milestone", { d: changes.map((change) => `M${x(change)} 0V100`).join("") })),
     samples.length === 0 && svg("text.no-data", { x: "50%", y: "55%" }, "No samples of instances"));
 }
 
