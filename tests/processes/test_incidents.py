@@ -142,8 +142,10 @@ def test_incidents_get_their_suspects_also_after_the_leader_is_killed(
                 assert [suspect["Index"] for suspect in found["Suspects"]] == suspects, prefix
                 assert found["Cause"] == ("change" if suspects else "none"), prefix
             assert run(["instances", prefix, "--http-addr", api.url]) == 0
-            ending = f"kvorum revert {suspects[0]}" if suspects else "no change is a suspect."
-            assert capfd.readouterr().err.endswith(f"{ending}\n")
+            advice = f"kvorum revert {suspects[0]}" if suspects else "the cause may lie elsewhere."
+            explanation, _, later = capfd.readouterr().err.partition("\nChanged since the failure")
+            assert explanation.endswith(f"{advice}\n")
+            assert (f"{prefix}banner" in later) == (prefix not in ("bad-last/", "late/"))
 
     survivors = cluster.followers()
     check(Api(cluster.leader()))

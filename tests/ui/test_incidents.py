@@ -90,13 +90,32 @@ def test_no_undo_is_offered_without_the_right_or_without_a_suspect(tab: Tab, api
     failure = {"Seconds": 0, "Index": last, "Good": good}
     for text, fields in {
         "Your token may not undo it": {"Failure": failure},
-        "no change is a suspect": {"Failure": failure | {"Index": good, "First": good}},
+        "the cause may lie elsewhere": {"Failure": failure | {"Index": good, "First": good}},
     }.items():
         with Fleet(api, "shop/prod/", ["web-1"], Check=FAILING, **fields).running():
             tab.open("applications/shop/prod/")
             tab.sees(text, ".incident")
             expect(tab.page.get_by_role("link", name="Undo this change")).to_have_count(0)
             tab.audit()
+
+
+def test_a_change_that_works_elsewhere_is_offered_for_review(tab: Tab, api: Api) -> None:
+    """The banner also quotes the check and lists later changes, and the chart fits a new prefix."""
+    good = change(api, "blog/banner", b"Hello")
+    suspect = change(api, "blog/banner", b"Sale")
+    change(api, "blog/pool", b"50", "Add connections")
+    failure = {"Seconds": 0, "Index": suspect, "Good": good}
+    with (
+        Fleet(api, "blog/", ["blog-1", "blog-2"]).running(),
+        Fleet(api, "blog/", ["blog-3"], Check=FAILING, Failure=failure).running(),
+    ):
+        tab.keep_token(MANAGEMENT)
+        tab.open("applications/blog/")
+        tab.sees("2 other instances are healthy", ".incident")
+        tab.sees("no free connection", ".incident")
+        tab.sees("Review this change", ".suspects")
+        tab.sees("Add connections", ".later-changes")
+        tab.sees("minutes", ".timeline h2")
 
 
 def with_a_day(route: Route) -> None:

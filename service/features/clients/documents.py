@@ -1,6 +1,6 @@
 """The JSON of the running instances, with the revision that each one uses."""
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import cache, partial
 from typing import Annotated, NamedTuple, TypedDict
@@ -13,6 +13,7 @@ from service.domain.acl.rules import READ
 from service.features.clients import wording
 from service.features.clients.incidents import Incident, Incidents
 from service.features.clients.model import UNKNOWN_MAX, Fetcher
+from service.features.clients.recovery import by_instance
 from service.features.clients.states import (
     BEHIND,
     CURRENT,
@@ -39,7 +40,8 @@ class Instance(msgspec.Struct, rename="pascal"):
         the client.
     :param source: from where the worst process has its settings.
     :param unknown: keys that a process has no use for.
-    :param note: what the processes do, if their states differ. It can contain text from a client.
+    :param note: what the processes do if their states differ, or that a lost one was replaced. It
+        can contain text from a client.
     :param healthy: False if a process is lost, or if its health check fails.
     :param checked: whether a process has a health check.
     :param rollout: the id of the rollout whose candidate a process runs; empty for none.
@@ -110,15 +112,19 @@ class Listing:
     def instances(self, view: ClusterReports) -> list[Instance]:
         """List the instances that report on the keys, the worst state first."""
         scope_of = cache(self._scope)
-        by_id: dict[bytes, list[Instance]] = defaultdict(list)
-        for seen in view.processes.values():
-            report = seen.process.report
-            if not report.goodbye and (scope := scope_of(report.prefixes)):
-                process = self._process(seen, scope)
-                by_id[report.instance_id].append(process)
+        instances = []
+        for current, replaced in by_instance(view):
+            if not (scope := scope_of(current[0].process.report.prefixes)):
+                continue
+            processes = [self._process(seen, scope) for seen in current]
+            for seen, process in zip(current, processes, strict=True):
                 if process.state == REJECTED or not process.healthy:
                     self.failing.append(seen)
-        return sorted(map(_joined, by_id.values()), key=_worst_first)
+            instance = _joined(processes)
+            if replaced and instance.state == CURRENT and instance.healthy:
+                instance.note = wording.recovered(self._process(replaced[0], scope).crash)
+            instances.append(instance)
+        return sorted(instances, key=_worst_first)
 
     def document(self, view: ClusterReports, incidents: Incidents) -> Instances:
         """Build the whole response, which also has the gates and the clients that only fetch."""

@@ -10,6 +10,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from service.features.clients.model import LOST_SECONDS, Onset, Remembered, Report
+from service.features.clients.recovery import RELAPSE_SECONDS
 from service.features.clients.states import ClusterReports, LatestReport
 
 REPORT_MS = 10_000
@@ -71,7 +72,7 @@ class Onsets:
         self._view = view
         self._recent: dict[bytes, list[Remembered]] = defaultdict(list)
         self._failing: set[bytes] = set()
-        older: dict[bytes, list[Remembered]] = defaultdict(list)
+        older: dict[bytes, list[ProcessFailure]] = defaultdict(list)
         for known in view.remembered:
             if view.now_ms - known.seen_ms < REMEMBERED_MS:
                 self._recent[known.key].append(known)
@@ -81,11 +82,12 @@ class Onsets:
                 if seen.age_seconds < RECENT_SECONDS:
                     self._recent[known.key].append(known)
                     self._failing.add(known.key)
-                elif failure.onset.index:
-                    older[known.key].append(known)
+                else:
+                    older[known.key].append(failure)
+        onsets = {key: _latest_reported_onsets(failures) for key, failures in older.items()}
+        onsets |= {key: [known.onset for known in group] for key, group in self._recent.items()}
         self._of_group = {
-            key: min((known.onset for known in group), key=_clearest_first)
-            for key, group in (older | self._recent).items()
+            key: min(group, key=_clearest_first) for key, group in onsets.items() if group
         }
 
     def failures(self, seen: LatestReport) -> Iterator[ProcessFailure]:
@@ -111,6 +113,12 @@ class Onsets:
             if key in self._failing or key not in working
         )
         return list(islice(kept, REMEMBERED_MAX))
+
+
+def _latest_reported_onsets(failures: list[ProcessFailure]) -> list[Onset]:
+    """Return the onsets that a group's lost processes reported, ignoring earlier incidents."""
+    age_max = min(failure.seen.age_seconds for failure in failures) + RELAPSE_SECONDS
+    return [onset for seen, _, onset in failures if onset.index and seen.age_seconds < age_max]
 
 
 def _key(report: Report, *, is_rejection: bool) -> bytes:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from service.features.clients.recovery import by_instance
 from service.features.clients.states import ClusterReports
 
 STEP_MS = 60_000
@@ -53,11 +54,11 @@ def count(view: ClusterReports) -> dict[Prefixes, Count]:
     """Count the instances. One fails if a process is lost or unhealthy, or rejects its keys."""
     instances: dict[Prefixes, dict[tuple[str, str], bool]] = defaultdict(lambda: defaultdict(bool))
     owners = {}
-    for seen in view.processes.values():
-        report = seen.process.report
-        if report.unregistered and not report.rejected:
-            continue
-        if not report.goodbye:
+    for instance in by_instance(view):
+        for seen in instance.current:
+            report = seen.process.report
+            if report.unregistered and not report.rejected:
+                continue
             fails = report.is_failing or report.rejected is not None or not seen.is_running()
             instances[report.prefixes][report.group, report.name] |= fails
             owners[report.prefixes] = seen.process.accessor

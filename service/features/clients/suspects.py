@@ -36,11 +36,13 @@ class Finding(NamedTuple):
 
     :param cause: one of :data:`CAUSES`.
     :param last: if no change is a suspect, the last change before the failure.
+    :param undone: the changes that would be suspects if they hadn't been reverted.
     """
 
     cause: str
     suspects: tuple[Change, ...] = ()
     last: Change | None = None
+    undone: tuple[Change, ...] = ()
 
 
 class Search:
@@ -82,6 +84,27 @@ class Search:
         if onset.is_immediate:
             return self._judge(self._between(self._ranges, onset.good, onset.index))
         return self._explain_by_time(onset)
+
+    def later_changes(self, onset: Onset, finding: Finding) -> Iterator[Change]:
+        """Yield the changes made since the onset, unless their keys are back to earlier values."""
+        later = [
+            change
+            for change in self._between(self._ranges, onset.index, self._now)[:CHANGES_MAX]
+            if change.kind == rows.KEYS and (onset.index or change.stamp_ms > onset.since_ms)
+        ]
+        # Starting with the reverted suspects keeps their reverts off the list.
+        differs: dict[bytes, bool] = {}
+        for change in sorted({*finding.undone, *later}):
+            keys = self.differences(change)
+            for changed in keys:
+                if changed.key not in differs:
+                    differs[changed.key] = changed.old != self._content(changed.key)
+            if change in later and any(differs[changed.key] for changed in keys):
+                yield change
+
+    def is_up_to_date(self) -> bool:
+        """Return whether the process has loaded every change to its prefixes."""
+        return not self._between(self._ranges, self._report.index, self._now)
 
     def rejected_key(self) -> bytes | None:
         """Return the full name of the stored key that the process rejects, if there is one."""
@@ -133,9 +156,10 @@ class Search:
             for index, change in of_keys.items()
             if undone.isdisjoint((index, change.facts.reverts))
         )
+        reverted = tuple(of_keys[index] for index in sorted(undone))
         if suspects:
-            return Finding(CHANGE, suspects)
-        return Finding(UNDONE, last=of_keys[max(undone)]) if undone else Finding(UNKNOWN)
+            return Finding(CHANGE, suspects, undone=reverted)
+        return Finding(UNDONE, last=reverted[-1], undone=reverted) if undone else Finding(UNKNOWN)
 
     def _is_undone(self, change: Change) -> bool:
         keys = self.differences(change)

@@ -43,29 +43,53 @@ def summary(start: str, states: Counter[str], reasons: Counter[str], unreachable
     return "; ".join(parts)
 
 
-def incident(cause: str, count: int, delay_ms: int) -> str:
-    """Explain the cause of an incident.
+def recovered(crash: str) -> str:
+    """Note that a healthy instance lost a process earlier. ``crash`` is empty if it went silent."""
+    return f"recovered from a crash ({crash})" if crash else "recovered after losing a process"
+
+
+def incident(cause: str, count: int, delay_ms: int, healthy: int) -> str:
+    """Summarize what the evidence suggests about an incident.
 
     :param count: the number of suspects.
     :param delay_ms: the time from the last change to the failure; 0 if it is not known.
+    :param healthy: the number of comparable instances that are healthy.
     """
-    began = "before any change of the initial keys"
+    finding = _finding(cause, count, delay_ms)
+    if not healthy:
+        return finding
+    if cause == suspects.CHANGE:
+        finding = f"{'This change' if count == 1 else 'These changes'} can't be ruled out."
+    others = "1 other instance is" if healthy == 1 else f"{healthy} other instances are"
+    return (
+        f"{others} healthy on the same revision or a newer one, so first check what's different"
+        f" about the failing ones, such as a new release, a restart, or their host. {finding}"
+    )
+
+
+def _finding(cause: str, count: int, delay_ms: int) -> str:
+    if cause == suspects.UNDONE and count:
+        return (
+            "The change that preceded the failure was reverted, but instances are still failing."
+            " They may need more time to recover, or a later change may be the cause."
+        )
+    began = "before any change to the initial values"
     if delay_ms >= suspects.DELAY_MS_MAX:
-        began = f"{_duration(delay_ms)} after the preceding change"
+        began = f"{_duration(delay_ms)} after the previous change"
     elif not delay_ms:
         began = "without a recent change"
     return {
-        suspects.CHANGE: "The failure began after this change."
+        suspects.CHANGE: "Instances failed after this change, so it may be the cause."
         if count == 1
-        else f"The failure began after these {count} changes. Each of them may be the cause.",
-        suspects.ROLLOUT: "The failure began in the trial of a rollout, which has written no keys.",
-        suspects.HIDDEN: "The cause is not shown, because failing instances also use keys that"
-        " the token may not read.",
-        suspects.UNKNOWN: "The history does not show at which change the failure began.",
-        suspects.UNDONE: "The change at which the failure began is already undone.",
-        suspects.START: f"The failure began {began}, when the instances started."
-        " Check their release, and the settings that they read only at the start.",
-        suspects.NONE: f"The failure began {began}, so no change is a suspect.",
+        else f"Instances failed after these {count} changes, so one of them may be the cause.",
+        suspects.ROLLOUT: "The failure began on a canary of a rollout that hasn't been promoted.",
+        suspects.HIDDEN: "Possible causes are hidden because the failing instances also use keys"
+        " that your token can't read.",
+        suspects.UNKNOWN: "The history doesn't show which change preceded the failure.",
+        suspects.UNDONE: "The change that preceded the failure has already been reverted.",
+        suspects.START: f"The instances have been failing since they started, {began}."
+        " Check their release and any settings that they only read at startup.",
+        suspects.NONE: f"The failure began {began}, so the cause may lie elsewhere.",
     }[cause]
 
 

@@ -84,9 +84,7 @@ def list_applications(params: Params) -> JsonResponse[Applications]:
                 Prefix=documents.key_text(prefix, exact=params.exact_keys),
                 Protected=prefix.startswith(protected),
                 Instances=Counter(map(_state, instances)),
-                Reason=next(
-                    filter(None, (instance.reason or instance.crash for instance in instances)), ""
-                ),
+                Reason=incidents.reason(listing.failing),
                 Change=documents.attribution(change.index, change) if change else None,
                 Incident=incidents.describe(listing.failing) if is_explained else None,
             )

@@ -256,18 +256,21 @@ def test_clients_of_blocking_queries_appear_in_the_client_list(
     assert guarded.states() == {}
 
 
-def test_instance_restarted_after_a_kill_is_listed_as_lost_with_a_note(agents: Agents) -> None:
-    """The killed process keeps the instance lost, and the note says what the others do."""
+def test_instance_restarted_after_a_kill_is_lost_until_it_is_healthy(agents: Agents) -> None:
+    """The note says what the other processes do, and later that the instance has recovered."""
     old = agents.put("app/a", b"1")
     agents.report("killed", Name="a", Index=old)
     agents.wait(35)
     new = agents.put("app/a", b"2")
-    agents.report("second", Name="a", Index=old, Rejected={"Index": new, **RULE})
+    agents.report("second", Name="a", Index=old, Check={}, Rejected={"Index": new, **RULE})
     (instance,) = agents.listed()["Clients"]
     assert (instance["State"], instance["Note"]) == (
         "lost",
         "1 of 2 processes lost; the other rejected it: pool_size must be at most 32",
     )
-    agents.report("second", 2, Name="a", Index=new)
-    agents.report("third", Name="a", Index=new)
+    agents.report("second", 2, Name="a", Index=new, Check={})
+    agents.report("third", Name="a", Index=new, Check={})
     assert agents.listed()["Clients"][0]["Note"] == "1 of 3 processes lost; 2 are current"
+    agents.report("third", 2, Name="a", Index=new, Check={"Passed": 0})
+    (instance,) = agents.listed()["Clients"]
+    assert (instance["State"], instance["Note"]) == ("current", "recovered after losing a process")

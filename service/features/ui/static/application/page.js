@@ -62,7 +62,7 @@ async function valuesPage(application, visit) {
   }
   const incident = h("div.incident");
   function drawIncident(list) {
-    patch(incident, list?.Incident && incidentNotice(list));
+    patch(incident, list?.Incident && incidentNotice(list.Incident));
     table.markRejected(list?.Incident?.RejectedKeys ?? {});
   }
   const [values, past, instances, chart, rules] = await Promise.all([
@@ -87,8 +87,7 @@ async function valuesPage(application, visit) {
     past);
 }
 
-function incidentNotice({ Incident, Clients }) {
-  const reason = Clients.map(({ Reason, Crash }) => Reason || Crash).find(Boolean);
-  return notice("bad", `Instances have been failing${since(Incident)}`,
-    reason && untrusted(reason), explanation(Incident, "primary"));
+function incidentNotice(incident) {
+  return notice("bad", `Instances have been failing${since(incident)}`,
+    Boolean(incident.Reason) && untrusted(incident.Reason), explanation(incident, "primary"));
 }

@@ -8,18 +8,27 @@ import { separated } from "../parts/layout.js";
 import { rolloutLink } from "../rollouts/parts.js";
 
 const NAMED_KEYS_MAX = 3;
+const LATER_CHANGES_MAX = 5;
 
 /** " since 14:02", or nothing if the time is not known. */
 export const since = (incident) => (incident?.Since ? ` since ${when({ Time: incident.Since })}` : "");
 
-/** The cause in a sentence, and each suspect with its undo. `kind` styles a single button. */
-export function explanation({ Cause, Summary, Suspects, More, LastChange, Rollout }, kind = null) {
+/** The summary, the suspects, and any later changes. `kind` styles a lone suspect's undo button. */
+export function explanation(incident, kind = null) {
+  const { Cause, Summary, Suspects, LaterChanges, HealthyPeers, More, LastChange, Rollout } = incident;
+  function action({ Index, Writable }) {
+    // A change that works on other instances deserves a look before anyone reverts it.
+    if (HealthyPeers > 0) return linkButton("Review this change", changeHref(Index));
+    if (!Writable) return h("small", "Your token may not undo it.");
+    return linkButton("Undo this change…", revertHref(Index), Suspects.length === 1 && kind);
+  }
   return [
     h("p", Summary, Boolean(Rollout) && [" ", rolloutLink(Rollout, "Open rollout")]),
-    Suspects.length > 0 && h("ul.suspects",
-      Suspects.map((suspect) => suspectView(suspect, Suspects.length === 1 && kind))),
+    Suspects.length > 0
+      && h("ul.suspects", Suspects.map((suspect) => h("li", changeView(suspect), action(suspect)))),
     LastChange && h("small", changeLine(LastChange)),
-    More && Cause !== "hidden" && h("small", "There may be further suspects."),
+    LaterChanges.length > 0 && laterView(LaterChanges),
+    More && Cause !== "hidden" && h("small", "This list may be incomplete."),
   ];
 }
 
@@ -29,14 +38,18 @@ export const changeLine = (change) => [
   `, ${when(change)}, `, who(change), ": ", why(change),
 ];
 
-function suspectView(suspect, kind) {
-  const { Index, Keys, Writable } = suspect;
-  const rest = Keys.length - NAMED_KEYS_MAX;
-  return h("li",
-    h("div",
-      h("p", separated(Keys.slice(0, NAMED_KEYS_MAX).map((key) => h("code", untrusted(key)))),
-        rest > 0 && ` and ${counted(rest, "more key")}`),
-      h("small", changeLine(suspect))),
-    Writable ? linkButton("Undo this change…", revertHref(Index), kind)
-      : h("small", "Your token may not undo it."));
+function laterView(changes) {
+  const rest = changes.length - LATER_CHANGES_MAX;
+  return h("div.later-changes",
+    h("p", "Changed since the failure began:"),
+    h("ul", changes.slice(0, LATER_CHANGES_MAX).map((change) => h("li", changeView(change)))),
+    rest > 0 && h("small", `The history has ${counted(rest, "more change")}.`));
+}
+
+function changeView(change) {
+  const rest = change.Keys.length - NAMED_KEYS_MAX;
+  return h("div",
+    h("p", separated(change.Keys.slice(0, NAMED_KEYS_MAX).map((key) => h("code", untrusted(key)))),
+      rest > 0 && ` and ${counted(rest, "more key")}`),
+    h("small", changeLine(change)));
 }
