@@ -20,6 +20,7 @@ def test_compose_file_passes_the_settings_variables_to_every_node() -> None:
         assert listed == variables(), "run `make docs`"
         assert {row.variable for row in SETTINGS} <= set(listed.splitlines())
         assert {f"{row.variable}_FILE" for row in SETTINGS if row.secret} <= set(listed.split())
+        assert {"HTTPS_PROXY", "NO_PROXY"} <= set(listed.splitlines())
         environment = node["environment"]
         refused = set(re.findall(r"\$\{(\w+):-\}", environment.pop(REFUSED)))
         assert refused == {name for name, value in environment.items() if name not in value}
