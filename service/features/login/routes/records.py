@@ -83,6 +83,7 @@ def put_method(name: str = "") -> ResponseTuple:
             method = replace(method, MaxTokenTTL=format_duration(lifetime_ms(method) * 1_000_000))
         if method.Config.OIDCClientSecret == HIDDEN:
             method = replace(method, Config=_with_old_secret(method.Config, old))
+        method = replace(method, Config=_with_pem_keys(method.Config))
         provider = new_provider(method.Config)
         provider.load()
     response = _store(SetAuthRecord(method.Name, "", msgspec.json.encode(method), bool(name)), old)
@@ -191,6 +192,14 @@ def _validating(what: str) -> Iterator[None]:
 def _check_same(field: str, given: str, fixed: str) -> None:
     if given and fixed and given != fixed:
         raise ValueError(f"{field} can't change from {quote_start(fixed)} to {quote_start(given)}")
+
+
+def _with_pem_keys(config: model.MethodConfig) -> model.MethodConfig:
+    """Convert any pasted JWKS, so that stored keys have one format, which 1.3 nodes also read."""
+    from service.features.login import signatures  # noqa: PLC0415 - loads PyJWT; see new_provider
+
+    keys = signatures.expand_key_sets(config.JWTValidationPubKeys)
+    return replace(config, JWTValidationPubKeys=keys)
 
 
 def _with_old_secret(config: model.MethodConfig, old: AuthRecord | None) -> model.MethodConfig:
