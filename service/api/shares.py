@@ -60,6 +60,7 @@ def turn(accessor: str, kind: str) -> Iterator[None]:
     So one token can't fill a queue that all tokens share. Without access control, there is one lock
     for each client address.
 
+    :param accessor: the token's accessor, or another key that identifies the client.
     :param kind: the name of the type of job. It appears in the error message.
     :raises RequestRefused: after :data:`WAIT_SECONDS_MAX`.
     """

@@ -2,10 +2,13 @@
 
 import json
 from typing import Any
+from urllib.parse import parse_qsl, quote, urlsplit
+
+import requests
 
 from tests.support.acl_keeper import Keeper
 from tests.support.api_worker import Reply, Worker
-from tests.support.identity_provider import IdentityProvider
+from tests.support.identity_provider import CLIENT_SECRET, IdentityProvider
 
 REDIRECT = "http://127.0.0.1:8550/callback"
 
@@ -63,3 +66,29 @@ class LoginSite(Keeper):
     def identities(self) -> list[str]:
         """The descriptions of the identities of ``ci``."""
         return [token["Description"] for token in self.json("GET", "/v1/acl/tokens?authmethod=ci")]
+
+
+def auth_url(redirect: str) -> str:
+    """The path that starts a sign-in."""
+    return f"/v1/acl/oidc/auth-url?method=staff&redirect-uri={quote(redirect)}"
+
+
+def visit_provider(site: LoginSite, redirect: str = REDIRECT) -> dict[str, str]:
+    """Act as a browser, and return the body for the callback."""
+    start = site.json("GET", auth_url(redirect), token="")
+    assert start["Verifier"] not in start["AuthURL"]
+    assert CLIENT_SECRET not in start["AuthURL"]
+    back = requests.get(start["AuthURL"], allow_redirects=False, timeout=60).headers["Location"]
+    query = dict(parse_qsl(urlsplit(back).query))
+    assert query["state"] == start["State"]
+    return {
+        "AuthMethod": "staff",
+        "RedirectURI": redirect,
+        "Code": query["code"],
+        "Verifier": start["Verifier"],
+    }
+
+
+def call_back(site: LoginSite, body: dict[str, str]) -> Reply:
+    """Finish a sign-in."""
+    return site.call("POST", "/v1/acl/oidc/callback", body, "")

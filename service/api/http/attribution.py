@@ -41,6 +41,14 @@ def client_address(environ: Environ, peer: str, trusted_proxies: str) -> str:
     return peer.removeprefix("::ffff:")
 
 
+def rate_limit_key(address: str) -> str:
+    """Return an IPv4 address as is, or an IPv6 address's /64, which one host can use in full."""
+    try:
+        return str(IPv6Network((address, 64), strict=False))
+    except ValueError:
+        return address
+
+
 def _text(value: str, header: str, bytes_max: int) -> str:
     raw = value.encode("latin-1")
     if len(raw) > bytes_max:

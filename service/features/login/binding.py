@@ -35,7 +35,7 @@ def variables_of(claims: dict[str, Any], config: MethodConfig) -> Variables:
 
     :raises ValueError: when a mapped claim is an object, or a list in place of a value.
     """
-    if claims.get("email_verified", True) not in (True, "true"):
+    if has_unverified_email(claims):
         claims = claims | {"email": None}  # the user may have typed any address
     variables: dict[str, str | list[str]] = {}
     for name, claim in config.variables.items():
@@ -47,6 +47,16 @@ def variables_of(claims: dict[str, Any], config: MethodConfig) -> Variables:
         else:
             variables[name] = _as_text(claim, value)
     return variables
+
+
+def has_unverified_email(claims: dict[str, Any]) -> bool:
+    """Return whether ``email_verified`` is present and not true."""
+    return claims.get("email_verified", True) not in (True, "true")
+
+
+def lacks_mapped_claim(claims: dict[str, Any], config: MethodConfig) -> bool:
+    """Return whether any claim that the auth method maps is absent or null."""
+    return any(_look_up(claims, claim) is None for claim in config.variables.values())
 
 
 def _look_up(claims: dict[str, Any], claim: str) -> object:

@@ -8,5 +8,7 @@ NO_MATCHING_RULE = ProblemType("no-matching-rule", 403, "No binding rule grants 
 FOREIGN_REDIRECT = ProblemType("redirect-not-allowed", 400, "The redirect is not allowed")
 TOO_MANY_LOGINS = ProblemType("too-many-logins", 429, "There are too many logins")
 PROVIDER_UNAVAILABLE = ProblemType("provider-unavailable", 503, "The provider can't be asked")
+USERINFO_FAILED = ProblemType("userinfo-failed", 403, "The UserInfo request failed")
+"""Not a 5xx status, which would invite a retry with an authorization code that's already spent."""
 
 RETRY_SOON = (("Retry-After", "2"),)

@@ -16,9 +16,10 @@ from service.api.acl.resolver import (
     permission_denied,
     unknown_token,
 )
+from service.api.http.errors import RequestRefused
 from service.api.http.responses import json, json_response
 from service.api.http.types import ResponseTuple
-from service.api.native.problems import Problem
+from service.api.native.problems import as_problem
 from service.api.native.requests import Body
 from service.api.reads.consistency import Freshness
 from service.api.services import Services, on_start, services
@@ -27,6 +28,7 @@ from service.domain.acl.records import secret_hash
 from service.domain.codec import encode
 from service.domain.redaction import Redacted
 from service.errors import BackendError
+from service.features.login import audit
 from service.features.login.logins import Logins
 from service.store.rows import acl as acl_rows
 
@@ -83,9 +85,8 @@ def logged(attempt: Callable[[], Document]) -> Document:
     access_log = services().access_log
     try:
         token = attempt()
-    except Problem as problem:
-        access_log.record_denial(request.environ, request.method, request.path, problem.kind.name)
-        raise
+    except RequestRefused as error:
+        raise audit.report_failure(as_problem(error, request.method)) from None
     if access_log.on:
         with suppress(BackendError):
             services().access.reads.barrier()  # a follower may not have the new identity's name yet

@@ -6,14 +6,18 @@ import logging
 import time
 from base64 import urlsafe_b64encode
 from typing import Any
-from urllib.parse import parse_qsl, quote, urlsplit
 
 import pytest
-import requests
 
-from tests.support.api_worker import Reply
-from tests.support.identity_provider import CLIENT_SECRET, IdentityProvider
-from tests.support.login_site import REDIRECT, LoginSite, refusal
+from tests.support.identity_provider import IdentityProvider
+from tests.support.login_site import (
+    REDIRECT,
+    LoginSite,
+    auth_url,
+    call_back,
+    refusal,
+    visit_provider,
+)
 
 
 def encoded(part: Any) -> str:
@@ -133,32 +137,6 @@ def test_client_cannot_forge_a_verified_name(site: LoginSite) -> None:
     for unverified in (False, "False"):
         login = site.login(email="boss@example.com", email_verified=unverified)
         assert login["Description"] == "subject ada (ci)"
-
-
-def auth_url(redirect: str) -> str:
-    """The path that starts a sign-in."""
-    return f"/v1/acl/oidc/auth-url?method=staff&redirect-uri={quote(redirect)}"
-
-
-def visit_provider(site: LoginSite, redirect: str = REDIRECT) -> dict[str, str]:
-    """Act as a browser, and return the body for the callback."""
-    start = site.json("GET", auth_url(redirect), token="")
-    assert start["Verifier"] not in start["AuthURL"]
-    assert CLIENT_SECRET not in start["AuthURL"]
-    back = requests.get(start["AuthURL"], allow_redirects=False, timeout=60).headers["Location"]
-    query = dict(parse_qsl(urlsplit(back).query))
-    assert query["state"] == start["State"]
-    return {
-        "AuthMethod": "staff",
-        "RedirectURI": redirect,
-        "Code": query["code"],
-        "Verifier": start["Verifier"],
-    }
-
-
-def call_back(site: LoginSite, body: dict[str, str]) -> Reply:
-    """Finish a sign-in."""
-    return site.call("POST", "/v1/acl/oidc/callback", body, "")
 
 
 def test_code_works_once_and_only_for_its_own_sign_in(site: LoginSite) -> None:

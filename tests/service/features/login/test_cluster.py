@@ -11,6 +11,7 @@ from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
+from urllib.parse import parse_qs, urlsplit
 
 import pytest
 import requests
@@ -22,7 +23,7 @@ from tests.support.cluster import PATIENCE_SECONDS, STEADY, Node, wait_until
 from tests.support.consul_server import ConsulServer, find_consul
 from tests.support.form import by_form
 from tests.support.identity_provider import CLIENT_SECRET, IdentityProvider
-from tests.support.login_site import setup_requests
+from tests.support.login_site import REDIRECT, auth_url, setup_requests
 
 log = logging.getLogger(__name__)
 
@@ -141,12 +142,32 @@ def test_flood_at_a_hanging_provider_stops_no_other_login(
         assert cluster.call("PUT", "acl/auth-method", json=slow.jwt_method("slow")).ok
         slow.hangs = True
         slow.requested.clear()
-        flood = pool.submit(at_once, cluster, [provider.jwt(), "junk"] * (CROWD // 2), "slow")
+        jwts = [provider.jwt(iss=slow.url), "junk"] * (CROWD // 2)
+        flood = pool.submit(at_once, cluster, jwts, "slow")
         wait_until(lambda: slow.requested, "a node asks the provider")
         assert [status for status, _ in at_once(cluster, [provider.jwt()] * 3)] == [200] * 3
         assert cluster.call("PUT", "kv/shop/b", data="1").ok
         assert {status for status, _ in flood.result()} <= {403, 503}
         assert len(slow.requested) < CROWD / 10
+
+
+def test_endless_userinfo_response_fails_the_sign_in(
+    cluster: AclCluster, provider: IdentityProvider, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The timeout covers the whole request, so a trickle of bytes doesn't extend it."""
+    monkeypatch.delitem(provider.person, "email")
+    monkeypatch.setattr(provider, "hanging_paths", {"/userinfo"})
+    start = cluster.call("GET", auth_url(REDIRECT).removeprefix("/v1/")).json()
+    redirect = requests.get(start["AuthURL"], allow_redirects=False, timeout=PATIENCE_SECONDS)
+    body = {
+        "AuthMethod": "staff",
+        "RedirectURI": REDIRECT,
+        "Code": parse_qs(urlsplit(redirect.headers["Location"]).query)["code"][0],
+        "Verifier": start["Verifier"],
+    }
+    problem = cluster.call("POST", "acl/oidc/callback", json=body).json()
+    assert problem["type"].endswith("userinfo-failed")
+    assert "no response within 5 s" in problem["detail"]
 
 
 def test_every_worker_has_the_keys_before_an_outage(cluster: AclCluster) -> None:
