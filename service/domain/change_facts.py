@@ -30,7 +30,8 @@ class ChangeFacts(
     :ivar rollout: the ID of the rollout that the action applies to.
     :ivar target: the index of the reverted change, or the index that a rollback returned to.
     :ivar superseded: the IDs of other rollouts that were aborted to make way for this change.
-    :ivar is_emergency: whether the change skipped a canary phase that a protection rule requires.
+    :ivar is_emergency: whether the change bypassed a protection rule, either by skipping the canary
+        phase or as a repair.
     :ivar is_repair: whether the change started or wrote a rollout that was declared as a repair.
     """
 

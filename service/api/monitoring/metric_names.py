@@ -162,7 +162,10 @@ METRICS = {
         GAUGE,
         "When a rollout last ended as unconfirmed; 0 if none did.",
     ),
-    "last_emergency_timestamp_seconds": (GAUGE, "When a protected key last skipped its trial."),
+    "last_emergency_timestamp_seconds": (
+        GAUGE,
+        "Time of the last emergency change or repair on a protected prefix.",
+    ),
     "backup_age_seconds": (
         GAUGE,
         "The age of the last good backup, or of the first attempt. Absent if backups are off.",

@@ -21,7 +21,9 @@ def summary(facts: ChangeFacts, detail: str) -> str:
 
     :param detail: the text stored with the change (see :class:`service.store.changes.Notice`).
     """
-    parts = ["emergency: skipped the canary phase"] if facts.is_emergency else []
+    parts = []
+    if facts.is_emergency:
+        parts.append("emergency" if facts.is_repair else "emergency: skipped the canary phase")
     parts += [f"rollout {rollout} was aborted" for rollout in facts.superseded]
     if facts.action:
         repair = " (repair)" if facts.is_repair else ""

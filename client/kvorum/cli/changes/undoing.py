@@ -85,7 +85,8 @@ def revert(
         if not _agreed(plan, f"revert change {index}", dry_run=dry_run, yes=yes, output=output):
             return
         if trial:
-            finish(trial.roll_out(given_reason() or f"Reverted change {index}"), output)
+            default_reason = "" if repair else f"Reverted change {index}"  # repairs are audited
+            finish(trial.roll_out(given_reason() or default_reason), output)
             return
         with _advised(advice):
             done = client.revert(index, force=force, emergency=emergency)

@@ -165,7 +165,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A change of protected keys in {{ $labels.job }} has skipped its trial.
+          summary: Someone made an emergency change or started a repair on a protected prefix in {{ $labels.job }}.
           runbook_url: docs/operations/troubleshooting.md#an-emergency-change
 
       - alert: KvorumReloadRefused

@@ -41,6 +41,17 @@ def _significant_in_group(fleet: Fleet, members: list[TrackedInstance]) -> list[
     return [member for member in exposed if member.is_first and member.failure]
 
 
+def unrepaired(fleet: Fleet) -> list[TrackedInstance]:
+    """Return the canaries that a repair hasn't made healthy, in groups at the failure threshold."""
+    found = []
+    for members in fleet.groups.values():
+        canaries = [member for member in members if member.is_canary]
+        lacking = [canary for canary in canaries if canary.is_unrepaired]
+        if len(lacking) >= share(len(canaries), FAILING_PERCENT):
+            found += lacking
+    return found
+
+
 def may_be_chance(
     failing: Sequence[TrackedInstance], fleet: Fleet, groups: Groups, since: float
 ) -> bool:

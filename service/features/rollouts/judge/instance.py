@@ -68,7 +68,8 @@ class TrackedInstance:
         process may be restarting a worker.
     :ivar distracted_until: until when its failures may be due to the trial of another rollout.
     :ivar is_present: False if it has left or is dead.
-    :ivar has_died_excused: whether it is kept after a crash only so that the outcome names it.
+    :ivar has_died_excused: whether it died while its failures were ignored. It's kept so that the
+        outcome can name it, and so that a repair doesn't replace a canary that it killed.
     """
 
     id: bytes
@@ -169,6 +170,11 @@ class TrackedInstance:
     def is_excused(self) -> bool:
         """Whether the rollout ignores this instance's failures, as they began before the change."""
         return self.blame in (Blame.NEVER_HEALTHY, Blame.OLD_FAILURE)
+
+    @property
+    def is_unrepaired(self) -> bool:
+        """Whether it's a canary in a repair and hasn't been healthy with the change yet."""
+        return self.is_canary and self.blame is Blame.OLD_FAILURE
 
     @property
     def is_hopeless(self) -> bool:
@@ -280,7 +286,10 @@ class TrackedInstance:
 
     def end_process(self, key: bytes) -> None:
         """Remove a process that has exited, crashed or fallen silent."""
-        self.ended_at = self.processes.pop(key).reported_at
+        process = self.processes.pop(key)
+        self.ended_at = process.reported_at
+        if self.is_unrepaired and process.problem:  # a liveness probe may have stopped it
+            self.has_died_excused = True
 
     def forget_process(self, key: bytes) -> None:
         """Remove a process that no longer uses the keys, or whose last report is gone."""
@@ -291,7 +300,7 @@ class TrackedInstance:
         self.is_present = bool(self.processes) or now < self.expected_until
         if not self.is_present:
             self.changed_at = self.healthy_at = math.inf
-            if not self.failure:
+            if not (self.failure or (self.is_unrepaired and self.has_died_excused)):
                 self.role = TrialRole.NONE
 
     # --- events of its role and its health
