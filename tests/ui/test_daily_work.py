@@ -169,6 +169,7 @@ def test_a_withdrawn_change_returns_to_the_draft(admin: Tab, limited: NewTab, ap
 def test_the_review_starts_a_repair(admin: Tab, api: Api) -> None:
     """The review names a failing instance, and the rollout is declared as a repair."""
     api.put({"sick/size": b"1"})
+    api.call("PUT", "protection/sick/", {"Steps": [1], "Bake": "2m"})
     check = {"Failing": True, "Passed": None, "Problem": "too small"}
     with (
         Fleet(api, "sick/", ["web-1", "web-2"], Check=check).running(),
@@ -181,7 +182,27 @@ def test_the_review_starts_a_repair(admin: Tab, api: Api) -> None:
         admin.page.get_by_label("This change repairs").check()
         admin.audit()
         admin.press("Start the rollout")
+        admin.sees("A repair of protected keys needs a reason")
+        admin.page.get_by_role("textbox", name="Reason").fill("incident")
+        admin.press("Start the rollout")
         admin.sees("a repair", ".facts")
+
+
+def test_a_drill_asks_for_a_group(admin: Tab, api: Api) -> None:
+    """With several groups, the drill tests the one that the user selects."""
+    api.put({"mixed/size": b"20"})
+    with (
+        Fleet(api, "mixed/", ["web-1"], Group="web").running(),
+        Fleet(api, "mixed/", ["worker-1"], Group="worker", Unknown=["size"]).running(),
+    ):
+        admin.open("applications/mixed/")
+        admin.type("size", "0")
+        admin.follow("Use it in a drill")
+        admin.page.get_by_role("combobox", name="Group").select_option("worker")
+        admin.press("Start the drill")
+        admin.sees("given the change to worker-1")
+        admin.sees("No canary so far reads mixed/size")
+        api.call("POST", "rollouts/abort?prefix=mixed/")
 
 
 def test_a_draft_starts_a_drill(limited: NewTab, api: Api) -> None:

@@ -73,6 +73,7 @@ def test_exec_reports_one_crash_in_a_rollout_and_rejects_the_change_at_the_secon
         assert [run.line() for _ in range(3)] == [f"size {size}", f"size {size}", "size 1"]
         last = node.pass_reports()
         assert last["Trial"]["Rejected"]["Rule"] == f"the program exited with code {code}{advice}"
+        assert last["Trial"]["Crashed"]
         crash = next(report for report in node.reports if report.get("Crash"))
         assert (crash["Crash"], crash["Unexplained"]) == (f"exit code {code}", code == 0)
         assert (crash["Trial"]["Rejected"], crash["ID"] == last["ID"]) == (None, False)

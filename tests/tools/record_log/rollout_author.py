@@ -168,6 +168,7 @@ class RolloutAuthor:
         removed = [name.encode() for name in NAMES if self._chance(0.1)]
         version = rollout.version + self._chance(0.1)
         requests = REQUESTS if passed > before.passed else None
+        unread = [RECENT] if requests else []
         return rollouts.UpdateRollout(
-            rollout.id, version, progress, changed, removed, finding, requests
+            rollout.id, version, progress, changed, removed, finding, requests, unread
         )

@@ -70,6 +70,7 @@ def follow(client: Client, rollout: Rollout) -> Rollout:
 
 def _print_until_end(client: Client, rollout: Rollout) -> Rollout:
     shown = list[str]()
+    warned = set[str]()
     stage = ("", 0)
     quiet_until = 0.0
     bar = RolloutBar()
@@ -83,6 +84,10 @@ def _print_until_end(client: Client, rollout: Rollout) -> Rollout:
                 shown = lines
                 stage = (rollout.state, rollout.step)
                 quiet_until = time.monotonic() + QUIET_SECONDS
+            if unread := [key for key in rollout.unread if key not in warned]:
+                bar.hide()
+                say(f"warning: no canary so far reads {names(unread)}; check the spelling")
+                warned.update(unread)
             bar.show(rollout)
             _pause()
             rollout = _read_patiently(client, rollout.id, bar)

@@ -9,6 +9,8 @@ from kvorum.live.errors import Invalid
 from kvorum.live.health import FAILURES_MIN, FailedAfterStart, FailedForCertain
 
 _PAUSE_SECONDS = 1.0
+_PASSES_AFTER_RELOAD = 3
+"""Most reloads are asynchronous, so the first check may still see the old configuration."""
 
 
 @dataclass
@@ -62,9 +64,9 @@ class Probe:
         sighting.report()
 
     def survives_reload(self) -> bool:
-        """Wait for a passed check. If there is none in the start period, the next checks fail."""
+        """Wait for a few checks to pass. If they keep failing, the next checks fail as well."""
         deadline = time.monotonic() + self._start_seconds
-        failures = 0
+        failures = passes = 0
         while True:
             try:
                 self._look()
@@ -75,7 +77,9 @@ class Probe:
                     self._sighting.fail(str(error))
                     return False
             else:
-                return True
+                passes += 1
+                if passes >= _PASSES_AFTER_RELOAD or not (self._check or self._identify):
+                    return True
             time.sleep(_PAUSE_SECONDS)
 
     def is_down(self) -> bool:

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from service.domain.levels import ERROR_RATES_LEVEL
 from service.domain.rollouts import Cause, CauseKind, RequestCounts
 from service.features.clients.model import LOST_SECONDS, Report, Requests
 from service.features.clients.states import LatestReport
@@ -109,7 +110,7 @@ class ErrorRates:
         """Count the requests in new reports. The fleet must have observed the same snapshot."""
         self._rollout = rollout
         self._now = snapshot.now
-        self._is_active = snapshot.supports_error_rates and not (
+        self._is_active = snapshot.level >= ERROR_RATES_LEVEL and not (
             rollout.ignore_error_rates or rollout.written or rollout.finding
         )
         if not self._is_active:

@@ -59,6 +59,7 @@ class Evaluator:
         background: Background,
         now: float,
     ) -> None:
+        started_at = background.started_at
         if rollout.progress and rollout.progress.baseline is not None:
             background = background._replace(started_at=NEVER)
         groups = (record for record in stored.values() if isinstance(record, GroupRecord))
@@ -68,7 +69,9 @@ class Evaluator:
         self._stages = Stages(rollout, self.fleet, self._groups, now)
         drill = rollout.drill
         self._drill = (
-            DrillJudge(rollout, drill, self.fleet, self.error_rates, now) if drill else None
+            DrillJudge(rollout, drill, self.fleet, self.error_rates, started_at=started_at, now=now)
+            if drill
+            else None
         )
 
     @property

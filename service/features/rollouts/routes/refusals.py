@@ -39,6 +39,11 @@ _KINDS = {
         "The drill changes nothing",
         "the keys already have these values; a drill needs a value that does harm",
     ),
+    plan.GROUP_REQUIRED: (
+        409,
+        "The drill needs a group",
+        "a drill tests only one group of instances, but several match",
+    ),
     plan.DRILL_LIMIT: (
         409,
         "A drill stays on one instance",

@@ -45,7 +45,7 @@ def outcome(fleet: Fleet, id_: str) -> tuple[str, str]:
 
 
 @pytest.mark.parametrize("failure", ["unhealthy", "rejected"])
-def test_a_reported_failure_and_a_recovery_are_a_catch(fleet: Fleet, failure: str) -> None:
+def test_a_failed_check_is_a_catch_but_a_rejection_is_not(fleet: Fleet, failure: str) -> None:
     """New leaders continue both parts. A rejection says what it has not tested."""
     harm = ILL if failure == "unhealthy" else {"Rejects": {"Key": "size", "Rule": "is small"}}
     fleet.start("a", "b", on_candidate=harm)
@@ -54,11 +54,12 @@ def test_a_reported_failure_and_a_recovery_are_a_catch(fleet: Fleet, failure: st
     for _ in range(3):
         fleet.term += 1
         fleet.live(1)
-    assert outcome(fleet, id_) == ("caught", "recovered")
+    verdict = "caught" if failure == "unhealthy" else "inconclusive"
+    assert outcome(fleet, id_) == (verdict, "recovered")
     drill = fleet.shown(id_)["Drill"]
     assert (drill["Finding"]["Instance"], drill["Finding"]["Failure"]) == ("a", failure)
     assert drill["Seconds"] is not None
-    assert ("were not tested" in str(drill["Advice"])) == (failure == "rejected")
+    assert ("passes validation" in str(drill["Advice"])) == (failure == "rejected")
 
 
 @pytest.mark.parametrize("case", ["silence", "ill without the change", "another instance"])
@@ -84,6 +85,62 @@ def test_no_replacement_stands_in_for_the_instance(fleet: Fleet, end: dict[str, 
     chosen.is_silent = end != ILL
     fleet.start("b")
     assert outcome(fleet, id_) == ("inconclusive", "overdue")
+
+
+def test_a_rejection_due_to_a_crash_is_a_catch(fleet: Fleet) -> None:
+    """This is how ``kvorum exec`` reports a program that exits with the change."""
+    chosen = fleet.start("a")
+    id_ = begin(fleet)
+    trial = {"Rollout": id_, "Rejected": {"Rule": "exit code 1"}, "Crashed": True}
+    chosen.on_candidate = {"Trial": trial}
+    assert outcome(fleet, id_) == ("caught", "recovered")
+    assert fleet.shown(id_)["Drill"]["Finding"]["Failure"] == "crashed"
+
+
+@pytest.mark.parametrize(
+    ("initial_level", "healthy_seconds", "verdict"),
+    [(7, 0, "inconclusive"), (7, 3, "caught"), (6, 0, "caught")],
+)
+def test_a_failure_that_only_a_restart_reveals_is_inconclusive(
+    fleet: Fleet, healthy_seconds: int, verdict: str
+) -> None:
+    """A later failure isn't attributed to the restart, and level 6 can't store the difference."""
+    chosen = fleet.start("a")
+    id_ = begin(fleet)
+    chosen.on_candidate = {"Trial": {"Rollout": id_, "Restarted": True}}
+    fleet.live(healthy_seconds)
+    chosen.on_candidate |= ILL
+    assert outcome(fleet, id_) == (verdict, "recovered")
+    advice = str(fleet.shown(id_)["Drill"]["Advice"])
+    assert ("Only the restart revealed" in advice) == (verdict == "inconclusive")
+
+
+@pytest.mark.parametrize(
+    ("seconds", "expected"),
+    [(12, ("caught", "recovered")), (20, ("inconclusive", "control-failed"))],
+)
+def test_recovery_must_not_outlast_the_start_period(
+    fleet: Fleet, seconds: int, expected: tuple[str, str]
+) -> None:
+    """Otherwise, the health check would have failed after any change."""
+    chosen = fleet.start("a", fields={"StartPeriod": 10}, on_candidate=ILL)
+    id_ = begin(fleet)
+    fleet.live(2)
+    chosen.fields |= ILL
+    fleet.live(seconds)
+    del chosen.fields["Check"]
+    assert outcome(fleet, id_) == expected
+    assert ("--start-period" in str(fleet.shown(id_)["Drill"]["Advice"])) == (seconds == 20)
+
+
+def test_a_shared_outage_is_inconclusive_even_if_the_canary_fails_first(fleet: Fleet) -> None:
+    """The other instance only reports its failure after the finding."""
+    fleet.start("a", on_candidate=ILL)
+    other = fleet.start("b")
+    id_ = begin(fleet)
+    fleet.live(9, lambda: fleet.shown(id_)["Drill"]["Finding"])
+    other.fields = ILL
+    assert outcome(fleet, id_) == ("inconclusive", "instance-failed")
 
 
 def judge(fleet: Fleet, gate: Process, trial: dict[str, Any], control: dict[str, Any]) -> bool:
@@ -163,6 +220,17 @@ def test_a_group_is_chosen_by_its_name_or_its_label(fleet: Fleet, name: str) -> 
     fleet.start("b", fields={"Group": "shop/west"})
     assert "shop/east" in fleet.request(Drill=True, Group="est")[1]["detail"]
     assert fleet.shown(begin(fleet, Group=name))["Instances"] == ["b"]
+
+
+@pytest.mark.parametrize("group", [None, "west"])
+def test_an_ambiguous_group_is_rejected(fleet: Fleet, group: str | None) -> None:
+    """The error lists the running groups that match."""
+    fleet.start("a", fields={"Group": "shop/west"})
+    fleet.start("b", fields={"Group": "worker/west"})
+    fleet.stop(fleet.start("c", fields={"Group": "job/west"}))
+    status, problem = fleet.request(Drill=True, Group=group)
+    assert (status, problem["groups"]) == (409, ["shop/west", "worker/west"])
+    assert problem["detail"].endswith('--group: "shop/west", "worker/west"')
 
 
 def test_a_request_that_is_no_proper_drill_changes_nothing(fleet: Fleet) -> None:

@@ -30,7 +30,7 @@ def calls_of_trial(rollout: rows.Rollout, count: int, group_size: int) -> int:
             seen[name.encode()] = LatestReport(Process("", name, "", now, now, report), "n1", 0, 0)
         with profile:
             decision = recorder.evaluator.evaluate(rollout, FleetSnapshot(now, seen))
-            list(recorder.updates(rollout, 100_000))
+            list(recorder.updates(rollout, 100_000, unread=[]))
         now += BAKE_SECONDS
     assert decision.state == rows.CONFIRMING
     return sum(entry.callcount for entry in profile.getstats())

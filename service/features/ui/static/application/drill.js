@@ -3,9 +3,10 @@
 import { untrusted } from "../history/parts.js";
 import { reasonFields, reasonInput } from "../keys/parts.js";
 import { nameOf } from "../keys/paths.js";
+import { isProblem } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { go } from "../lib/router.js";
-import { actions, field, form, input, itemsIn, linkButton } from "../parts/form.js";
+import { actions, field, form, input, itemsIn, linkButton, select } from "../parts/form.js";
 import { pageHead } from "../parts/layout.js";
 import { failure, notice } from "../parts/notice.js";
 import { propose, submitChange } from "../rollouts/proposal.js";
@@ -24,6 +25,16 @@ export async function drillPage(application) {
   ];
 }
 
+/** Return the drill's `plan`, or the `groups` to choose from if there are several. */
+async function planDrill(differences) {
+  try {
+    return { plan: await propose(differences, { Drill: true, DryRun: true }), groups: [] };
+  } catch (error) {
+    if (!isProblem(error, "group-required")) throw error;
+    return { plan: null, groups: error.problem.groups };
+  }
+}
+
 async function drillForm(application) {
   const { path, draft, writable } = application;
   const { differences } = draft;
@@ -32,16 +43,18 @@ async function drillForm(application) {
     return notice("unknown", "Your draft is empty",
       "Edit a value so that it is valid but harmful. Then choose “Use it in a drill”.");
   }
-  const plan = await propose(differences, { Drill: true, DryRun: true });
-  const bake = input({ required: true, value: shortTime(plan.Bake ?? "2m") });
-  const [group, gates, reason] = [input({ placeholder: "Any group" }), input(), reasonInput()];
+  const { plan, groups } = await planDrill(differences);
+  const bake = input({ placeholder: "Default", value: plan ? shortTime(plan.Bake ?? "2m") : "" });
+  const group = select([["", "Choose a group"], ...groups.map((name) => [name, name])], "");
+  group.required = true;
+  const [gates, reason] = [input(), reasonInput()];
   const ignoreErrorRates = h("input", { type: "checkbox" });
 
   async function start() {
     const fields = {
       Drill: true,
-      Bake: bake.value.trim(),
-      Group: group.value.trim() || undefined,
+      Bake: bake.value.trim() || undefined,
+      Group: group.value || undefined,
       Gates: itemsIn(gates),
       IgnoreErrorRates: ignoreErrorRates.checked || undefined,
     };
@@ -54,13 +67,14 @@ async function drillForm(application) {
   return h("div.release", form(() => start().catch(explain(differences)),
     draftView(application, differences),
     h("div.obstacle",
-      notice("warning", ["This really hurts one instance, such as ", untrusted(plan.Hurts)],
-        plan.Instances === 1 && "It is the only instance, so no other one can take over its work.")),
+      notice("warning",
+        ["This really hurts one instance", plan && [", such as ", untrusted(plan.Hurts)]],
+        plan?.Instances === 1 && "It is the only instance, so no other one can take over its work.")),
     h("div.trial-fields",
       field("Bake time", bake, "How long to wait for a failure."),
-      plan.Groups > 1 && field("Group", group, "The group of the instance."),
+      groups.length > 0 && field("Group", group, "A drill tests one group at a time."),
       field("Gates (optional)", gates, "A protection adds its own.")),
-    h("fieldset", errorRatesChoice(ignoreErrorRates, Boolean(plan.Steps),
+    h("fieldset", errorRatesChoice(ignoreErrorRates, Boolean(plan?.Steps),
       "Use this to test a health check or a gate on its own.")),
     reasonFields(reason),
     actions(h("button.danger", "Start the drill"))));

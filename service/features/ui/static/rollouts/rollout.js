@@ -88,6 +88,8 @@ class LiveRollout {
     if (rollout.State !== "trying") this.#outcome.querySelector("form")?.remove();
     setTitle(`${labelOf(rollout).word}: rollout ${rollout.ID}`);
     patch(this.#head, head(rollout, this.#mayWrite ? this.#buttons() : []),
+      isLive && rollout.Unread?.length > 0 && notice("warning",
+        ["No canary so far reads ", untrusted(listed(rollout.Unread))], "Check the spelling."),
       isLive && this.#isOld && notice("warning", "This may be out of date",
         "The node sends no news. The cluster drives the rollout, so it does not need this page."));
     const missing = isLive ? this.#list?.Unreachable : null;
