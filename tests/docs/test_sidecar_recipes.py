@@ -243,7 +243,7 @@ def under_traffic(fleet: list[Machine], case: Case, restarts: int) -> Iterator[N
                 results.append(stack.enter_context(case.clients()))
         yield
     for requests, long_lived in results:
-        print(f"requests: {requests}\n  long-lived connection: {long_lived}")  # noqa: T201
+        print(f"requests: {requests}\n  long-lived connection: {long_lived}")  # noqa: T201 - shown by pytest -s
     disrupted = [clients for clients in results if any(traffic.failures for traffic in clients)]
     assert len(disrupted) <= restarts
 
@@ -286,7 +286,8 @@ def test_recipe_passes_good_changes_and_stops_bad_ones(
     with under_traffic(fleet, case, restarts=1 if "--restart" in start else 0):
         passes("7341")
     if IS_FULL:
-        for bad, repair in (roll_out, "7342"), (drill.replace("--drill", "--steps 1"), "7343"):
+        harmful = drill.replace("kvorum drill", "kvorum apply --steps 1")
+        for bad, repair in (roll_out, "7342"), (harmful, "7343"):
             assert re.search("other 2 .*never saw the change", apply(bad, WITHDRAWN, case.typo))
             passes(repair)
     assert "unhealthy" in apply(drill)
