@@ -1,8 +1,9 @@
 """``GET /v1/applications``: the prefixes that have instances, a schema or a protection."""
 
 from collections import Counter, defaultdict
+from collections.abc import Iterable
 from dataclasses import replace
-from itertools import count, islice
+from itertools import count
 from sqlite3 import Connection
 from typing import Annotated, TypedDict
 
@@ -39,14 +40,14 @@ class Application(TypedDict):
     Instances: Annotated[dict[str, int], note("Counts by state, as in /v1/clients, or unhealthy.")]
     Reason: Annotated[str, note("Why an instance fails; text from the client.")]
     Change: Annotated[documents.Attribution | None, note("The last change of its keys.")]
-    Incident: Annotated[Incident | None, note(f"Only for the first {INCIDENTS_MAX} that fail.")]
+    Incident: Annotated[Incident | None, note(f"Only for up to {INCIDENTS_MAX} that fail.")]
 
 
 class Applications(TypedDict):
     """The applications in byte order, and the active rollouts."""
 
     Applications: list[Application]
-    More: Annotated[bool, note(f"Whether the list was cut after {APPLICATIONS_MAX} entries.")]
+    More: Annotated[bool, note(f"Whether there are more than {APPLICATIONS_MAX} applications.")]
     Rollouts: list[RolloutDocument]
     Unreachable: Annotated[list[str], note("The nodes whose instances are missing.")]
 
@@ -65,12 +66,8 @@ def list_applications(params: Params) -> JsonResponse[Applications]:
         incidents = Incidents(who, connection, view, cluster)
         failing = count()
         protected = tuple(protection.prefix for protection in protections.overlapping(connection))
-        known = {
-            *reports,
-            *protected,
-            *(binding.prefix for binding in schemas.overview(connection)),
-        }
-        readable = (prefix for prefix in sorted(known) if who.may_on_all(READ, prefix))
+        configured = [*protected, *(binding.prefix for binding in schemas.overview(connection))]
+        prefixes = _by_priority(who, configured, reports)
 
         def application(prefix: bytes) -> Application:
             keys = Range.below(prefix)
@@ -89,10 +86,11 @@ def list_applications(params: Params) -> JsonResponse[Applications]:
                 Incident=incidents.describe(listing.failing) if is_explained else None,
             )
 
+        listed = {prefix: application(prefix) for prefix in prefixes[:APPLICATIONS_MAX]}
         active = rollouts.active(connection)
         return Applications(
-            Applications=list(map(application, islice(readable, APPLICATIONS_MAX))),
-            More=next(readable, None) is not None,
+            Applications=[listed[prefix] for prefix in sorted(listed)],
+            More=len(prefixes) > len(listed),
             Rollouts=[
                 describe(rollout) for rollout in active if who.may_on_all(READ, rollout.prefix)
             ],
@@ -101,6 +99,30 @@ def list_applications(params: Params) -> JsonResponse[Applications]:
 
     mode = replace(params, available=not (params.consistent or params.stale))
     return queries.show(mode, [b""], query)
+
+
+def _by_priority(
+    who: Authorizer, configured: Iterable[bytes], reports: dict[bytes, ClusterReports]
+) -> list[bytes]:
+    """Return the prefixes that ``who`` can read, ordered so that limits drop the last ones.
+
+    Any reader can invent prefixes by reporting them. To keep it from crowding out other
+    applications, the token that reports the most prefixes goes last.
+
+    :param configured: the prefixes with a schema or protection rule, which go first.
+    """
+    reporters = {
+        prefix: {accessor for accessor, _ in view.processes}
+        for prefix, view in reports.items()
+        if who.may_on_all(READ, prefix)
+    }
+    prefix_counts = Counter(accessor for accessors in reporters.values() for accessor in accessors)
+    ranks = {
+        prefix: min(prefix_counts[accessor] for accessor in accessors)
+        for prefix, accessors in reporters.items()
+    }
+    ranks |= {prefix: 0 for prefix in configured if who.may_on_all(READ, prefix)}
+    return sorted(ranks, key=lambda prefix: (ranks[prefix], prefix))
 
 
 def _by_prefix(view: ClusterReports) -> dict[bytes, ClusterReports]:
