@@ -24,6 +24,7 @@ from kvorum import (
     PermissionDenied,
 )
 from kvorum.cli.history import display
+from kvorum.cli.history.secrets import Masker
 from kvorum.history import watch
 from kvorum.history.moments import moment_text
 
@@ -165,7 +166,7 @@ def test_invalid_time_error_shows_examples(moment: Any) -> None:
 
 @pytest.mark.parametrize("detail", [display.NAMES, display.BRIEF, display.FULL])
 def test_control_characters_in_a_change_never_reach_the_terminal(
-    detail: str, monkeypatch: pytest.MonkeyPatch
+    masker: Masker, detail: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No field can send an escape sequence, or begin a line."""
     monkeypatch.setenv("NO_COLOR", "1")
@@ -173,7 +174,7 @@ def test_control_characters_in_a_change_never_reach_the_terminal(
     contents = [Content(value.encode()) for value in (evil, evil.replace("\n", ""), evil * 50)]
     keys = [Difference(evil + "\udcff", old, new) for old in contents for new in (*contents, None)]
     change = Change(1, None, Actor(evil, evil), evil, evil, evil, evil, evil, keys, False)
-    lines = display.change_text(change, detail).split("\n")
+    lines = display.change_text(change, masker, detail).split("\n")
     assert all(line.isprintable() and not line.startswith("forged") for line in lines)
 
 
@@ -189,7 +190,9 @@ def test_control_characters_in_a_change_never_reach_the_terminal(
     ],
     ids=["lines", "line end", "long line", "long text", "cut", "binary"],
 )
-def test_brief_diff_shows_the_differing_part(old: bytes, new: bytes, shown: str) -> None:
+def test_brief_diff_shows_the_differing_part(
+    masker: Masker, old: bytes, new: bytes, shown: str
+) -> None:
     """The short form shows the place that differs."""
-    lines = display.difference(Difference("k", Content(old), Content(new)), display.BRIEF)
+    lines = display.difference(Difference("k", Content(old), Content(new)), masker, display.BRIEF)
     assert "|".join(click.unstyle(line).removeprefix("    ") for line in lines).endswith(shown)

@@ -52,6 +52,19 @@ WHOLLY_HIDDEN = [
     ("overlapping", "pw: [\n" * 40),
 ]
 """Keys and their values."""
+DECLARED_PATTERNS = [("shop", "db", "salt"), ("shop", "users", None, "pin"), ("café", "a b")]
+DECLARED = {
+    "shop/db/salt": True,
+    "shop/db/salt/0": True,
+    "shop/db": True,
+    "shop/db/": True,
+    "shop/db/salty": False,
+    "shop/users/ada/pin": True,
+    "shop/users/ada/name": False,
+    "shopping/db/salt": False,
+    "café/a b": True,
+}
+"""Keys, and whether they match ``DECLARED_PATTERNS``."""
 
 
 def edited(text: str) -> str:

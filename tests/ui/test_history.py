@@ -9,7 +9,14 @@ import requests
 from playwright.sync_api import expect
 
 from kvorum.formats.secrets import line_masks
-from tests.support.secret_cases import DOCUMENTS, SPRING, WHOLLY_HIDDEN, edited
+from tests.support.secret_cases import (
+    DECLARED,
+    DECLARED_PATTERNS,
+    DOCUMENTS,
+    SPRING,
+    WHOLLY_HIDDEN,
+    edited,
+)
 from tests.support.ui.shop import MANAGEMENT, WITH_ACL, Api
 from tests.support.ui.tab import SCRIPT, Tab
 
@@ -250,3 +257,23 @@ def test_differences_hide_the_same_lines_as_the_command_line(admin: Tab, api: Ap
     values = [*(("data", text) for text in DOCUMENTS), *WHOLLY_HIDDEN]
     cases = [(key, [text, edited(text)]) for key, text in values]
     assert admin.page.evaluate(script, cases) == [line_masks(*case) for case in cases]
+
+    script = """async ([patterns, keys]) => {
+      const load = (path) => import(new URL(`static/${path}`, document.baseURI));
+      const { pathOf } = await load("keys/paths.js");
+      const { isDeclaredSecret, learnSecrets } = await load("values/declared-secrets.js");
+      learnSecrets({ secret_keys: patterns });
+      return Object.fromEntries(keys.map((key) => [key, isDeclaredSecret(pathOf(key))]));
+    }"""
+    assert admin.page.evaluate(script, [DECLARED_PATTERNS, list(DECLARED)]) == DECLARED
+
+
+def test_previews_and_comparisons_mask_secrets(admin: Tab, api: Api) -> None:
+    """A secret stays masked when its preview is truncated or only its source prefix is secret."""
+    api.put({"mail/prod/url": b"smtp://app:" + b"hunter2" * 30 + b"@mail"})
+    api.put({"mail/secrets/salt": b"hunter3"})
+    admin.open("keys/mail/prod/")
+    expect(admin.page.locator(".concealed")).to_have_count(1)
+    admin.open("applications/mail/prod/?do=compare&with=mail/secrets/")
+    admin.sees("2 differences")
+    assert "hunter" not in admin.page.content()

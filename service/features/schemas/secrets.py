@@ -1,7 +1,7 @@
 """Finds the keys that schemas mark as secret, with ``writeOnly`` or the format ``password``.
 
-The web UI hides their values from a glance. In doubt, a key counts as secret: conditions are not
-evaluated, and a rule for unnamed properties or items applies to all of them.
+The CLI and the web UI mask their values. When in doubt, a key counts as secret: conditions are
+not evaluated, and a rule for unnamed properties or items applies to all of them.
 """
 
 from collections.abc import Iterator
@@ -12,13 +12,11 @@ from urllib.parse import unquote
 
 import msgspec
 
+from kvorum.formats.secrets import KeyPattern
 from kvorum.formats.values import escape
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ
 from service.features.schemas import rows
-
-Pattern = tuple[str | None, ...]
-"""The parts of a key between its slashes. None matches any part. The keys below it match, too."""
 
 PARTS_MAX = 5_000
 CHARACTERS_MAX = 8_000
@@ -30,9 +28,9 @@ _OF_ANY_CHILD = (
 )
 
 
-def secret_keys(who: Authorizer, connection: Connection) -> list[Pattern]:
+def secret_keys(who: Authorizer, connection: Connection) -> list[KeyPattern]:
     """List the patterns of all schemas. They name only keys and folders that ``who`` may read."""
-    found: list[Pattern] = []
+    found: list[KeyPattern] = []
     for prefix in filter(who.ranges, rows.checks(connection).prefixes):
         binding = rows.find(connection, prefix)
         if not binding or not (b'"writeOnly"' in binding.schema or b'"password"' in binding.schema):
@@ -45,7 +43,7 @@ def secret_keys(who: Authorizer, connection: Connection) -> list[Pattern]:
     return found
 
 
-def _readable_start(who: Authorizer, pattern: Pattern) -> Pattern:
+def _readable_start(who: Authorizer, pattern: KeyPattern) -> KeyPattern:
     """Shorten a pattern for a token that may not read its schema; empty if it reads no match."""
     names = [str(name) for name in pattern[: (*pattern, None).index(None)]]
     if who.ranges("/".join([*names, ""]).encode()):
@@ -56,12 +54,12 @@ def _readable_start(who: Authorizer, pattern: Pattern) -> Pattern:
 
 
 @lru_cache(maxsize=rows.SCHEMAS_MAX)
-def patterns_of(schema: bytes) -> tuple[Pattern, ...]:
+def patterns_of(schema: bytes) -> tuple[KeyPattern, ...]:
     """Return the secret keys of a schema, relative to its prefix.
 
     :param schema: JSON. If it is unusable, the only pattern is the empty one, which matches all.
     """
-    found: dict[Pattern, None] = {}
+    found: dict[KeyPattern, None] = {}
     characters = 0
     try:
         root = msgspec.json.decode(schema)
@@ -77,8 +75,8 @@ def patterns_of(schema: bytes) -> tuple[Pattern, ...]:
 
 
 def _walk(
-    root: Any, part: Any, pattern: Pattern, followed: tuple[str, ...]
-) -> Iterator[tuple[Pattern, bool]]:
+    root: Any, part: Any, pattern: KeyPattern, followed: tuple[str, ...]
+) -> Iterator[tuple[KeyPattern, bool]]:
     """Yield the keys that each part of a schema describes, and whether it makes them secret."""
     if not isinstance(part, dict):
         yield pattern, False
@@ -95,7 +93,7 @@ def _walk(
         yield from _walk(root, inner, (*pattern, *step), followed)
 
 
-def _inner_parts(part: dict[str, Any]) -> Iterator[tuple[Pattern, Any]]:
+def _inner_parts(part: dict[str, Any]) -> Iterator[tuple[KeyPattern, Any]]:
     for keyword in (*_OF_SAME_KEY, *_OF_ANY_CHILD):
         given = part.get(keyword, [])
         for inner in given if isinstance(given, list) else [given]:

@@ -9,6 +9,7 @@ from importlib.metadata import version
 
 from flask import request
 
+from kvorum.formats.secrets import KeyPattern
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import Grants, denied
 from service.api.acl.switch_routes import AclSwitch
@@ -20,7 +21,7 @@ from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.records import ANONYMOUS_ID
 from service.domain.acl.rules import LEVELS, READ, WRITE, Rule
 from service.errors import BackendError
-from service.features.schemas.secrets import Pattern, secret_keys
+from service.features.schemas.secrets import secret_keys
 from service.features.ui import documents
 from service.store.rows.grants import find_by_accessor
 
@@ -78,7 +79,7 @@ def explain(*, key: bytes = b"", accessor: str = "") -> documents.Access:
     return _decision(found, key, permissions.default_policy)
 
 
-def _secret_keys(who: Authorizer) -> list[Pattern]:
+def _secret_keys(who: Authorizer) -> list[KeyPattern]:
     try:
         return services().access.reads.in_transaction(partial(secret_keys, who), Freshness(False))
     except BackendError:  # the pages about the cluster must open on a node without a state

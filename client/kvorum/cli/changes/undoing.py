@@ -29,7 +29,7 @@ from kvorum.cli.console import (
 from kvorum.cli.history import display
 from kvorum.cli.history.common import INDEX, MOMENT, MOMENTS, as_json, explained, word
 from kvorum.cli.history.display import BRIEF, FULL
-from kvorum.cli.history.secrets import secrets_option
+from kvorum.cli.history.secrets import Masker, secrets_option
 from kvorum.text import counted
 
 _CHANGED_SINCE = "changed-since"
@@ -82,7 +82,8 @@ def revert(
         trial = ProtectedUndo(client, plan, repair=repair) if is_protected and plan.count else None
         if trial:
             trial.announce()
-        if not _agreed(plan, f"revert change {index}", dry_run=dry_run, yes=yes, output=output):
+        action = f"revert change {index}"
+        if not _agreed(client, plan, action, dry_run=dry_run, yes=yes, output=output):
             return
         if trial:
             default_reason = "" if repair else f"Reverted change {index}"  # repairs are audited
@@ -141,19 +142,21 @@ def rollback(
     what = f"{printable(name)} to {moment}"
     with nodes.writer() as client, explained(), _advised(_rollback_advice):
         plan = client.rollback(name, to, dry_run=True, emergency=emergency)
-        if _agreed(plan, f"roll back {what}", dry_run=dry_run, yes=yes, output=output):
+        if _agreed(client, plan, f"roll back {what}", dry_run=dry_run, yes=yes, output=output):
             done = client.rollback(name, to, seen=plan.index, force=force, emergency=emergency)
             _report(done, f"rolled back {what}", output)
         elif not (plan.count or name.endswith("/")):
             say(f"this concerns only one key; for the keys below it, name {word(name + '/')}")
 
 
-def _agreed(plan: Undone, action: str, *, dry_run: bool, yes: bool, output: str) -> bool:
+def _agreed(
+    client: Client, plan: Undone, action: str, *, dry_run: bool, yes: bool, output: str
+) -> bool:
     """Print the preview ``plan`` of a revert or rollback, and ask for confirmation unless ``yes``
     is set. Return False if nothing is to be written: in a dry run, or if no key differs.
     """
     lines = display.differences(
-        plan.keys, plan.count, FULL if dry_run else BRIEF, "--dry-run shows more"
+        plan.keys, plan.count, Masker(client), FULL if dry_run else BRIEF, "--dry-run shows more"
     )
     if not plan.count:
         say("nothing to do: the keys already have these values")

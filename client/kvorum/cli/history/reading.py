@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice, tee, zip_longest
-from typing import Any
+from typing import Any, TypeVar
 
 import click
 
@@ -31,9 +31,10 @@ from kvorum.cli.history.common import (
     word,
 )
 from kvorum.cli.history.display import BRIEF, FULL, NAMES
-from kvorum.cli.history.secrets import secrets_option
+from kvorum.cli.history.secrets import Masker, secrets_option
 
 SHOWN_BY_DEFAULT = 20
+_Item = TypeVar("_Item")
 
 
 def _detail_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -86,10 +87,12 @@ def log(
     is_limited = count is None and since is None and output != "json"
     with nodes.client() as client, explained():
         changes = client.changes(prefix, since=since, by=author or "", consistency=consistency)
+        changes, is_filtered = _start_listing(client, changes)
+        masker = Masker(client)
         shown = islice(changes, SHOWN_BY_DEFAULT if is_limited else count or None)
         if output == "json":
             print_array(shown)
-        elif not (kinds := {_print_change(change, detail) for change in shown}):
+        elif not (kinds := {_print_change(change, masker, detail) for change in shown}):
             say("no changes")
         else:
             if is_limited and next(changes, None):
@@ -98,7 +101,8 @@ def log(
                 say("to see what a rollout has tried, run: kvorum rollout show ID")
             if "keys" in kinds:
                 say("to undo one change and keep the later ones, run: kvorum revert INDEX")
-        _warn_if_filtered(client)
+        if is_filtered:
+            say(f"warning: {FILTERED}")
 
 
 @click.command(cls=Command, examples=["shop/pool_size", "shop/config.json -n 3 -p"])
@@ -120,7 +124,7 @@ def history(
         if output == "json":
             print_array(islice(chain(newest, revisions), count or None))
         else:
-            texts = _revision_texts(key, chain(newest, revisions), detail)
+            texts = _revision_texts(key, chain(newest, revisions), Masker(client), detail)
             _print_all(islice(texts, count or None))
     if not newest:
         say(f"no history of the key {printable(key)}; for a prefix, run: kvorum log {word(key)}")
@@ -161,16 +165,17 @@ def diff(
         raise click.UsageError("name a moment, such as --from '1h ago', or a second prefix")
     with nodes.client() as client, explained():
         keys = client.diff(prefix, since=since, until=until, other=other, consistency=consistency)
+        keys, is_filtered = _start_listing(client, keys)
         detail = NAMES if name_only else FULL
-        within = "" if other is None else f"{prefix} {other}"
+        masker = Masker(client, lambda key: [key] if other is None else [prefix + key, other + key])
         if output == "json":
             print_array(keys)
         elif not _print_all(
-            "\n".join(display.difference(changed_key, detail, within=within))
-            for changed_key in keys
+            "\n".join(display.difference(changed_key, masker, detail)) for changed_key in keys
         ):
             say("no differences")
-        _warn_if_filtered(client)
+        if is_filtered:
+            say(f"warning: {FILTERED}")
 
 
 @click.command(cls=Command, epilog=MOMENTS, examples=["shop/", "shop/ --since 812 -o json"])
@@ -197,7 +202,11 @@ def watch(
     with nodes.client() as client, explained():
         events = client.watch(prefix, since=since, cluster=cluster).events()
         for change in islice(_reported(events), count or None):
-            click.echo(as_json(change) if output == "json" else display.change_text(change, detail))
+            if output == "json":
+                click.echo(as_json(change))
+            else:
+                # Schemas can change during a watch, so each change needs a new masker.
+                _print_change(change, Masker(client), detail)
 
 
 def _reported(events: Iterable[Any]) -> Iterator[Change]:
@@ -217,14 +226,16 @@ def _reported(events: Iterable[Any]) -> Iterator[Change]:
             yield event
 
 
-def _revision_texts(key: str, revisions: Iterable[Revision], detail: str) -> Iterator[str]:
+def _revision_texts(
+    key: str, revisions: Iterable[Revision], masker: Masker, detail: str
+) -> Iterator[str]:
     """Show each revision as its difference to the revision before it."""
     own, older = tee(revisions)
     for revision, before in zip_longest(own, islice(older, 1, None)):
         # Nothing says whether the oldest revision has created the key, or followed a trimmed one.
         old = before.content if before else None if revision.content else Content(None)
         first, *rest = display.difference(
-            Difference(key, old, revision.content), detail, "-p shows all"
+            Difference(key, old, revision.content), masker, detail, "-p shows all"
         )
         if before is None and old is None:
             first = first.replace("created", "written", 1)
@@ -232,9 +243,9 @@ def _revision_texts(key: str, revisions: Iterable[Revision], detail: str) -> Ite
         yield "\n".join(lines) + "\n"
 
 
-def _print_change(change: Change, detail: str) -> str:
+def _print_change(change: Change, masker: Masker, detail: str) -> str:
     """Print a change, and return its kind."""
-    click.echo(display.change_text(change, detail))
+    click.echo(display.change_text(change, masker, detail))
     return change.kind
 
 
@@ -247,6 +258,10 @@ def _print_all(texts: Iterable[str]) -> bool:
     return is_any
 
 
-def _warn_if_filtered(client: Client) -> None:
-    if client.filtered:
-        say(f"warning: {FILTERED}")
+def _start_listing(client: Client, items: Iterator[_Item]) -> tuple[Iterator[_Item], bool]:
+    """Fetch the first page of a listing. Return all its items and whether ACLs filtered them.
+
+    ``client.filtered`` only describes the latest response, so read it before any other request.
+    """
+    first = list(islice(items, 1))
+    return chain(first, items), client.filtered

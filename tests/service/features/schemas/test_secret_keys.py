@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from service.features.schemas.secrets import Pattern, patterns_of
+from kvorum.formats.secrets import KeyPattern
+from service.features.schemas.secrets import patterns_of
 
 SECRET = {"writeOnly": True}
 DOUBLING = {str(level): {"allOf": [{"$ref": f"#/$defs/{level + 1}"}] * 2} for level in range(50)}
@@ -24,6 +25,6 @@ DOUBLING = {str(level): {"allOf": [{"$ref": f"#/$defs/{level + 1}"}] * 2} for le
         ({"properties": 7}, [()]),
     ],
 )
-def test_each_mark_is_found_with_bounded_work(schema: Any, patterns: list[Pattern]) -> None:
+def test_each_mark_is_found_with_bounded_work(schema: Any, patterns: list[KeyPattern]) -> None:
     """What is endless, too costly or unusable counts as secret."""
     assert list(patterns_of(json.dumps(schema).encode())) == patterns

@@ -30,7 +30,10 @@ const oneLine = (text) =>
 
 function preview(row) {
   const code = h("code", oneLine(row.preview));
-  return holdsSecret(row.path, row.preview) ? concealed("Show", code) : code;
+  // A truncated URL may have lost the "@" that distinguishes a password from a port.
+  const isTruncated = new TextEncoder().encode(row.preview).length < row.size;
+  const mayEndInPassword = isTruncated && /:\/\/[^\s/:@]*:[^\s/@]+$/.test(row.preview);
+  return mayEndInPassword || holdsSecret(row.path, row.preview) ? concealed("Show", code) : code;
 }
 
 const folderIcon = () =>
