@@ -6,6 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import requests
 import yaml
 
 import kvorum
@@ -45,11 +46,12 @@ def terminal(url: str, tmp_path: Path) -> Iterator[Terminal]:
 
 
 def test_the_tokens_of_a_team_permit_what_the_page_says(
-    terminal: Terminal, client: kvorum.Client, tmp_path: Path
+    provider: IdentityProvider, terminal: Terminal, client: kvorum.Client, tmp_path: Path
 ) -> None:
     """Production keeps its database. A token that sees only a part of a prefix can't copy it."""
     client.put("shop/staging/db/host", "staging-db")
     client.put("shop/prod/db/host", "prod-db")
+    assert send(client.url, TOKEN, "PUT", "acl/auth-method", provider.jwt_method("staff")).ok
     page = (GUIDES / "teams.md").read_text()
     for name, rules in FILE.findall(page):
         (tmp_path / name).write_text(rules)
@@ -60,11 +62,59 @@ def test_the_tokens_of_a_team_permit_what_the_page_says(
     copy = "kvorum apply --token-file app.token --prefix copy/ --from shop/"
     for options in ("", "--change 1"):
         terminal.type(f"{copy} {options} 2>&1 | grep 'may not read all keys'")
+    check_group_permissions(page, provider, client.url)
+
+
+def send(url: str, token: str, method: str, path: str, body: object = None) -> requests.Response:
+    """Send an API request with a JSON body."""
+    headers = {"X-Consul-Token": token}
+    return requests.request(method, f"{url}/v1/{path}", json=body, headers=headers, timeout=60)
+
+
+def log_in_with(url: str, method: str, jwt: str) -> requests.Response:
+    """Exchange a JWT for a token."""
+    return send(url, "", "POST", "acl/login", {"AuthMethod": method, "BearerToken": jwt})
+
+
+def check_group_permissions(page: str, provider: IdentityProvider, url: str) -> None:
+    """Log in with each combination of groups in the guide's table, and try every column."""
+    assert send(url, TOKEN, "PUT", "kv/shop/secrets/prod/db").ok
+    actions = [
+        ("PUT", "kv/shop/staging/probe"),
+        ("PUT", "kv/shop/prod/probe"),
+        ("GET", "kv/shop/secrets/prod/db"),
+        ("GET", "snapshot"),
+    ]
+    rows = re.findall(r"(?m)^\| (`.*`) \| ((?:Yes|No) .*) \|$", page)
+    assert rows
+    for groups, cells in rows:
+        jwt = provider.jwt(groups=re.findall(r"\w+", groups))
+        token = log_in_with(url, "staff", jwt).json()["SecretID"]
+        statuses = [send(url, token, method, path).status_code for method, path in actions]
+        assert statuses == [200 if cell == "Yes" else 403 for cell in cells.split(" | ")], groups
+
+
+def job_claims(
+    ref: str = "refs/heads/main", event: str = "push", repository: str = "4711"
+) -> dict[str, str]:
+    """Return a CI job's claims, under both GitHub's and GitLab's names."""
+    github = {"repository_id": repository, "ref": ref, "event_name": event}
+    gitlab = {"project_id": repository, "ref_path": ref, "pipeline_source": event}
+    return {"aud": "kvorum-prod", "environment": "production"} | github | gitlab
+
+
+def check_only_merges_can_deploy(provider: IdentityProvider, url: str, method: str) -> None:
+    """Check that unreviewed jobs can't write, and other clusters' or repositories' JWTs fail."""
+    for event in ("pull_request_target", "workflow_dispatch", "web", "schedule"):
+        token = log_in_with(url, method, provider.jwt(**job_claims(event=event))).json()["SecretID"]
+        assert send(url, token, "PUT", "kv/piped/prod/pool_size").status_code == 403
+    for claims in (job_claims(repository="4712"), job_claims() | {"aud": "kvorum-staging"}):
+        assert log_in_with(url, method, provider.jwt(**claims)).status_code == 403
 
 
 @pytest.fixture
 def provider() -> Iterator[IdentityProvider]:
-    """Takes the place of GitHub and GitLab."""
+    """Stands in for the SSO provider, GitHub, and GitLab."""
     with IdentityProvider() as made:
         yield made
 
@@ -86,10 +136,13 @@ def test_both_pipelines_log_in_plan_detect_drift_and_deploy(
     terminal.type("unset KVORUM_HTTP_TOKEN")
     terminal.type(f"export ACTIONS_ID_TOKEN_REQUEST_URL='{provider.url}/id-token?version=2'")
     (at_github,) = {step for step in steps if "kvorum login" in step}
+    assert f'&audience={job_claims()["aud"]}"' in at_github
+    assert gitlab["default"]["id_tokens"]["ID_TOKEN"]["aud"] == job_claims()["aud"]
+    for method in ("github", "gitlab"):
+        check_only_merges_can_deploy(provider, client.url, method)
 
     def log_in(ref: str) -> list[str]:
-        ids = {"repository_id": "4711", "project_id": "4711"}
-        jwt = provider.jwt(**ids, ref=ref, ref_path=ref, environment="production")
+        jwt = provider.jwt(**job_claims(ref))
         provider.replies["/id-token"] = 200, {}, {"value": jwt}
         at_gitlab = gitlab["default"]["before_script"][-1]
         return re.findall(r"shop-\w+", terminal.type(f"ID_TOKEN={jwt}; {at_github}{at_gitlab}"))
