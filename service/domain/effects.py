@@ -88,7 +88,7 @@ def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a ca
             return Effects((), changes_checks=True)
         case commands.AclChange() | commands.ReapTokens() | commands.SwitchAcl():
             return Effects((), changes_acl=True)
-        case login.SetAuthRecord() | login.LogOut():
+        case login.SetAuthRecord() | login.LogOut() | login.RevokeSubject() | login.EvictLogins():
             return Effects((), changes_acl=True)
         case (
             commands.SessionCreate()

@@ -19,6 +19,9 @@ class SetAuthRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=
     :param rule: the id of a binding rule; empty for the method itself.
     :param document: the JSON that a worker has validated; None to delete the record.
     :param must_exist: change nothing if the record does not exist.
+    :param revokes: the sources (see :class:`LogIn`) whose logins this change revokes.
+    :param seen_index: the modify index of the record from which ``revokes`` was computed, or 0 if
+        there was none. If the record has changed since, the command has no effect.
     """
 
     method: str
@@ -26,6 +29,8 @@ class SetAuthRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=
     document: bytes | None
     must_exist: bool = False
     origin: Origin = NOBODY
+    revokes: list[str] = []
+    seen_index: int | None = None
 
 
 class LogIn(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=91):
@@ -35,6 +40,9 @@ class LogIn(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=91):
         worker verified the JWT. After another such change, the command has no effect.
     :param roles: the ids of the identity's roles.
     :param lifetime_ms: how long after the time stamp of the entry the secret expires.
+    :param subject: the verified ``sub`` claim. Empty if a 1.3 node verified the JWT.
+    :param sources: what authorized the login: the fingerprint of the JWT's signing key, and the IDs
+        of the binding rules that granted its roles. Empty if a 1.3 node verified the JWT.
     """
 
     seen_index: int
@@ -44,6 +52,8 @@ class LogIn(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=91):
     roles: list[str]
     secret_hash: bytes
     lifetime_ms: Annotated[int, msgspec.Meta(ge=LIFETIME_MS_MIN, le=LIFETIME_MS_MAX)]
+    subject: str = ""
+    sources: list[str] = []
 
     def identity(self, index: int, stamp_ms: int) -> Token:
         """Return the record of the identity, as the entry with this index and time creates it."""
@@ -76,4 +86,23 @@ class ReapLogins(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=93)
     until_ms: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
 
-LoginCommand = SetAuthRecord | LogIn | LogOut | ReapLogins
+class RevokeSubject(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=94):
+    """Delete a subject's identities in the given auth methods, along with their logins.
+
+    Identities with no stored subject could belong to anyone, so their logins are revoked too.
+    """
+
+    subject: str
+    methods: list[str]
+    origin: Origin = NOBODY
+
+
+class EvictLogins(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=95):
+    """Revoke an identity's ``count`` oldest logins if it still has at least ``limit``."""
+
+    accessor: str
+    limit: int
+    count: Annotated[int, msgspec.Meta(ge=1, le=2**63 - 1)]
+
+
+LoginCommand = SetAuthRecord | LogIn | LogOut | ReapLogins | RevokeSubject | EvictLogins

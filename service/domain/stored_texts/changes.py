@@ -122,6 +122,11 @@ def role(name: str) -> str:
     return f"role {name}"
 
 
+def subject_revoked(subject: str, methods: Iterable[str]) -> str:
+    """Describe the revocation of a subject's logins with the given auth methods."""
+    return f"revoked the logins of subject {subject} ({', '.join(methods)})"
+
+
 def auth_record(method: str, rule: str) -> str:
     """Name a binding rule, or without the id of a rule, its auth method."""
     return f"binding rule {rule} of {method}" if rule else f"auth method {method}"

@@ -81,12 +81,14 @@ def _as_text(claim: str, value: object) -> str:
     raise ValueError(f"the claim {quote_start(claim)} is not a text, a number or a boolean")
 
 
-def role_names(rules: Iterable[BindingRule], variables: Variables) -> set[str]:
-    """Return the bind names of the matching rules. The roles need not exist."""
-    names = set()
+def role_names(rules: Iterable[BindingRule], variables: Variables) -> dict[str, str]:
+    """Return the bind names of the matching rules, by rule ID. The roles need not exist."""
+    names = {}
     for rule in rules:
         is_complete = all(map(variables.get, _PLACEHOLDER.findall(rule.BindName)))
         with suppress(ValueError):  # only an archive can bring an invalid rule; it grants nothing
             if is_complete and selectors.parse(rule.Selector).matches(variables):
-                names.add(_PLACEHOLDER.sub(lambda found: str(variables[found[1]]), rule.BindName))
+                names[rule.ID] = _PLACEHOLDER.sub(
+                    lambda found: str(variables[found[1]]), rule.BindName
+                )
     return names

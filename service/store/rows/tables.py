@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from sqlite3 import Connection
 
 import msgspec
-from sqlalchemy import Column, Index, Integer, LargeBinary, Text, UniqueConstraint
+from sqlalchemy import Column, Index, Integer, LargeBinary, Text, UniqueConstraint, text
 
 from service.domain.acl.records import Record
 from service.domain.entries import Session
@@ -15,7 +15,15 @@ from service.store.rows import (
     idempotency,
     sessions,
 )
-from service.store.tables import Now, OnRestore, RecordKind, Restore, StateTable, strict_table
+from service.store.tables import (
+    Now,
+    OnRestore,
+    RecordKind,
+    Restore,
+    StateTable,
+    added_in,
+    strict_table,
+)
 
 _CLEAR_ACL_INDEXES = "DELETE FROM table_indexes WHERE name = 'acl' OR name LIKE 'acl-%'"
 
@@ -130,6 +138,8 @@ TOKEN_SECRETS = StateTable(
         Column("hash", LargeBinary, primary_key=True),
         Column("token", Text, nullable=False),  # an id in acl_records
         Column("expires_ms", Integer, nullable=False, index=True),  # since 1970
+        # LogIn.sources, separated by spaces
+        added_in(7, Column("sources", Text, nullable=False, server_default=text("''"))),
         Index("token_secrets_by_token", "token", "expires_ms"),
         sqlite_with_rowid=False,
     ),

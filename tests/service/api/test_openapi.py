@@ -20,7 +20,7 @@ def test_every_native_kv_transaction_and_session_route_is_described(acl: Any) ->
     consul = tuple(
         {"/".join(endpoint.path.split("/")[:3]) for endpoint in endpoints()} | {"/v1/internal"}
     )
-    included = ("/v1/kv/", "/v1/txn", "/v1/session/", "/v1/acl/oidc/")
+    included = ("/v1/kv/", "/v1/txn", "/v1/session/", "/v1/acl/oidc/", "/v1/acl/logins")
     routes = {}
     for rule in acl.worker.app.url_map.iter_rules():
         if not rule.rule.startswith(consul) or rule.rule.startswith(included):

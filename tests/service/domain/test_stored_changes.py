@@ -56,6 +56,7 @@ PINNED = {
     "created the token id (shop)": texts.acl_stored(texts.token("id", "shop"), is_new=True),
     "changed the token id": texts.acl_stored(texts.token("id", ""), is_new=False),
     "deleted the policy shop": texts.acl_deleted(texts.policy("shop")),
+    "revoked the logins of subject 42 (ci, staff)": texts.subject_revoked("42", ["ci", "staff"]),
     "auth method staff": texts.auth_record("staff", ""),
     "binding rule id of staff": texts.auth_record("staff", "id"),
     "deleted the role shop": texts.acl_deleted(texts.role("shop")),

@@ -91,6 +91,10 @@ def test_every_command_outdates_each_response_that_it_changes(node: Node) -> Non
         1_001: login.LogIn(0, "ci", "accessor", "ada", [], b"hash", 60_000),
         1_002: login.LogOut(b"hash"),
         1_003: login.ReapLogins(0),
+        1_004: login.SetAuthRecord("ci", "", b"{}"),
+        1_005: login.LogIn(0, "ci", "accessor", "ada", [], b"hash", 60_000, "ada"),
+        1_006: login.EvictLogins("accessor", limit=1, count=1),
+        1_007: login.RevokeSubject("ada", ["ci"]),
     }
     before = list(node.responses())
     for number in range(10_000):

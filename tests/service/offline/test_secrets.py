@@ -33,7 +33,7 @@ KINDS = get_args(Command)
 OTHERS = tuple(map(get_args, (results.Result, protocol.FromWorker, protocol.FromAgent)))
 HARMLESS = """
     detail failing failure first found gates group instance missing_line output place wanted
-    unregistered
+    unregistered revokes sources subject methods unread
     accessor actor address author behavior body cluster_id datacenter datacenters deletes
     description error failures id key kind logger members message name namespace node node_checks
     node_filter node_name path policies problems reason records redundancy_zone_tag refusal

@@ -2,8 +2,8 @@
 
 from flask import Blueprint
 
-from service.features.login.routes import oidc, records, signing_in
+from service.features.login.routes import oidc, records, signing_in, subjects
 
 blueprint = Blueprint("login", __name__)
-for module in (records, signing_in, oidc):
+for module in (records, signing_in, oidc, subjects):
     blueprint.register_blueprint(module.blueprint)

@@ -39,7 +39,7 @@ from service.domain.codec import encode
 from service.domain.quoting import quote_start
 from service.features.login import binding, model, rows
 from service.features.login.fetching import ProviderFailed
-from service.features.login.logins import Logins, lifetime_ms, new_provider
+from service.features.login.logins import ATTEMPTS, Logins, lifetime_ms, new_provider
 from service.features.login.rows import AuthRecord
 from service.store.reader import Reader
 
@@ -86,7 +86,8 @@ def put_method(name: str = "") -> ResponseTuple:
         method = replace(method, Config=_with_pem_keys(method.Config))
         provider = new_provider(method.Config)
         provider.load()
-    response = _store(SetAuthRecord(method.Name, "", msgspec.json.encode(method), bool(name)), old)
+    command = SetAuthRecord(method.Name, "", msgspec.json.encode(method), bool(name))
+    response = _store(command, partial(_removed_keys, provider.fingerprints()))
     services().instance(Logins).providers[method.Name] = provider
     return response
 
@@ -121,7 +122,7 @@ def show_rule(id_: str) -> ResponseTuple:
 @blueprint.put("/binding-rule/<text:id_>")
 @permission(WRITES)
 def put_rule(id_: str = "") -> ResponseTuple:
-    """Create or replace a binding rule. It counts from the next login."""
+    """Create or replace a binding rule. Changing its selector or role revokes its logins."""
     with _validating("binding rule"):
         rule = model.decode_rule(change_body())
         _check_same("ID", rule.ID, id_)
@@ -134,13 +135,13 @@ def put_rule(id_: str = "") -> ResponseTuple:
         binding.check_rule(rule, model.decode_method(method.document).Config)
         rule = replace(rule, ID=id_ or str(uuid.uuid4()), AuthMethod=name)
         document = msgspec.json.encode(rule)
-    return _store(SetAuthRecord(name, rule.ID, document, bool(id_)), old)
+    return _store(SetAuthRecord(name, rule.ID, document, bool(id_)), partial(_changed_rule, rule))
 
 
 @blueprint.delete("/binding-rule/<text:id_>")
 @permission(WRITES)
 def delete_rule(id_: str) -> ResponseTuple:
-    """Delete a binding rule. Existing logins keep their roles."""
+    """Delete a binding rule, and revoke the logins that got a role from it."""
     return _delete(rule=id_)
 
 
@@ -212,11 +213,41 @@ def _with_old_secret(config: model.MethodConfig, old: AuthRecord | None) -> mode
     return replace(config, OIDCClientSecret=before.OIDCClientSecret)
 
 
-def _store(command: SetAuthRecord, old: AuthRecord | None) -> ResponseTuple:
+def _removed_keys(remaining: set[str], old: AuthRecord) -> list[str]:
+    """Return the fingerprints of the static keys that an auth method is about to lose."""
+    try:
+        before = new_provider(model.decode_method(old.document).Config)
+    except ValueError:  # a backup brought an invalid key, so nobody could log in
+        return []
+    return sorted(before.fingerprints() - remaining)
+
+
+def _changed_rule(rule: model.BindingRule, old: AuthRecord) -> list[str]:
+    """Return the rule's ID in a list if its selector or role is about to change."""
+    before = model.decode_rule(old.document)
+    return [] if (before.Selector, before.BindName) == (rule.Selector, rule.BindName) else [rule.ID]
+
+
+def _store(
+    command: SetAuthRecord, revoked_sources: Callable[[AuthRecord], list[str]]
+) -> ResponseTuple:
+    """Store a record, starting over if a concurrent update changes what it replaces.
+
+    :param revoked_sources: computes ``SetAuthRecord.revokes`` from the record being replaced.
+    """
     params = write_params()
-    result = _propose(command)
-    if not result.ok:
-        raise RequestRefused(404, "The auth method or the binding rule does not exist.")
+    id_ = rows.record_id(command.method, command.rule)
+    for _ in range(ATTEMPTS):
+        old = _find(id_)
+        revokes = revoked_sources(old) if old else []
+        seen_index = old.modify_index if old else 0
+        result = _propose(replace(command, revokes=revokes, seen_index=seen_index))
+        if result.ok:
+            break
+        if _find(id_) == old:
+            raise RequestRefused(404, "The auth method or the binding rule does not exist.")
+    else:
+        raise RequestRefused(409, f"The record changed {ATTEMPTS} times during this update.")
     created = old.create_index if old else result.index
     stored = AuthRecord("", command.method, command.document or b"", created, result.index)
     return json_response(json(_shown(stored)), indent=params.pretty)
@@ -226,7 +257,7 @@ def _delete(method: str = "", rule: str = "") -> ResponseTuple:
     params = write_params()
     actor_of_change()
     if old := _find(rows.record_id(method, rule)):
-        _propose(SetAuthRecord(old.method, rule, None))
+        _propose(SetAuthRecord(old.method, rule, None, revokes=[rule] if rule else []))
     return json_response(b"true", indent=params.pretty)
 
 

@@ -97,8 +97,9 @@ def test_rule_that_is_deleted_during_a_login_grants_nothing(site: LoginSite) -> 
     assert refusal(site.try_login(site.provider.jwt())) == "no-matching-rule"
 
 
+@pytest.mark.parametrize("initial_level", [6])
 def test_limits_stop_only_their_identity(site: LoginSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Too many logins, logouts or identities get status 429."""
+    """Too many logins, logouts or identities get status 429. Level 6 can't evict logins."""
     monkeypatch.setattr(rows, "LOGINS_MAX", 11)
     monkeypatch.setattr(rows, "IDENTITIES_MAX", 2)
     monkeypatch.setattr("service.features.login.logins.monotonic", lambda: 0.0)

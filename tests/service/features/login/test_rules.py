@@ -48,10 +48,12 @@ def test_claims_become_variables_and_role_names() -> None:
     config = MethodConfig(OIDCDiscoveryURL="https://a.example", ClaimMappings=mappings)
     variables = binding.variables_of({"a/b": {"c": ["Shop"]}, "n": 42, "blank": ""}, config)
     rules = [
-        BindingRule(Selector="value.number == 42", BindType="role", BindName=f"r${{value.{name}}}")
+        BindingRule(
+            ID=name, Selector="value.number == 42", BindType="role", BindName=f"r${{value.{name}}}"
+        )
         for name in mappings.values()
     ]
-    assert binding.role_names(rules, variables) == {"rShop", "r42"}
+    assert set(binding.role_names(rules, variables).values()) == {"rShop", "r42"}
 
 
 def test_invalid_records_are_refused(site: LoginSite) -> None:
@@ -105,14 +107,14 @@ def test_records_need_the_permission_for_the_acl(site: LoginSite) -> None:
         assert not site.provider.requested
 
 
-def test_changed_rule_counts_from_the_next_login(site: LoginSite) -> None:
-    """An earlier secret keeps its role. An update does not bring a deleted rule back."""
+def test_changed_rule_takes_effect_immediately(site: LoginSite) -> None:
+    """An earlier secret is revoked. An update does not bring a deleted rule back."""
     earlier = site.login()
     (rule,) = site.json("GET", "/v1/acl/binding-rules?authmethod=ci")
     path = f"/v1/acl/binding-rule/{rule['ID']}"
     assert site.json("PUT", path, rule | {"BindName": "Shop"}) == site.json("GET", path)
     assert refusal(site.try_login(site.provider.jwt())) == "no-matching-rule"
-    assert site.accepts(earlier)
+    assert not site.accepts(earlier)
     site.json("DELETE", path)
     assert site.put(path, rule)[0] == site.get(path)[0] == 404
 
