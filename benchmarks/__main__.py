@@ -6,6 +6,7 @@ from importlib import import_module
 
 COMMANDS = {
     "compare": ("compare.main", "speed beside Consul, etcd or another checkout (15 minutes)"),
+    "publish": ("compare.publish", "regenerate the performance page's tables and chart"),
     "failover": ("failover", "time from killing the leader to the next acknowledged write"),
     "million": ("million", "a million keys, here and in Consul: load, memory, disk, restart"),
     "writers": ("writers", "CPU per write with a full history, after 20 and 10,000 tokens"),

@@ -1,13 +1,18 @@
-"""On what was measured, and how."""
+"""Describes the machine and the commit that a benchmark ran on."""
 
 import os
 import platform
+import statistics
 import subprocess
 import sys
+import tempfile
+import time
 from pathlib import Path
 from typing import Any
 
 TOP = Path(__file__).resolve().parents[2]
+_SYNC_SAMPLES = 200
+_SYNC_BYTES = 4096
 
 
 def commit(top: Path = TOP) -> str:
@@ -21,6 +26,19 @@ def commit(top: Path = TOP) -> str:
     # The benchmarks write their reports into docs/ while they run.
     changed = git("diff", "--name-only", "HEAD", "--", ".", ":!docs")
     return (git("rev-parse", "--short", "HEAD") or "without git") + ("-dirty" if changed else "")
+
+
+def sync_ms(directory: Path) -> float:
+    """Return the median milliseconds to append 4 KiB to a file in a directory and ``fsync`` it."""
+    seconds = []
+    with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
+        for _ in range(_SYNC_SAMPLES):
+            block = os.urandom(_SYNC_BYTES)
+            began = time.monotonic()
+            file.write(block)
+            os.fsync(file.fileno())
+            seconds.append(time.monotonic() - began)
+    return statistics.median(seconds) * 1000
 
 
 def described(directory: Path) -> dict[str, Any]:

@@ -1,6 +1,6 @@
 """Compares kvorum with Consul, with etcd, or with another checkout of kvorum.
 
-    python -m benchmarks compare            all rows beside Consul and etcd, in 15 minutes
+    python -m benchmarks compare            the published benchmarks, in about 15 minutes
     python -m benchmarks compare --quick    a few short rows, in a minute
     python -m benchmarks compare --peers checkout:../before --only put64,real64 --pairs 15
 
@@ -8,7 +8,7 @@ The last command measures an optimization. The other checkout needs its own .ven
 
 Consul is found through CONSUL_BIN or PATH; `make consul` fetches it. etcd is found through ETCD_BIN
 or PATH. To get it, install Debian's package etcd-server, or unpack a release from
-https://github.com/etcd-io/etcd/releases. The exit code is 1 if a measurement is void.
+https://github.com/etcd-io/etcd/releases. The exit code is 1 if a measurement fails.
 """
 
 import argparse
@@ -16,19 +16,29 @@ import dataclasses
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
-from benchmarks.compare import limits, machine, report, rows, systems
-from benchmarks.compare.rows import ROWS, Result
+from benchmarks.compare import limits, machine, nodes, report, results, rows, systems
+from benchmarks.compare.rows import ROWS
 from benchmarks.compare.systems import CHECKOUT, System, Void
 from benchmarks.processes import end_on_sigterm
 from service.process.open_files import raise_limit
 
 PEERS = ("consul", "etcd")
-FULL = {"only": list(ROWS), "pairs": 5, "seconds": 2.0, "out": Path("build/bench")}
+MEMORY = "memory"
+BENCHMARKS = (*ROWS, MEMORY)
+FULL = {
+    "only": [*(name for name, row in ROWS.items() if not row.optional), MEMORY],
+    "pairs": results.ROUNDS_MIN,
+    "seconds": 1.0,
+    "keys": (0, 100_000, 500_000),
+    "out": Path("build/bench"),
+}
 QUICK = {
-    "only": ["put1", "put64", "real64", "get64", "list", "start", "streams"],
+    "only": ["write", "restart", "put64", "get64", "list", "watchers"],
+    "keys": (0, 1_000),
     "pairs": 1,
     "seconds": 0.5,
     "clients": 200,
@@ -45,10 +55,12 @@ def parse(words: list[str]) -> argparse.Namespace:
     add = parser.add_argument
     add("--quick", action="store_true", help="fewer rows, pairs, seconds and clients; no filling")
     add("--peers", type=_names, help=f"some of consul,etcd,{CHECKOUT}PATH; '' for none")
-    add("--only", type=_names, metavar="ROWS", help=f"some of {', '.join(ROWS)}")
-    add("--pairs", type=int, help="pairs of runs for each ratio (5)")
-    add("--seconds", type=float, help="the length of a run (2)")
-    add("--clients", type=int, help="replaces the number of clients in start and streams")
+    add("--only", type=_names, metavar="ROWS", help=f"some of {', '.join(BENCHMARKS)}")
+    add("--pairs", type=int, help="pairs of runs for each ratio (9)")
+    add("--seconds", type=float, help="the length of a run (1)")
+    add(
+        "--clients", type=int, help="replaces the number of clients in start, streams, and watchers"
+    )
     add(
         "--fill",
         action=argparse.BooleanOptionalAction,
@@ -57,8 +69,8 @@ def parse(words: list[str]) -> argparse.Namespace:
     add("--out", type=Path, help="the folder for compare.md and compare.json (build/bench)")
     parser.set_defaults(**(QUICK if parser.parse_args(words).quick else FULL))
     options = parser.parse_args(words)
-    if unknown := [name for name in options.only if name not in ROWS]:
-        parser.error(f"the row {unknown[0]!r} is unknown; use some of {', '.join(ROWS)}")
+    if unknown := [name for name in options.only if name not in BENCHMARKS]:
+        parser.error(f"the row {unknown[0]!r} is unknown; use some of {', '.join(BENCHMARKS)}")
     if min(options.pairs, options.seconds, 1 if options.clients is None else options.clients) <= 0:
         parser.error("--pairs, --seconds and --clients must be above 0")
     for peer in options.peers or ():
@@ -77,55 +89,60 @@ def _names(text: str) -> list[str]:
     return list(dict.fromkeys(filter(None, text.split(","))))
 
 
-def compare(options: argparse.Namespace, folder: Path, stack: ExitStack) -> dict[str, Result]:
-    """Start the systems, and measure all rows. Write the report after each row.
+def _measure_speed(
+    options: argparse.Namespace, folder: Path, run: results.Run, log: Callable[[str], None]
+) -> None:
+    """Run all systems side by side, and save the results after each row."""
+    with ExitStack() as stack:
+        running: list[System] = []
+        for number, name in enumerate(["kvorum", *options.peers]):
+            system = stack.enter_context(systems.started(name, folder / str(number)))
+            running.append(system)
+            run.versions[system.name] = system.release
+            log(f"started {system.name} {system.release}")
+            if options.fill and system.is_kvorum:
+                log("filling its idempotency table and history, which takes a few minutes")
+                log(limits.fill(system, rows.KEYS))
+        written = []
+        for name in options.only:
+            if name == MEMORY:
+                continue
+            row = ROWS[name]
+            if options.clients and row.scenario and row.connections > 1:
+                row = dataclasses.replace(row, connections=options.clients)
+            if row.names not in written:
+                written.append(row.names)
+                for system in running:
+                    system.send(system.dialect.fill(row.names), 4)
+            result = rows.measure(row, running, options.pairs, options.seconds)
+            run.rows[name] = results.summarize(result)
+            log(f"{row.title}\n{report.details(result)}")
+            report.write(options.out, run)
 
-    :param folder: for the data of the systems.
-    :param stack: stops the systems.
-    :raises Void: when a system can't be filled.
-    """
-    began = time.monotonic()
-    facts = [_about(options, folder)]
 
-    def tell(text: str) -> None:
-        minutes, seconds = divmod(int(time.monotonic() - began), 60)
-        print(f"[{minutes}:{seconds:02}] {text}", flush=True)
-
-    running: list[System] = []
+def _measure_memory(
+    options: argparse.Namespace, folder: Path, run: results.Run, log: Callable[[str], None]
+) -> None:
+    """Run one new cluster at a time, so that no other cluster shares its memory pages."""
     for number, name in enumerate(["kvorum", *options.peers]):
-        system = stack.enter_context(systems.started(name, folder / str(number)))
-        running.append(system)
-        tell(f"{system.name} {system.release} runs")
-        if options.fill and system.is_kvorum:
-            tell("filling its idempotency table and its history takes some minutes")
-            facts.append(limits.fill(system, rows.KEYS))
-            tell(facts[-1])
-    facts.append(f"Versions: {', '.join(f'{system.name} {system.release}' for system in running)}.")
-    peers = [system.name for system in running[1:]]
-    results: dict[str, Result] = {}
-    written = []
-    for name in options.only:
-        row = ROWS[name]
-        if row.crowd and options.clients:
-            row = dataclasses.replace(row, connections=options.clients)
-        if row.names not in written:
-            written.append(row.names)
-            for system in running:
-                system.send(system.dialect.fill(row.names), 4)
-        results[name] = rows.measure(row, running, options.pairs, options.seconds)
-        tell(f"{row.title}\n{report.details({name: results[name]})}")
-        report.write(options.out, facts, results, peers)
-    tell(f"written to {options.out / report.PAGE}\n{report.summary(list(results.values()), peers)}")
-    return results
+        with systems.started(name, folder / f"memory{number}") as system:
+            run.versions[system.name] = system.release
+            run.memory_mib[system.name] = nodes.memory_mib(system, options.keys)
+        log(f"measured {system.name}'s memory")
+        report.write(options.out, run)
 
 
-def _about(options: argparse.Namespace, folder: Path) -> str:
+def _new_run(options: argparse.Namespace, folder: Path) -> results.Run:
     found = machine.described(folder)
-    return (
-        f"`{found['command']}` on {time.strftime('%Y-%m-%d')}, with {options.pairs} pairs of"
-        f" {options.seconds:g} s.\nMachine: {found['processors']}, {found['memory_gib']} GiB, Linux"
-        f" {found['kernel']}, Python {found['python']}."
-        + ("" if options.fill else "\nThe history and the idempotency table were not filled.")
+    return results.Run(
+        machine=(
+            f"{found['processors']}, {found['memory_gib']} GiB,"
+            f" Linux {found['kernel']}, Python {found['python']}"
+        ),
+        sync_ms=round(machine.sync_ms(folder), 3),
+        rounds=options.pairs,
+        seconds=options.seconds,
+        full_history=options.fill,
     )
 
 
@@ -134,9 +151,20 @@ def main() -> int:
     options = parse(sys.argv[1:])
     end_on_sigterm()
     raise_limit()
-    with tempfile.TemporaryDirectory(prefix="kvorum-compare-") as folder, ExitStack() as stack:
+    began = time.monotonic()
+
+    def log(text: str) -> None:
+        minutes, seconds = divmod(int(time.monotonic() - began), 60)
+        print(f"[{minutes}:{seconds:02}] {text}", flush=True)
+
+    with tempfile.TemporaryDirectory(prefix="kvorum-compare-") as folder:
+        run = _new_run(options, Path(folder))
         try:
-            results = compare(options, Path(folder), stack)
+            if options.only != [MEMORY]:
+                _measure_speed(options, Path(folder), run, log)
+            if MEMORY in options.only:
+                _measure_memory(options, Path(folder), run, log)
         except Void as error:
-            sys.exit(f"the systems can't be filled: {error}")
-    return int(any(result.void for result in results.values()))
+            sys.exit(f"couldn't load the test data: {error}")
+    log(f"saved the results in {options.out}\n{report.tables([run])}")
+    return int(any(row.errors for row in run.rows.values()))

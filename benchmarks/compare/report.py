@@ -1,113 +1,115 @@
-"""Writes the results of a comparison as Markdown, and all samples as JSON."""
+"""Formats the results of a comparison as Markdown."""
 
-import json
 import statistics
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks.compare.rows import Result
+from benchmarks.compare import results
+from benchmarks.compare.results import Measurement, Run
+from benchmarks.compare.rows import ROWS, Result
 from benchmarks.processes import table
 
 PAGE = "compare.md"
 RAW = "compare.json"
-METHOD = """\
-* Each ratio says how many times faster kvorum is, so a ratio below 1 is a loss. It is the median of
-  the pairs. A cell is void if any request has failed.
-* Three nodes of each system and the load generator share the machine. The peers are newly started.
-  Each run begins when all systems are idle. Unless a row names a follower, the leader is asked.
-* kvorum has TLS between its nodes, and its history is on. kvorum and Consul use ACLs with the
-  default policy `deny`. etcd has no access control. No client uses TLS.
-* etcd gets its requests over gRPC. Its "connections" are concurrent calls on one socket, which is
-  faster than a socket for each. Except for `?stale`, its reads are linearizable.
-* Requests choose among 10,000 keys, and every write has a new value of 128 bytes. In the rows with
-  an idempotency key, kvorum gets the headers of our Python client, and the peers get a plain write.
-* Twenty teams write, each with a token for only its own 500 keys. All reads use one token.
-* The reads that miss the cache ask for 50,000 keys in turn. kvorum's metrics confirm the misses.
-* At a fixed rate, each latency counts from the intended send time.
-* New instances connect at once, and read the same prefix. At kvorum, each instance then reports,
-  reads again and opens its stream, while others still wait. The peers get only the first read.
-* For a change, each client has its own socket: with a stream of live settings at kvorum, a blocking
-  query for one key at Consul, and a watch at etcd. The time counts from sending the write.
-"""
+TIMES = "\N{MULTIPLICATION SIGN}"
 
 
 def _number(value: float) -> str:
-    return f"{value:,.0f}" if value >= 10 else f"{value:.2g}" if value < 1 else f"{value:.1f}"
+    if value >= 10:
+        return f"{value:,.0f}"
+    return f"{value:.1f}" if value >= 1 else f"{value:.2g}"
 
 
-def _figure(result: Result, side: str) -> str:
-    if side in result.void:
-        return f"void: {result.void[side]}"
-    return _number(result.median(side)) + ("/s" if result.row.figure == "rate" else " ms")
+def format_result(name: str, row: Measurement) -> str:
+    """Format kvorum's median for a workload, with its unit."""
+    if "kvorum" in row.errors:
+        return "failed"
+    return _number(row.medians["kvorum"]) + ("/s" if ROWS[name].figure == "rate" else " ms")
 
 
-def _latency(result: Result, side: str) -> str:
-    shares = () if side in result.void else ("p50", "p99")
-    return " / ".join(_number(result.median(side, share)) for share in shares)
+def format_ratio(ratio: float) -> str:
+    """Round a ratio to one decimal, since a second one would be noise."""
+    return f"{ratio:.1f}" if ratio >= 0.05 else "&lt;0.1"
 
 
-def _ratio(result: Result, side: str, *, spread: bool = False) -> str:
-    if side == "kvorum" or side not in result.samples:
-        return ""
-    if result.void.keys() & {"kvorum", side}:
-        return "void"
-    ratios = result.ratios(side)
-    ends = f" ({min(ratios):.2f} to {max(ratios):.2f})" if spread else ""
-    return f"{statistics.median(ratios):.2f}{ends}"
+def _comparison(row: Measurement, peer: str) -> str:
+    if peer not in row.ratios:
+        return "failed" if peer in row.errors else ""
+    text = format_ratio(row.ratios[peer]) + TIMES
+    if peer in row.ranges:
+        low, high = map(format_ratio, row.ranges[peer])
+        text += f" ({low}\N{EN DASH}{high})"
+    return text
 
 
-def summary(results: Sequence[Result], peers: Sequence[str]) -> str:
-    """The table for docs/reference/performance.md, with one line for each row."""
-    sides = [
-        *peers,
-        *dict.fromkeys(result.row.baseline for result in results if result.row.baseline),
-    ]
+def _speed_table(runs: Sequence[Run]) -> str:
+    peers = results.peers(runs)
+    headings = ["Workload", "Clients", "kvorum", "p99"]
     lines = [
         [
-            *(result.row.title, f"{result.row.connections:,}"),
-            *(_figure(result, "kvorum"), _latency(result, "kvorum")),
-            *(_ratio(result, side) for side in sides),
+            ROWS[name].title,
+            f"{row.clients:,}",
+            format_result(name, row),
+            f"{_number(row.p99_ms)} ms" if row.p99_ms else "",
+            *(_comparison(row, peer) for peer in peers),
         ]
-        for result in results
+        for name, row in results.latest(runs).items()
     ]
-    return table(["request", "connections", "kvorum", "p50 / p99, ms", *sides], lines)
+    return table([*headings, *(f"vs. {label}" for label in peers.values())], lines)
 
 
-def details(results: Mapping[str, Result]) -> str:
-    """A table with one line for each side of each row."""
+def _memory_table(run: Run) -> str:
     lines = [
-        [
-            *(f"{name}, {side}", _figure(result, side), _latency(result, side)),
-            _ratio(result, side, spread=True),
-            "" if side in result.void else f"{result.median(side, 'generator'):.2f}",
-        ]
-        for name, result in results.items()
-        for side in sorted(result.samples, key=lambda side: side != "kvorum")
+        [f"{count:,} keys", *(f"{sizes[count]:,.0f} MiB" for sizes in run.memory_mib.values())]
+        for count in run.memory_mib["kvorum"]
     ]
-    return table(["row", "median", "p50 / p99, ms", "ratio", "generator, cores"], lines)
+    return table(["Memory per node", *run.memory_mib], lines)
 
 
-def write(
-    folder: Path, facts: Sequence[str], results: Mapping[str, Result], peers: Sequence[str]
-) -> None:
-    """Write both files anew.
+def _conditions(run: Run) -> str:
+    text = f"at commit {run.commit} ({run.machine})"
+    if run.rounds:
+        text += f", in {run.rounds} rounds"
+    if run.full_history is False:
+        text += ", without filling the history"
+    if run.sync_ms is None:
+        return f"{text}. Disk sync time wasn't recorded."
+    return f"{text}. A disk sync (4 KiB append and `fsync`) took {_number(run.sync_ms)} ms."
 
-    :param facts: sentences about the run, such as the machine and the versions.
-    :param results: by the name of the row.
-    """
+
+def tables(runs: Sequence[Run]) -> str:
+    """Return the result tables and their test conditions. Later runs override earlier ones."""
+    parts = [_speed_table(runs)]
+    if with_memory := [run for run in runs if run.memory_mib]:
+        parts.append(_memory_table(with_memory[-1]))
+    parts.append(f"Measured {_conditions(runs[0])}")
+    for run in runs[1:]:
+        titles = [f"*{ROWS[name].title}*" for name in run.rows]
+        if run.memory_mib:
+            titles.append("memory")
+        parts.append(f"We measured {' and '.join(titles)} separately {_conditions(run)}")
+    return "\n\n".join(parts)
+
+
+def details(result: Result) -> str:
+    """Return one workload's results for each system, precise enough to judge an optimization."""
+    lines = []
+    for side in result.samples:
+        if side in result.void:
+            continue
+        ratio = ""
+        if side != "kvorum" and "kvorum" not in result.void:
+            ratios = result.ratios(side)
+            ratio = f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+        fields = (result.row.figure, "p50", "p99", "generator")
+        lines.append([side, *(_number(result.median(side, field)) for field in fields), ratio])
+    headings = ["System", "Median", "p50 (ms)", "p99 (ms)", "Load generator (cores)", "Ratio"]
+    failures = [f"{side} failed: {reason}" for side, reason in result.void.items()]
+    return "\n".join([table(headings, lines), *failures])
+
+
+def write(folder: Path, run: Run) -> None:
+    """Save a run as JSON and Markdown, replacing earlier files."""
     folder.mkdir(parents=True, exist_ok=True)
-    parts = [
-        "\n".join(facts),
-        summary(list(results.values()), peers),
-        METHOD + "\n" + details(results),
-    ]
-    (folder / PAGE).write_text("\n\n".join(parts) + "\n", encoding="utf-8")
-    samples = {
-        name: {
-            side: result.void.get(side) or [sample._asdict() for sample in some]
-            for side, some in result.samples.items()
-        }
-        for name, result in results.items()
-    }
-    raw = json.dumps({"facts": facts, "samples": samples}, indent=1)
-    (folder / RAW).write_text(raw + "\n", encoding="utf-8")
+    results.save(folder / RAW, [run])
+    (folder / PAGE).write_text(tables([run]) + "\n", encoding="utf-8")

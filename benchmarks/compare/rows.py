@@ -9,13 +9,13 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 from benchmarks import acl
-from benchmarks.compare import instances
+from benchmarks.compare import instances, nodes
 from benchmarks.compare.dialects import TRANSACTION_OPERATIONS, Dialect, Names, Requests, http
 from benchmarks.compare.load import quantile
 from benchmarks.compare.systems import System, Void, settle
+from tests.support.cluster import NotInTime
 
 KEYS = [b"bench/%b%d" % (team, number) for team in acl.TEAMS for number in range(500)]
-KEYS_OF_ONE_TOKEN = [b"single/k%d" % number for number in range(10_000)]
 MANY_KEYS = [b"many/k%d" % number for number in range(50_000)]
 """Their responses need more than three times the size of kvorum's response cache."""
 FOLDERS = [b"teams/t%d/" % number for number in range(50)]
@@ -23,11 +23,11 @@ LISTED_KEYS = [folder + b"k%d" % number for folder in FOLDERS for number in rang
 LISTINGS_FOR_EACH_WRITE = 99
 CHECKED = b"checked/"
 SCHEMA = b'{"type": "object", "additionalProperties": {"type": "string", "maxLength": 200}}'
-PLAIN, NO_SCHEMA = "plain PUT", "no schema"
-"""The names of the sides that compare kvorum with its own simpler writes."""
 HITS_MAX = 0.01
 """The share of the requests that may hit the cache in a row that is meant to miss it."""
 WARM_UP_SECONDS_MAX = 1.0
+IDLE_WRITES_PER_SECOND = 23
+"""Low enough that writes don't overlap, and prime so that they drift against server timers."""
 
 
 class Sample(NamedTuple):
@@ -53,36 +53,35 @@ class Row:
     """What one row measures. By default, this is the rate of a closed loop at the leader.
 
     :ivar requests: creates the requests for a dialect, from :attr:`names`.
-    :ivar crowd: a function of :mod:`benchmarks.compare.instances`, in place of ``requests``.
+    :ivar scenario: replaces ``requests``. Takes a system and :attr:`connections`, and returns how
+        many seconds each client waited.
     :ivar names: the keys that must exist.
     :ivar figure: the field of :class:`Sample` that is compared.
     :ivar arrivals: the requests a second of an open loop.
     :ivar weight: the number of keys in a request.
     :ivar misses: whether kvorum's metrics must show that the response cache did not help.
-    :ivar baseline: :data:`PLAIN` or :data:`NO_SCHEMA`, to measure these writes in the same rounds.
-    :ivar setup: a request that kvorum gets once, before the first run.
+    :ivar setup: prepares a system for :attr:`connections` clients before the first round.
+    :ivar needs_acl: whether to skip etcd, which runs without access control.
+    :ivar optional: whether the row only runs when ``--only`` names it.
     """
 
     title: str
     connections: int
     requests: Callable[[Dialect, Names], Requests] = Dialect.put
-    crowd: Callable[[System, int], list[float]] | None = None
+    scenario: Callable[[System, int], list[float]] | None = None
     names: Names = field(default_factory=lambda: KEYS)
-    figure: Literal["rate", "p50", "p99", "last"] = "rate"
+    figure: Literal["rate", "p50", "last"] = "rate"
     follower: bool = False
     arrivals: float = 0.0
     weight: int = 1
     misses: bool = False
-    baseline: str = ""
-    setup: bytes = b""
+    setup: Callable[[System, int], None] | None = None
+    needs_acl: bool = False
+    optional: bool = False
 
 
 def _real(dialect: Dialect, names: Names) -> Requests:
     return dialect.real_put(names)
-
-
-def _get(query: bytes) -> Callable[[Dialect, Names], Requests]:
-    return lambda dialect, names: dialect.get(names, query)
 
 
 def _list(dialect: Dialect, _names: Names) -> Requests:
@@ -99,56 +98,68 @@ def _below_schema(dialect: Dialect, names: Names) -> Requests:
     return dialect.real_put([CHECKED + name.rpartition(b"/")[2] for name in names])
 
 
-_BASELINES: dict[str, Callable[[Dialect, Names], Requests]] = {PLAIN: Dialect.put, NO_SCHEMA: _real}
-_REAL = "PUT with idempotency key, author and reason"
+def _add_schema(system: System, _connections: int) -> None:
+    if system.is_kvorum:
+        system.send(iter([http(b"PUT /v1/schema/" + CHECKED, body=SCHEMA)]), 1)
+
+
+# Writes come first because Consul slows down as its log grows. Rows with a setup come last
+# because their tokens and schema stay in the cluster.
 ROWS = {
-    "put1": Row("PUT", 1),
-    "put64": Row("PUT", 64),
-    "single64": Row("PUT with only one token", 64, names=KEYS_OF_ONE_TOKEN),
-    "put256": Row("PUT", 256),
-    "real1": Row(_REAL, 1, _real, baseline=PLAIN),
-    "real64": Row(_REAL, 64, _real, baseline=PLAIN),
-    "fput64": Row("PUT at a follower", 64, follower=True),
-    "get1": Row("GET", 1, Dialect.get),
-    "get64": Row("GET", 64, Dialect.get),
-    "getc64": Row("GET `?consistent`", 64, _get(b"?consistent")),
-    "fget64": Row("GET at a follower", 64, Dialect.get, follower=True),
-    "stale64": Row("GET `?stale` at a follower", 64, _get(b"?stale"), follower=True),
-    "mixed64": Row("10 % PUT and 90 % GET", 64, Dialect.mixed),
-    "fmixed64": Row("10 % PUT and 90 % GET at a follower", 64, Dialect.mixed, follower=True),
+    "write": Row(
+        "Single write on an idle cluster", 1, figure="p50", arrivals=IDLE_WRITES_PER_SECOND
+    ),
+    "restart": Row(
+        "Follower restart, until the first read",
+        1,
+        scenario=lambda system, _: [nodes.restart_seconds(system, KEYS[0])],
+        figure="last",
+    ),
+    "put1": Row("Sequential writes", 1, optional=True),
+    "put64": Row("Concurrent writes", 64),
+    "real64": Row("Writes with Python client headers", 64, _real),
+    "txn64": Row(
+        "Keys written in 64-key transactions", 16, Dialect.txn, weight=TRANSACTION_OPERATIONS
+    ),
+    "get64": Row("Cached reads", 64, Dialect.get),
+    "miss64": Row("Uncached reads", 64, Dialect.scan, names=MANY_KEYS, misses=True),
+    "mixed64": Row("90% reads, 10% writes", 64, Dialect.mixed, optional=True),
+    "fmixed64": Row("90% reads, 10% writes on a follower", 64, Dialect.mixed, follower=True),
     "flist64": Row(
-        "listing of 100 keys at a follower, with 1 % PUT in another folder",
+        "Cached 100-key listing on a follower",
         64,
         _list_beside_writes,
         names=LISTED_KEYS,
         follower=True,
     ),
-    "list": Row("uncached listing of 10,000 keys", 1, _list, figure="p50", misses=True),
-    "putp99": Row("p99 at 1,000 PUT a second", 256, figure="p99", arrivals=1000),
-    "getp99": Row("p99 at 2,000 GET a second", 256, Dialect.get, figure="p99", arrivals=2000),
-    "txn64": Row("keys in transactions of 64 PUT", 16, Dialect.txn, weight=TRANSACTION_OPERATIONS),
-    "miss64": Row("GET that misses the cache", 64, Dialect.scan, names=MANY_KEYS, misses=True),
+    "list": Row("Uncached 10,000-key listing", 1, _list, figure="p50", misses=True),
     "start": Row(
-        "the last new instance has its 100 keys",
+        "All new instances load 100 keys",
         2_000,
-        crowd=instances.start,
+        scenario=instances.start,
         names=instances.NAMES,
         figure="last",
+        optional=True,
     ),
     "streams": Row(
-        "a change reaches the last client",
+        "Change reaches all streams, shared token",
         10_000,
-        crowd=instances.change,
+        scenario=instances.change,
         names=instances.NAMES,
         figure="last",
+        optional=True,
     ),
-    # This row is the last one, because its schema stays.
+    "watchers": Row(
+        "Change reaches all watchers, one token each",
+        1_000,
+        scenario=instances.change_with_own_tokens,
+        names=instances.NAMES,
+        figure="last",
+        setup=instances.create_tokens,
+        needs_acl=True,
+    ),
     "schema64": Row(
-        f"{_REAL}, below a schema",
-        64,
-        _below_schema,
-        baseline=NO_SCHEMA,
-        setup=http(b"PUT /v1/schema/" + CHECKED, body=SCHEMA),
+        "Writes validated by a schema", 64, _below_schema, setup=_add_schema, optional=True
     ),
 }
 
@@ -184,10 +195,8 @@ class Result:
 
 def measure(row: Row, systems: Sequence[System], rounds: int, seconds: float) -> Result:
     """Measure each system once in each round. The first system is kvorum. The keys must exist."""
-    ours, *peers = [(system.name, _prepare(row, system)) for system in systems]
-    if row.baseline:
-        simpler = Row("", row.connections, _BASELINES[row.baseline])
-        peers.insert(1, (row.baseline, _prepare(simpler, systems[0])))
+    eligible = [system for system in systems if system.cluster.token or not row.needs_acl]
+    ours, *peers = [(system.name, _prepare(row, system)) for system in eligible]
     # kvorum runs between two other sides, so that the runs of a pair are close in time.
     sides = [*peers[:1], ours, *peers[1:]]
     return alternate(row, sides, rounds, seconds, lambda: settle(systems))
@@ -200,7 +209,7 @@ def alternate(
     A short round before the first one warms the caches, and does not count.
     """
     result = Result(row, {name: [] for name, _ in sides})
-    for number in range(0 if row.crowd else -1, rounds):
+    for number in range(0 if row.scenario else -1, rounds):
         for name, run in reversed(sides) if number % 2 else sides:
             if name in result.void:
                 continue
@@ -210,14 +219,14 @@ def alternate(
                     run(min(seconds, WARM_UP_SECONDS_MAX))
                 else:
                     result.samples[name].append(run(seconds))
-            except (Void, OSError) as error:
+            except (Void, OSError, NotInTime) as error:
                 result.void[name] = str(error)
     return result
 
 
 def _prepare(row: Row, system: System) -> Run:
-    if row.setup and system.is_kvorum:
-        system.send(iter([row.setup]), 1)
+    if row.setup:
+        row.setup(system, row.connections)
     if row.requests in (Dialect.get, Dialect.mixed):
         # The short first round would leave most keys unread, and so uncached.
         system.send(map(system.dialect.read, row.names), 64, follower=row.follower)
@@ -229,10 +238,10 @@ def _prepare(row: Row, system: System) -> Run:
         return system.metric("kvorum_response_cache_hits_total") if checked else 0
 
     def run(seconds: float) -> Sample:
-        if row.crowd:
+        if row.scenario:
             cpu = time.process_time()
             began = time.monotonic()
-            times = row.crowd(system, row.connections)
+            times = row.scenario(system, row.connections)
             return _sample(0, times, (time.process_time() - cpu) / (time.monotonic() - began))
         before = hits()
         figures = system.send(

@@ -90,8 +90,10 @@ class System:
         address = self.address(follower=follower)
         channels = self.dialect.channels
         figures = load.run((address,), stream, connections, seconds, rate=rate, channels=channels)
-        if figures.bad or not figures.rate:
+        if figures.bad:
             raise Void(f"{figures.bad} requests failed, and {len(figures.ended)} succeeded")
+        if not figures.rate:
+            raise Void(f"no request finished within {seconds:g} s")
         return figures
 
 

@@ -1,6 +1,5 @@
 """The comparison without its servers: requests, rounds, the report and the command line."""
 
-import json
 import re
 from collections.abc import Iterator
 from contextlib import closing
@@ -11,8 +10,8 @@ from uuid import UUID
 import pytest
 
 from benchmarks import acl
-from benchmarks.compare import dialects, main, report, rows
-from benchmarks.compare.rows import KEYS, PLAIN, ROWS, Result, Run, Sample
+from benchmarks.compare import dialects, main, rows
+from benchmarks.compare.rows import KEYS, ROWS, Run, Sample
 from benchmarks.compare.systems import Void
 from kvorum import Client
 from tests.support.stub_server import ANSWER, Stub
@@ -98,21 +97,6 @@ def test_systems_are_measured_in_turn_and_a_failure_spoils_only_one_result() -> 
     result = rows.alternate(ROWS["put64"], sides, 2, 1.0, lambda: None)
     assert "".join(order) == "bka" + "akb" + "ka"
     assert (result.ratios("a"), result.void) == ([2, 3], {"b": "3 requests failed"})
-
-
-def test_the_report_has_one_line_for_each_benchmark(tmp_path: Path) -> None:
-    """Above 1, kvorum is faster, both for a rate and for a time."""
-    samples = {"kvorum": [sample(2000)], "Consul": [sample(1000)], "etcd": []}
-    results = {
-        "real64": Result(ROWS["real64"], samples | {PLAIN: [sample(8000)]}, {"etcd": "broken"}),
-        "streams": Result(ROWS["streams"], samples, {"etcd": "broken"}),
-    }
-    report.write(tmp_path, ["A fact."], results, ["Consul", "etcd"])
-    page = (tmp_path / report.PAGE).read_text().replace(" ", "")
-    assert "|64|2,000/s|2,000/2,000|2.00|void|0.25|\n" in page
-    assert "|10,000|2,000ms|2,000/2,000|0.50|void||\n" in page
-    assert "void:broken" in page
-    assert json.loads((tmp_path / report.RAW).read_text())["samples"]["real64"]["etcd"] == "broken"
 
 
 def test_prefilling_is_on_by_default_except_for_quick_runs_and_checkouts(tmp_path: Path) -> None:
