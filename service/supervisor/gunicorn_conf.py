@@ -21,8 +21,8 @@ from service.process.open_files import connections_that_fit
 from service.settings import load
 from service.settings.reloadable import WORKER_VARIABLE
 from service.settings.rules import https_files
+from service.supervisor.web_startup import NodeWorker, bind_ports
 from service.worker.drain import BACKLOG, STOP_SECONDS
-from service.worker.gunicorn_worker import Worker
 
 _settings = load(os.environ)
 
@@ -31,7 +31,8 @@ bind = [_settings.api_bind] if _settings.api_http else []
 if _https is not None:
     bind.append(_settings.api_tls_bind)
 workers = _settings.workers
-worker_class = Worker
+worker_class = NodeWorker
+on_starting = bind_ports
 worker_connections = connections_that_fit(_settings.connections_max)
 backlog = BACKLOG
 preload_app = False
@@ -102,3 +103,4 @@ def post_fork(_server: Any, worker: Any) -> None:
     die_with_parent(worker.ppid)
     os.environ[WORKER_VARIABLE] = str(worker.number)
     worker.https_files = _https
+    worker.agent_socket = _settings.socket_path

@@ -108,9 +108,15 @@ class Node:
             int(line.rsplit(maxsplit=1)[1]) for line in self.events if line.startswith(what + " ")
         )
 
-    def wait_started(self) -> None:
+    def wait_spawned(self) -> None:
         """Wait until both children run."""
+        wait_for(lambda: any(line.startswith("agent pid") for line in self.events), "the agent")
         wait_for(lambda: any(line.startswith("web pid") for line in self.events), "the web server")
+
+    def wait_started(self) -> None:
+        """Wait until both children run and the supervisor has reached the agent."""
+        self.wait_spawned()
+        wait_for(lambda: "the agent is accepting connections" in self.log, "the agent")
 
     def send(self, number: signal.Signals) -> None:
         """Signal the supervisor."""

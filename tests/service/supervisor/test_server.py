@@ -38,7 +38,7 @@ def test_early_sighup_is_delivered_once_the_agent_is_ready(
     accepts, and the log says so.
     """
     node = start_node(STAND_IN_AGENT="waits for SIGUSR1")
-    wait_for(lambda: node.events, "the agent")
+    node.wait_spawned()
     node.send(signal.SIGHUP)
     wait_for(
         lambda: "received SIGHUP; the agent reads the settings again" in node.log,
@@ -84,13 +84,13 @@ def test_supervisor_uses_the_settings_that_the_agent_reloaded(
     assert not any("the node stops" in line["msg"] for line in after)
 
 
-def test_a_node_whose_agent_never_listens_can_be_stopped(start_node: Start, wait_for: Wait) -> None:
-    """Before its socket accepts the agent gets SIGTERM alone, and no web server was started."""
+def test_a_node_whose_agent_never_listens_can_be_stopped(start_node: Start) -> None:
+    """The web server starts without waiting for the agent, and both get only SIGTERM."""
     node = start_node(STAND_IN_AGENT="never listens")
-    wait_for(lambda: node.events, "the agent")
+    node.wait_spawned()
     node.send(signal.SIGTERM)
     assert node.wait_code() == 0
-    assert node.signals() == ["agent SIGTERM", "agent ended"]
+    assert node.signals() == STOPPED_IN_ORDER
 
 
 def test_a_killed_agent_takes_the_node_down(start_node: Start, alive: Alive) -> None:
@@ -116,7 +116,7 @@ def test_supervisor_derives_its_exit_code_from_an_agent_that_fails_to_start(
     """
     node = start_node(STAND_IN_AGENT=f"exit {own}")
     assert node.wait_code() == expected
-    assert not any(line.startswith("web") for line in node.events)
+    assert "web server has stopped" in node.log
 
 
 def test_a_killed_web_server_takes_the_node_down(
