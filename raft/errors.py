@@ -19,6 +19,7 @@
     │   │   └── LearnerBehind
     │   ├── TransferRefused
     │   ├── ReadRefused
+    │   │   └── ApplyTimeout
     │   ├── DeadlinePassed
     │   └── NodeStopped
     ├── OutcomeUnknown            the operation may have taken effect, or may do so later
@@ -227,6 +228,13 @@ class TransferRefused(Rejected):
 
 class ReadRefused(Rejected):
     """The leader could not confirm that a read is linearizable."""
+
+
+class ApplyTimeout(ReadRefused):
+    """The leader confirmed a read, but this node didn't apply the preceding entries in time."""
+
+    def __init__(self) -> None:
+        super().__init__("timed out waiting for earlier writes to be applied")
 
 
 class DeadlinePassed(Rejected):

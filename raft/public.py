@@ -32,6 +32,7 @@ from raft.core.roles import Role as Role
 from raft.core.status import PeerStatus as PeerStatus
 from raft.core.status import Status as Status
 from raft.errors import AcknowledgedDataLost as AcknowledgedDataLost
+from raft.errors import ApplyTimeout as ApplyTimeout
 from raft.errors import BatchTooLarge as BatchTooLarge
 from raft.errors import ChangeOutdated as ChangeOutdated
 from raft.errors import ChangePending as ChangePending

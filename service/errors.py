@@ -14,6 +14,7 @@
     ├── FormationFailed           the members' settings or releases don't fit, or a name is in use
     └── BackendError              the agent did not carry out a request
         ├── NoLeader
+        ├── NodeBehind            there is a leader, but this node hasn't applied its writes
         ├── RequestRejected
         │   └── RequestFailed
         ├── LevelTooLow           the cluster needs a higher feature level
@@ -122,6 +123,17 @@ class NoLeader(BackendError):
     def __init__(self, reason: str = "") -> None:
         super().__init__("No cluster leader")
         self.reason = reason
+
+
+class NodeBehind(BackendError):
+    """There is a leader, but this node hasn't applied its writes yet. The request had no effect.
+
+    :param reason: what the node is waiting for.
+    """
+
+    def __init__(self, reason: str) -> None:
+        # Released Python clients only retry a 500 on the same node if it mentions the leader.
+        super().__init__(f"Node is behind the leader's log: {reason}")
 
 
 class RequestRejected(BackendError):

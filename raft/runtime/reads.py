@@ -13,7 +13,7 @@ from heapq import heappop, heappush
 from itertools import count
 
 from raft.core.ready import ReadState
-from raft.errors import NotLeader, RaftError, ReadRefused
+from raft.errors import ApplyTimeout, NotLeader, RaftError, ReadRefused
 
 Settle = Callable[[int | RaftError], None]
 
@@ -159,7 +159,7 @@ class Reads:
         if late:
             self._confirmed = sorted(item for item in self._confirmed if item[2].deadline > now)
             for _, _, read in late:
-                read.settle(ReadRefused("the state machine did not reach the read index in time"))
+                read.settle(ApplyTimeout())
 
     def stop(self) -> None:
         """Fail all waiting reads, because the node stops."""

@@ -21,6 +21,7 @@ Reply = tuple[int, dict[str, Any]]
 
 MALFORMED = ProblemType("malformed", 400, "The request is invalid")
 NO_LEADER = ProblemType("no-leader", 503, "No leader is known")
+NODE_BEHIND = ProblemType("node-behind", 503, "The node is still applying earlier writes")
 NO_SUCH_MEMBER = ProblemType("no-such-member", 404, "The member does not exist")
 NAME_IN_USE = ProblemType("name-in-use", 409, "The name is in use")
 MEMBER_ALIVE = ProblemType("member-alive", 409, "The member to replace is still running")

@@ -12,6 +12,7 @@ import pytest
 
 from kvorum import AddressInvalid, Client, ClientError, Once
 from kvorum.transport import connection
+from service.errors import NodeBehind
 
 
 @pytest.fixture(autouse=True)
@@ -108,9 +109,12 @@ def test_a_write_without_an_idempotency_key_is_retried_only_if_rejected(
         assert client.remove_member("n3") == other.members
 
 
-@pytest.mark.parametrize(("text", "attempts"), [("No cluster leader", 4), ("Invalid policy", 1)])
+@pytest.mark.parametrize(
+    ("text", "attempts"),
+    [("No cluster leader", 4), (str(NodeBehind("busy")), 4), ("Invalid policy", 1)],
+)
 def test_only_temporary_errors_are_retried(node: Any, text: str, attempts: int) -> None:
-    """Both have the status 500."""
+    """All of them have the status 500."""
     node.fail(500, text, "rejected", times=3)
     with Client(retry_seconds=600) as client:
         try:

@@ -16,6 +16,7 @@ import msgspec
 
 from kvorum.errors import REJECTED, UNKNOWN
 from raft.errors import (
+    ApplyTimeout,
     NodeStopped,
     NotLeader,
     Outcome,
@@ -32,7 +33,7 @@ from service.agent.membership.members import (
 )
 from service.agent.membership.shared_response import SharedReply
 from service.agent.peer_calls import Call, ErrorResponse, PeerRoute
-from service.errors import StateUnreadable
+from service.errors import NodeBehind, StateUnreadable
 from service.ipc import membership as ask
 from service.ipc.membership import Reply, problem
 
@@ -221,7 +222,7 @@ class MemberRequests:
         try:
             await self._server.barrier(within=PATIENCE_SECONDS)
         except RaftError as error:
-            return problem(ask.NO_LEADER, str(error))
+            return _barrier_problem(error)
         if isinstance(operation, ask.Health):
             return 200, await self._health()
         try:
@@ -242,3 +243,9 @@ class MemberRequests:
         more = {"id": changed, "notice": notice, "released": released}
         more = {name: value for name, value in more.items() if value}
         return 200, document(self._server.status(), self._cluster_id, self._tick_ms) | more
+
+
+def _barrier_problem(error: RaftError) -> Reply:
+    if isinstance(error, ApplyTimeout):
+        return problem(ask.NODE_BEHIND, str(NodeBehind(str(error))))
+    return problem(ask.NO_LEADER, str(error))

@@ -70,7 +70,8 @@ def _plain(problem: Problem) -> ResponseTuple:
     """
     status = problem.status
     text = problem.text
-    if problem.kind == membership.NO_LEADER:
+    if problem.kind in {membership.NO_LEADER, membership.NODE_BEHIND}:
         status = HTTPStatus.INTERNAL_SERVER_ERROR
+    if problem.kind == membership.NO_LEADER:
         text = str(NoLeader())
     return text.encode(), status, [TEXT, (OUTCOME, problem.outcome)]

@@ -9,8 +9,8 @@ from service.api.http.errors import OUTCOME, READ_METHODS, RequestRefused
 from service.api.http.responses import json, pretty
 from service.api.http.types import Environ, ResponseTuple
 from service.api.openapi.annotations import one_of
-from service.errors import BackendError, LevelTooLow, NoLeader
-from service.ipc.membership import LEVEL_TOO_LOW, MALFORMED, NO_LEADER, OUTCOME_UNKNOWN
+from service.errors import BackendError, LevelTooLow, NodeBehind, NoLeader
+from service.ipc.membership import LEVEL_TOO_LOW, MALFORMED, NO_LEADER, NODE_BEHIND, OUTCOME_UNKNOWN
 from service.ipc.problems import ProblemType
 
 PROBLEM = ("Content-Type", "application/problem+json")
@@ -78,6 +78,8 @@ def as_problem(error: RequestRefused | BackendError, method: str) -> Problem:
         return Problem(error.status, error.text, error.headers)
     if isinstance(error, LevelTooLow):
         return Problem(LEVEL_TOO_LOW, str(error))
+    if isinstance(error, NodeBehind):
+        return Problem(NODE_BEHIND, str(error))
     if isinstance(error, NoLeader) and error.reason:
         return Problem(NO_LEADER, f"{error}: {error.reason}")
     is_unknown = error.outcome == UNKNOWN and method not in READ_METHODS

@@ -11,14 +11,14 @@ from collections.abc import Callable
 
 import gevent
 
-from service.errors import BackendError, NoLeader
+from service.errors import BackendError, NodeBehind, NoLeader
 from service.ipc.client import AgentClient
 
 PAUSE_SECONDS = 1.0
 CUT_OFF_SECONDS = 7.0
 """How long barriers must fail before the waiting requests end. An election takes less time."""
 
-Listener = Callable[[NoLeader], None]
+Listener = Callable[[BackendError], None]
 
 
 class CutOffAlarm:
@@ -55,18 +55,28 @@ class CutOffAlarm:
         finally:
             self._running = False
 
-    def _confirm(self) -> NoLeader | None:
+    def _confirm(self) -> BackendError | None:
         """Try for up to :data:`CUT_OFF_SECONDS` to confirm with the leader that this node is up to
         date. Return None on success, and otherwise the error for the waiting clients.
         """
         deadline = time.monotonic() + CUT_OFF_SECONDS
-        reason = ""
+        failure: BackendError = NoLeader()
         while (left := deadline - time.monotonic()) > 0:
             try:
                 self._backend.barrier(left, lease=True)
             except BackendError as error:
-                reason = error.reason if isinstance(error, NoLeader) else str(error)
+                failure = error
                 gevent.sleep(min(PAUSE_SECONDS, max(0, deadline - time.monotonic())))
             else:
                 return None
-        return NoLeader(self._backend.node_state.reason or reason)
+        return self._explain(failure)
+
+    def _explain(self, failure: BackendError) -> BackendError:
+        """Choose the error for the waiting clients, given the last barrier's failure."""
+        state = self._backend.node_state
+        if isinstance(failure, NoLeader):
+            return NoLeader(state.reason or failure.reason)
+        # A hung agent's last report says nothing about the current leader.
+        if state.leader_known and self._backend.silent_seconds < CUT_OFF_SECONDS / 2:
+            return NodeBehind(state.reason or f"it hasn't caught up in {CUT_OFF_SECONDS:g} seconds")
+        return NoLeader(state.reason or str(failure))

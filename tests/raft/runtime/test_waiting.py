@@ -5,6 +5,7 @@ clock.
 from collections.abc import Sequence
 
 from raft import (
+    ApplyTimeout,
     DeadlinePassed,
     Entry,
     LeadershipLost,
@@ -312,7 +313,7 @@ def test_a_read_whose_index_is_never_reached_is_refused() -> None:
         reads.ask(asked, context, 0.0)
         reads.answered(ReadState(context, 9), applied=0)
     reads.expire(5.0)
-    assert early.error is ReadRefused
+    assert early.error is ApplyTimeout
     reads.stop()
     assert late.error is ReadRefused
 

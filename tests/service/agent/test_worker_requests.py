@@ -7,7 +7,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from raft.errors import LeadershipLost, NotLeader, ProposalTimeout, ProposalTooLarge, RaftError
+from raft.errors import (
+    ApplyTimeout,
+    LeadershipLost,
+    NotLeader,
+    ProposalTimeout,
+    ProposalTooLarge,
+    RaftError,
+)
 from raft.testing.servers import Servers
 from service.agent import worker_requests as module
 from service.domain.levels import FEATURE_LEVEL
@@ -85,6 +92,18 @@ def test_read_barrier_returns_the_read_index_and_the_state_file_generation() -> 
         node.server.refuse = NotLeader()
         node.ask(protocol.Barrier(5))
         assert node.worker.last() == protocol.Failed([5], "no-leader", str(NotLeader()))
+
+    run(scenario)
+
+
+def test_slow_apply_is_not_reported_as_a_missing_leader() -> None:
+    """A read can time out behind a large delete or a restore while the leader is healthy."""
+
+    async def scenario(node: Node) -> None:
+        node.serve()
+        node.ask(protocol.Barrier(3))
+        node.server.reads[0](ApplyTimeout())
+        assert node.worker.last() == protocol.Failed([3], "behind", str(ApplyTimeout()))
 
     run(scenario)
 

@@ -8,7 +8,7 @@ import gevent.event
 import pytest
 
 from service.api.reads import cut_off
-from service.errors import NoLeader
+from service.errors import BackendError
 from tests.support.acl_keeper import Keeper
 
 FUTURE = "index=1000000&wait=60s"
@@ -78,13 +78,31 @@ def test_blocking_queries_fail_when_the_node_is_cut_off(
     gevent.killall(staying)
 
 
+def test_busy_node_does_not_report_a_missing_leader(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Blocking queries, reads, and native endpoints all say that the node is behind."""
+    monkeypatch.setattr(cut_off, "PAUSE_SECONDS", 0.005)
+    never_silent = property(lambda _: 0.0, lambda _, __: None)
+    monkeypatch.setattr(type(worker.client), "silent_seconds", never_silent, raising=False)
+    job = begin(worker, f"/v1/kv/a?{FUTURE}")
+    monkeypatch.setattr(cut_off, "CUT_OFF_SECONDS", 0.02)
+    worker.agent.failing = "behind"
+    for reply in (job.get(timeout=30), worker.call("GET", "/v1/kv/a?consistent")):
+        assert reply.status == 500
+        assert reply.body.startswith(b"Node is behind the leader's log: ")
+    native = worker.call("GET", "/v1/changes")
+    assert native.status == 503
+    assert b"urn:kvorum:problem:node-behind" in native.body
+
+
 def test_short_election_does_not_end_blocking_queries(
     worker: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Barriers that fail for less than the limit raise no alarm."""
     monkeypatch.setattr(cut_off, "PAUSE_SECONDS", 0.005)
     monkeypatch.setattr(cut_off, "CUT_OFF_SECONDS", 600)
-    errors: list[NoLeader] = []
+    errors: list[BackendError] = []
     worker.blocking.alarm.subscribe(errors.append)
     for failing in ("no-leader", ""):
         worker.agent.failing = failing

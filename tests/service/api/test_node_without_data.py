@@ -85,6 +85,17 @@ def test_request_waits_briefly_if_a_leader_is_known(
     worker.put("a")
 
 
+def test_node_with_a_leader_says_that_it_is_behind(
+    worker: Worker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A long catch-up isn't reported as a missing leader."""
+    monkeypatch.setattr(queries, "DATA_WAIT_SECONDS", 0)
+    lose_data(worker, leader_known=True)
+    reply = worker.call("PUT", "/v1/kv/a")
+    assert (reply.status, reply.headers["X-Kvorum-Outcome"]) == (500, "rejected")
+    assert reply.body.decode() == f"Node is behind the leader's log: {REASON}"
+
+
 def test_metrics_omit_the_key_count(worker: Worker) -> None:
     """A count of zero would claim that the data is gone."""
     lose_data(worker)

@@ -365,6 +365,7 @@ def test_cut_off_node_ends_and_refuses_streams(
     monkeypatch.setattr(cut_off, "PAUSE_SECONDS", 0.01)
     watcher = server.watch()
     server.worker.agent.failing = "no-leader"
+    server.worker.agent.tell(leader_known=False, leading=False)
     monkeypatch.setattr(cut_off, "CUT_OFF_SECONDS", 0.05)
     assert watcher.reason() == "no-leader"
     assert server.watch().problem()[0] >= 500
