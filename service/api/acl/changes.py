@@ -7,15 +7,20 @@ At each worker, the changes of a token wait for each other. So only a few change
 
 import random
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from sqlite3 import Connection
 from typing import NamedTuple
 
 import gevent
 from flask import request
 
 from service.api import shares
+from service.api.acl import links
 from service.api.acl.recheck import check_again
 from service.api.acl.resolver import denied
 from service.api.http.errors import RequestRefused
+from service.api.reads.consistency import Freshness
 from service.api.reads.queries import Query, Result, Source
 from service.api.services import request_origin, services
 from service.domain.acl.authorizer import Authorizer
@@ -25,6 +30,7 @@ from service.domain.acl.records import (
     Record,
     anonymous_token,
     management_policy,
+    secret_hash,
 )
 from service.domain.acl.rules import READ
 from service.domain.codec import encode
@@ -58,34 +64,45 @@ def _read_acl(query: Query, state: Reader, who: Authorizer) -> Result:
     return Result(found.indexes.get(query.key.decode(), 1), applied, found=found)
 
 
-ACL = Source(_read_acl, acl_rows.TABLE)
+ACL = Source(_read_acl, acl_rows.RECORDS)
 """Reads the whole ACL. The key of a query is the kind of records whose index the result has."""
 
 
 def change_acl(
-    actor: str, build: Callable[[Everything], Draft | None]
+    actor: str, build: Callable[[Everything], Draft | None], *, accessor: str = "", secret: str = ""
 ) -> tuple[Everything, AclResult | None]:
     """Make the change that the current request asks for.
 
     :param actor: the accessor id of the request's token.
     :param build: a function that takes the current ACL and returns the change, or None if there
-        is nothing to change. To refuse the request, the function raises an exception.
+        is nothing to change. To refuse the request, the function raises an exception. It receives
+        all policies and roles, but only the tokens selected by ``accessor`` and ``secret``,
+        because a cluster can have many thousands.
+    :param accessor: the accessor id that the request refers to, as the client sent it.
+    :param secret: the secret that the request asks for.
     :returns: the ACL before the change, and the result of the change. The result is None if
         ``build`` returned None.
     :raises RequestRefused: when ``build`` refuses the request, or when other requests changed
         the ACL during every attempt.
     :raises BackendError: when the change could not be made, or its outcome is unknown.
     """
+    accessors = [ANONYMOUS_ID]
+    with suppress(RequestRefused):  # ``build`` reports an invalid id, with Consul's error text
+        accessors.append(links.check_id(accessor, "token"))
+    hashes = [secret_hash(secret)] if secret else []
+    read = partial(acl_rows.with_tokens, accessors=accessors, hashes=hashes)
     with shares.turn(actor, "changes of the ACL"):
-        return _change(actor, build)
+        return _change(actor, read, build)
 
 
 def _change(
-    actor: str, build: Callable[[Everything], Draft | None]
+    actor: str,
+    read: Callable[[Connection], Everything],
+    build: Callable[[Everything], Draft | None],
 ) -> tuple[Everything, AclResult | None]:
     who = request_origin(actor)
     for attempt in range(ATTEMPTS):
-        found: Everything = services().access.reads.read(Query(ACL), fresh=True).found
+        found = services().access.reads.in_transaction(read, Freshness(fresh=True))
         check_again(request.environ)  # the other request may have removed the permission
         builtin = _missing(found)
         for record in builtin:

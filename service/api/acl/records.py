@@ -105,7 +105,7 @@ def delete_record(actor: str, kind: str, id_: str) -> ResponseTuple:
         known = {TOKENS: set(acl.tokens), POLICIES: set(acl.policies), ROLES: set(acl.roles)}[kind]
         return Draft(deletes=[row_id(kind, id_)]) if id_ in known else None
 
-    change_acl(actor, build)
+    change_acl(actor, build, accessor=id_ if kind == TOKENS else "")
     return json_response(b"true", indent=params.pretty)
 
 

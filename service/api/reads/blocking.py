@@ -126,9 +126,9 @@ class Blocking:
         )
         self.reported = 0
         self._feeds: set[Feed] = set()
-        # With access control, requests for the same query are in one group only if they have the
-        # same token.
         self.arrived = Event()
+        # Each token has its own groups, so that revoking it affects nobody else. Groups with equal
+        # permissions still share their reads, in StateReads.
         self._groups: dict[Query, _Group] = {}
         self._waiters: dict[Any, _Waiter] = {}
         self._clients: dict[str, dict[_Waiter, None]] = {}  # the oldest request comes first
@@ -177,10 +177,14 @@ class Blocking:
         group = self._register(query, waiter)
         try:
             self._subscribe()
-            self._subscriptions.update(query)  # from now on, the agent reports changes of the ACL
+            # From now on, the agent reports changes to the token's permissions.
+            is_watched = self._subscriptions.update(query)
             first = self._reads.read(query, **freshness._asdict())
             if query.is_news(first.index, index):
                 return first
+            if not is_watched:
+                # The token reached this node during the read, and new tokens aren't announced.
+                self._mark([group])
             first = _to_keep(first)
             if needs_leader:
                 self.alarm.subscribe(waiter.response.fail)

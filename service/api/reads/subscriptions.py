@@ -73,18 +73,21 @@ class Subscriptions:
         self._lengths: Counter[int] = Counter()
         self._connection = 0
 
-    def update(self, query: Query) -> None:
+    def update(self, query: Query) -> bool:
         """Record that a query waits for the keys that its token may read now. Call this method
         before each evaluation, because the permissions can change while the query waits.
+
+        :returns: False if the keys can't be determined, because this node doesn't know the token.
         """
         if query.source.table != KEYS_TABLE:
-            return
+            return True
         may = self._reads.current_permissions(query.token)
         scope = self._scopes.setdefault(_scope_name(query), _Scope())
         scope.queries.add(query)
         if may is not scope.may:
             scope.may = may
             self._move(scope, frozenset(_readable(query, may)))
+        return may is not None
 
     def add(self, feed: Feed) -> None:
         """Register a feed, so that it is woken when a key in ``feed.ranges`` changes."""

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from raft import Entry, EntryKind
 from service.agent.early_results import EarlyResults
 from service.domain import codec, commands, results
-from service.domain.acl.records import Token, made, secret_hash
+from service.domain.acl.records import management_policy
 from service.domain.commands import (
     AclChange,
     CheckState,
@@ -336,9 +336,7 @@ def test_result_of_an_authorized_write_is_predicted_until_the_acl_changes(tmp_pa
         Permitted(1, put),
         Permitted(0, KvPut(b"a", b"2", cas=1)),
     ) == [True, True, False, False]
-    assert known(
-        AclChange(0, [made(Token("1" * 36, secret_hash("1"), ""))]), Permitted(0, put)
-    ) == [False, False]
+    assert known(AclChange(0, [management_policy()]), Permitted(0, put)) == [False, False]
     assert known(Permitted(5, put), Permitted(0, put)) == [True, False]
     leader.close()
 

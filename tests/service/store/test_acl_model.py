@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from service.domain import codec, results
 from service.domain.acl.records import (
+    ANONYMOUS_ID,
     POLICIES,
     ROLES,
     TOKENS,
@@ -98,7 +99,7 @@ class Model:
     @property
     def index(self) -> int:
         """Of the last change of anything."""
-        return self.indexes.get("acl", 0)
+        return max(self.indexes.get("acl", 0), self.indexes.get(TOKENS, 0))
 
     def run(self, index: int, stamp_ms: int, command: AclChange | ReapTokens) -> bool:
         """Whether it was carried out."""
@@ -112,13 +113,26 @@ class Model:
             return True
         if command.seen_index != self.index:
             return False
+        only_adds_tokens = not command.deletes and all(map(self._is_new_token, command.puts))
         moved = {"acl-bootstrap"} if command.bootstraps else set()
         for record in command.puts:
             moved.add(self._put(index, stamp_ms, record))
         for id_ in command.deletes:
             moved.add(self._delete(id_))
-        self._note(index, moved)
+        if only_adds_tokens:
+            self.indexes |= dict.fromkeys(moved, index)
+        else:
+            self._note(index, moved)
         return True
+
+    def _is_new_token(self, record: Record) -> bool:
+        if not isinstance(record, Token) or record.accessor == ANONYMOUS_ID:
+            return False
+        return not any(
+            other.accessor == record.accessor or other.secret_hash == record.secret_hash
+            for other in self.records.values()
+            if isinstance(other, Token)
+        )
 
     def restore(self, index: int, archive: Archive) -> None:
         """Nothing stays of what was there; an archive without records changes nothing."""

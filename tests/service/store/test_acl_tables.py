@@ -5,6 +5,7 @@ seen, replicated, and copied by snapshots.
 from pathlib import Path
 
 import msgspec
+import pytest
 
 from service.domain.acl.records import (
     ANONYMOUS_ID,
@@ -66,11 +67,41 @@ def test_change_based_on_an_outdated_acl_has_no_effect(tmp_path: Path) -> None:
     )
     assert set(found.tokens) == {TOKEN.accessor, ANONYMOUS_ID}
     assert found.indexes == dict.fromkeys(("acl", "acl-bootstrap", "acl-policies", "acl-tokens"), 1)
-    assert machine.take_changes().tables == [acl_rows.TABLE, "changes"]
+    assert machine.take_changes().tables == [acl_rows.RECORDS, acl_rows.TABLE, "changes"]
     assert decode_acl(apply(machine, AclChange(1, deletes=[row_id(POLICIES, MANAGEMENT_ID)]))).ok
     assert not acl(tmp_path).policies
     assert acl(tmp_path).indexes["acl-tokens"] == 1
     assert machine.digest().sha256 != before
+    machine.close()
+
+
+OTHER = msgspec.structs.replace(TOKEN, accessor="other", secret_hash=b"other")
+
+
+@pytest.mark.parametrize("initial_level", [6, 7])
+@pytest.mark.parametrize(
+    ("change", "affects_secrets"),
+    [
+        (AclChange(1, [OTHER]), False),
+        (AclChange(1, [msgspec.structs.replace(OTHER, accessor=TOKEN.accessor)]), True),
+        (AclChange(1, [msgspec.structs.replace(OTHER, secret_hash=TOKEN.secret_hash)]), True),
+        (AclChange(1, [anonymous_token()]), True),
+        (AclChange(1, [OTHER, management_policy()]), True),
+        (AclChange(1, [OTHER], [row_id(POLICIES, MANAGEMENT_ID)]), True),
+    ],
+)
+def test_acl_index_advances_unless_a_change_only_adds_tokens(
+    tmp_path: Path, initial_level: int, change: AclChange, affects_secrets: bool
+) -> None:
+    """A new token keeps cached permissions valid, but still conflicts with a concurrent change."""
+    machine = open_machine(tmp_path, initial_level=initial_level)
+    apply(machine, AclChange(0, [management_policy(), TOKEN]))
+    machine.take_changes()
+    assert decode_acl(apply(machine, change)).ok
+    advances = affects_secrets or initial_level == 6
+    assert acl(tmp_path).indexes[acl_rows.TABLE] == (2 if advances else 1)
+    assert (acl_rows.TABLE in machine.take_changes().tables) == advances
+    assert not decode_acl(apply(machine, change)).ok
     machine.close()
 
 

@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from service.domain import results
-from service.domain.acl.records import Token, made, secret_hash
+from service.domain.acl.records import Policy
 from service.domain.codec import encode, stamp
 from service.domain.commands import (
     AclChange,
@@ -60,8 +60,8 @@ def apply(machine: KvMachine, *batch: Command) -> list[bytes]:
 
 
 def change(number: int, seen_index: int) -> AclChange:
-    """One more token."""
-    return AclChange(seen_index, [made(Token(f"{number:036}", secret_hash(str(number)), ""))])
+    """One more policy."""
+    return AclChange(seen_index, [Policy(f"{number:036}", str(number), "", "")])
 
 
 def row(machine: KvMachine, key: bytes) -> Any:

@@ -286,7 +286,9 @@ class Author:
         ]
         chosen = self._choose(records)
         deletes = [row_id_of(self._choose(records))] if self._random.random() < 0.3 else []
-        return AclChange(self._acl_index(), [chosen], deletes, self._choose([True, False, False]))
+        indexes, _ = self._reader.tables(acl_rows.indexes)
+        seen_index = acl_rows.last_index(indexes) + self._choose([0, 0, 0, 1])
+        return AclChange(seen_index, [chosen], deletes, self._choose([True, False, False]))
 
     def _history(self) -> Command:
         key = self._key()
