@@ -6,6 +6,8 @@ Run with ``-rP`` to see how many requests failed on each machine during a good c
 import os
 import re
 import shutil
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
@@ -31,6 +33,9 @@ pytestmark = [
     pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for namespaces"),
 ]
 WITHDRAWN = 15
+RECIPES_PAGE = "reference/sidecar-recipes.md"
+TRAEFIK_PAGE = "clients/traefik.md"
+DEBIAN_GOPATH = Path("/usr/share/gocode")
 
 
 class Clients(NamedTuple):
@@ -41,11 +46,11 @@ class Clients(NamedTuple):
 
 
 @contextmanager
-def web_clients(port: int = 80) -> Iterator[Clients]:
+def web_clients(port: int = 80, download_port: int = 80) -> Iterator[Clients]:
     """Request a page ten times per second while a download is in progress."""
     with (
         sending(partial(get, f"http://127.0.0.1:{port}/")) as requests,
-        downloading("http://127.0.0.1/download") as download,
+        downloading(f"http://127.0.0.1:{download_port}/download") as download,
     ):
         yield Clients(requests, download)
 
@@ -149,6 +154,35 @@ END
 chmod +x /etc/init.d/traefik
 service traefik restart
 """
+# The page expects a node on port 8501 and the shop on port 8001. The grace timeout is the default.
+TRAEFIK_LISTEN = """
+socat TCP-LISTEN:8501,bind=127.0.0.1,fork TCP:${KVORUM_HTTP_ADDR##*/} &
+socat TCP-LISTEN:8001,bind=127.0.0.1,fork TCP:127.0.0.1:8000 &
+kvorum apply --prefix traefik/http/routers/traffic/ --yes \
+  --set 'rule=Host(`127.0.0.1`)' --set service=shop
+echo exec traefik --global.checknewversion=false --entrypoints.web.address=127.0.0.1:8080 \
+  --api.insecure --entrypoints.traefik.address=127.0.0.1:8081 \
+  --providers.consul.endpoints=127.0.0.1:8500 > /run/traefik.start
+"""
+GO = """
+mkdir /run/shop
+truncate -s 10G /run/shop/download
+echo 'pool: {size: 10}' > shop.yaml
+echo "exec $(command -v shop)" > /run/shop.start
+"""
+# The machines don't run systemd. A service is started by the script /run/NAME.start.
+SYSTEMCTL = """#!/bin/bash
+service=/run/${@: -1}
+case $1 in
+  show) cat $service.pid ;;
+  kill) kill -s $3 $(cat $service.pid) ;;
+  restart)
+    start-stop-daemon --stop --retry TERM/90 --pidfile $service.pid
+    start-stop-daemon --start --background --make-pidfile --pidfile $service.pid \
+      --startas /bin/sh -- $service.start ;;
+  *) exit 2 ;;
+esac
+"""
 CASES = {
     "nginx": Case(
         "nginx",
@@ -205,7 +239,54 @@ CASES = {
         "curl -s 127.0.0.1:8080",
         partial(web_clients, 8080),
     ),
+    "Go": Case(
+        "go",
+        GO,
+        '--set "shop.yaml=pool: {size: $VALUE}"',
+        "{1",
+        "curl -s 127.0.0.1:8080",
+        partial(web_clients, 8080, download_port=8080),
+    ),
+    "Traefik --listen": Case(
+        "traefik",
+        BACKEND + TRAEFIK_LISTEN,
+        '--set "http/routers/shop/priority=$VALUE"',
+        "1O",
+        "curl -s 127.0.0.1:8081/api/http/routers/shop@consul",
+        partial(web_clients, 8080, download_port=8080),
+    ),
 }
+
+
+def code_blocks(page: str, title: str, language: str = "sh") -> list[str]:
+    """Return the code blocks in one section of a documentation page."""
+    text = (TOP / "docs" / page).read_text()
+    section = text.split(f"\n## {title}\n")[1].partition("\n## ")[0]
+    return re.findall(rf"```{language}\n(.*?)```", section, re.DOTALL)
+
+
+def recipe_scripts(title: str) -> list[str]:
+    """Return a recipe's scripts for storing the keys, starting the sidecar, and running a drill."""
+    if title != "Traefik --listen":
+        return code_blocks(RECIPES_PAGE, title)
+    (routes,) = code_blocks(TRAEFIK_PAGE, "Setting it up", "yaml")
+    import_routes = code_blocks(TRAEFIK_PAGE, "Setting it up")[0].splitlines()[0]
+    sidecar, drill = code_blocks(TRAEFIK_PAGE, "Rollouts")
+    store = f"cat > routes.yaml <<'END'\n{routes}END\n{import_routes}"
+    start = f"""{sidecar.strip()} &
+        until curl -fs '127.0.0.1:8500/v1/kv/traefik/?keys'; do sleep 1; done
+        systemctl restart traefik"""
+    return [store, start, drill]
+
+
+def build_go_server(folder: Path) -> None:
+    """Compile the Go recipe's code into ``folder/shop``, using Debian's Viper package."""
+    if not ((DEBIAN_GOPATH / "src/github.com/spf13/viper").exists() or os.environ.get("CI")):
+        pytest.skip("needs golang-github-spf13-viper-dev")
+    (snippet,) = code_blocks(RECIPES_PAGE, "Go", "go")
+    (folder / "shop.go").write_text(Path(__file__).with_name("shop.go").read_text() + snippet)
+    environ = {**os.environ, "GO111MODULE": "off", "GOPATH": str(DEBIAN_GOPATH)}
+    subprocess.run(["go", "build", "shop.go"], cwd=folder, env=environ, check=True)
 
 
 @pytest.fixture
@@ -214,8 +295,16 @@ def fleet(with_acls: AclCluster, title: str, tmp_path: Path) -> Iterator[list[Ma
     case = CASES[title]
     if not (shutil.which(case.program) or os.environ.get("CI")):
         pytest.skip(f"needs {case.program}")
+    programs = tmp_path / "bin"
+    programs.mkdir()
+    (programs / "systemctl").write_text(SYSTEMCTL)
+    (programs / "systemctl").chmod(0o755)
+    if case.program == "go":
+        build_go_server(programs)
     urls = [node.url for node in with_acls.nodes]
     variables = {"KVORUM_HTTP_ADDR": ",".join(urls), "KVORUM_HTTP_TOKEN": with_acls.token}
+    if "systemctl" in "".join(recipe_scripts(title)):
+        variables["PATH"] = f"{programs}:{sys.prefix}/bin:{os.environ['PATH']}"
     with ExitStack() as stack:
         if case.program == "vault":
             address = f"127.0.0.1:{free_ports(2)[0]}"
@@ -256,10 +345,8 @@ def test_recipe_passes_good_changes_and_stops_bad_ones(
     drill's value also stop at one instance, and the repair of each gets through.
     """
     case = CASES[title]
-    page = (TOP / "docs/reference/sidecar-recipes.md").read_text()
-    section = page.split(f"\n## {title}\n")[1].partition("\n## ")[0]
-    store, start, drill = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
-    prefix = re.findall(r"--prefix (\S+)", store)[0]
+    store, start, drill = recipe_scripts(title)
+    prefix = re.findall(r"--prefix (\S+)", drill)[0]
     write = f"kvorum apply --prefix {prefix} {case.change} --yes"
     roll_out = f"{write} --steps 1"
 
