@@ -1,7 +1,8 @@
 """``kvorum login`` and ``kvorum logout``."""
 
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -62,7 +63,7 @@ def login(
 
     Later commands and Python programs use this sign-in for the same addresses, unless they are
     given a token. Over SSH, open the printed address in your own browser, and paste the address at
-    which the browser ends.
+    which the browser ends. Signing in again revokes your previous sign-in.
     """
     urls = find_urls(address, Variables(os.environ))
     saved = SavedSignIn(urls, os.environ)
@@ -76,11 +77,17 @@ def login(
             token = _with_jwt(client, method, jwt_file)
         else:
             raise click.UsageError("--jwt-file needs a METHOD")
+        replaced = _saved_secrets(urls)
         for path in saved.paths:
             with output_file(path) as file:
                 file.write(token["SecretID"].encode())
         print_result(output, {name: token[name] for name in token if name != "SecretID"})
         say(printable(_welcome(token)))
+    for secret, its_urls in replaced.items():
+        try:
+            _revoke(secret, its_urls)
+        except ClientError as error:
+            say(f"warning: your previous sign-in may remain valid until it expires: {error}")
     if not isinstance(find_credentials(None, urls, os.environ), SavedSignIn):
         say(
             "warning: a variable has priority over this sign-in; unset KVORUM_LOGIN,"
@@ -94,23 +101,42 @@ def login(
 def logout(*, output: str, address: str | None) -> None:
     """Revoke the secret that "kvorum login" has saved for these addresses, and delete it."""
     urls = find_urls(address, Variables(os.environ))
-    saved = SavedSignIn(urls, os.environ)
-    if not (secret := saved.current().secret):
+    if not (secrets := _saved_secrets(urls)):
         print_result(output, {"signed_out": False})
         say(f"no sign-in is saved for {','.join(urls)}")
         return
-    with Nodes(address, secret).client() as client:
+    for secret, its_urls in secrets.items():
+        try:
+            _revoke(secret, its_urls)
+        except ClientError as error:
+            error.args = (f"you may still be signed in, so try again: {error}",)
+            raise
+    print_result(output, {"signed_out": True})
+    say("signed out")
+
+
+def _saved_secrets(urls: Sequence[str]) -> dict[str, list[str]]:
+    """Return each secret that is saved for any of ``urls``, with the URLs it may be sent to."""
+    secrets: dict[str, list[str]] = {}
+    for url in urls:
+        if secret := SavedSignIn([url], os.environ).current().secret:
+            secrets.setdefault(secret, []).append(url)
+    return secrets
+
+
+def _revoke(secret: str, urls: list[str]) -> None:
+    """Revoke a saved secret, and delete every file that still contains it."""
+    with Nodes(",".join(urls), secret).client() as client:
         try:
             client.call("POST", "/v1/acl/logout")
         except ClientError as error:
-            if error.status not in {401, 403}:  # with these, the secret is already without use
-                error.args = (f"you may still be signed in, so try again: {error}",)
+            if error.status not in {401, 403}:  # these mean that the secret is already invalid
                 raise
-    for path in saved.paths[0].parent.iterdir():  # the login may have named more addresses
-        if path.read_bytes() == secret.encode():
-            path.unlink()
-    print_result(output, {"signed_out": True})
-    say("signed out")
+    directory = SavedSignIn(urls, os.environ).paths[0].parent
+    for path in directory.iterdir():  # the login may have named more addresses
+        with suppress(FileNotFoundError):  # a concurrent login or logout got there first
+            if path.read_bytes() == secret.encode():
+                path.unlink()
 
 
 def _only_method(client: Client) -> str:
