@@ -1,4 +1,4 @@
-"""Declares the tables for auth methods, binding rules, and subjects."""
+"""Declares the table of auth methods and binding rules."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -52,21 +52,4 @@ AUTH_RECORDS = StateTable(
     around_restore=_around_restore,
 )
 
-SUBJECTS = StateTable(
-    strict_table(
-        "identity_subjects",
-        Column("token", Text, primary_key=True),  # an id in acl_records
-        Column("subject", Text, nullable=False),
-        sqlite_with_rowid=False,
-    ),
-    level=7,
-    on_restore=OnRestore.EMPTY,  # a restore ends all logins, and the next one adds the row again
-    triggers={
-        "subject_ends_with_token": (
-            "AFTER DELETE ON acl_records BEGIN"
-            " DELETE FROM identity_subjects WHERE token = OLD.id; END"
-        )
-    },
-)
-
-TABLES = [AUTH_RECORDS, SUBJECTS]
+TABLES = [AUTH_RECORDS]

@@ -20,7 +20,7 @@ async def reap(context: FeatureContext) -> float | None:
     """Propose one removal. Return the seconds to wait, or None for the default."""
     until_ms = time.time_ns() // 1_000_000 - GRACE_MS
     due = context.read(partial(rows.expired_logins, until_ms=until_ms))
-    unused = context.read(rows.unused_identities)
+    unused = context.read(partial(rows.unused_identities, until_ms=until_ms))
     if not (due or unused):
         return None
     if not context.clock_agrees():

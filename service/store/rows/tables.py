@@ -154,6 +154,25 @@ TOKEN_SECRETS = StateTable(
 )
 """The secrets of the tokens that have several."""
 
+IDENTITY_SUBJECTS = StateTable(
+    strict_table(
+        "identity_subjects",
+        Column("token", Text, primary_key=True),  # an id in acl_records
+        Column("subject", Text, nullable=False),
+        # When a rule or key change last revoked one of the identity's logins, since 1970
+        Column("revoked_ms", Integer, nullable=False),
+        sqlite_with_rowid=False,
+    ),
+    level=7,
+    on_restore=OnRestore.EMPTY,  # a restore ends all logins, and the next one adds the row again
+    triggers={
+        "subject_ends_with_token": (
+            "AFTER DELETE ON acl_records BEGIN"
+            " DELETE FROM identity_subjects WHERE token = OLD.id; END"
+        )
+    },
+)
+
 REQUESTS = StateTable(
     strict_table(
         "requests",
@@ -202,5 +221,6 @@ TABLES = [
     EVICTED_REQUESTS,
     ACL_RECORDS,
     TOKEN_SECRETS,
+    IDENTITY_SUBJECTS,
     INTERNAL_VALUES,
 ]

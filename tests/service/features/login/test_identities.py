@@ -17,6 +17,7 @@ from tests.support.acl_keeper import ON
 from tests.support.api_worker import Worker
 from tests.support.identity_provider import IdentityProvider
 from tests.support.login_site import LoginSite, refusal
+from tests.support.reporting import Agents
 
 
 def apply(site: LoginSite, command: Command) -> bytes:
@@ -70,6 +71,29 @@ def test_identity_stays_for_its_rollout(site: LoginSite) -> None:
         reap(site)
     assert site.identities() == []
     assert site.json("GET", f"/v1/rollouts/{id_}")["StartedBy"]["AuthMethod"] == "ci"
+
+
+def test_new_identity_can_end_the_reports_of_a_revoked_one(site: LoginSite) -> None:
+    """The old identity stays long enough for that, and no other subject can act for it."""
+    agents = Agents(site.worker)
+    old = site.login()
+    agents.token = old["SecretID"]
+    agents.report("web", Prefixes=["shop/"])
+    site.json("PUT", "/v1/acl/role", {"Name": "store", "Policies": [{"Name": "shop"}]})
+    (rule,) = site.json("GET", "/v1/acl/binding-rules?authmethod=ci")
+    site.json("PUT", f"/v1/acl/binding-rule/{rule['ID']}", rule | {"BindName": "store"})
+    reap(site)
+
+    goodbye = {"Prefixes": ["shop/"], "Goodbye": True, "Owner": old["AccessorID"]}
+    for agents.token in (site.secret, site.login(sub="bob")["SecretID"]):
+        assert agents.send("web", 2, **goodbye)[0] == 403
+    agents.token = site.login()["SecretID"]
+    agents.report("web", 2, **goodbye)
+    agents.wait(40)
+    assert agents.states("prefix=shop/") == {}
+    with in_two_hours():
+        reap(site)
+    assert site.identities() == []
 
 
 def test_each_revocation_reaches_exactly_its_secrets(site: LoginSite) -> None:
