@@ -134,6 +134,53 @@ def test_logout_ends_reads_queries_and_streams_on_all_nodes(
     log.info("all nodes had refused the secret after %.2f s", time.monotonic() - began)
 
 
+def test_revoking_a_person_ends_their_access_on_all_nodes(
+    cluster: AclCluster, provider: IdentityProvider, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """One command covers logins from before and after a change of name and groups."""
+    rule = {"AuthMethod": "ci", "Selector": "oncall in list.groups", "BindType": "role"}
+    assert cluster.call("PUT", "acl/role", json={"Name": "oncall"}).ok
+    assert cluster.call("PUT", "acl/binding-rule", json=rule | {"BindName": "oncall"}).ok
+    changes = [{}, {"email": "lovelace@example.com"}, {"groups": ["shop", "oncall"]}]
+    jwts = [provider.jwt(sub="leaver", **claims) for claims in changes]
+    secrets = [json.loads(body)["SecretID"] for _, body in at_once(cluster, jwts)]
+    uses = [(node, secret) for node in cluster.nodes for secret in secrets]
+    assert all(get(node, "kv/shop/a", secret).ok for node, secret in uses)
+    streams = [get(node, "watch?prefix=shop/", secret, stream=True) for node, secret in uses]
+    options = ["--http-addr", cluster.nodes[0].url, "--token", cluster.token]
+    assert run(["acl", "login", "list", *options]) == 0
+    assert capsys.readouterr().out.count("leaver") == 3
+
+    began = time.monotonic()
+    assert run(["acl", "login", "revoke", "leaver", *options]) == 0
+
+    assert "3 logins for subject leaver\nthey can sign in again" in capsys.readouterr().err
+    for (node, secret), stream in zip(uses, streams, strict=True):
+        assert stream.ok
+        for _ in stream.iter_lines():
+            assert time.monotonic() - began < PATIENCE_SECONDS, "the stream does not end"
+        assert get(node, "kv/shop/a", secret).status_code == 403
+        assert get(node, "kv/shop/a?stale", secret).status_code == 403
+    log.info("all nodes rejected all secrets after %.2f s", time.monotonic() - began)
+
+
+def test_repeated_logins_leave_no_secret_behind(
+    cluster: AclCluster, provider: IdentityProvider, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A login revokes the one it replaces, and a logout revokes those of all its addresses."""
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    saved = tmp_path / "kvorum/logins"
+    (jwt := tmp_path / "jwt").write_text(provider.jwt(sub="repeated"))
+    first, second, _ = (node.url for node in cluster.nodes)
+    secrets = set()
+    for url in (first, first, second):
+        assert run(["login", "ci", "--jwt-file", str(jwt), "--http-addr", url]) == 0
+        secrets.update(path.read_text() for path in saved.iterdir())
+    assert run(["logout", "--http-addr", f"{first},{second}"]) == 0
+    assert [cluster.call("GET", "kv/shop/a", secret).status_code for secret in secrets] == [403] * 3
+    assert not list(saved.iterdir())
+
+
 def test_flood_at_a_hanging_provider_stops_no_other_login(
     cluster: AclCluster, provider: IdentityProvider
 ) -> None:

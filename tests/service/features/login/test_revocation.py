@@ -136,6 +136,18 @@ def test_removing_a_static_key_revokes_only_the_logins_it_signed(site: LoginSite
     assert list(map(site.accepts, logins)) == [False, True]
 
 
+def test_removing_a_key_from_a_pasted_jwks_revokes_its_logins(site: LoginSite) -> None:
+    """A key is recognized whether it was fetched or pasted."""
+    logins = [site.login()]
+    site.provider.rotate()
+    _, _, jwks = site.provider.reply("/keys", {}, "")
+    trust_keys(site, json.dumps(jwks))
+    logins.append(site.login())
+    assert all(map(site.accepts, logins))
+    trust_keys(site, json.dumps({"keys": jwks["keys"][1:]}))
+    assert list(map(site.accepts, logins)) == [False, True]
+
+
 def test_login_that_races_a_key_removal_is_verified_again(site: LoginSite) -> None:
     """A JWT that was verified just before the removal gets no secret."""
     trust_keys(site, site.provider.public_pem())

@@ -8,6 +8,7 @@ import { command } from "../parts/command.js";
 import { button, linkButton } from "../parts/form.js";
 import { pageHead, section } from "../parts/layout.js";
 import { accessCheck } from "./check.js";
+import { loginList, revokeLoginsPage } from "./logins.js";
 import { policyList, policyPage } from "./policies.js";
 import { signOut } from "./sign-in.js";
 import { teamTokenPage } from "./team.js";
@@ -16,13 +17,14 @@ import { tokenList, tokenPage } from "./tokens.js";
 export async function accessPage({ rest, query, context }) {
   if (!context.acl.enabled) return switchedOff();
   if (rest === "team") return teamTokenPage(context);
+  if (rest === "revoke") return revokeLoginsPage(query.get("issuer"), query.get("subject"));
   const { acl_read: mayRead, acl_write: mayWrite } = context.may;
   const [, kind, id] = rest.match(/^(tokens|policies)\/([\w-]+)$/) ?? [];
   if (kind) return (kind === "tokens" ? tokenPage : policyPage)(id, query.get("do"), mayWrite);
 
-  const [tokens, policies] = mayRead
-    ? await Promise.all([get("acl/tokens"), get("acl/policies")])
-    : [[], []];
+  const [tokens, policies, logins] = mayRead
+    ? await Promise.all([get("acl/tokens"), get("acl/policies"), get("acl/logins")])
+    : [[], [], []];
   tokens.sort((token, other) => token.Description.localeCompare(other.Description));
   policies.sort((policy, other) => policy.Name.localeCompare(other.Name));
   const hidden = h("p.empty",
@@ -31,7 +33,7 @@ export async function accessPage({ rest, query, context }) {
     identity(context),
     await accessCheck(query, tokens),
     mayRead
-      ? [tokenList(tokens, mayWrite), policyList(policies, mayWrite)]
+      ? [loginList(logins, mayWrite), tokenList(tokens, mayWrite), policyList(policies, mayWrite)]
       : section("Tokens and policies", null, hidden),
   ];
 }

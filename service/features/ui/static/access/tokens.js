@@ -46,7 +46,8 @@ export async function tokenPage(id, action, mayWrite) {
   if (action === "delete" && !isNew) {
     return deleteRecordPage(path, "token", tokenName(token),
       token.AuthMethod
-        ? "This revokes all secrets of this identity. It can log in again while a binding rule matches."
+        ? "This only revokes the logins with this name and these roles, and the person can sign in again."
+          + " To revoke all their logins, use the “Signed in” list on the Access page."
         : "This revokes the token. Programs that use it lose access.");
   }
   if (token.AuthMethod) {

@@ -1,0 +1,73 @@
+"""``kvorum acl login``: shows who is signed in, and revokes a person's logins."""
+
+from dataclasses import asdict
+
+import click
+
+from kvorum.cli.commands import Group
+from kvorum.cli.console import (
+    Nodes,
+    columns,
+    node_options,
+    output_option,
+    print_json,
+    print_result,
+    printable,
+    say,
+    write_options,
+)
+from kvorum.text import counted
+
+
+@click.group("login", cls=Group, examples=["list", "revoke 00u1a2b3c4"])
+def logins() -> None:
+    """See who is signed in, and revoke a person's logins."""
+
+
+@logins.command("list", examples=["", "-o json"])
+@output_option
+@node_options
+def list_logins(*, output: str, nodes: Nodes) -> None:
+    """List who is signed in. A subject has one row for each name and set of roles."""
+    with nodes.client() as client:
+        subjects = client.logins()
+    if output == "json":
+        print_json([asdict(subject) for subject in subjects])
+        return
+    rows = [
+        (
+            printable(entry.subject or "(unknown)"),
+            printable(identity.description),
+            ", ".join(identity.roles),
+            identity.logins,
+            printable(entry.issuer),
+        )
+        for entry in subjects
+        for identity in entry.identities
+    ]
+    click.echo(columns([("Subject", "Name", "Roles", "Logins", "Issuer"), *rows]))
+
+
+@logins.command(examples=["00u1a2b3c4", "42 --issuer https://sso.example.com"])
+@click.argument("subject")
+@click.option(
+    "--issuer", metavar="URL", default="", help="The provider, if several have this subject."
+)
+@output_option
+@write_options
+def revoke(subject: str, *, issuer: str, output: str, nodes: Nodes) -> None:
+    """Revoke all logins of SUBJECT, as shown by "kvorum acl login list".
+
+    This also aborts their rollouts that haven't been promoted. The person can sign in again until
+    you disable them at the identity provider, so do that first.
+    """
+    with nodes.writer() as client:
+        result = client.revoke_logins(subject, issuer=issuer)
+    print_result(output, asdict(result))
+    say(f"revoked {counted(result.logins, 'login')} for subject {printable(subject)}")
+    if result.unattributed_logins:
+        say(
+            f"warning: also revoked {counted(result.unattributed_logins, 'login')} from kvorum 1.3"
+            " with no stored subject, which may belong to other people; their rollouts continue"
+        )
+    say(f"they can sign in again until you disable them at {printable(result.issuer)}")
