@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.support.containers import TOP, built_image, run
-from tests.support.kubernetes import LOAD, RELEASED_IMAGE, Release, is_chosen
+from tests.support.kubernetes import LOAD, Release, is_chosen
 
 
 @pytest.fixture(scope="session")
@@ -32,9 +32,9 @@ def image() -> Iterator[str]:
 def release(image: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Release]:
     """A release that is not installed yet, in a namespace with Pod Security ``restricted``."""
     directory = tmp_path_factory.mktemp("kubernetes")
-    manifest = shutil.copytree(TOP / "examples", directory / "examples") / "kubernetes.yaml"
-    manifest.write_text(manifest.read_text().replace(RELEASED_IMAGE, image))
+    shutil.copytree(TOP / "examples", directory / "examples")
     made = Release(directory, image)
+    made.use_images("kubernetes.yaml", {})
     made.kubectl(f"create namespace {made.namespace}")
     try:
         made.kubectl(

@@ -14,7 +14,7 @@ import tarfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -32,6 +32,8 @@ CONNECT_AND_READ_SECONDS = (2.0, 15.0)
 """A node holds a request up to 7 s while there is no leader, so an answer may take longer than
 that.
 """
+NGINX_DOWNLOAD_SITE = "location / { return 200; } location /download { root /run/nginx; }"
+"""A ``site.conf`` for the nginx examples that serves the file ``/run/nginx/download``."""
 
 
 class ClusterError(Exception):
@@ -88,19 +90,23 @@ def built_image(purpose: str, source: Path = TOP) -> Iterator[str]:
         subprocess.run(["docker", "rmi", "--no-prune", name], capture_output=True, check=False)
 
 
+def nginx_image() -> AbstractContextManager[str]:
+    """Build an image with only this machine's nginx and a shell, and yield its name."""
+    return minimal_image("nginx", "sh", "sleep")
+
+
 @contextmanager
-def nginx_image() -> Iterator[str]:
-    """Make an image with only this machine's nginx and a shell, and yield its name."""
-    name = f"{os.environ.get('KUBE_REPOSITORY', 'kvorum-test')}:nginx-{os.getpid()}"
-    programs = [
-        shutil.which(program) or f"/usr/sbin/{program}" for program in ("nginx", "sh", "sleep")
-    ]
+def minimal_image(*commands: str) -> Iterator[str]:
+    """Build an image with only these programs from this machine, and yield its name."""
+    name = f"{os.environ.get('KUBE_REPOSITORY', 'kvorum-test')}:{commands[0]}-{os.getpid()}"
+    programs = [shutil.which(command) or f"/usr/sbin/{command}" for command in commands]
+    search_path = ":".join(str(Path(program).parent) for program in programs)
     libraries = re.findall(r"(/\S+) \(0x", run(["ldd", *programs]))
     with NamedTemporaryFile() as file:
         with tarfile.open(file.name, "w", dereference=True) as archive:
             for path in {*programs, *libraries}:
-                archive.add(path)
-        run(["docker", "import", "--change", "ENV PATH=/usr/sbin:/usr/bin:/bin", file.name, name])
+                archive.add(path, os.path.normpath(path))
+        run(["docker", "import", "--change", f"ENV PATH={search_path}", file.name, name])
     try:
         yield name
     finally:

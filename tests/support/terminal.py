@@ -15,6 +15,12 @@ COMMAND = re.compile(r"^\$ (.*)\n((?:(?!\$ |```).*\n)*)", re.MULTILINE)
 INDEX = re.compile(r"(?:(?<=revision )|(?<=token )|(?<=  ))\d+")
 
 
+def shell_blocks(page: Path, heading: str) -> list[str]:
+    """Return the ``sh`` code blocks between a heading of a Markdown page and the next heading."""
+    section = page.read_text().split(f"# {heading}\n")[1].split("\n##")[0]
+    return re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+
+
 def without_indexes(output: str) -> list[str]:
     """The words of an output, without the numbers that differ from run to run."""
     return INDEX.sub("N", output).split()
