@@ -27,10 +27,15 @@ spec:
             - --http-addr=kvorum:8500
             - --prefix=edge/nginx/
             - --dir=/run/nginx
-            - --reload=kill -HUP $(cat /run/nginx/nginx.pid)
-            # Kubernetes starts nginx again. The loop keeps the old process from passing the check.
-            - --restart=pid=$(cat /run/nginx/nginx.pid); kill -QUIT $pid; while kill -0 $pid; do sleep 0.1; done
-            - --start-period=60 # Kubernetes delays repeated restarts
+            # A signal can't report failure, so wait for the new worker that a successful reload starts.
+            - |
+              --reload=
+              until master=$(cat /run/nginx/nginx.pid) && kill -0 $master; do sleep 1; done
+              workers() { grep -lsx "PPid:.$master" /proc/[0-9]*/status; }
+              old=$(workers)
+              kill -HUP $master
+              until workers | grep -qvxF "$old"; do sleep 0.2; done
+            - --start-period=60 # time for Kubernetes to pull the image and start nginx
             - --process=cat /run/nginx/nginx.pid
             - --check=http://127.0.0.1:8080/
           env:
@@ -60,6 +65,9 @@ spec:
           readinessProbe:
             httpGet: {path: /, port: 8080}
             periodSeconds: 2
+          lifecycle:
+            preStop: # keep serving until the Service stops routing requests to this pod
+              exec: {command: [sleep, "10"]}
           securityContext: *restricted
           volumeMounts:
             - {name: files, mountPath: /run/nginx}
@@ -76,3 +84,12 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: nginx
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: nginx
+spec:
+  selector: {app: nginx}
+  ports:
+    - {name: http, port: 8080}

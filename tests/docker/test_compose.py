@@ -3,7 +3,9 @@
 import json
 import os
 import re
+import shlex
 import signal
+import sys
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import UTC, datetime
@@ -11,13 +13,12 @@ from pathlib import Path
 
 import pytest
 import requests
-from click.testing import CliRunner
 from playwright.sync_api import expect
 
-from kvorum.cli.main import cli
 from tests.support import peer_port
 from tests.support.cluster import free_ports
 from tests.support.containers import (
+    NGINX_DOWNLOAD_SITE,
     PROJECT_LABEL,
     TOP,
     Cluster,
@@ -28,7 +29,9 @@ from tests.support.containers import (
     run,
     wait_until,
 )
-from tests.support.terminal import COMMAND
+from tests.support.form import IS_FULL
+from tests.support.terminal import COMMAND, shell_blocks
+from tests.support.traffic import downloading, get, sending
 from tests.support.ui.tab import CHROMIUM, Tab, chromium
 from tests.tools.processes.patient_clients import Client
 
@@ -423,33 +426,50 @@ def test_shop_example_starts_with_imported_settings(
         assert requests.get(f"http://127.0.0.1:{port}/", timeout=60).json()["banner"] == "Sale"
 
 
-@with_one_compose
-def test_nginx_example_passes_a_rollout_through_its_sidecar(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The sidecar reloads and restarts nginx in another container."""
+@pytest.fixture
+def nginx(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    """Configure Compose and the CLI for the nginx recipe, and yield the URL that nginx will use."""
     (port,) = free_ports(1)
     monkeypatch.setenv("NGINX_PORT", str(port))
     monkeypatch.setenv("COMPOSE_FILE", "docker-compose.yml:examples/sidecar/compose.yml")
+    monkeypatch.setenv("KVORUM_HTTP_ADDR", cluster.leader().url)
+    monkeypatch.setenv("PATH", f"{sys.prefix}/bin", prepend=os.pathsep)
+    with nginx_image() as image:
+        monkeypatch.setenv("NGINX_IMAGE", image)
+        yield f"http://127.0.0.1:{port}/"
+        print(compose("logs", "nginx", "nginx-sidecar"))
+        compose("rm", "--stop", "--force", "-v", "nginx-sidecar", "nginx")
+
+
+@with_one_compose
+def test_nginx_recipe_interrupts_no_requests_or_downloads(cluster: Cluster, nginx: str) -> None:
+    """A good change completes under traffic. In the full form, a typo is also rejected."""
+    setup, change = shell_blocks(TOP / "docs/reference/sidecar-recipes.md", "nginx in Compose")
+    store, protect, _start = setup.splitlines()
+    if not IS_FULL:
+        protect = protect.replace("10s", "1s")
+    run(shlex.split(store))
     url = cluster.leader().url
-    apply = ["apply", "--http-addr", url, "--prefix=edge/nginx/", "--yes"]
-    change = [*apply, '--set=site.conf=return 200 "Sale";', "--steps=1", "--bake=1s"]
-    assert CliRunner().invoke(cli, [*apply, str(TOP / "examples/sidecar/nginx")]).exit_code == 0
+    site = f"{url}/v1/kv/edge/nginx/site.conf"
+    assert requests.put(site, NGINX_DOWNLOAD_SITE, timeout=60).ok
+    run(shlex.split(protect))
+    assert "is protected" in requests.put(site, "retrun 200;", timeout=60).text
+    compose("up", "--detach", "nginx", "nginx-sidecar")  # docker-compose 1.29 has no --wait
 
     def is_ready() -> bool:
         listed = requests.get(f"{url}/v1/clients?prefix=edge/", timeout=60).json()["Clients"]
-        return bool(listed) and succeeds(["curl", "--fail", f"http://127.0.0.1:{port}/"])
+        return bool(listed) and succeeds(["curl", "--fail", nginx])
 
-    with nginx_image() as image:
-        monkeypatch.setenv("NGINX_IMAGE", image)
-        try:
-            compose("up", "--detach", "nginx", "nginx-sidecar")
-            wait_until("an instance can try the change", is_ready, 120)
-            result = CliRunner().invoke(cli, change)
-            assert result.exit_code == 0, result.output + compose("logs", "nginx", "nginx-sidecar")
-            assert requests.get(f"http://127.0.0.1:{port}/", timeout=60).text == "Sale"
-        finally:
-            compose("rm", "--stop", "--force", "-v", "nginx-sidecar", "nginx")
+    wait_until("an instance can try the change", is_ready, 120)
+    compose("exec", "-T", "nginx-sidecar", "truncate", "-s", "10G", "/run/nginx/download")
+    with sending(lambda: get(nginx)) as traffic, downloading(f"{nginx}download") as download:
+        run(shlex.split(change))
+        if IS_FULL:
+            with pytest.raises(ClusterError, match="ended with 15"):
+                run(shlex.split(change.replace("return", "retrun")))
+    print(f"requests: {traffic}; download: {download}")
+    assert traffic.failures == download.failures == []
+    assert get(nginx) == b"Sale"
 
 
 def test_make_down_removes_all_containers_including_redis_and_keeps_the_keys(
