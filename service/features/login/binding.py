@@ -54,9 +54,12 @@ def has_unverified_email(claims: dict[str, Any]) -> bool:
     return claims.get("email_verified", True) not in (True, "true")
 
 
-def lacks_mapped_claim(claims: dict[str, Any], config: MethodConfig) -> bool:
-    """Return whether any claim that the auth method maps is absent or null."""
-    return any(_look_up(claims, claim) is None for claim in config.variables.values())
+def lacks_needed_claim(claims: dict[str, Any], config: MethodConfig) -> bool:
+    """Return whether a mapped claim, or a mapped email's ``email_verified``, is absent or null."""
+    needed = set(config.variables.values())
+    if needed & {"email", "/email"}:
+        needed.add("email_verified")
+    return any(_look_up(claims, claim) is None for claim in needed)
 
 
 def _look_up(claims: dict[str, Any], claim: str) -> object:

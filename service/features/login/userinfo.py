@@ -41,7 +41,9 @@ class UserInfo:
 
     def _fetch(self, url: str) -> Claims:
         token = self._access_token
-        failure = "the ID token lacks a mapped claim, and UserInfo couldn't be fetched"
+        failure = (
+            "the ID token lacks a mapped claim or email_verified, and UserInfo couldn't be fetched"
+        )
         # http.client would quote an invalid header in its error, and we'd log the token.
         if not (token and token.isascii() and token.isprintable()):
             detail = f"{failure}: the provider didn't issue a valid access token"
@@ -57,13 +59,14 @@ class UserInfo:
 def merge(id_token: Claims, userinfo: Claims) -> Claims:
     """Combine two sets of claims, giving precedence to the ID token.
 
-    ``email_verified`` in one set never vouches for a different address in the other.
+    ``email_verified`` in one set never vouches for a different address in the other. If UserInfo
+    reports an unverified address, only an ID token with its own verified address overrides that.
     """
     email = id_token.get("email")
-    if email is None:
-        if binding.has_unverified_email(userinfo):
+    if binding.has_unverified_email(userinfo):
+        if email is None or id_token.get("email_verified") is None:
             id_token = id_token | {"email_verified": False}
-    elif userinfo.get("email") not in (None, email):
+    elif email is not None and userinfo.get("email") not in (None, email):
         userinfo = {name: value for name, value in userinfo.items() if name != "email_verified"}
     return _with_defaults(id_token, userinfo)
 

@@ -29,6 +29,7 @@ def advertise(site: LoginSite, endpoint: str | None) -> None:
 
 def test_userinfo_is_fetched_only_for_missing_claims(site: LoginSite) -> None:
     """UserInfo supplies the groups, but can't replace the name in the ID token."""
+    site.provider.person["email_verified"] = True
     assert sign_in(site).status == 200
     assert "/userinfo" not in site.provider.requested
 
@@ -41,6 +42,21 @@ def test_userinfo_is_fetched_only_for_missing_claims(site: LoginSite) -> None:
     site.provider.person["aud"] = "another-client"
     assert refusal(sign_in(site)) == "invalid-credential"
     assert site.provider.requested.count("/userinfo") == 1
+
+
+@pytest.mark.parametrize("address", ["ada@example.com", "ADA@example.com", "eve@example.com"])
+def test_email_that_userinfo_reports_as_unverified_gets_no_role(
+    site: LoginSite, address: str
+) -> None:
+    """UserInfo is consulted even though the ID token has every mapped claim."""
+    rule = {"Selector": 'value.name == "ada@example.com"', "BindType": "role", "BindName": "shop"}
+    site.json("PUT", "/v1/acl/binding-rule", rule | {"AuthMethod": "staff"})
+    site.provider.person["groups"] = []
+    site.provider.userinfo = {"email": address, "email_verified": False}
+    assert refusal(sign_in(site)) == "no-matching-rule"
+
+    site.provider.person |= {"email_verified": True, "groups": None}
+    assert sign_in(site).status == 200
 
 
 def test_bad_userinfo_response_fails_the_sign_in(site: LoginSite) -> None:
@@ -67,6 +83,7 @@ def test_bad_userinfo_response_fails_the_sign_in(site: LoginSite) -> None:
 
 def test_userinfo_endpoint_is_optional_but_must_be_secure(site: LoginSite) -> None:
     """An insecure endpoint never gets the access token, and matters only if it's needed."""
+    site.provider.person["email_verified"] = True
     advertise(site, "http://sso.invalid/userinfo")
     assert sign_in(site).status == 200
     del site.provider.person["email"]
