@@ -10,6 +10,8 @@ from service.domain.redaction import Redacted
 
 LIFETIME_MS_MIN = 60_000
 LIFETIME_MS_MAX = 24 * 3_600_000
+ALL_SOURCES = "*"
+"""In ``SetAuthRecord.revokes``, matches every login of the auth method."""
 
 
 class SetAuthRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=90):

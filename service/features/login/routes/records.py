@@ -33,7 +33,7 @@ from service.api.reads.queries import Query, Result, Source
 from service.api.services import request_origin, services
 from service.domain import results
 from service.domain.acl.authorizer import Authorizer
-from service.domain.acl.login import SetAuthRecord
+from service.domain.acl.login import ALL_SOURCES, SetAuthRecord
 from service.domain.acl.rules import READ
 from service.domain.codec import encode
 from service.domain.quoting import quote_start
@@ -87,7 +87,7 @@ def put_method(name: str = "") -> ResponseTuple:
         provider = new_provider(method.Config)
         provider.load()
     command = SetAuthRecord(method.Name, "", msgspec.json.encode(method), bool(name))
-    response = _store(command, partial(_removed_keys, provider.fingerprints()))
+    response = _store(command, partial(_distrusted_sources, method.Config, provider.fingerprints()))
     services().instance(Logins).providers[method.Name] = provider
     return response
 
@@ -213,13 +213,32 @@ def _with_old_secret(config: model.MethodConfig, old: AuthRecord | None) -> mode
     return replace(config, OIDCClientSecret=before.OIDCClientSecret)
 
 
-def _removed_keys(remaining: set[str], old: AuthRecord) -> list[str]:
-    """Return the fingerprints of the static keys that an auth method is about to lose."""
+def _distrusted_sources(
+    config: model.MethodConfig, remaining: set[str], old: AuthRecord
+) -> list[str]:
+    """Return the login sources that an auth method stops trusting when it changes to ``config``.
+
+    :param remaining: the fingerprints of the keys that ``config`` trusts.
+    """
     try:
         before = new_provider(model.decode_method(old.document).Config)
     except ValueError:  # a backup brought an invalid key, so nobody could log in
         return []
+    if _withdraws_trust(before.config, config):
+        return [ALL_SOURCES]
     return sorted(before.fingerprints() - remaining)
+
+
+def _withdraws_trust(before: model.MethodConfig, after: model.MethodConfig) -> bool:
+    """Return whether an update drops a setting that any existing login may have relied on."""
+    return (
+        before.issuer != after.issuer
+        or before.OIDCClientID != after.OIDCClientID
+        or before.JWKSURL not in ("", after.JWKSURL)
+        or before.OIDCDiscoveryURL not in ("", after.OIDCDiscoveryURL)
+        or not set(before.BoundAudiences) <= {*after.BoundAudiences, after.OIDCClientID}
+        or not before.variables.items() <= after.variables.items()
+    )
 
 
 def _changed_rule(rule: model.BindingRule, old: AuthRecord) -> list[str]:

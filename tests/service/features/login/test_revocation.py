@@ -11,7 +11,7 @@ from service.domain.acl.login import EvictLogins, LogIn, SetAuthRecord
 from service.domain.commands import Command
 from service.features.login import rows
 from tests.support.identity_provider import AUDIENCE, MAPPINGS
-from tests.support.login_site import LoginSite, refusal
+from tests.support.login_site import REDIRECT, LoginSite, call_back, refusal, visit_provider
 
 REVOKE = "/v1/acl/logins/revoke"
 
@@ -137,7 +137,8 @@ def test_removing_a_static_key_revokes_only_the_logins_it_signed(site: LoginSite
 
 
 def test_removing_a_key_from_a_pasted_jwks_revokes_its_logins(site: LoginSite) -> None:
-    """A key is recognized whether it was fetched or pasted."""
+    """A key is recognized whether it was pasted as PEM or in a JWKS."""
+    trust_keys(site, site.provider.public_pem())
     logins = [site.login()]
     site.provider.rotate()
     _, _, jwks = site.provider.reply("/keys", {}, "")
@@ -146,6 +147,53 @@ def test_removing_a_key_from_a_pasted_jwks_revokes_its_logins(site: LoginSite) -
     assert all(map(site.accepts, logins))
     trust_keys(site, json.dumps({"keys": jwks["keys"][1:]}))
     assert list(map(site.accepts, logins)) == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("change", "survives"),
+    [
+        ({"BoundIssuer": "https://new.example"}, False),
+        ({"BoundAudiences": ["other"]}, False),
+        ({"ClaimMappings": {}}, False),
+        ({"ListClaimMappings": {"teams": "groups"}}, False),
+        ({"BoundAudiences": ["other", AUDIENCE]}, True),
+        ({"ClaimMappings": {"email": "name", "team": "team"}}, True),
+    ],
+)
+def test_method_update_revokes_logins_unless_it_is_additive(
+    site: LoginSite, change: dict[str, Any], *, survives: bool
+) -> None:
+    """Identities and other methods' logins are unaffected."""
+    method = static_method(site.provider.url, site.provider.public_pem())
+    site.json("PUT", "/v1/acl/auth-method", method)
+    logins = [site.login(), login_with_new_method(site, "other", site.provider.url)]
+    method["Config"] |= change
+    site.json("PUT", "/v1/acl/auth-method", method)
+    assert list(map(site.accepts, logins)) == [survives, True]
+    assert len(site.identities()) == 1
+
+
+def test_switching_away_from_a_key_url_revokes_logins(site: LoginSite) -> None:
+    """The method goes from discovery to a JWKS URL, and then to static keys."""
+    login = site.login()
+    method = static_method(site.provider.url)
+    method["Config"]["JWKSURL"] = f"{site.provider.url}/keys"
+    site.json("PUT", "/v1/acl/auth-method", method)
+    assert not site.accepts(login)
+
+    login = site.login()
+    trust_keys(site, site.provider.public_pem())
+    assert not site.accepts(login)
+
+
+def test_new_client_id_revokes_logins_but_new_client_secret_does_not(site: LoginSite) -> None:
+    """Rotating the secret is routine, so it must not sign everyone out."""
+    login = json.loads(call_back(site, visit_provider(site)).body)
+    method = site.provider.oidc_method("staff", REDIRECT)
+    for field, survives in (("OIDCClientSecret", True), ("OIDCClientID", False)):
+        method["Config"][field] = "changed"
+        site.json("PUT", "/v1/acl/auth-method", method)
+        assert site.accepts(login) == survives
 
 
 def test_login_that_races_a_key_removal_is_verified_again(site: LoginSite) -> None:
