@@ -21,6 +21,8 @@ from service.features.schemas import rows
 PARTS_MAX = 5_000
 CHARACTERS_MAX = 8_000
 """If a schema has more parts, or if its patterns have more characters, all its keys are secret."""
+SCANNED_CHARACTERS_MAX = 250_000
+"""Likewise for the total length of its references and property names, counted on every visit."""
 _OF_SAME_KEY = ("allOf", "anyOf", "oneOf", "then", "else", "contentSchema")
 _OF_ANY_CHILD = (
     *("additionalProperties", "unevaluatedProperties"),
@@ -61,13 +63,15 @@ def patterns_of(schema: bytes) -> tuple[KeyPattern, ...]:
     """
     found: dict[KeyPattern, None] = {}
     characters = 0
+    scanned = 0
     try:
         root = msgspec.json.decode(schema)
-        for count, (pattern, is_secret) in enumerate(_walk(root, root, (), ())):
+        for count, (pattern, is_secret, cost) in enumerate(_walk(root, root, (), ())):
+            scanned += cost
             if is_secret:
                 found[pattern] = None
                 characters += len(str(pattern))
-            if count > PARTS_MAX or characters > CHARACTERS_MAX:
+            if count > PARTS_MAX or characters > CHARACTERS_MAX or scanned > SCANNED_CHARACTERS_MAX:
                 return ((),)
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
         return ((),)
@@ -76,15 +80,18 @@ def patterns_of(schema: bytes) -> tuple[KeyPattern, ...]:
 
 def _walk(
     root: Any, part: Any, pattern: KeyPattern, followed: tuple[str, ...]
-) -> Iterator[tuple[KeyPattern, bool]]:
-    """Yield the keys that each part of a schema describes, and whether it makes them secret."""
+) -> Iterator[tuple[KeyPattern, bool, int]]:
+    """Yield the keys that each part of a schema describes, whether it makes them secret, and the
+    cost of visiting it: the length of its property name and its reference.
+    """
+    name_length = len(pattern[-1] or "") if pattern else 0
     if not isinstance(part, dict):
-        yield pattern, False
+        yield pattern, False, name_length
         return
     reference = part.get("$ref")
     is_endless = reference in followed
     is_secret = is_endless or part.get("writeOnly") is True or part.get("format") == "password"
-    yield pattern, is_secret
+    yield pattern, is_secret, name_length + len(reference or "")
     if is_secret:
         return
     if reference:

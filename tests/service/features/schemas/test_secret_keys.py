@@ -9,6 +9,7 @@ from kvorum.formats.secrets import KeyPattern
 from service.features.schemas.secrets import patterns_of
 
 SECRET = {"writeOnly": True}
+LONG_NAME = "a" * 30_000
 DOUBLING = {str(level): {"allOf": [{"$ref": f"#/$defs/{level + 1}"}] * 2} for level in range(50)}
 
 
@@ -28,3 +29,14 @@ DOUBLING = {str(level): {"allOf": [{"$ref": f"#/$defs/{level + 1}"}] * 2} for le
 def test_each_mark_is_found_with_bounded_work(schema: Any, patterns: list[KeyPattern]) -> None:
     """What is endless, too costly or unusable counts as secret."""
     assert list(patterns_of(json.dumps(schema).encode())) == patterns
+
+
+@pytest.mark.parametrize(
+    "part", [{"$ref": f"#/$defs/{LONG_NAME}"}, {"properties": {LONG_NAME: True}}]
+)
+def test_long_references_and_names_count_on_every_visit(part: dict[str, Any]) -> None:
+    """A schema can't multiply the cost of a long string by referring to it repeatedly."""
+    definitions = {LONG_NAME: {}, "part": part}
+    for visits, patterns in ((1, []), (41, [()])):
+        schema = {"$defs": definitions, "allOf": [{"$ref": "#/$defs/part"}] * visits}
+        assert list(patterns_of(json.dumps(schema).encode())) == patterns
