@@ -16,6 +16,9 @@ DOCUMENTS = [
     "a: &x hunter2\nb: &y\n  - *x\n  - hunter2\npassword: *y\nc: shown2",
     "env:\n- name: DB_PASS\n  value: hunter2\n- name: POOL\n  value: shown2",
     "url: postgres://app:hunter2@db/shop\nmysql: app:hunter2@tcp(db)/shop\nb: shown2",
+    "a: postgres://u@srv:hunter2@h/d\nb: ssh://git@host:22/shown2",
+    "a: postgres://u:hunter2/x@h/d\nb: https://host/@shown2",
+    "AUTHTOKEN: hunter2\ntokenizer: shown2",
     "urls:\n- postgres://app:hunter2@db/shop\n- shown2",
     "password: 'it\\''s\nhunter2'\nb: shown2",
     "password: it's hunter2\ntoken: <hunter2>\nb: shown2",
@@ -47,6 +50,7 @@ DOCUMENTS = [
 WHOLLY_HIDDEN = [
     ("db/password", "a: hunter2\nb: hunter2\n"),
     ("headers/Authorization", "hunter2"),
+    ("AUTHTOKEN", "hunter2"),
     ("one-line", '{"a": 1, "password": "hunter2"}\n'),
     ("old-line-ends", "a: 1\rpassword: hunter2\nb: 1\n"),
     ("overlapping", "pw: [\n" * 40),

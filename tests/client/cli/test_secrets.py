@@ -142,3 +142,15 @@ def test_everything_is_masked_if_the_lookup_fails(
     del node.documents["/v1/ui/context"]
     assert masker.hides("pool_size", "1")
     assert "masking all values" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("value", ["*hunter2", "!hunter2", "!hunter2!x"])
+def test_yaml_error_does_not_echo_an_unquoted_password(
+    kvorum: Any, tmp_path: Path, value: str
+) -> None:
+    """YAML reads these as an alias or a tag. The error gives the position instead."""
+    file = tmp_path / "db.yaml"
+    file.write_text(f"password: {value}\n")
+    ran = kvorum("apply", str(file), "--prefix", "db", "--dry-run")
+    assert "line 1, column 11" in ran.err
+    assert "hunter2" not in ran.out.decode() + ran.err
