@@ -73,5 +73,14 @@ def _behind_proxies(peer: str, forwarded_for: str, trusted_proxies: str) -> str:
             address = ip_address(peer.removeprefix("::ffff:"))
             if not any(address in network for network in _networks(trusted_proxies)):
                 break
-            peer = str(ip_address(hops.pop().strip().partition("%")[0]))
+            peer = str(ip_address(_host(hops.pop().strip())))
     return peer
+
+
+def _host(hop: str) -> str:
+    """Strip the port, brackets, and IPv6 zone that some proxies include in a forwarded address."""
+    if hop.startswith("["):
+        hop = hop[1:].partition("]")[0]
+    elif hop.count(":") == 1:
+        hop = hop.partition(":")[0]
+    return hop.partition("%")[0]
