@@ -236,8 +236,8 @@ BUGS: tuple[Bug, ...] = (
         Promise.LOGINS,
         "A logout does not count as a change of the ACL, so the workers keep the secret.",
         "service/features/login/apply.py",
-        "    record_change(transaction, index, {TOKENS})\n",
-        "",
+        "    record_change(transaction, index, {TOKENS})\n    return True\n",
+        "    return True\n",
         "kill",
     ),
     # Recovery
