@@ -32,7 +32,7 @@ function preview(row) {
   const code = h("code", oneLine(row.preview));
   // A truncated URL may have lost the "@" that distinguishes a password from a port.
   const isTruncated = new TextEncoder().encode(row.preview).length < row.size;
-  const mayEndInPassword = isTruncated && /:\/\/[^\s/:@]*:[^\s/@]+$/.test(row.preview);
+  const mayEndInPassword = isTruncated && holdsSecret(row.path, `${row.preview}@`);
   return mayEndInPassword || holdsSecret(row.path, row.preview) ? concealed("Show", code) : code;
 }
 
