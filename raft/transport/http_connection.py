@@ -368,7 +368,7 @@ class ServerConnection(asyncio.Protocol):
             self._respond(HTTPStatus.NOT_FOUND, f"{path} does not exist".encode(), keep_alive)
 
     def _exchange_proofs(self, peer: Credential, proof: bytes) -> bytes:
-        """Check the client's proof that it knows a shared secret, and return this node's proof.
+        """Check the client's proof that it knows its secret, and return this node's proof.
 
         Proofs are costly to compute, so each connection allows only one exchange.
         """

@@ -40,7 +40,7 @@ class Credential(NamedTuple):
 
     :param names: the names in its certificate; see :func:`certificate_names`.
     :param certificate: the certificate, in DER.
-    :param proven: identifies the shared secret that the node has proved it knows
+    :param proven: identifies the secret, such as a private key, that the node has proved it knows
         (:meth:`Guard.verify`); empty if the node has sent no proof.
     """
 
@@ -68,7 +68,7 @@ class Guard:
         return f"{', '.join(peer.names)} is not a member"
 
     def prove(self, _binding: bytes) -> bytes:
-        """Return proof that this node knows the shared secret, or ``b""`` if it has none.
+        """Return proof that this node knows its secret, or ``b""`` if it has none.
 
         :param _binding: the TLS channel binding for this end of the connection. The proof must be
             tied to it to prevent replay on another connection.

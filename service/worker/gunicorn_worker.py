@@ -87,7 +87,10 @@ class Worker(DrainingWorker):
         return int(self.worker_connections) * 17 // 16 + 1
 
     def free_descriptors(self) -> None:
-        """Close about 1/16 of the connections, idle ones first, to free file descriptors."""
+        """Close about 1/16 of the connections to free file descriptors.
+
+        The client with the most connections goes first, starting with its idle ones.
+        """
         self._timeouts.evict_excess(len(self._timeouts.connections) * 15 // 16)
 
     def close_idle(self) -> None:

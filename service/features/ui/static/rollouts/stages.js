@@ -66,8 +66,8 @@ function listInstances(rollout, clients) {
   const byName = Map.groupBy(unmatchedClients, ({ Name }) => Name);
   const failed = new Set(Failed);
 
-  // Remove and return the unmatched clients for a canary. There can be several, because rollouts
-  // identify instances by name, which isn't unique across groups.
+  // Remove and return the unmatched clients for a canary. There can be several, because the API
+  // only lists a rollout's canaries by name, which isn't unique across groups.
   function takeClients(Name) {
     const sameName = byName.get(Name)?.filter((client) => unmatchedClients.has(client));
     if (!sameName) return [{ Name, hasLeft: Boolean(clients) }];
