@@ -37,7 +37,8 @@ class UpgradeCluster:
         for node in self.cluster.nodes:
             node.python = python
             node.start()
-        self._write_at_level_1()
+        if _major_version(python) == 1:  # later releases start at their highest level
+            self._write_at_level_1()
         self.cluster.wait_ready()
         self.await_level(self.cluster.leader().status()["node"]["feature_level_known"])
         self.data.make()
@@ -171,6 +172,11 @@ class UpgradeCluster:
         for change in changes.values():
             change.pop("Summary", None)  # a release may reword it
         return self.data.shown(node) | {"changes": changes}
+
+
+def _major_version(python: str) -> int:
+    code = "from importlib.metadata import version; print(version('kvorum-server'))"
+    return int(subprocess.check_output([python, "-I", "-c", code], text=True).partition(".")[0])
 
 
 def _without_logins(data: dict[str, Any]) -> dict[str, Any]:
