@@ -454,6 +454,23 @@ def command_line(pid: int) -> str:
         return ""
 
 
+def connection_owners(pids: Iterable[int], local_port: int, remote_port: int) -> set[int]:
+    """Return which of these processes hold the IPv4 TCP connection between two ports."""
+    rows = map(str.split, Path("/proc/net/tcp").read_text().splitlines())
+    sockets = {
+        f"socket:[{row[9]}]"
+        for row in rows
+        if row[1].endswith(f":{local_port:04X}") and row[2].endswith(f":{remote_port:04X}")
+    }
+    owners = set()
+    for pid in pids:
+        for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+            with suppress(FileNotFoundError):  # closed since the directory was listed
+                if str(descriptor.readlink()) in sockets:
+                    owners.add(pid)
+    return owners
+
+
 def parent(pid: int) -> int:
     """Return a process's parent PID, or 0 if it has exited."""
     try:

@@ -19,7 +19,13 @@ import requests
 from kvorum.cli.main import run
 from service.domain.levels import FEATURE_LEVEL
 from tests.support.acl_cluster import AclCluster
-from tests.support.cluster import RELAXED_TIMEOUTS, WAIT_TIMEOUT_SECONDS, Node, wait_until
+from tests.support.cluster import (
+    RELAXED_TIMEOUTS,
+    WAIT_TIMEOUT_SECONDS,
+    Node,
+    connection_owners,
+    wait_until,
+)
 from tests.support.consul_server import ConsulServer, find_consul
 from tests.support.form import by_form
 from tests.support.identity_provider import CLIENT_SECRET, IdentityProvider
@@ -219,10 +225,18 @@ def test_endless_userinfo_response_fails_the_sign_in(
 
 def test_every_worker_has_the_keys_before_an_outage(cluster: AclCluster) -> None:
     """A node that has had no login yet verifies JWTs while the provider is down."""
-    workers = sum(len(node.worker_pids()) for node in cluster.nodes)
+    workers = {pid for node in cluster.nodes for pid in node.worker_pids()}
+    fetched: set[int] = set()
+
+    # Counting requests isn't enough, since the worker that creates the method may fetch twice.
+    def record_worker(path: str, port: int) -> None:
+        if path == "/keys":
+            fetched.update(connection_owners(workers, port, brief.server.server_port))
+
     with IdentityProvider() as brief:
+        brief.on_request = record_worker
         assert cluster.call("PUT", "acl/auth-method", json=brief.jwt_method("brief")).ok
-        wait_until(lambda: brief.requested.count("/keys") >= workers, "all workers have asked")
+        wait_until(lambda: fetched == workers, "every worker has fetched the keys")
     assert all(
         b"verified claims" in body for _, body in at_once(cluster, [brief.jwt()] * 6, "brief")
     )
