@@ -57,14 +57,14 @@ class KvSubject:
         """Inject a bug during the block.
 
         * ``M25`` commits the data and the applied index in separate transactions.
-        * ``believes`` assumes that every checkpoint completed.
+        * ``partial-checkpoint`` assumes that every checkpoint completed.
         * ``unsynced`` skips fsync, so new files and ``CURRENT`` are renamed before they're durable.
 
         :raises KeyError: for any other name.
         """
         faults = {
             "M25": patch.object(Transaction, "commit", _commit_in_two),
-            "believes": patch.object(KvMachine, "checkpoint", _believe),
+            "partial-checkpoint": patch.object(KvMachine, "checkpoint", _ignore_checkpoint_result),
             "unsynced": patch("os.fsync", lambda _descriptor: None),
         }
         with faults[mutant]:
@@ -78,8 +78,10 @@ def _commit_in_two(transaction: Transaction, index: int, term: int) -> None:
     connection.execute(statements.SET_META, (index, term, transaction._kv_index))
 
 
-def _believe(machine: KvMachine) -> int:
-    """Report all applied entries as durable, ignoring the checkpoint's result."""
-    index = machine.applied()[0]
-    machine._checkpointer.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
-    return index
+_checkpoint = KvMachine.checkpoint
+
+
+def _ignore_checkpoint_result(machine: KvMachine) -> int:
+    """Report all applied entries as durable, even if a reader blocked the checkpoint."""
+    _checkpoint(machine)
+    return machine.applied()[0]

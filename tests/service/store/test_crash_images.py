@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.form import by_form
 from tests.tools.crashes.images import CLASSES
 from tests.tools.crashes.main import (
     Summary,
@@ -17,7 +18,8 @@ from tests.tools.crashes.recording import NoRecorder, build
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(900)]
 SUBJECT = "tests.support.crash_subject:KvSubject"
-IMAGES = 60
+IMAGES = by_form(full=600, short=60)
+"""How many crash points to sample. Some of the injected bugs only show up at about 1% of them."""
 
 
 @pytest.fixture(scope="module")
@@ -64,7 +66,11 @@ def test_crash_during_snapshot_install_leaves_a_whole_state(library: Path) -> No
 
 @pytest.mark.parametrize(
     ("mutant", "role", "kind"),
-    [("M25", FOLLOWER, Apply), ("unsynced", RECEIVER, Arrive), ("believes", LEADER, Compact)],
+    [
+        ("M25", FOLLOWER, Apply),
+        ("unsynced", RECEIVER, Arrive),
+        ("partial-checkpoint", LEADER, Compact),
+    ],
 )
 @pytest.mark.full_form
 def test_crash_tests_detect_deliberately_injected_bugs(
