@@ -86,7 +86,7 @@ def test_one_node_shows_state_and_traffic_of_all_nodes(
             watcher.until(lambda _: shows_election(watcher, other))
 
             third.kill()
-            view = watcher.until(lambda view: "works with two of three" in view["summary"])
+            view = watcher.until(lambda view: "running on two of three" in view["summary"])
             assert view["problems"][0]["command"] == f"start {third.name}"
             assert [node["url"] for node in view["nodes"]] == urls
 
