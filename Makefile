@@ -50,7 +50,7 @@ run: $(RUN_STAMP) ## Run three nodes without Docker on ports 8501-8503 (options:
 test: $(STAMP) ## Run the unit tests and cluster smoke tests (a few minutes)
 	@$(TOOLS) test
 
-test-all: $(STAMP) ## Run the full test suite (about 30 minutes)
+test-all: $(STAMP) ## Run the full test suite (over an hour on two cores)
 	@$(TOOLS) test --all
 
 verify: $(STAMP) ## Run all linters and type checks
