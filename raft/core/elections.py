@@ -54,7 +54,7 @@ def on_pre_vote_request(state: State, message: PreVoteRequest) -> None:
     """Grant or reject a pre-vote without changing this node's term or vote."""
     granted = (
         message.term > state.term
-        and not state.votes_suppressed
+        and not state.pre_votes_suppressed
         and state.log.is_up_to_date(message.last_index, message.last_term)
     )
     term = message.term if granted else state.term

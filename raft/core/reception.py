@@ -117,6 +117,7 @@ def handle_higher_term(state: State, message: Message) -> bool:
     ):
         return True
     if isinstance(message, VoteRequest) and state.votes_suppressed and not message.transfer:
+        startup.on_vote_request(state, message.sender)
         return False
     leader_id = message.sender if isinstance(message, _FROM_LEADER) else None
     elections.become_follower(state, message.term, leader_id, "saw a higher term")

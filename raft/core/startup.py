@@ -11,6 +11,10 @@ The node waits for every member, since only one may have evidence of a loss. Aft
 timeouts, it settles for the leader or a quorum, so that a majority can start without the rest. It
 keeps querying the remaining members and checks their responses as they arrive.
 
+A node that missed a membership change may be waiting for a quorum that no longer exists. It
+therefore also settles for a candidate that has won a pre-vote, which takes a quorum of the
+candidate's own configuration.
+
 A response can stop the node with one of two errors:
 
 * :class:`~raft.errors.AcknowledgedDataLost`: the node acknowledged more than its disk contains. It
@@ -135,6 +139,13 @@ def on_leader_contact(state: State) -> None:
         _send_requests(state, start)
 
 
+def on_vote_request(state: State, candidate: NodeId) -> None:
+    """Let a candidate's response complete a pending startup check, as a leader's would."""
+    start = state.startup
+    if start is not None and start.is_waiting:
+        start.candidates.add(candidate)
+
+
 def announce(state: State) -> None:
     """Broadcast positions when they change, and every election timeout in case of message loss."""
     state.record_positions()
@@ -153,12 +164,17 @@ def _pending_members(state: State, start: Startup) -> set[NodeId]:
     return {member.id for member in state.configuration.members} - start.answered - {state.node_id}
 
 
+def _backed_by_quorum(state: State, start: Startup) -> set[NodeId]:
+    """Return the leader and any candidates. They may be missing from this node's configuration."""
+    return start.candidates if state.leader is None else {state.leader, *start.candidates}
+
+
 def _send_requests(state: State, start: Startup) -> None:
     recipients = _pending_members(state, start)
     if not start.is_waiting:
         recipients &= start.asked  # newer members have no record of the previous run
-    elif state.leader is not None and state.leader not in start.answered:
-        recipients.add(state.leader)
+    else:
+        recipients |= _backed_by_quorum(state, start) - start.answered
     for peer in sorted(recipients):
         start.asked.add(peer)
         state.send(PositionRequest(state.node_id, peer, state.term, start.context))
@@ -194,17 +210,18 @@ def _record_first_commit(state: State, start: Startup) -> tuple[int, int]:
 def _maybe_finish_check(state: State, start: Startup) -> None:
     """Complete the startup check if enough members have responded.
 
-    Wait up to two election timeouts for all members, then settle for the leader or a quorum
-    (counting this node).
+    Wait up to two election timeouts for all members, then settle for the leader, a candidate, or a
+    quorum (counting this node).
     """
     configuration = state.configuration
     pending = _pending_members(state, start)
     if pending and state.tick_count < WAIT_TIMEOUTS * state.config.election_ticks:
         return
+    start.awaits_everyone = False
     has_quorum = bool(configuration.voters) and is_quorum(
         configuration.voter_ids, configuration.outgoing_ids, [state.node_id, *start.answered]
     )
-    if not has_quorum and state.leader not in start.answered:
+    if not has_quorum and start.answered.isdisjoint(_backed_by_quorum(state, start)):
         return
     has_leader = state.leader is not None and state.election_elapsed < state.config.election_ticks
     is_voter_missing = any(configuration.is_voter(peer) for peer in pending)

@@ -38,6 +38,8 @@ class Startup:
     :param last_index: the last log index loaded from disk.
     :ivar asked: the members that have been queried.
     :ivar answered: the members that have responded.
+    :ivar candidates: the nodes that have won a pre-vote and requested this node's vote.
+    :ivar awaits_everyone: whether the check still requires a response from every member.
     :ivar is_waiting: whether the check is still blocking participation in the cluster.
     :ivar active_terms: terms in which the node has voted or followed a leader since startup.
     :ivar first_commit: the (index, term) of the first committed entry after ``last_index``, or (0,
@@ -50,6 +52,8 @@ class Startup:
         self.last_index = last_index
         self.asked: set[NodeId] = set()
         self.answered: set[NodeId] = set()
+        self.candidates: set[NodeId] = set()
+        self.awaits_everyone = True
         self.is_waiting = True
         self.active_terms: set[int] = set()
         self.first_commit = (0, 0)
@@ -208,9 +212,17 @@ class State:
         hearing from a leader (dissertation, sections 4.2.3 and 6.4.1). Votes are also suppressed on
         the leader and during the startup check.
         """
+        return self.is_starting or self.pre_votes_suppressed
+
+    @property
+    def pre_votes_suppressed(self) -> bool:
+        """Like :attr:`votes_suppressed`, except that an overdue startup check allows pre-votes.
+
+        They're nonbinding, and they let a candidate show that a quorum is up.
+        """
         return (
             self.role is Role.LEADER
-            or self.is_starting
+            or (self.startup is not None and self.startup.awaits_everyone)
             or self.tick_count < self.votes_suppressed_until
         )
 

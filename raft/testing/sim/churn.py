@@ -14,8 +14,11 @@ from raft.core.membership import (
     Step,
 )
 from raft.core.model import Configuration, Member, NodeId
+from raft.core.quorum import is_quorum
+from raft.core.state import State
 from raft.errors import Rejected
-from raft.testing.sim.cluster import Cluster
+from raft.testing.sim.cluster import Cluster, Node
+from raft.testing.sim.network import Network
 
 
 def member(node: NodeId) -> Member:
@@ -26,13 +29,44 @@ def member(node: NodeId) -> Member:
 class Churn:
     """Requests random membership changes during one simulation run."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, network: Network) -> None:
         self._cluster = cluster
+        self._network = network
+        self._absent: Node | None = None
 
     def begin(self) -> None:
         """Schedule the random membership changes, if they are enabled for this run."""
-        if self._cluster.plan.change_every_ms:
-            self._cluster.repeat(self._cluster.plan.change_every_ms, self._request_random_change)
+        plan = self._cluster.plan
+        if plan.change_every_ms:
+            self._cluster.repeat(plan.change_every_ms, self._request_random_change)
+            self._cluster.after(int(0.8 * plan.duration_ms), self._stop_a_voter)
+
+    def stop_unneeded_nodes(self, nodes: list[Node]) -> list[Node]:
+        """Stop as many nodes as standard Raft can do without, and return the survivors.
+
+        The node that missed the last changes survives, and so the others may need its vote.
+
+        :param nodes: every node in the cluster. They must all be running.
+        """
+        states = {node.id: node.core.state for node in nodes if node.core is not None}
+        survivors = set(states)
+        shuffled = self._cluster.rng.sample(nodes, len(nodes))
+        for node in sorted(shuffled, key=lambda node: not node.leads):  # try to force an election
+            if node is not self._absent and _guarantees_progress(states, survivors - {node.id}):
+                survivors.remove(node.id)
+                self._network.cut |= {(node.id, other) for other in states}
+                node.crash()
+        return [node for node in nodes if node.id in survivors]
+
+    def _stop_a_voter(self) -> None:
+        """Keep a voter down until the faults end, so that its configuration becomes outdated."""
+        cluster = self._cluster
+        leader = cluster.any_leader()
+        if leader is not None and leader.core is not None:
+            voter = cluster.nodes[cluster.rng.choice(leader.core.configuration.voter_ids)]
+            if voter.core is not None:
+                self._absent = voter
+                voter.crash()
 
     def _request_random_change(self) -> None:
         cluster = self._cluster
@@ -72,3 +106,22 @@ class Churn:
         if rng.random() < 0.3:
             return Demote(rng.choice(voters))
         return Remove(rng.choice(voters + learners))
+
+
+def _guarantees_progress(states: dict[NodeId, State], survivors: set[NodeId]) -> bool:
+    """Return whether standard Raft makes progress with only ``survivors`` running.
+
+    They must form a quorum in the last committed configuration and in every one that could still
+    follow it, including by automatic promotion. Older configurations don't matter, even if a
+    survivor is still using one.
+    """
+    newest = max(states.values(), key=lambda state: state.log.commit)
+    commit = newest.log.commit
+    possible = [newest.configurations.at(commit)]
+    for state in states.values():
+        possible += state.configurations.since(commit)[1:]
+    return all(
+        is_quorum(configuration.voter_ids, configuration.outgoing_ids, survivors)
+        and all(promotion.learner in survivors for promotion in configuration.promotions)
+        for configuration in possible
+    )

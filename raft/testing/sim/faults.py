@@ -22,7 +22,7 @@ class FaultPlan:
     spares: int
     """Extra servers that membership changes can add."""
     survivors: int
-    """Nodes that are up and connected in the liveness phase; always a majority."""
+    """Nodes that are healed for the liveness phase; always a majority."""
     config: RaftConfig
     duration_ms: int
     rates: tuple[float, ...]
@@ -92,7 +92,7 @@ def draw_plan(rng: random.Random) -> FaultPlan:
     plan = FaultPlan(
         nodes=nodes,
         spares=spares,
-        # After membership changes, any node may be needed for a quorum, so all must survive.
+        # Quorums depend on the membership changes, so Churn.stop_unneeded_nodes picks those nodes.
         survivors=nodes + spares if churn or rng.random() < 0.6 else rng.randint(majority, nodes),
         config=config,
         duration_ms=60_000,

@@ -81,7 +81,7 @@ class World(Cluster):
         self.network = Network(self)
         self.disk_rollbacks = DiskRollbacks(self, self.network)
         self.nemesis = Nemesis(self, self.network, self.disk_rollbacks)
-        self.churn = Churn(self)
+        self.churn = Churn(self, self.network)
         ids = [f"n{number}" for number in range(1, len(self.plan.rates) + 1)]
         genesis = Boundary(
             configuration=Configuration(
@@ -146,6 +146,8 @@ class World(Cluster):
         timeout_ms = self.plan.config.election_timeout_ms
         self._faulty = False
         healed = self.nemesis.heal()
+        if self.plan.change_every_ms and self.rng.random() < 0.7:
+            healed = self.churn.stop_unneeded_nodes(healed)
         start = self.now
         if not self.run_until(start + 10 * timeout_ms, lambda: self._agree_on_leader(healed)):
             raise Violation(

@@ -6,6 +6,7 @@ been rolled back to an earlier one.
 
 import pytest
 
+from raft.core.membership import Remove
 from raft.core.messages import (
     AppendAccepted,
     AppendRequest,
@@ -414,3 +415,63 @@ def test_member_log_positions_survive_encoding_and_decoding() -> None:
     for data in (b"", b"{}x", b"[[1, 2, 3]]", b'[["a", 1]]', b'[["a", true, 1]]', b"[" * 10_000):
         with pytest.raises(MalformedMessage):
             decode_positions(data)
+
+
+def test_a_node_that_missed_a_removal_helps_elect_a_leader() -> None:
+    """``b`` and ``c`` are two of three voters, but ``c`` believes that there are four."""
+    cluster = Cluster("abcd")
+    cluster.asks_after_start = True
+    cluster.elect("a")
+    cluster.crash("c")
+    cluster.change("a", Remove("d"))
+    cluster.crash("d")
+    cluster.crash("a")
+    cluster.restart("c")
+    cluster.run(10 * T)
+    assert cluster.leaders == ["b"]
+    assert cluster["b"].term > SKIPPED_TERMS_MIN
+
+
+def replaced_while_c_is_down(cluster: Cluster) -> None:
+    """Replace ``b`` with ``d``, and then stop every member that ``c`` knows."""
+    cluster.crash("c")
+    cluster.add_server("d")
+    cluster.add_voter("a", "d")
+    cluster.change("a", Remove("b"))
+    cluster.run(T + HEARTBEAT)
+    cluster.crash("b")
+    cluster.crash("a")
+
+
+def test_a_node_that_missed_a_replacement_elects_the_new_member() -> None:
+    cluster = with_entries(1)
+    replaced_while_c_is_down(cluster)
+    cluster.restart("c")
+    cluster.run(10 * T)
+    assert cluster.leaders == ["d"]
+
+
+def test_a_candidate_that_the_node_does_not_know_reveals_an_old_disk_copy() -> None:
+    cluster = with_entries(1)
+    copy = copy_of(cluster, "c")
+    cluster.write("a", b"later")
+    replaced_while_c_is_down(cluster)
+    put_back(cluster, "c", copy)
+    with pytest.raises(AcknowledgedDataLost, match="d recorded"):
+        cluster.run(10 * T)
+    assert not cluster.leaders
+
+
+def test_a_node_with_a_newer_log_but_no_quorum_does_not_end_the_check() -> None:
+    """Ending it would store a higher term, which hides a rollback after the next restart."""
+    cluster = Cluster("abcde")
+    cluster.asks_after_start = True
+    cluster.elect("a")
+    cluster.crash("c")
+    cluster.write("a", b"missed")
+    for node in "ade":
+        cluster.crash(node)
+    cluster.restart("c")
+    cluster.run(10 * T)
+    assert cluster["c"].state.is_starting
+    assert cluster.servers["c"].log.hard_state().term == 1

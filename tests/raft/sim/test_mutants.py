@@ -32,6 +32,7 @@ FIRST_SEEDS = {
     "old snapshots": 29,
     "old votes": 61,
     "older copy": 5,
+    "outdated quorum": 31,
     "terms used again": 33,
     "truncates always": 3,
     "two changes": 6,

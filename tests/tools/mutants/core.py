@@ -200,6 +200,11 @@ MUTANTS: tuple[Mutant, ...] = (
         ((startup, "on_response", core_faults.stop_listening_at_a_quorum),),
     ),
     Mutant(
+        "outdated quorum",
+        "waits at startup for a quorum of an outdated configuration",
+        ((startup, "on_vote_request", lambda *_: None),),
+    ),
+    Mutant(
         "diverges silently",
         "does not compare its committed entries with those of other nodes",
         ((RaftLog, "check_not_diverged", lambda *_: None),),
