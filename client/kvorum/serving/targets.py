@@ -9,6 +9,16 @@ ESCAPE_ADVICE = "a % without two hexadecimal digits after it; write %25 for a pe
 SCHEME_AND_HOST = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:(?://[^/?]*|(?=/))")
 UNCLEAN_PATH = re.compile(rb"//|/\.\.?(/|\Z)")
 """The parts of a decoded path that Go's router removes with a redirect."""
+READ_METHODS = ("GET", "HEAD", "OPTIONS")
+"""The methods that change nothing, and the only ones that are safe to redirect.
+
+After a 301, Requests repeats a PUT without its body, which erases the value, and Go's client sends
+a GET instead. Normalizing the path isn't safe either: a recursive delete of ``app/{team}/`` with an
+empty ``team`` would delete all of ``app/``.
+"""
+UNCLEAN_PATH_ADVICE = (
+    "a doubled slash or a . or .. segment; check the URL for an extra slash or an empty variable"
+)
 
 
 def without_host(target: str) -> str:

@@ -4,6 +4,7 @@ from enum import Enum
 from http import HTTPStatus
 
 from kvorum.errors import REJECTED, UNKNOWN
+from kvorum.serving.targets import READ_METHODS
 from kvorum.text import escaped
 from service.api.http.types import ResponseTuple
 from service.errors import BackendError, LevelTooLow, NoLeader
@@ -14,7 +15,6 @@ OUTCOME = "X-Kvorum-Outcome"
 REASON = "X-Kvorum-Reason"
 SKIPPED = "X-Kvorum-Skipped"
 DENIAL_HEADER = "X-Kvorum-Denied"
-READ_METHODS = ("GET", "HEAD", "OPTIONS")
 _HEADER_CHARACTERS_MAX = 1_000
 
 

@@ -1,9 +1,9 @@
 """URL path decoding and normalization, compatible with Go's HTTP server.
 
 A key is everything after ``/v1/kv/`` in the decoded path. Like Go's ServeMux, kvorum redirects
-paths that contain ``//``, ``/./``, or ``/../``, even if they're percent-encoded. A key in a URL
-therefore can't have leading or consecutive slashes. As in Consul, unprintable characters are
-rejected.
+reads whose paths contain ``//``, ``/./``, or ``/../``, even if they're percent-encoded. Writes to
+such paths are rejected, so a key in a URL can't have leading or consecutive slashes. As in Consul,
+unprintable characters are rejected too.
 """
 
 import html
@@ -15,11 +15,13 @@ from kvorum.serving.targets import (
     ESCAPE_ADVICE,
     MALFORMED_ESCAPE,
     UNCLEAN_PATH,
+    UNCLEAN_PATH_ADVICE,
     clean_path,
     without_host,
 )
 from service.api.http.errors import REASON, ApiError
 from service.api.http.types import ResponseTuple
+from service.domain.quoting import quote_short
 
 # The characters that Go's URL.EscapedPath does not escape.
 _SAFE_IN_PATH = "$&+,/:;=@-_.~"
@@ -87,8 +89,17 @@ def needs_trailing_slash(path: bytes, subtrees: Container[bytes]) -> bool:
     return not path.endswith(b"/") and clean(path, subtrees) in subtrees
 
 
+def unclean_write_error(path: bytes) -> ApiError:
+    """Build the error for a write whose decoded path fails :func:`is_clean`.
+
+    It doesn't suggest the normalized path, which may cover more keys than the client intended.
+    """
+    problem = f"has {UNCLEAN_PATH_ADVICE}" if UNCLEAN_PATH.search(path) else "is incomplete"
+    return ApiError(400, f"The path {quote_short(path)} {problem}.")
+
+
 def redirect(path: bytes, query: str, method: str) -> ResponseTuple:
-    """Build a 301 redirect to ``path``.
+    """Build a 301 response that redirects a read to ``path``.
 
     :param query: the query string, if any, including the leading ``?``.
     """

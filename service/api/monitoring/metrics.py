@@ -14,8 +14,8 @@ from itertools import accumulate
 from prometheus_client import generate_latest
 from prometheus_client.core import Metric
 
+from kvorum.serving.targets import READ_METHODS
 from service.api.cluster.diagnosis import margin_from_report
-from service.api.http.errors import READ_METHODS
 from service.api.monitoring.metric_names import METRICS, PREFIX
 from service.ipc.condition import Condition
 from service.ipc.report import BUCKETS_SECONDS, Durations, NodeReport, WorkerMetricsReport

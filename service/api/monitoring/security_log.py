@@ -10,9 +10,10 @@ from typing import Any
 
 import gevent
 
+from kvorum.serving.targets import READ_METHODS
 from service.api.acl.permissions import Permissions, request_secret
 from service.api.acl.resolver import FORBIDDEN
-from service.api.http.errors import DENIAL_HEADER, READ_METHODS, Denial
+from service.api.http.errors import DENIAL_HEADER, Denial
 from service.api.http.responses import json
 from service.api.http.types import ResponseTuple
 from service.api.monitoring.access_log import AccessLog

@@ -5,7 +5,8 @@ from http import HTTPStatus
 from typing import Annotated, TypedDict, cast
 
 from kvorum.errors import REJECTED, UNKNOWN
-from service.api.http.errors import OUTCOME, READ_METHODS, ApiError
+from kvorum.serving.targets import READ_METHODS
+from service.api.http.errors import OUTCOME, ApiError
 from service.api.http.responses import json, pretty
 from service.api.http.types import Environ, ResponseTuple
 from service.api.openapi.annotations import one_of

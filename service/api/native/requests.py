@@ -16,6 +16,7 @@ import msgspec
 from service.api import quotas
 from service.api.access import read_body
 from service.api.http.errors import ApiError
+from service.api.http.params import parse_flag
 from service.api.http.types import Environ
 from service.api.native.problems import Problem
 from service.api.openapi.annotations import note
@@ -46,6 +47,13 @@ class Parser:
         values = [text.encode("utf-8", "surrogateescape") for text in raw_values]
         is_array = self.schema["type"] == "array"
         return self._convert(name, values if is_array else next(iter(values), b""))
+
+
+class _FlagParser(Parser):
+    """A parser that checks every occurrence of a flag, so that a ``false`` is never overlooked."""
+
+    def parse(self, name: str, raw_values: Collection[str]) -> object:
+        return self._convert(name, raw_values)
 
 
 def between(minimum: int, maximum: int) -> Parser:
@@ -100,8 +108,8 @@ BYTES = Parser(lambda _name, value: value)
 TEXT = Parser(lambda _name, value: value.decode(errors="replace"))
 _PREFIXES = Parser(_prefixes, type="array", items=TEXT.schema, maxItems=PREFIXES_MAX)
 
-Flag = Annotated[bool, Parser(lambda _name, _value: True)]
-"""True if the query has the parameter, with any value."""
+Flag = Annotated[bool, _FlagParser(parse_flag)]
+"""True if the query has the parameter, unless its value is ``false`` or a synonym."""
 Prefix = Annotated[bytes, note("Only include keys under this prefix.")]
 Prefixes = Annotated[tuple[bytes, ...], _PREFIXES, note("Only include keys under these prefixes.")]
 """A repeatable prefix parameter, sorted and with nested prefixes removed."""

@@ -76,7 +76,7 @@ def query(name: str, description: str, schema: Schema = STRING) -> Schema:
 
 def flag(name: str, description: str) -> Schema:
     """Describe a query parameter that takes effect whenever it's present."""
-    # If this were a boolean, generated clients would send ?recurse=false, which enables it.
+    # If this were a boolean, generated clients would send ?raw=false, which enables it.
     return query(name, description, STRING | {"enum": ["true", ""]}) | {"allowEmptyValue": True}
 
 

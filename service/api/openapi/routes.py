@@ -31,7 +31,7 @@ _ERROR = Response(
 # Path validation sends these before routing. They have no schema, because OpenAPI can't express an
 # optional body.
 _PATH_RESPONSES = {
-    "301": {"description": "The path contains //, /./ or /../. Location has the clean path."},
+    "301": {"description": "A read's path contains //, /./ or /../. Location has the clean path."},
     "400": {"description": "An Error, or no body if the path has unprintable characters."},
 }
 _READ_PARAMETERS = {

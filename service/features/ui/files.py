@@ -61,12 +61,13 @@ def serve(environ: Environ, target: str) -> ResponseTuple | None:
         contain an arbitrary key.
     """
     path = target.partition("?")[0]
-    if path in ("/", "/ui"):
-        return b"", 301, [("Location", "ui/"), ("Cache-Control", "no-cache")]
-    if not path.startswith(_ROOT):
+    needs_redirect = path in ("/", "/ui")
+    if not (needs_redirect or path.startswith(_ROOT)):
         return None
     if environ["REQUEST_METHOD"] not in ("GET", "HEAD"):
         return b"The web UI accepts only GET and HEAD.", 405, [("Allow", "GET,HEAD"), TEXT]
+    if needs_redirect:
+        return b"", 301, [("Location", "ui/"), ("Cache-Control", "no-cache")]
     if path.startswith(_STATIC):
         return _file(environ, path.removeprefix(_STATIC), depth=0)
     return _file(environ, "index.html", depth=path.removeprefix(_ROOT).count("/"))

@@ -25,7 +25,7 @@ def test_kv_request_with_a_registered_parameter_goes_to_its_extension_handler(wo
 
     kv.add_handler("PUT", "mark", put)
     for app in (worker.fast, worker.app.wsgi_app):
-        for query, flags in ((b"mark", 7), (b"mark=no", 0), (b"m%61rk", 7), (b"other", 0)):
+        for query, flags in ((b"mark", 7), (b"mark=no", 0), (b"m%61rk", 7), (b"pretty", 0)):
             assert (b"X-Marked: yes" in exchange(KvorumServer(app), [PUT % query])) == bool(flags)
             assert worker.reader.get(b"a").row.flags == flags
         assert worker.call("GET", "/v1/kv/a?mark&raw", app=app).body == b"v"

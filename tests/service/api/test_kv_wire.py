@@ -200,7 +200,7 @@ def test_put_stores_body_and_flags(call: Any, worker: Any) -> None:
     assert (
         call(
             "PUT",
-            "/v1/kv/a?flags=3&unknown=1&recurse",
+            "/v1/kv/a?flags=3",
             b"flags=5",
             Content_Type="application/x-www-form-urlencoded",
         ).body
@@ -257,7 +257,7 @@ def test_delete_removes_a_key_or_a_prefix(call: Any, worker: Any) -> None:
     assert call("DELETE", "/v1/kv/t/a?cas=0").body == b"false"
     assert call("DELETE", f"/v1/kv/t/a?cas={first}&pretty").body == b"true\n"
     assert worker.reader.keys(b"").keys == [b"t/b", b"tt", b"u"]
-    assert call("DELETE", "/v1/kv/t?recurse=false").body == b"true"
+    assert call("DELETE", "/v1/kv/t?recurse").body == b"true"
     assert worker.reader.keys(b"").keys == [b"u"]
 
 

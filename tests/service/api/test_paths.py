@@ -100,9 +100,9 @@ def test_redirect_is_escaped_as_in_go() -> None:
         headers,
     )
     assert paths.redirect(path, query, "HEAD") == (b"", 301, headers)
-    assert paths.redirect(path, query, "PUT") == (b"", 301, [("Location", shown)])
-    assert paths.redirect(b"/a", "?\xff", "PUT")[2] == [("Location", "/a?%ff")]
-    assert paths.redirect(b"/a", "?", "PUT")[2] == [("Location", "/a?")]
+    assert paths.redirect(path, query, "OPTIONS") == (b"", 301, [("Location", shown)])
+    assert paths.redirect(b"/a", "?\xff", "OPTIONS")[2] == [("Location", "/a?%ff")]
+    assert paths.redirect(b"/a", "?", "OPTIONS")[2] == [("Location", "/a?")]
     assert [paths.parse(uri)[1:] for uri in ("/a", "/a?", "/a?b?c", "/%61?")] == [
         ("", ""),
         ("", "?"),

@@ -95,7 +95,7 @@ def test_unknown_path_is_an_empty_404(worker: Any) -> None:
 
 
 def test_double_slash_in_a_path_is_redirected_and_a_control_character_gets_400(worker: Any) -> None:
-    assert worker.call("PATCH", "/v1/kv//a").headers["Location"] == "/v1/kv/a"
+    assert worker.call("HEAD", "/v1/kv//a").headers["Location"] == "/v1/kv/a"
     assert worker.call("GET", "/v1/kv?raw").headers["Location"] == "/v1/kv/?raw"
     for path, location in (
         ("/v1/kv?", "/v1/kv/"),

@@ -361,10 +361,9 @@ def test_sessions_are_listed_for_all_nodes_or_one(worker: Any) -> None:
     assert (json.loads(reply.body)[0]["ID"], reply.headers["X-Consul-Index"]) == (ids[0], "8")
 
 
-def test_path_without_its_slash_is_redirected(worker: Any) -> None:
-    for name in ("info", "node", "renew", "destroy"):
-        method = "PUT" if name in {"renew", "destroy"} else "GET"
-        reply = worker.call(method, f"/v1/session/{name}")
+def test_read_without_its_trailing_slash_is_redirected(worker: Any) -> None:
+    for name in ("info", "node"):
+        reply = worker.call("GET", f"/v1/session/{name}")
         assert (reply.status, reply.headers["Location"]) == (301, f"/v1/session/{name}/")
 
 

@@ -3,6 +3,7 @@
 They're published in ``docs/reference/consul-compatibility.md``.
 """
 
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
@@ -34,6 +35,7 @@ class Difference:
 
 
 PANIC = "Consul panic"
+_CLIENT_PARAMETERS = {"dc", "ns", "partition", "token", "stale", "consistent", "wait", "cas"}
 
 
 def _never(_operation: Operation, _replies: Replies, _messages: Messages) -> bool:
@@ -72,7 +74,38 @@ def _null_operation(operation: Operation, replies: Replies, _messages: Messages)
     return replies[0].status == 0 and replies[1].status > 0 and b"null" in (operation.body or b"")
 
 
+def _redirected_write(operation: Operation, replies: Replies, _messages: Messages) -> bool:
+    consul, kvorum = replies
+    is_write = operation.method not in {"GET", "HEAD", "OPTIONS"}
+    return is_write and (consul.status, kvorum.status) == (301, 400)
+
+
+def _unknown_parameter(operation: Operation, replies: Replies, _messages: Messages) -> bool:
+    return operation.method in {"PUT", "DELETE"} and rejects_made_up_parameter(replies[1].body)
+
+
+def rejects_made_up_parameter(body: bytes) -> bool:
+    """Return whether an error is about an unknown parameter that no real client sends."""
+    match = re.match(rb'Unknown parameter "(.*?)"', body)
+    return match is not None and match[1].decode() not in _CLIENT_PARAMETERS
+
+
 DIFFERENCES: tuple[Difference, ...] = (
+    Difference(
+        "write to a malformed path",
+        "Redirects to the normalized path.",
+        "Returns 400.",
+        "Following the redirect [can destroy data](#safer-writes).",
+        _redirected_write,
+    ),
+    Difference(
+        "unknown parameter in a key write",
+        "Ignores the parameter.",
+        "Returns 400.",
+        "Ignoring it [can destroy data](#safer-writes).",
+        _unknown_parameter,
+        ends=True,
+    ),
     Difference(
         "index of a deleted prefix",
         "Once every key under a prefix is deleted, listing it returns the store-wide"

@@ -2,7 +2,8 @@
 
 If Consul accepts a request, the others must return the same response and store the same keys. If
 Consul denies permission, so must they. They may accept a request that Consul considers malformed.
-Every rejection must give a reason and have no side effects.
+Every rejection must give a reason and have no side effects. As an exception to the first rule,
+kvorum rejects the unsafe writes that the compatibility page lists.
 """
 
 import gzip
@@ -20,6 +21,7 @@ from urllib.parse import unquote
 
 from tests.support.cluster import free_ports
 from tests.support.programs import started
+from tests.tools.differential.differences import rejects_made_up_parameter
 from tests.tools.differential.oddities import MANAGEMENT, ODDITIES, READER, WRITER, Draft, headers
 from tests.tools.differential.refusals import REFUSALS
 from tests.tools.differential.servers import Pair
@@ -160,6 +162,12 @@ def agrees(consul: Effect, own: Effect) -> bool:
     return _is_explained(own) if _is_refusal(own) else consul.status != 403
 
 
+def _rejects_unsafe_write(draft: Draft, consul: Effect, own: Effect) -> bool:
+    """Whether kvorum rejected a write that Consul redirects or that has an unknown parameter."""
+    is_rejected = draft.method != "GET" and own.status == 400 and _is_explained(own)
+    return is_rejected and (consul.status == 301 or rejects_made_up_parameter(own.content))
+
+
 def _is_refusal(effect: Effect) -> bool:
     return effect.status >= 400 and effect.status != 404
 
@@ -187,7 +195,8 @@ def check_generated(
         is_denied = consul.status == 403 or (consul.status == 404 and is_listing)
         needs_no_token = is_denied and _SERVED[:-1] in draft.path
         for name in ("node",) if needs_no_token else ("node", "sidecar"):
-            if not agrees(consul, own := running[name].effect(draft)):
+            own = running[name].effect(draft)
+            if not (agrees(consul, own) or _rejects_unsafe_write(draft, consul, own)):
                 yield _describe(draft, name, consul, own)
 
 

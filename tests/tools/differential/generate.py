@@ -203,7 +203,7 @@ class _Maker:
             (4, f"cas={self.number()}"),
             (2, "recurse"),
             (0.4, "recurse&cas=0"),
-            (0.2, "recurse=false"),
+            (0.2, "recurse=true"),
         )
         key = (
             self.random.choice((*self.keys, "<P>a", "<P>a/", "<P>nothing", "<P>"))

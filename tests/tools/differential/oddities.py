@@ -127,7 +127,7 @@ _QUERIES = (
     *("{}&", "&&{}", "a;{}", "{0}&{0}", "{}&=", "{}&a=b=c", "{}&a[]=1", "{}&a=?/", "{}&a#b"),
     *("{}&a=\xc3\xbc", "{}&a=%ff%00", "{}&a=%", "{}&dc=", "{}&dc=dc1&dc=other", "{}&ns="),
     *("{}&stale=false", "{}&consistent=1", "{}&index=&wait=", "{}&index=0&index=x", "{}&pretty"),
-    *("{}&flags=007&flags=x", "{}&%66lags=1", "{}&Flags=x", "{}&cas=0", "{}&recurse=False"),
+    *("{}&flags=007&flags=x", "{}&%66lags=1", "{}&Flags=x", "{}&cas=0", "{}&recurse=True"),
     *("{}&wait=60000ms", "{}&near=_agent", "{}&partition=default", "{}&seperator=e"),
 )
 

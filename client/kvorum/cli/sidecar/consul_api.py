@@ -85,6 +85,9 @@ class _Handler(HttpHandler):
             raise ClientError("the sidecar doesn't accept browser requests", status=403)
         path, question_mark, query_string = self._target.partition("?")
         if targets.UNCLEAN_PATH.search(decoded := unquote_to_bytes(path)):
+            if self.head.method not in targets.READ_METHODS:
+                message = f"the path {path!r} has {targets.UNCLEAN_PATH_ADVICE}"
+                raise ClientError(message, status=400)
             location = quote(targets.clean_path(decoded)) + question_mark + query_string
             return self._respond(301, b"", {"Location": location})
         if targets.MALFORMED_ESCAPE.search(self._target):

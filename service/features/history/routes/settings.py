@@ -9,7 +9,7 @@ from flask import request
 
 from service.api.acl.guard import MANAGEMENT, permission, requires_read
 from service.api.acl.recheck import recheck_permissions
-from service.api.http.params import Params, reject_conflicts
+from service.api.http.params import Params, reject_conflicts, reject_unknown
 from service.api.native.problems import Problem
 from service.api.native.requests import INDEX_MAX, Flag, Parser
 from service.api.native.views import JsonResponse, NativeBlueprint
@@ -107,9 +107,12 @@ def purge(key: bytes, *, revision: _Revision = None, recurse: Flag = False) -> H
     """Permanently delete old values for a key or prefix.
 
     :param revision: only purge the value that was written at this index.
-    :param recurse: if present, treat the key as a prefix.
+    :param recurse: treat the key as a prefix.
     """
-    reject_conflicts(request_params().query, "revision", "recurse")
+    query = request_params().query
+    reject_unknown(query, ("revision", "recurse"))
+    if recurse:
+        reject_conflicts(query, "revision", "recurse")
     if not (key or recurse):
         raise Problem(400, "missing key name; to purge all keys, add ?recurse")
     command = Purge(key, recurse, revision)
