@@ -92,13 +92,18 @@ class Clocks:
             self._ahead_seconds[node] = ahead_seconds
 
     def agrees(self, node: NodeId, now: float) -> bool:
-        """Return whether a member's clock is known to agree with the local time ``now``.
+        """Return whether a member's clock is known to agree with the Unix time ``now``.
 
         The member's time is extrapolated from its last reading with a monotonic clock, so a jump in
         the local clock is detected immediately.
         """
+        estimate = self.estimate(node)
+        return estimate is not None and abs(estimate - now) <= CLOCK_SECONDS_MAX
+
+    def estimate(self, node: NodeId) -> float | None:
+        """Return a member's current Unix time in seconds, or None if it has never responded."""
         at_boot = self._clock_at_boot.get(node)
-        return at_boot is not None and abs(at_boot + _uptime_seconds() - now) <= CLOCK_SECONDS_MAX
+        return None if at_boot is None else at_boot + _uptime_seconds()
 
     def warning(self, member: Member) -> str:
         """Return a warning about a member's clock skew, or "" if there is none."""

@@ -8,6 +8,8 @@ move, they can't elect one, so they also exchange addresses outside of Raft
    is unreachable or there's no leader, it also tries the *seeds*, the addresses in its settings.
 2. The recipient verifies that the sender responds at that address, then sends Raft messages there.
 3. The leader commits the new address to the configuration.
+
+Responses also carry each member's time, so a leader with a wrong clock can transfer leadership.
 """
 
 import asyncio
@@ -23,7 +25,7 @@ import msgspec
 from kvorum.addresses import parse_address
 from raft.core.membership import Relocate
 from raft.core.model import Member, NodeId
-from raft.errors import RaftError
+from raft.errors import OutcomeUnknown, RaftError, Rejected
 from raft.runtime.server import RaftServer
 from raft.transport.http_response import Origin
 from raft.transport.resolver import Resolver
@@ -47,6 +49,8 @@ SHORT_INTERVAL_SECONDS = 0.5
 """The interval while there's no leader, or right after a member moves."""
 SILENT_SECONDS = 3.0
 """How long a member must be unresponsive before it's reported as unreachable."""
+TRANSFER_INTERVAL_SECONDS = 30.0
+"""How often a leader with a wrong clock may try to step down, since each attempt pauses writes."""
 
 
 class Announcement(msgspec.Struct, frozen=True):
@@ -122,6 +126,7 @@ class Discovery:
         self._silent_since: dict[NodeId, float] = {}
         self._failures: dict[str, str] = {}
         self._clocks = diagnosis.Clocks()
+        self._next_transfer_at = 0.0
         self._is_urgent = False
         self._leader: NodeId | None = None  # the leader during the last round
         self._member_moved = asyncio.Event()
@@ -227,6 +232,7 @@ class Discovery:
             self._is_urgent = True  # this node may be the leader soon
         elif self._server.leads:
             await self._update_configuration(responses)
+            await self._transfer_if_clock_is_wrong()
 
     def located(self) -> list[Member]:
         """Return the other members with their last known addresses."""
@@ -247,6 +253,41 @@ class Discovery:
         ]
         return 2 * len(agreeing) > len(voters)
 
+    async def _transfer_if_clock_is_wrong(self) -> None:
+        """Transfer leadership to a voter that agrees with the majority, if this node doesn't.
+
+        The leader's clock sets every expiration time, so a wrong one affects the whole cluster.
+        """
+        if self.clock_agrees() or time.monotonic() < self._next_transfer_at:
+            return
+        names = {member.id: member.name for member in self._other_members()}
+        for successor in self._server.successors():
+            if not (successor.caught_up and self._has_majority_clock(successor.peer)):
+                continue
+            self._next_transfer_at = time.monotonic() + TRANSFER_INTERVAL_SECONDS
+            log.warning(
+                "this node's clock disagrees with the majority, transferring leadership to %s",
+                names[successor.peer],
+            )
+            try:
+                await self._server.transfer(successor.peer)
+            except (Rejected, OutcomeUnknown) as error:
+                log.warning("leadership transfer didn't complete: %s", error)
+            if not self._server.leads:
+                return
+
+    def _has_majority_clock(self, peer: NodeId) -> bool:
+        """Return whether a majority of the voters just reported about the same time as ``peer``."""
+        if peer in self._silent_since or (now := self._clocks.estimate(peer)) is None:
+            return False
+        voters = self._server.status().configuration.voter_ids
+        agreeing = [
+            voter
+            for voter in voters
+            if voter not in self._silent_since and self._clocks.agrees(voter, now)
+        ]
+        return 2 * len(agreeing) > len(voters)
+
     def _interval_seconds(self) -> float:
         # Poll soon after a leader change, since that often reveals what caused it.
         if self._is_urgent or self._server.leader is None or self._server.leader != self._leader:
@@ -257,7 +298,9 @@ class Discovery:
             member.id not in self._silent_since and addresses.get(member.id) == member.address
             for member in status.configuration.members
         ) and all(peer.contact_ticks < SILENT_TICKS for peer in status.peers)
-        return LONG_INTERVAL_SECONDS if is_healthy and not self.warnings else INTERVAL_SECONDS
+        if is_healthy and not self.warnings and self.clock_agrees():
+            return LONG_INTERVAL_SECONDS
+        return INTERVAL_SECONDS
 
     def _other_members(self) -> list[Member]:
         members = self._server.status().configuration.members

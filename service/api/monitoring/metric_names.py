@@ -82,6 +82,10 @@ METRICS = {
     "history_bytes": (GAUGE, "History size, as counted toward the retention limit."),
     "agent_memory_bytes": (GAUGE, "Resident memory of the agent process."),
     "worker_memory_bytes": (GAUGE, "Resident memory per web worker."),
+    "clock_skewed_peers": (
+        GAUGE,
+        "Reachable members whose clocks differ from this node's by more than 10 seconds.",
+    ),
     "data_free_bytes": (GAUGE, "Free space on the data directory's file system."),
     "certificate_expiry_timestamp_seconds": (
         GAUGE,

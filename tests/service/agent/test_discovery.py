@@ -10,11 +10,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from raft import Configuration, Member, Relocate
+from raft import Configuration, Member, OutcomeUnknown, Relocate
 from raft.transport.http_response import Origin
 from raft.transport.resolver import Resolver
 from service.agent.membership.discovery import (
     BODY_BYTES_MAX,
+    INTERVAL_SECONDS,
     SILENT_SECONDS,
     Announcement,
     Discovery,
@@ -37,6 +38,8 @@ class World:
         self.ahead_seconds: dict[str, float] = {}
         self.delay_seconds = 0.0
         self.errors: dict[str, OSError] = {}
+        self.peers = [SimpleNamespace(peer=name, caught_up=True, contact_ticks=0) for name in "bc"]
+        self.transfers: list[str] = []
         for name in "abc":
             self.start(name, f"{name}:1")
 
@@ -56,6 +59,8 @@ class World:
             status=lambda: self,
             add_addresses=lambda addresses, **_: self.used.update({name: dict(addresses)}),
             change=self._change,
+            successors=lambda: self.peers,
+            transfer=self._transfer,
         )
         self.at[address] = Discovery(
             server,
@@ -87,6 +92,10 @@ class World:
         if address not in self.at:
             raise ConnectionRefusedError(address)
         return self.at[address].handle_peer(body)
+
+    async def _transfer(self, target: str) -> None:
+        self.transfers.append(target)
+        raise OutcomeUnknown("the transfer timed out")
 
     async def _change(self, change: Relocate) -> None:
         voters = tuple(
@@ -266,3 +275,33 @@ def test_clock_is_trusted_only_if_it_agrees_with_a_majority(
     assert agreeing() == "b"
     world.settle()
     assert agreeing() == ""
+
+
+@pytest.mark.parametrize(
+    ("ahead_seconds", "problem", "targets"),
+    [
+        ({"a": 15}, "", ["b", "c"]),
+        ({"a": -600}, "", ["b", "c"]),
+        ({"a": 600}, "lagging", ["c"]),
+        ({"a": 600}, "down", []),
+        ({"b": 600}, "", []),
+        ({"a": 600, "b": -600}, "", []),
+        ({"a": 600, "b": 600, "c": 600}, "", []),
+    ],
+)
+def test_leader_with_a_wrong_clock_transfers_leadership_to_the_majority(
+    world: World, ahead_seconds: dict[str, float], problem: str, targets: list[str]
+) -> None:
+    """It tries each suitable voter once, and doesn't keep pausing writes if the transfers fail."""
+    world.ahead_seconds = ahead_seconds
+    world.peers[0].caught_up = problem != "lagging"
+    if problem == "down":
+        del world.at["b:1"]
+    world.settle()
+    assert world.transfers == targets
+
+
+def test_clock_jump_triggers_an_early_announcement(world: World) -> None:
+    world.at["a:1"]._is_urgent = False
+    world.ahead_seconds["a"] = 600
+    assert world.at["a:1"]._interval_seconds() == INTERVAL_SECONDS

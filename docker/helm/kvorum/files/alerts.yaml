@@ -178,6 +178,16 @@ groups:
           summary: "{{ $labels.instance }} failed to reload its config file and may not be able to restart."
           runbook_url: docs/operations/nodes.md#reload-the-server-configuration
 
+      - alert: KvorumClockSkew
+        expr: |
+          group by (namespace, job) (kvorum_clock_skewed_peers > 0)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The clocks of the nodes in {{ $labels.job }} differ by more than 10 seconds.
+          runbook_url: docs/operations/troubleshooting.md#clock-skew
+
       - alert: KvorumCommandFailed
         expr: |
           group by (namespace, job) (increase(kvorum_commands_failed_total[1h]) > 0)
