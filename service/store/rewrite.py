@@ -20,6 +20,7 @@ BATCH_ENTRIES_MAX = 256
 BATCH_BYTES_MAX = 4 * 1024 * 1024
 SYNC_SECONDS = 0.05
 """How often to sync the new file as it grows. One large sync would stall Raft log syncs."""
+_REPLACED = "a Raft snapshot replaced the state during the rewrite"
 
 
 class Rewrite:
@@ -45,7 +46,8 @@ class Rewrite:
         """Copy the state to a temporary file. This is slow, but can run concurrently with writes.
 
         :raises StateFileCorrupt: if the state is corrupt, which copying would otherwise conceal.
-        :raises StateUnreadable: if the file can't be written or the rewrite was canceled.
+        :raises StateUnreadable: if the file can't be written, the rewrite was canceled, or a Raft
+            snapshot has replaced the state.
         """
         self._machine.scrub_all()
         self._machine.rewrite_queue = self._entries
@@ -72,7 +74,7 @@ class Rewrite:
         copy = self._copy
         self._machine.rewrite_queue = None
         if copy is None or self._machine.generation != self._generation:
-            raise StateUnreadable("a Raft snapshot replaced the state during the rewrite")
+            raise StateUnreadable(_REPLACED)
         try:
             self._catch_up(copy)
             if (copy.checkpoint(), copy.applied()[1]) != self._machine.applied():
@@ -128,6 +130,9 @@ class Rewrite:
                 batch.append(entry := self._entries.popleft())
                 remaining = remaining - 1
                 size = size + len(entry[2] or b"")
+            # Check after taking the batch, since entries that follow a snapshot leave a gap.
+            if self._machine.generation != self._generation:
+                raise StateUnreadable(_REPLACED)
             copy.apply([row for row in batch if row[0] > copy.applied_index], awaited=False)
             copy.take_changes()
             if copy.checkpoint_due():

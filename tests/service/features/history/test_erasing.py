@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import io
 import json
 import shutil
 from collections.abc import Iterator
@@ -247,3 +248,28 @@ def test_reclaiming_shrinks_the_file_without_repeating_or_skipping_a_purge(
     assert files.state_path(directory, 2).stat().st_size < size / 2
     assert machine.digest() == digest
     assert erasing._pending_purge(context) == (0 if purge_finished else purge)
+
+
+def test_snapshot_installed_while_copying_cancels_a_file_rewrite(
+    machine: KvMachine, directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The entries after the snapshot don't continue the copy, which must be a retryable error."""
+    copy_rows = Rewrite._copy_rows
+
+    def copy_and_install(rewrite: Rewrite) -> None:
+        copy_rows(rewrite)
+        snapshot = io.BytesIO()
+        with closing(open_machine(tmp_path)) as leader:
+            apply(leader, *[KvPut(b"key", b"missed")] * (machine.applied_index + 5))
+            with closing(leader.capture()) as capture:
+                capture.write(snapshot.write)
+            snapshot.seek(0)
+            machine.restore(*leader.applied(), snapshot.read)
+        apply(machine, KvPut(b"key", b"later"))
+
+    monkeypatch.setattr(Rewrite, "_copy_rows", copy_and_install)
+    with (
+        closing(Rewrite(machine, directory)) as rewrite,
+        pytest.raises(StateUnreadable, match="a Raft snapshot replaced"),
+    ):
+        rewrite.prepare()
