@@ -6,7 +6,6 @@ the event loop and must not block.
 """
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from contextlib import ExitStack
 from dataclasses import dataclass, field
@@ -28,8 +27,6 @@ from service.ipc.feature_requests import Handlers
 from service.settings import Settings
 from service.store.changes import Changes
 from service.store.reader import Reader
-
-log = logging.getLogger(__name__)
 
 Result = TypeVar("Result")
 Request = TypeVar("Request", bound=msgspec.Struct)
@@ -129,7 +126,8 @@ class FeatureContext:
     def add_task(self, run: Task, *, permanent: bool = False) -> None:
         """Register a background task that runs on both leaders and followers.
 
-        The task starts whenever the Raft server starts, and is canceled after it stops.
+        The task starts whenever the Raft server starts, and is canceled after it stops. If it
+        raises, the node reports a warning and an alert fires, so catch any errors you can retry.
 
         :param permanent: start the task only once, and run it until the process exits.
         """
@@ -207,15 +205,3 @@ class FeatureContext:
 
 
 Register = Callable[[FeatureContext], None]
-
-
-def start_tasks(tasks: list[Task]) -> list[asyncio.Task[None]]:
-    """Start feature tasks. A task that fails is logged and doesn't stop the node."""
-
-    async def run(task: Task) -> None:
-        try:
-            await task()
-        except Exception:
-            log.exception("background task failed and won't run again until the node restarts")
-
-    return [asyncio.create_task(run(task)) for task in tasks]

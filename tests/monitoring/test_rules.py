@@ -170,6 +170,7 @@ CASES: dict[str, tuple[Series, list[str]]] = {
     ),
     "a clock is wrong": (each("clock_skewed_peers", "0 1x39"), ["ClockSkew"]),
     "a clock is corrected quickly": (each("clock_skewed_peers", "0 1x3 0x35"), []),
+    "a task fails": ({"n2 background_tasks_failed": "0 1x39"}, ['TaskFailed instance="n2"']),
     "a command fails": (each("commands_failed_total", "0x4 1x35"), ["CommandFailed"]),
     "a restart after an old failure": (each("commands_failed_total", "1x4 0x35"), []),
     "states differ": ({"n1 state_differences_total": "0x4 1x35"}, ["StatesDiffer"]),

@@ -175,6 +175,13 @@ def replication(name: str, warning: str) -> Problem:
     return Problem("replication", BEHIND, name, title, detail, f"Reason: {warning}.")
 
 
+def failed_task(name: str, warning: str) -> Problem:
+    """Wrap a background task warning, which already explains the fix."""
+    title = f"A background task on {name} has stopped"
+    detail = "The node is skipping some of its maintenance."
+    return Problem("task", BEHIND, name, title, detail, f"Reason: {warning}.")
+
+
 def wrong_clock(warning: str) -> Problem:
     """Wrap a clock skew warning."""
     return Problem(

@@ -86,6 +86,10 @@ METRICS = {
         GAUGE,
         "Reachable members whose clocks differ from this node's by more than 10 seconds.",
     ),
+    "background_tasks_failed": (
+        GAUGE,
+        "Background tasks that have stopped because of an unexpected error.",
+    ),
     "data_free_bytes": (GAUGE, "Free space on the data directory's file system."),
     "certificate_expiry_timestamp_seconds": (
         GAUGE,

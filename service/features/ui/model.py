@@ -50,6 +50,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     :param matched: each follower's match index, keyed by ID. Only set on the leader.
     :param certificate_warnings: messages about certificate problems.
     :param raft_warnings: messages about recent replication problems.
+    :param task_warnings: messages about failed background tasks.
     :param log_terms: the terms of the latest log entries, keyed by index.
     """
 
@@ -71,6 +72,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     certificate_warnings: list[str] = []
     raft_warnings: list[str] = []
     log_terms: dict[int, int] = {}
+    task_warnings: list[str] = []
 
 
 class MemberStatus(msgspec.Struct, frozen=True):

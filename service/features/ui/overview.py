@@ -196,6 +196,8 @@ class Overview:
                 yield diagnosis.certificate(name, warning)
             for warning in vitals.raft_warnings:
                 yield diagnosis.replication(name, warning)
+            for warning in vitals.task_warnings:
+                yield diagnosis.failed_task(name, warning)
         yield from map(diagnosis.wrong_address, self._status.warnings)
         yield from map(diagnosis.wrong_clock, self._status.clock_warnings)
         versions = {vitals.version for _, vitals in responding}

@@ -303,6 +303,7 @@ def node_status(node: NodeContext, url: str) -> NodeStatus:
         reason,
         certificate_warnings=node.certificates.warnings,
         raft_warnings=node.raft_log.warnings,
+        task_warnings=node.tasks.warnings,
     )
     if server is None:
         return base

@@ -188,6 +188,16 @@ groups:
           summary: The clocks of the nodes in {{ $labels.job }} differ by more than 10 seconds.
           runbook_url: docs/operations/troubleshooting.md#clock-skew
 
+      - alert: KvorumTaskFailed
+        expr: |
+          kvorum_background_tasks_failed > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A background task on {{ $labels.instance }} has stopped. Save the node's log and restart the node.
+          runbook_url: docs/operations/troubleshooting.md#a-background-task-failed
+
       - alert: KvorumCommandFailed
         expr: |
           group by (namespace, job) (increase(kvorum_commands_failed_total[1h]) > 0)
