@@ -48,14 +48,9 @@ class Backlog:
         self._apply = apply
         self._entries: list[Entry] = []
         self._bytes = 0
-        self._oldest_at = self._flushed_at = self._flush_due_at = 0.0
+        self._flushed_at = self._flush_due_at = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self.delay: Delay = lambda _entries, default_seconds: default_seconds
-
-    @property
-    def age_seconds(self) -> float:
-        """The age of the oldest buffered entry, or 0 if the buffer is empty."""
-        return self._loop.time() - self._oldest_at if self._entries else 0.0
 
     def add(self, entries: tuple[Entry, ...], *, awaited: bool, leads: bool = False) -> None:
         """Buffer committed entries, and flush now or schedule a flush.
@@ -63,8 +58,6 @@ class Backlog:
         :param awaited: whether a caller needs their results, which forces a flush.
         :param leads: whether this node is the leader, which flushes immediately by default.
         """
-        if not self._entries:
-            self._oldest_at = self._loop.time()
         self._entries.extend(entries)
         self._bytes += sum([len(entry.data) for entry in entries])
         delay = 0.0 if awaited else self.delay(entries, 0.0 if leads else DELAY_SECONDS)

@@ -155,6 +155,11 @@ class Contact:
     def __init__(self) -> None:
         self._unreachable: set[NodeId] = set()
         self._reconnected_at: dict[NodeId, float] = {}
+        self.commit_index = 0  # the highest one that a leader has reported
+
+    def record_commit(self, index: int) -> None:
+        """Record that a leader has committed ``index``, which may be beyond the local log."""
+        self.commit_index = max(self.commit_index, index)
 
     def mark_unreachable(self, peer: NodeId) -> None:
         """Mark a peer as unreachable, because messages to it were lost."""

@@ -37,12 +37,6 @@ class Watchdog:
         self._io_counters: list[bytes] = []
         self._ticks = 0
 
-    @property
-    def call_seconds(self) -> float:
-        """How long the current call has been running; 0 if the apply thread is idle."""
-        started_at = self._call_started_at
-        return 0.0 if started_at is None else time.monotonic() - started_at
-
     @contextmanager
     def counting_activity(self) -> Iterator[None]:
         """Count the current thread's CPU time and I/O as progress for the duration of the block."""

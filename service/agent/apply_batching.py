@@ -77,11 +77,6 @@ class ApplyBatching:
         self._backlog = backlog
         backlog.delay = self.delay
 
-    @property
-    def age_seconds(self) -> float:
-        """How long the oldest unapplied entry has been committed, or 0 if there is none."""
-        return 0.0 if self._backlog is None else self._backlog.age_seconds
-
     def record(self, worker: Hashable, message: Subscribe | Interest) -> None:
         """Update a worker's subscription or watched keys."""
         if isinstance(message, Subscribe):

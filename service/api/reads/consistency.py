@@ -60,13 +60,13 @@ def contact(backend: AgentClient) -> Contact:
     """Return whether there's a known leader and how long it's been silent, without any I/O."""
     state = backend.node_state
     known_leader = "true" if state.leader_known else "false"
-    if state.leading:
-        return Contact(known_leader, 0)
-    if not state.contact:
-        return Contact(known_leader, NEVER_MILLISECONDS)
-    return Contact(
-        known_leader, max(0, int((time.clock_gettime(time.CLOCK_BOOTTIME) - state.contact) * 1000))
-    )
+    return Contact(known_leader, 0 if state.leading else _age_ms(state.contact))
+
+
+def _age_ms(contact_at: float) -> int:
+    if not contact_at:
+        return NEVER_MILLISECONDS
+    return max(0, int((time.clock_gettime(time.CLOCK_BOOTTIME) - contact_at) * 1000))
 
 
 def has_lost_contact(backend: AgentClient, params: Params) -> bool:
@@ -120,4 +120,5 @@ def read_with_stale_fallback(
 
 
 def _is_too_old(backend: AgentClient, params: Params) -> bool:
-    return params.max_stale_ms > 0 and contact(backend).milliseconds > params.max_stale_ms
+    # The leader isn't exempt, since its disk or its agent process can hang too.
+    return 0 < params.max_stale_ms < _age_ms(backend.node_state.contact)

@@ -183,7 +183,7 @@ def test_queued_entries_are_applied_at_once_for_a_read_a_result_or_an_election(
             assert machine.commands == []
             if need == "lease":  # the read must not wait for the next turn of the driver
                 server.driver.requests.read(lambda _: None, lease=True)
-                assert server.driver.backlog.age_seconds == 0
+                assert not server.driver.backlog._entries
             if need == "result":
                 await ask(servers, name, b"?")
             elif need == "election":

@@ -29,10 +29,9 @@ def test_a_long_call_is_stalled_only_without_cpu_use_or_io(
             seconds += CONFIG.tick_ms / 1000
             watchdog.tick(CONFIG)
             assert watchdog.is_stalled == (is_blocked and tick >= timeout_ticks)
-        assert watchdog.call_seconds > 0
         watchdog.end_call()
         watchdog.tick(CONFIG)
-    assert (watchdog.is_stalled, watchdog.call_seconds) == (False, 0)
+    assert not watchdog.is_stalled
 
 
 def test_calls_that_keep_returning_are_not_a_stall() -> None:

@@ -143,34 +143,6 @@ def test_batched_entries_are_applied_as_soon_as_a_blocking_query_arrives(
     run(scenario)
 
 
-def test_unapplied_entries_count_towards_max_stale(streaming: ApplyBatching) -> None:
-
-    async def scenario(node: Node) -> None:
-        node.serve()
-        node.server.leads = False
-        backlog = gather(node, streaming, [])
-        backlog._oldest_at -= 1_000
-        behind = node.on_connect().last().contact
-        backlog.flush()
-        assert node.on_connect().last().contact - behind >= 1_000
-
-    run(scenario)
-
-
-def test_a_stuck_batch_counts_toward_max_stale() -> None:
-    """Heartbeats keep arriving, but the follower's state isn't getting any newer."""
-
-    async def scenario(node: Node) -> None:
-        node.serve()
-        node.server.leads = False
-        node.server.applier.watchdog.call_seconds = 1_000
-        behind = node.on_connect().last().contact
-        node.server.applier.watchdog.call_seconds = 0
-        assert node.on_connect().last().contact - behind >= 1_000
-
-    run(scenario)
-
-
 def test_large_batch_reports_its_changed_keys_up_to_a_byte_limit() -> None:
     """Listing the keys avoids reevaluating every blocking query, but they must fit in a frame."""
     changes = ChangeLog()
