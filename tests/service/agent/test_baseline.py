@@ -9,13 +9,14 @@ import msgspec
 import pytest
 
 from kvorum.addresses import Address
+from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
 from raft.testing.servers import until
 from service.agent.integrity.catch_up import CatchUp
 from service.agent.membership import bootstrap
 from service.agent.membership.identity import Identity
 from service.agent.raft_lifecycle import RaftLifecycle, RunResult
-from service.agent.tasks import feature_level
+from service.agent.tasks import feature_level, old_log
 from service.agent.tasks.feature_level import FeatureLevels
 from service.domain.codec import decode, encode
 from service.domain.commands import KvPut, RaiseLevel
@@ -23,7 +24,7 @@ from service.domain.history import Purge
 from service.domain.levels import BASELINE, FEATURE_LEVEL
 from service.errors import FormationFailed
 from service.settings.addresses import Member
-from service.store import baseline
+from service.store import baseline, file_format
 from service.store.disk import files
 from tests.support.agent.agent_cluster import (
     AgentCluster,
@@ -104,6 +105,40 @@ def test_node_without_a_state_waits_until_the_old_log_is_compacted(keeps_log: bo
         await wait_until_settled(node)
         assert not node.context.conditions.is_missing_data
         assert node.context.machine.store.digest().keys == 1
+
+    run(scenario)
+
+
+def test_upgraded_node_compacts_its_old_log() -> None:
+    """An empty node can then join without any help from the operator."""
+
+    async def scenario(cluster: AgentCluster) -> None:
+        with writing_an_old_log():
+            [node] = await cluster.form("a")
+        await node.stop()
+        node = await wait_until_settled(cluster.start(node.flags))
+        joined = await cluster.join("b", node)
+        assert joined.context.machine.store.digest().keys == 1
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("level", [BASELINE - 1, BASELINE])
+def test_current_log_is_only_compacted_to_discard_an_old_snapshot(
+    tmp_path: Path, level: int
+) -> None:
+    """A leader would otherwise keep sending its stored snapshot, which empty nodes reject."""
+
+    async def scenario(cluster: AgentCluster) -> None:
+        [node] = await cluster.form("a")
+        snapshots = FileSnapshots(tmp_path)
+        sink = snapshots.create(node.server.driver.node.boundary_at(1))
+        sink.write(
+            file_format.HEADER.pack(file_format.format_of(level), file_format.APPLICATION_ID)
+        )
+        sink.commit()
+        await old_log.compact(node.server, node.context.machine.store, snapshots)
+        assert (node.server.status().first_index > 1) == (level < BASELINE)
 
     run(scenario)
 

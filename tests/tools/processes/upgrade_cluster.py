@@ -62,11 +62,11 @@ class UpgradeCluster:
         """Save the responses that :meth:`check_data` expects from now on."""
         self._remembered = self._read_data(self.cluster.leader())
 
-    def follow_guide(self, heading: str, exit_codes: Collection[int] = (0,)) -> None:
+    def follow_guide(self, heading: str) -> None:
         """Run the commands in one section of the upgrade guide, exactly as printed."""
         section = GUIDE.read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
         (commands,) = re.findall(r"(?s)```sh\n(.*?)```", section)
-        self.shell(commands, exit_codes)
+        self.shell(commands)
 
     def shell(self, commands: str, exit_codes: Collection[int] = (0,)) -> None:
         """Run shell commands against the leader, using the CLI from the leader's release."""
@@ -88,9 +88,9 @@ class UpgradeCluster:
         assert result.returncode in exit_codes, result
 
     def compact_logs(self) -> None:
-        """Follow the guide's compaction step, and wait for every node to finish it."""
+        """Trigger a compaction with a purge, and wait for every node to finish it."""
         # With a full history, the purge can outlast its request. The logs show whether it worked.
-        self.follow_guide("Compact the Raft log", exit_codes=(0, OUTCOME_UNKNOWN))
+        self.shell("kvorum purge no-such-key --yes", exit_codes=(0, OUTCOME_UNKNOWN))
         wait_until(
             lambda: all(COMPACTED in node.log() for node in self.cluster.nodes),
             "every node has compacted its log",
