@@ -4,6 +4,7 @@
 of time. :data:`SETTINGS` describes each setting's unit, default, range, and purpose.
 """
 
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields
 from typing import NamedTuple
@@ -187,21 +188,31 @@ class RaftConfig:
         return max(self.disk_stall_ms // self.tick_ms, 2 * self.election_ticks)
 
     @property
-    def lease_ns(self) -> int:
-        """The leader lease duration in nanoseconds, measured from when heartbeats are sent.
+    def lease_ms(self) -> int:
+        """How long a heartbeat stops its recipient from voting, even if the leader seems dead.
 
-        After receiving a heartbeat, a follower won't vote for another node for ``election_ticks``,
-        and the lease must expire first. Subtract two ticks because a heartbeat can arrive partway
-        through a tick, and ``lease_drift_percent`` because the follower's clock may run faster than
-        the leader's.
+        This is a quarter of the election timeout, rounded up to a whole tick. The leader sends it
+        with each heartbeat, and it depends only on settings that can't be reloaded.
         """
-        return (
-            # 10,000 is nanoseconds per millisecond, divided by 100 for the percentage.
-            max(0, self.election_ticks - 2)
-            * self.tick_ms
-            * 10_000
-            * (100 - self.lease_drift_percent)
-        )
+        return math.ceil(self.election_ticks / 4) * self.tick_ms
+
+    @property
+    def lease_ns(self) -> int:
+        """How long the leader trusts its lease, in nanoseconds from when heartbeats are sent.
+
+        This is :attr:`lease_ms` minus ``lease_drift_percent``, because a follower's clock may run
+        faster than the leader's.
+        """
+        # 10,000 is nanoseconds per millisecond, divided by 100 for the percentage.
+        return self.lease_ms * 10_000 * (100 - self.lease_drift_percent)
+
+    def ticks_covering(self, duration_ms: int) -> int:
+        """Return how many ticks must pass to be sure that ``duration_ms`` has.
+
+        This adds two ticks, because the first can arrive immediately and, if it was late, so can
+        the second.
+        """
+        return math.ceil(duration_ms / self.tick_ms) + 2
 
     def changed_settings(self, other: "RaftConfig") -> tuple[str, ...]:
         """Return the names of the settings that differ in ``other``.

@@ -12,10 +12,14 @@ def tick(state: State) -> None:
     state.election_elapsed += 1
     if state.election_elapsed >= state.election_deadline:
         elections.campaign(state, reason="election timed out")
+    elif state.is_electing_early:
+        elections.request_pre_votes(state)
 
 
 def on_pre_vote(state: State, message: PreVoteResponse) -> None:
     """Tally a pre-vote response, unless it's stale."""
+    if state.is_electing_early and not message.granted:
+        return  # the voter may be waiting for the lease to expire, so the next tick asks again
     # A granted pre-vote echoes the proposed term (ours plus 1). A rejection has the voter's term.
     if state.role is Role.PRE_CANDIDATE and message.term == state.term + (
         1 if message.granted else 0

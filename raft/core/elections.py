@@ -36,6 +36,29 @@ def campaign(state: State, *, reason: str, transfer: bool = False) -> None:
         _become_pre_candidate(state, reason)
 
 
+def campaign_early(state: State) -> None:
+    """Give up on a leader that seems dead, without waiting for the election timeout.
+
+    The caller must have waited for ``state.promised_until``. This is then safe even if the leader
+    is alive, because its lease no longer depends on this node.
+    """
+    state.votes_suppressed_until = state.tick_count
+    campaign(state, reason="leader disconnected")
+    if state.role is Role.PRE_CANDIDATE:
+        # The other voters may have received a later heartbeat, and need a little longer.
+        state.early_election_until = state.tick_count + 2 * state.config.heartbeat_ticks
+
+
+def request_pre_votes(state: State) -> None:
+    """Send a pre-vote request to each voter that hasn't been counted yet."""
+    log = state.log
+    for peer in _other_voters(state):
+        if peer not in state.votes:
+            state.send(
+                PreVoteRequest(state.node_id, peer, state.term + 1, log.last_index, log.last_term)
+            )
+
+
 def count(state: State, voter: NodeId, *, granted: bool) -> None:
     """Tally a vote or pre-vote, ignoring duplicates, and change role once the result is decided."""
     state.votes.setdefault(voter, granted)
@@ -59,6 +82,11 @@ def on_pre_vote_request(state: State, message: PreVoteRequest) -> None:
     )
     term = message.term if granted else state.term
     state.send(PreVoteResponse(state.node_id, message.sender, term, granted))
+    if granted and state.is_electing_early:
+        # Early elections have no random delay to prevent a split vote, so the lower rank withdraws.
+        own_rank = state.log.last_term, state.log.last_index, state.node_id
+        if (message.last_term, message.last_index, message.sender) > own_rank:
+            become_follower(state, state.term, None, "yielded to another candidate")
 
 
 def on_vote_request(state: State, message: VoteRequest) -> None:
@@ -101,12 +129,7 @@ def _become_pre_candidate(state: State, reason: str) -> None:
     state.enter(Role.PRE_CANDIDATE, reason)
     state.follow(None)
     state.restart_election_timer()
-    for peer in _other_voters(state):
-        state.send(
-            PreVoteRequest(
-                state.node_id, peer, state.term + 1, state.log.last_index, state.log.last_term
-            )
-        )
+    request_pre_votes(state)
     count(state, state.node_id, granted=True)
 
 

@@ -16,16 +16,18 @@ from raft.core.messages import (
     ReadIndexResponse,
     TimeoutNow,
 )
-from raft.core.model import Entry, EntryKind
+from raft.core.model import EntryKind
 from raft.core.ready import ReadState
 from raft.core.state import State
 from raft.errors import NotLeader
 
 
 def tick(state: State) -> None:
-    """Advance the election timer, and start an election if it expires."""
+    """Advance the election timer, and start an election if it expires or the leader seems dead."""
     state.election_elapsed += 1
-    if state.election_elapsed >= state.election_deadline:
+    if state.leader_seems_dead and state.tick_count >= state.promised_until:
+        elections.campaign_early(state)
+    elif state.election_elapsed >= state.election_deadline:
         elections.campaign(state, reason="leader heartbeat timed out")
 
 
@@ -44,6 +46,7 @@ def on_append(state: State, message: AppendRequest) -> None:
 
     :raises LogDiverged: if the leader's log conflicts with locally committed entries.
     """
+    state.leader_labels = message.labels is not None
     if state.installing is not None or state.is_starting:
         # Entries can't be stored during a snapshot install or the startup check. The leader will
         # retry.
@@ -72,7 +75,7 @@ def on_append(state: State, message: AppendRequest) -> None:
             )
         )
         return
-    _merge_entries(state, message.entries)
+    _merge_entries(state, message)
     state.verified = max(state.verified, last_sent)
     log.commit_to(min(message.commit, last_sent))
     state.send_after_persist(AppendAccepted(state.node_id, message.sender, state.term, last_sent))
@@ -92,9 +95,11 @@ def _check_not_diverged(state: State, message: AppendRequest) -> None:
         state.log.check_not_diverged(message.previous_index, message.previous_term, message.sender)
 
 
-def _merge_entries(state: State, entries: tuple[Entry, ...]) -> None:
+def _merge_entries(state: State, message: AppendRequest) -> None:
     last_before = state.log.last_index
-    added = state.log.merge(entries)
+    added = state.log.merge(message.entries)
+    if added and message.labels is not None:
+        state.log.set_labels(added[0].index, message.labels[-len(added) :])
     configuration_reverted = (
         bool(added)
         and added[0].index <= last_before
@@ -109,9 +114,16 @@ def on_heartbeat(state: State, message: Heartbeat) -> None:
 
     Only entries known to match the leader's log are committed.
     """
+    state.leader_labels = message.lease_ms > 0  # one protocol version introduced both
     if state.is_starting:
         return  # the startup check is still pending
     state.record_round(message.round)
+    if message.round > state.promised_round:  # a lease starts when its round is first sent
+        state.promised_round = message.round
+        config = state.config
+        state.promise_not_to_vote(
+            config.ticks_covering(message.lease_ms) if message.lease_ms else config.election_ticks
+        )
     state.log.commit_to(min(message.commit, max(state.verified, state.log.commit)))
     state.send(HeartbeatResponse(state.node_id, message.sender, state.term, message.round))
 

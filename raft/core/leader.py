@@ -12,6 +12,7 @@ from raft.core.membership import (
 from raft.core.messages import (
     AppendAccepted,
     AppendRejected,
+    CancelRequest,
     HeartbeatResponse,
     ProposeRequest,
     ProposeResponse,
@@ -114,21 +115,32 @@ def on_heartbeat_response(state: State, message: HeartbeatResponse) -> None:
 
 def on_propose(state: State, message: ProposeRequest) -> None:
     """Append or reject a forwarded batch. The driver sends the results once it's applied."""
+    # In either case, the follower may have resent the batch already.
+    if message.term < state.term or message.context in state.canceled:
+        reject_batch(state, message, "the batch arrived too late", retry=True)
+        return
     try:
         replication.append_commands(state, message.commands, message.sender, message.context)
     except Rejected as error:
-        retry = isinstance(error, TransferInProgress)
-        state.send(
-            ProposeResponse(
-                state.node_id,
-                message.sender,
-                state.term,
-                message.context,
-                (),
-                str(error),
-                retry=retry,
-            )
+        reject_batch(state, message, str(error), retry=isinstance(error, TransferInProgress))
+
+
+def on_cancel(state: State, message: CancelRequest) -> None:
+    """Promise never to append a forwarded batch, unless it may be in the log already."""
+    if not state.log.may_have_label(message.context, after=message.checked):
+        state.canceled.add(message.context)
+        reject_batch(state, message, "the batch was canceled", retry=True)
+
+
+def reject_batch(
+    state: State, message: ProposeRequest | CancelRequest, error: str, *, retry: bool
+) -> None:
+    """Tell a follower that its batch had no effect, and whether to propose it again."""
+    state.send(
+        ProposeResponse(
+            state.node_id, message.sender, state.term, message.context, (), error, retry=retry
         )
+    )
 
 
 def on_read_index(state: State, message: ReadIndexRequest) -> None:

@@ -19,8 +19,9 @@ Invariants:
 """
 
 from collections import deque
+from collections.abc import Sequence
 
-from raft.core.model import ENTRY_OVERHEAD_BYTES, Boundary, Entry, entries_size
+from raft.core.model import ENTRY_OVERHEAD_BYTES, Boundary, Entry, Label, entries_size
 from raft.errors import InvariantViolation, LogDiverged
 
 INDEX_JUMP_MAX = 2**48
@@ -43,6 +44,7 @@ class RaftLog:
     ) -> None:
         self.boundary = boundary
         self._entries = list(entries)
+        self._labels: list[Label] = [None] * len(entries)
         self.bytes = entries_size(entries)
         self.durable = self.persisting = self.last_index
         if applied > self.last_index:
@@ -134,13 +136,28 @@ class RaftLog:
             position += 1
         return tuple(self._entries[start:position])
 
-    def append(self, entries: tuple[Entry, ...]) -> None:
-        """Append entries to the in-memory log."""
+    def labels_of(self, entries: Sequence[Entry]) -> tuple[Label, ...]:
+        """Return the labels of consecutive entries from this log."""
+        start = entries[0].index - self.first_index if entries else 0
+        return tuple(self._labels[start : start + len(entries)])
+
+    def set_labels(self, index: int, labels: Sequence[Label]) -> None:
+        """Label the entries from ``index`` onward."""
+        start = index - self.first_index
+        self._labels[start : start + len(labels)] = labels
+
+    def may_have_label(self, label: int, after: int) -> bool:
+        """Return whether an entry after the index ``after`` has this label or was compacted."""
+        return after < self.boundary.index or label in self._labels[after - self.boundary.index :]
+
+    def append(self, entries: tuple[Entry, ...], label: Label = None) -> None:
+        """Append entries to the in-memory log, each with the given label."""
         if entries and entries[0].index != self.last_index + 1:
             raise InvariantViolation(
                 f"entry {entries[0].index} can't follow entry {self.last_index}, the end of the log"
             )
         self._entries.extend(entries)
+        self._labels.extend([label] * len(entries))
         self.bytes += entries_size(entries)
 
     def merge(self, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
@@ -258,6 +275,7 @@ class RaftLog:
             )
         dropped = self._entries[: boundary.index - self.boundary.index]
         del self._entries[: len(dropped)]
+        del self._labels[: len(dropped)]
         self.bytes -= entries_size(dropped)
         self.boundary = boundary
 
@@ -267,6 +285,7 @@ class RaftLog:
         No further entries are applied until the snapshot is installed.
         """
         self._entries.clear()
+        self._labels.clear()
         self._writes.clear()
         self.bytes = 0
         self.boundary = boundary
@@ -282,6 +301,7 @@ class RaftLog:
         position = index - self.boundary.index - 1
         self.bytes -= entries_size(self._entries[position:])
         del self._entries[position:]
+        del self._labels[position:]
         self.persisting = min(self.persisting, index - 1)
         self.durable = min(self.durable, index - 1)
         self._writes = deque((number, min(last, index - 1)) for number, last in self._writes)

@@ -13,8 +13,11 @@ separately from all other messages, which can be large.
 
 from dataclasses import dataclass
 
-from raft.core.model import NUMBER_MAX, Boundary, Entry, NodeId, Position
+from raft.core.model import NUMBER_MAX, Boundary, Entry, Label, NodeId, Position
 from raft.errors import MalformedMessage
+
+LEASE_MS_MAX = 60_000
+"""The longest lease that a heartbeat can claim, so that a corrupt one can't block elections."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +105,7 @@ class AppendRequest(_Base):
 
     An empty request probes for a matching entry or announces the commit index.
 
+    :param labels: each entry's :data:`~raft.core.model.Label`, or None if the leader predates them.
     :sent by: leader
     :acted on by: follower, pre-candidate, candidate
     :after: nothing; the leader writes the entries to its own disk at the same time
@@ -111,9 +115,14 @@ class AppendRequest(_Base):
     previous_term: int
     entries: tuple[Entry, ...]
     commit: int
+    labels: tuple[Label, ...] | None = None
 
     def __post_init__(self) -> None:
         _Base.__post_init__(self)
+        if self.labels is not None and len(self.labels) != len(self.entries):
+            raise MalformedMessage(
+                f"the AppendRequest has {len(self.labels)} labels for {len(self.entries)} entries"
+            )
         if self.previous_index < 0 or self.previous_term < 0 or self.commit < 0:
             raise MalformedMessage("the AppendRequest has a negative index or term")
         if self.previous_index >= NUMBER_MAX:
@@ -173,9 +182,12 @@ class AppendRejected(_Base):
 class Heartbeat(_Base):
     """A message that maintains leadership and confirms reads (dissertation, section 6.4).
 
-    ``commit`` is the leader's commit index, capped at the recipient's match index. ``round`` is
+    ``commit`` is the leader's commit index, which may be beyond the recipient's log. ``round`` is
     a sequence number. Pending reads are served once a quorum acknowledges their round.
 
+    :param lease_ms: how long the recipient must withhold its vote if it responds, even if the
+        leader then seems dead. It's 0 if the leader predates this field, and so relies on a whole
+        election timeout.
     :sent by: leader
     :acted on by: follower, pre-candidate, candidate
     :after: nothing
@@ -183,6 +195,15 @@ class Heartbeat(_Base):
 
     commit: int
     round: int
+    lease_ms: int = 0
+
+    def __post_init__(self) -> None:
+        _Base.__post_init__(self)
+        if not 0 <= self.lease_ms <= LEASE_MS_MAX:
+            raise MalformedMessage(
+                f"the Heartbeat has a lease of {self.lease_ms} ms; it must be from 0 to"
+                f" {LEASE_MS_MAX}"
+            )
 
 
 @dataclass(frozen=True, slots=True)
@@ -242,7 +263,7 @@ class TimeoutNow(_Base):
 class ProposeRequest(_Base):
     """A batch of commands forwarded to the leader, with at-most-once delivery.
 
-    ``context`` is the follower's request ID.
+    ``context`` is the follower's request ID. The leader only appends the batch in ``term``.
 
     :sent by: follower
     :acted on by: every role
@@ -254,6 +275,24 @@ class ProposeRequest(_Base):
 
 
 @dataclass(frozen=True, slots=True)
+class CancelRequest(_Base):
+    """A request never to append a forwarded batch that seems to have been lost.
+
+    If the batch isn't in its log, the leader agrees with a :class:`ProposeResponse` that allows a
+    retry. Otherwise, it ignores the request.
+
+    :param context: the batch's request ID.
+    :param checked: the index up to which the sender knows that the log doesn't contain the batch.
+    :sent by: follower
+    :acted on by: leader
+    :after: nothing
+    """
+
+    context: int
+    checked: int
+
+
+@dataclass(frozen=True, slots=True)
 class ProposeResponse(_Base):
     """The result of a forwarded batch, or an error.
 
@@ -261,7 +300,7 @@ class ProposeResponse(_Base):
     :param error: the error message, or an empty string on success.
     :param unknown: whether the batch may have taken effect in spite of the error.
     :param retry: whether the batch may be proposed again. If True, the batch had no effect, because
-        the sender isn't the leader or is transferring its leadership.
+        it was canceled, or the sender isn't the leader of its term or is transferring leadership.
     :sent by: every role
     :acted on by: the driver that forwarded the batch
     :after: nothing; a response with results is sent by the driver after the batch is committed and
@@ -375,6 +414,7 @@ Message = (
     | InstallSnapshot
     | TimeoutNow
     | ProposeRequest
+    | CancelRequest
     | ProposeResponse
     | ReadIndexRequest
     | ReadIndexResponse

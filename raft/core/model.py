@@ -43,6 +43,13 @@ class Entry(NamedTuple):
     data: bytes
 
 
+Label = int | None
+"""The request ID of the forwarded batch that starts at an entry, or 0 if none does.
+
+Labels are replicated but not stored, so the label is unknown (None) if the entry was ever read from
+a disk or passed through a node that predates labels. See :mod:`raft.runtime.tracing`.
+"""
+
 ENTRY_OVERHEAD_BYTES = 32
 """Per-entry overhead counted toward size limits, so that empty entries aren't free. It exceeds the
 actual encoding overhead.

@@ -36,11 +36,13 @@ class ReadQueue:
 
     :ivar round: the latest heartbeat round started.
     :ivar confirmed: the latest round acknowledged by a quorum.
+    :ivar reconfigured: the latest round started before the last membership change.
     """
 
     def __init__(self) -> None:
         self.round = 0
         self.confirmed = 0
+        self.reconfigured = 0
         self._waiting: list[PendingRead] = []
         self._rounds: deque[ReadRound] = deque()
 

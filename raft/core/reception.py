@@ -11,6 +11,7 @@ from raft.core.messages import (
     AppendAccepted,
     AppendRejected,
     AppendRequest,
+    CancelRequest,
     Heartbeat,
     HeartbeatResponse,
     InstallSnapshot,
@@ -184,21 +185,12 @@ def _dispatch_to_leader(state: State, message: Message) -> None:
             leader.on_heartbeat_response(state, message)
         case ProposeRequest() if is_leader:
             leader.on_propose(state, message)
+        case CancelRequest() if is_leader:
+            leader.on_cancel(state, message)
         case ReadIndexRequest() if is_leader:
             leader.on_read_index(state, message)
         case ProposeRequest():
-            error = str(NotLeader(state.leader))
-            state.send(
-                ProposeResponse(
-                    state.node_id,
-                    message.sender,
-                    state.term,
-                    message.context,
-                    (),
-                    error,
-                    retry=True,
-                )
-            )
+            leader.reject_batch(state, message, str(NotLeader(state.leader)), retry=True)
         case ReadIndexRequest():
             state.send(
                 ReadIndexResponse(state.node_id, message.sender, state.term, message.context, 0)

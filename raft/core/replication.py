@@ -39,6 +39,8 @@ def append_commands(state: State, commands: Sequence[bytes], origin: NodeId, con
             for offset, command in enumerate(commands)
         )
     )
+    if origin != state.node_id:
+        state.log.set_labels(first_index, (context,))
     state.uncommitted_bytes += size
     state.outbox.appended.append(Appended(origin, context, first_index, len(commands), term))
 
@@ -100,9 +102,9 @@ def broadcast_heartbeat(state: State) -> None:
     Responses from a quorum prove that this node is still leader, which confirms pending reads.
     """
     round_ = state.reads.begin_round(state.log.commit, take_reads=state.has_committed_in_term)
+    commit, lease_ms = state.log.commit, state.config.lease_ms
     for progress in state.progress.values():
-        commit = min(progress.match, state.log.commit)
-        state.send(Heartbeat(state.node_id, progress.peer, state.term, commit, round_))
+        state.send(Heartbeat(state.node_id, progress.peer, state.term, commit, round_, lease_ms))
     confirm_reads(state)
 
 
@@ -159,6 +161,7 @@ def _send_appends(state: State, progress: Progress) -> None:
                 _term_at(state, previous_index),
                 entries,
                 log.commit,
+                log.labels_of(entries),
             )
         )
         progress.sent(previous_index + len(entries), entries_size(entries))

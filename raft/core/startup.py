@@ -228,7 +228,7 @@ def _maybe_finish_check(state: State, start: Startup) -> None:
     if is_voter_missing and not has_leader and start.term > 0:  # a new cluster has nothing to lose
         _skip_terms(state)
         # An election would make any data loss permanent, so allow extra time for late responses.
-        state.suppress_votes()
+        state.promise_not_to_vote(state.config.election_ticks)
         state.restart_election_timer()
     start.is_waiting = False
 

@@ -134,6 +134,17 @@ class State:
         self.tick_count = 0
         self.election_elapsed = 0
         self.votes_suppressed_until = 0
+        self.promised_until = 0
+        """The tick until which this node must withhold its vote even if the leader seems dead."""
+        self.promised_round = 0
+        """The latest heartbeat round in this term that :attr:`promised_until` covers."""
+        self.leader_seems_dead = False
+        self.early_election_until = 0
+        """The tick until which a pre-candidate keeps asking voters that have rejected it."""
+        self.leader_labels = False
+        """Whether this term's leader is known to label forwarded batches."""
+        self.canceled: set[int] = set()
+        """The request IDs of forwarded batches that this leader has promised not to append."""
         self.jitter = jitter
         self.election_deadline = self._random_election_timeout()
         # ``verified`` is the last index known to match the current leader's log.
@@ -165,7 +176,7 @@ class State:
         self.announced = self.saved_positions = (0, 0)
         """The (change counter, tick) at which positions were last broadcast and last persisted."""
         self.outbox = Outbox()
-        self.suppress_votes()  # it may have heard from a leader just before a restart
+        self.promise_not_to_vote(config.election_ticks)  # a lease can outlast a restart
 
     @property
     def configuration(self) -> Configuration:
@@ -181,6 +192,11 @@ class State:
     def is_starting(self) -> bool:
         """Whether the data loss check in :mod:`raft.core.startup` is still pending."""
         return self.startup is not None and self.startup.is_waiting
+
+    @property
+    def is_electing_early(self) -> bool:
+        """Whether this node has just become a pre-candidate because its leader seems dead."""
+        return self.tick_count < self.early_election_until
 
     @property
     def must_save(self) -> bool:
@@ -208,9 +224,9 @@ class State:
     def votes_suppressed(self) -> bool:
         """Whether this node is currently ignoring vote requests, even from higher terms.
 
-        Leader leases require followers to withhold votes for the minimum election timeout after
-        hearing from a leader (dissertation, sections 4.2.3 and 6.4.1). Votes are also suppressed on
-        the leader and during the startup check.
+        Followers withhold votes for the minimum election timeout after hearing from a leader, or
+        only until its lease expires if it seems dead (dissertation, sections 4.2.3 and 6.4.1).
+        Votes are also suppressed on the leader and during the startup check.
         """
         return self.is_starting or self.pre_votes_suppressed
 
@@ -252,11 +268,22 @@ class State:
         self.election_deadline = self._random_election_timeout()
 
     def suppress_votes(self) -> None:
-        """Ignore vote requests for the next base election timeout, to protect the leader's lease.
+        """Assume that the leader is alive, and ignore vote requests for a base election timeout.
 
         See :attr:`votes_suppressed`.
         """
-        self.votes_suppressed_until = self.tick_count + self.config.election_ticks
+        self.leader_seems_dead = False
+        self.votes_suppressed_until = self.tick_count + self._base_election_timeout()
+
+    def promise_not_to_vote(self, ticks: int) -> None:
+        """Neither vote nor campaign for ``ticks``, even if the leader seems dead.
+
+        A leader with other settings can ask for more than this node's own election timeout.
+        """
+        self.promised_until = max(self.promised_until, self.tick_count + ticks)
+        self.suppress_votes()
+        if ticks > self.config.election_ticks:
+            self.restart_election_timer()
 
     def adopt_term(self, term: int) -> None:
         """Advance to ``term`` and clear the vote, unless it's already the current term."""
@@ -266,6 +293,8 @@ class State:
             self.term = term
             self.vote = None
             self.verified = 0
+            self.leader_labels = False
+            self.promised_round = 0
             self.recent_rounds.clear()  # each term counts its rounds from 1
 
     def enter(self, role: Role, reason: str) -> None:
@@ -281,6 +310,8 @@ class State:
             self.observe(RoleChanged(role, self.term, reason))
         self.role = role
         self.votes = {}
+        self.early_election_until = 0
+        self.canceled = set()
         self.own_vote_number = None
         self.progress = {}
         self.heartbeat_elapsed = 0
@@ -301,6 +332,7 @@ class State:
         if leader == self.leader:
             return
         self.leader = leader
+        self.leader_seems_dead = False
         self.observe(LeaderChanged(leader, self.term))
         if leader != self.node_id:
             for context in self.forwarded_reads:
@@ -341,7 +373,7 @@ class State:
 
     def append(self, entries: tuple[Entry, ...]) -> None:
         """Append entries as the leader. Configuration entries take effect immediately."""
-        self.log.append(entries)
+        self.log.append(entries, label=0)
         if self.configurations.record(entries):
             self.configuration_changed()
 
@@ -349,6 +381,7 @@ class State:
         """Emit :class:`ConfigurationChanged` and, on the leader, update the replication targets."""
         self.observe(ConfigurationChanged(self.configuration, self.configurations.current_index))
         if self.role is Role.LEADER:
+            self.reads.reconfigured = self.reads.round
             self.track_members()
 
     def track_members(self) -> None:
@@ -384,5 +417,8 @@ class State:
         for read in self.reads.drain():
             self.respond_to_read(read, 0)
 
+    def _base_election_timeout(self) -> int:
+        return max(self.config.election_ticks, self.promised_until - self.tick_count)
+
     def _random_election_timeout(self) -> int:
-        return self.config.election_ticks + self.jitter(self.config.election_ticks)
+        return self._base_election_timeout() + self.jitter(self.config.election_ticks)

@@ -27,6 +27,18 @@ class TransportHandler(Protocol):
         """Handle the report that messages to a peer have probably been lost."""
         ...
 
+    def disconnected(self, peer: NodeId) -> None:
+        """Handle the optional report that a connection to or from a peer has closed."""
+        ...
+
+    def dial_failed(self, peer: NodeId) -> None:
+        """Handle the optional report that an attempt to connect to a peer has failed.
+
+        It lets followers replace a crashed leader before their election timeout. Reporting a peer
+        that's still alive is safe.
+        """
+        ...
+
 
 class Transport(Protocol):
     """Best-effort message delivery between nodes, used only from the event loop thread.

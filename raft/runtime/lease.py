@@ -1,9 +1,9 @@
 """Leader leases, which allow reads without a quorum round trip (dissertation, section 6.4.1).
 
-A follower withholds its vote for one election timeout after each heartbeat. Once a quorum
-acknowledges a heartbeat round, no other node can be elected until one election timeout after that
-round was *sent*. This assumes that clock drift stays within ``lease_drift_percent``. The leader
-uses a clock that keeps running during system suspend.
+A follower withholds its vote for at least the ``lease_ms`` in each heartbeat. Once a quorum
+acknowledges a heartbeat round, no other node can be elected until that long after the round was
+*sent*. This assumes that clock drift stays within ``lease_drift_percent``. The leader uses a clock
+that keeps running during system suspend.
 
 A lease read is linearizable as long as :meth:`Lease.is_held` returns True after the request arrives
 and before the state is read. A pause between those steps is harmless, since the read can only see

@@ -5,12 +5,15 @@ A batch of commands is in one of three states:
 * *held*: unsent, because there's no reachable leader, a leadership transfer is in progress, or too
   many batches are in flight. It can be sent at any time before its deadline.
 * *forwarded*: sent to the leader, which may have appended it. It's only resent if the leader
-  rejects it as retryable.
+  rejects it as retryable or the log proves that it was lost (:mod:`raft.runtime.tracing`). Its
+  results come from the leader or the local state machine, whichever is first.
 * *appended*: in the local log. It succeeds if the entries applied at its indexes have the expected
-  term. If the :data:`Predict` hook predicts its results, it completes as soon as it commits.
+  term, and is resent if none of them do. If the :data:`Predict` hook predicts its results, it
+  completes as soon as it commits.
 
-Every batch completes exactly once. After a leader change, forwarded and appended batches get at
-most one more election timeout before failing with an unknown outcome.
+Every batch completes exactly once. After a leader change, a forwarded batch waits for the log to
+settle it. Appended batches, and forwarded ones that can't be traced, get at most one more election
+timeout before failing with an unknown outcome.
 
 ``uncommitted_bytes_max`` limits the combined size of held and forwarded batches. Forwarded batches
 have additional count and size limits so that they don't overflow the transport's queue.
@@ -24,6 +27,7 @@ from dataclasses import dataclass, field
 
 from raft.core.messages import ProposeResponse
 from raft.core.model import Entry, NodeId
+from raft.core.node import RaftNode
 from raft.core.ready import Appended
 from raft.errors import (
     DeadlinePassed,
@@ -37,6 +41,7 @@ from raft.errors import (
 )
 from raft.runtime.applier import Applied
 from raft.runtime.measures import Measure, Measured, ignore_duration
+from raft.runtime.tracing import Tracer
 
 DoneCallback = Callable[[tuple[bytes, ...] | RaftError], None]
 Predict = Callable[[Sequence[Entry]], Sequence[bytes | None]]
@@ -101,25 +106,45 @@ class _AppendedBatch:
     count: int
     results: list[bytes] = field(default_factory=list)
 
+    def is_lost(self, applied: Applied) -> bool:
+        """Return whether these entries prove that none of the batch's entries can commit."""
+        start = self.first_index - applied.entries[0].index
+        if start >= len(applied.entries):
+            return applied.entries[-1].term > self.term
+        return start >= 0 and applied.entries[start].term != self.term
+
+    def collect(self, applied: Applied) -> tuple[bytes, ...] | RaftError | None:
+        """Take this batch's results, and return its outcome, or None if more must be applied."""
+        offset = self.first_index - applied.entries[0].index
+        start, end = offset + len(self.results), offset + self.count
+        if start < 0 or any(entry.term != self.term for entry in applied.entries[start:end]):
+            return LeadershipLost("another leader's entry replaced the proposal")
+        self.results.extend(applied.results[start:end])
+        return tuple(self.results) if len(self.results) == self.count else None
+
 
 class Proposals:
     """A node's pending proposals. All methods run on the event loop thread.
 
     :param grace_seconds: how long to keep waiting for results after a leader change.
     :param predict: the application's hook for predicting results.
+    :ivar tracer: looks for forwarded batches in the log.
     """
 
     def __init__(
         self,
+        node: RaftNode,
         grace_seconds: float,
         predict: Predict = no_predictions,
         measure: Measure = ignore_duration,
     ) -> None:
+        self.tracer = Tracer(node)
         self._grace_seconds = grace_seconds
         self._measure = measure
         self._held: deque[Batch] = deque()
         self._submitted: dict[int, Batch] = {}  # passed to the core; log indexes not known yet
         self._forwarded: dict[int, tuple[NodeId, Batch]] = {}
+        self._found: dict[int, _AppendedBatch] = {}  # the forwarded batches that have committed
         self._forwarded_bytes = 0
         self._held_bytes = 0
         self._in_log: deque[_AppendedBatch] = deque()
@@ -137,6 +162,11 @@ class Proposals:
     def awaits(self, index: int) -> bool:
         """Whether a caller needs the result of any log entry up to ``index``."""
         return bool(self._in_log) and self._in_log[0].first_index <= index
+
+    @property
+    def awaits_forwarded(self) -> bool:
+        """Whether a forwarded batch has committed, but the leader hasn't sent its results."""
+        return bool(self._found)
 
     @property
     def pending_bytes(self) -> int:
@@ -185,6 +215,7 @@ class Proposals:
         """Record that a batch of commands was forwarded to ``leader`` and awaits its response."""
         self._forwarded[batch.context] = (leader, batch)
         self._forwarded_bytes += batch.size
+        self.tracer.begin(batch.context)
 
     def appended(self, appended: Appended, batch: Batch | None = None) -> None:
         """Record the log indexes of a batch of commands, to match it with its results later.
@@ -208,6 +239,8 @@ class Proposals:
 
         :returns: the batch if it may be sent again, otherwise None.
         """
+        if response.unknown and self._log_will_settle(response.context):
+            return None
         batch = self._pop_forwarded(response.context)
         if batch is None:
             return None
@@ -216,8 +249,19 @@ class Proposals:
         if response.error:
             batch.on_done((OutcomeUnknown if response.unknown else Rejected)(response.error))
         else:
-            self._succeed(batch, response.results)
+            self._complete(batch, response.results)
         return None
+
+    def committed(self, entries: Sequence[Entry]) -> None:
+        """Find forwarded batches in newly committed entries, and queue lost ones to be resent."""
+        for context, entry in reversed(self.tracer.scan(entries).items()):
+            _, batch = self._forwarded[context]
+            if entry is None:
+                self._pop_forwarded(context)
+                self.hold(batch, first=True)
+            else:
+                count = len(batch.commands)
+                self._found[context] = _AppendedBatch(batch, entry.index, entry.term, count)
 
     def predict_results(self, entries: Sequence[Entry]) -> None:
         """Run the ``predict`` hook on newly committed entries. Leader only."""
@@ -257,37 +301,39 @@ class Proposals:
                 still_pending.append(pending)
         self._in_log.extendleft(reversed(still_pending))
         for batch, outcome in completed:
-            self._succeed(batch, outcome)
+            self._complete(batch, outcome)
 
     def applied(self, applied: Applied) -> None:
         """Give the state machine's results to the callers whose commands were just applied."""
-        first = applied.entries[0].index
         last = applied.entries[-1].index
         while self._unapplied and self._unapplied[0][0] <= last:
             self._unapplied_bytes -= self._unapplied.popleft()[1]
-        while self._in_log and self._in_log[0].first_index <= last:
+        for context, pending in tuple(self._found.items()):
+            if (outcome := pending.collect(applied)) is not None:
+                self._pop_forwarded(context)
+                self._complete(pending.batch, outcome)
+        while self._in_log:
             pending = self._in_log[0]
-            start = pending.first_index + len(pending.results) - first
-            end = min(pending.first_index + pending.count - 1, last) - first + 1
-            if start < 0 or any(entry.term != pending.term for entry in applied.entries[start:end]):
-                self._in_log.popleft()
-                pending.batch.on_done(
-                    LeadershipLost("another leader's entry replaced the proposal")
-                )
-                continue
-            pending.results.extend(applied.results[start:end])
-            if len(pending.results) < pending.count:
+            if pending.is_lost(applied):
+                self._resend(self._in_log.popleft().batch)
+            elif (outcome := pending.collect(applied)) is not None:
+                self._complete(self._in_log.popleft().batch, outcome)
+            else:
                 return
-            self._in_log.popleft()
-            self._succeed(pending.batch, tuple(pending.results))
 
-    def _succeed(self, batch: Batch, results: tuple[bytes, ...]) -> None:
-        if self._measure is not ignore_duration:
+    def _resend(self, batch: Batch) -> None:
+        if batch.commands:
+            self.hold(batch)
+        else:  # a membership change, or a batch that its follower will resend
+            batch.on_done(LeadershipLost("another leader's entry replaced the proposal"))
+
+    def _complete(self, batch: Batch, outcome: tuple[bytes, ...] | RaftError) -> None:
+        if self._measure is not ignore_duration and not isinstance(outcome, RaftError):
             self._measure(Measured.PROPOSAL, time.monotonic() - batch.measured_from)
-        batch.on_done(results)
+        batch.on_done(outcome)
 
     def on_leader_change(self, now: float, leader_term: int | None = None) -> None:
-        """Limit in-flight batches to one more election timeout.
+        """Limit in-flight batches to one more election timeout, unless the log will settle them.
 
         :param leader_term: the new leader's term, or None if there's no leader. Batches already
             submitted in that term keep their deadlines.
@@ -301,9 +347,11 @@ class Proposals:
                 batch.attempt_deadline = min(batch.attempt_deadline, now + self._grace_seconds)
 
     def unreachable(self, peer: NodeId) -> None:
-        """Fail batches forwarded to ``peer`` with an unknown outcome after a connection loss."""
+        """Fail the untraceable batches forwarded to ``peer`` after a connection loss."""
         for context in [
-            context for context, (leader, _) in self._forwarded.items() if leader == peer
+            context
+            for context, (leader, _) in self._forwarded.items()
+            if leader == peer and not self._log_will_settle(context)
         ]:
             batch = self._pop_forwarded(context)
             if batch is not None:
@@ -318,7 +366,9 @@ class Proposals:
             for batch in expired_unsent:
                 batch.on_done(deadline_error(batch, now, leader))
         for context in [
-            context for context, (_, batch) in self._forwarded.items() if batch.is_late(now)
+            context
+            for context, (_, batch) in self._forwarded.items()
+            if batch.deadline <= now or (batch.is_late(now) and not self._log_will_settle(context))
         ]:
             if (forwarded := self._pop_forwarded(context)) is not None:
                 self._time_out(forwarded, now)
@@ -344,17 +394,23 @@ class Proposals:
             *(pending.batch for pending in self._in_log),
         ]
         self._submitted.clear()
-        self._forwarded.clear()
-        self._forwarded_bytes = 0
+        for context in tuple(self._forwarded):
+            self._pop_forwarded(context)
         self._in_log.clear()
         for batch in in_flight:
             batch.on_done(LeadershipLost("the node is stopping"))
+
+    def _log_will_settle(self, context: int) -> bool:
+        """Return whether a forwarded batch can complete without a response from the leader."""
+        return context in self.tracer or context in self._found
 
     def _pop_forwarded(self, context: int) -> Batch | None:
         """Remove and return the forwarded batch with this request ID, if any."""
         _, batch = self._forwarded.pop(context, (None, None))
         if batch is not None:
             self._forwarded_bytes -= batch.size
+            self._found.pop(context, None)
+            self.tracer.end(context)
         return batch
 
     def _time_out(self, batch: Batch, now: float) -> None:

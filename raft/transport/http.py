@@ -95,6 +95,7 @@ class HttpTransport:
         await self._server.start()
         self._handler = handler
         self._receiver = SnapshotReceiver(handler, self._cluster_id, self._node_id, self._limits)
+        self._server.on_disconnect = self._disconnected
         self._server.add_sync_route(MESSAGES_PATH, self._receive)
         self._server.add_route(SNAPSHOT_PATH, self._receive_chunk)
         loop = asyncio.get_running_loop()
@@ -116,14 +117,19 @@ class HttpTransport:
                     route,
                     self._limits,
                     dropped=self._unreachable,
+                    disconnected=self._disconnected,
+                    dial_failed=self._dial_failed,
                     received=self._receive_response,
                     spawn=self._spawn,
                 )
 
     def ensure_connection(self, peer: NodeId) -> bool:
-        """Return whether the bulk connection to ``peer`` is open. If not, start connecting."""
+        """Return whether the bulk connection to ``peer`` is open, and dial any closed lane."""
         outbound = self._peers.get(peer)
-        return outbound is not None and outbound.bulk.ensure_connection() is not None
+        if outbound is None:
+            return False
+        outbound.control.ensure_connection()
+        return outbound.bulk.ensure_connection() is not None
 
     def send(self, messages: tuple[Message, ...]) -> None:
         """Queue messages to be sent after the current event loop iteration."""
@@ -237,6 +243,14 @@ class HttpTransport:
     def _unreachable(self, peer: NodeId) -> None:
         if self._handler is not None:
             self._handler.unreachable(peer)
+
+    def _disconnected(self, peer: NodeId) -> None:
+        if self._handler is not None and peer in self._peers:
+            self._handler.disconnected(peer)
+
+    def _dial_failed(self, peer: NodeId) -> None:
+        if self._handler is not None:
+            self._handler.dial_failed(peer)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         task = asyncio.get_running_loop().create_task(work)

@@ -121,6 +121,8 @@ class ServerConnection(asyncio.Protocol):
         self._guard = server.security.guard if server.security else Guard()
         self._peer: Credential | None = None
         self._may_prove = True
+        self.sender: NodeId = ""
+        """The node that the client identified itself as, if any."""
         self._received_bytes = 0
         self._idle_since = loop.time()
         self._in_head = False
@@ -235,6 +237,8 @@ class ServerConnection(asyncio.Protocol):
             and (reason := security.rejection_reason(peer, node))
         ):
             self._reject(HTTPStatus.FORBIDDEN, reason)
+        else:
+            self.sender = node
 
     def _reject_non_member(self) -> bool:
         """Reject the TLS client with a 403 if it isn't a member, and return whether we did."""

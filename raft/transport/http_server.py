@@ -8,7 +8,7 @@ return 503, but version negotiation already works. Routes can be added at any ti
 import asyncio
 import logging
 import socket
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from http import HTTPStatus
 
 from raft.transport.address import parse_address
@@ -70,6 +70,8 @@ class HttpServer:
             SNAPSHOT_PATH: not_attached,
         }
         self.open_paths = {VERSIONS_PATH}
+        self.on_disconnect: Callable[[str], None] = lambda _sender: None
+        """Called with a node's ID when one of its connections to this server closes."""
         self.connections: set[ServerConnection] = set()
         self.tasks: set[asyncio.Task[None]] = set()
 
@@ -163,6 +165,8 @@ class HttpServer:
     def unregister(self, connection: ServerConnection) -> None:
         """Remove a closed connection from the server's set of open connections."""
         self.connections.discard(connection)
+        if connection.sender:
+            self.on_disconnect(connection.sender)
         if not self.connections:
             self._all_closed.set()
 

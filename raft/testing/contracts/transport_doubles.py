@@ -151,6 +151,12 @@ class Recorder:
         self.sinks.append(sink)
         return sink
 
+    def disconnected(self, peer: NodeId) -> None:
+        """Ignore the report, which transports don't have to provide."""
+
+    def dial_failed(self, peer: NodeId) -> None:
+        """Ignore the report, which transports don't have to provide."""
+
     def unreachable(self, peer: NodeId) -> None:
         """Record an unreachable peer."""
         self.lost.append(peer)

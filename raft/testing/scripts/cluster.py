@@ -285,7 +285,7 @@ class Cluster:
             trusts_disk=not self.asks_after_start,
         )
         if not self.silent_after_start:
-            server.node.state.votes_suppressed_until = 0
+            server.node.state.votes_suppressed_until = server.node.state.promised_until = 0
         self.check()
 
     def compact(self, node: NodeId, index: int) -> Boundary:

@@ -67,6 +67,15 @@ class Clients:
             b"%d%s" % (self._command_count + number, padding) for number in range(count)
         )
         self._command_count += count
+        return self._submit(node, commands)
+
+    def resend(self, node: Node, context: int) -> None:
+        """Propose the same commands again, because ``node`` claims that they can never commit."""
+        if node.reachable and (commands := self.proposals.pop(context, None)) is not None:
+            self._submit(node, commands)
+
+    def _submit(self, node: Node, commands: tuple[bytes, ...]) -> int:
+        cluster = self._cluster
         self._last_context += 1
         context = self._last_context
         self.proposals[context] = commands

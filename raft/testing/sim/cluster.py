@@ -98,6 +98,10 @@ class Node(ABC):
         """Report to the core that a message to ``peer`` was lost."""
 
     @abstractmethod
+    def peer_seems_dead(self, peer: str) -> None:
+        """Report to the core, rightly or wrongly, that ``peer`` has crashed."""
+
+    @abstractmethod
     def snapshot_ended(self, peer: str, index: int) -> None:
         """Report to the core that ``peer`` got the snapshot at ``index``; 0 means a failure."""
 

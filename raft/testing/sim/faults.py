@@ -37,7 +37,7 @@ class FaultPlan:
     loss: float
     duplication: float
     unreachable_chance: float
-    """The probability that a dropped message is reported to its sender."""
+    """The probability that a dropped message is reported, and makes its sender seem dead."""
 
     partition_every_ms: int
     partition_ms_max: int

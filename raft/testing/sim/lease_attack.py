@@ -63,6 +63,7 @@ class LeaseAttack:
         return (
             self._freeze,
             self._cut_off,
+            self._fake_crash,
             self._restart,
             self._isolate_during_transfer,
             self._delay_transfer,
@@ -74,6 +75,15 @@ class LeaseAttack:
         self._isolate(leader, 4 * self._timeout_ms)
         self._force_early_election(self._likely_successor(leader.id), until_ms=2 * self._timeout_ms)
         self._read_at_old_leader(leader, self._timeout_ms // 2)
+
+    def _fake_crash(self, leader: Node) -> None:
+        """Isolate the leader with a firewall that rejects connections, so that it seems dead."""
+        self._isolate(leader, 4 * self._timeout_ms)
+        delay_ms = self._cluster.plan.latency_ms_max + 1  # let messages in flight arrive first
+        for node in self._cluster.nodes.values():
+            if node is not leader:
+                self._cluster.after(delay_ms, node.peer_seems_dead, leader.id)
+        self._read_at_old_leader(leader, 0)
 
     def _freeze(self, leader: Node) -> None:
         """Pause and isolate the leader. Stale heartbeat responses must not extend its lease."""

@@ -16,6 +16,7 @@ from raft.core.messages import (
     AppendAccepted,
     AppendRejected,
     AppendRequest,
+    CancelRequest,
     Heartbeat,
     HeartbeatResponse,
     InstallSnapshot,
@@ -81,6 +82,8 @@ MARKERS: tuple[Marker, ...] = (
         "pre-vote rejected: leader is active",
         "vote request ignored: leader is active",
         "candidate with stale term rejected",
+        "campaign: leader disconnected",
+        "follower: yielded to another candidate",
         "follower: another leads",
         "follower: lost the election",
         "follower: no contact with a quorum for an election timeout",
@@ -105,6 +108,13 @@ MARKERS: tuple[Marker, ...] = (
         "acknowledgment with stale term ignored",
         "commit withheld: log not verified",
         "proposals rejected: UncommittedLimit",
+    ),
+    # Forwarding
+    *_common(
+        "forwarded batch found in the log",
+        "forwarded batch lost with its leader",
+        "forwarded batch canceled",
+        "cancellation too late",
     ),
     # Reads and the lease
     *_common(
@@ -357,6 +367,12 @@ def _propose_request(counts: Counts, state: State, _message: ProposeRequest) -> 
         counts["proposal forwarded to non-leader"] += 1
 
 
+def _cancel_request(counts: Counts, state: State, message: CancelRequest) -> None:
+    if state.role is _LEADER and message.term == state.term:
+        is_too_late = state.log.may_have_label(message.context, message.checked)
+        counts["cancellation too late" if is_too_late else "forwarded batch canceled"] += 1
+
+
 def _no_markers(_counts: Counts, _state: State, _message: object) -> None:
     """Handle message types that have no markers."""
 
@@ -376,6 +392,7 @@ ARRIVING: dict[type, MarkerHook] = {
     ReadIndexRequest: _read_index_request,
     ReadIndexResponse: _read_index_response,
     ProposeRequest: _propose_request,
+    CancelRequest: _cancel_request,
     PositionNotice: _no_markers,
     PositionRequest: _no_markers,
     PositionResponse: _no_markers,
@@ -406,6 +423,8 @@ def _role_changed(counts: Counts, state: State, change: RoleChanged) -> None:
         ] += 1
     elif change.reason.startswith("leadership transfer from "):
         counts["campaign: leadership transfer"] += 1
+    elif change.reason == "leader disconnected":
+        counts["campaign: leader disconnected"] += 1
     elif change.role is _LEADER and state.role is _LEADER and state.term == change.term:
         # Only count changes that were already in the log at election time.
         counts["elected in a joint change"] += state.configurations.at(state.term_start).is_joint

@@ -85,6 +85,7 @@ class Network:
         cluster = self._cluster
         cluster.counts[reason] += 1
         if cluster.rng.random() < self._plan.unreachable_chance:
+            cluster.after(1, cluster.nodes[message.to].peer_seems_dead, message.sender)
             cluster.after(
                 1 + int(cluster.rng.random() * 50),
                 cluster.nodes[message.sender].peer_unreachable,

@@ -15,6 +15,7 @@ from raft.core.ready import Appended, DiskRollbackDetected, ReadState, Ready, Ro
 from raft.core.roles import Role
 from raft.errors import AcknowledgedDataLost, LogDiverged
 from raft.runtime.lease import Lease, PauseDetector
+from raft.runtime.tracing import Tracer
 from raft.testing.sim import markers
 from raft.testing.sim.clients import Clients
 from raft.testing.sim.cluster import NO_CONTEXT, Cluster, Node
@@ -99,6 +100,7 @@ class SimulatedNode(Node):
             jitter=self._jitter,
             positions=disk.positions,
         )
+        self._tracer = Tracer(self.core)
         self._cluster.trace.record(self._cluster.now, self.id, "starts", disk.hard_state)
         self._checkers.started(self)
         self._after(int(self._cluster.rng.random() * self._tick_ms), self._tick)
@@ -124,6 +126,9 @@ class SimulatedNode(Node):
         self.paused = False
         self.incarnation += 1
         self._disk_rollbacks.crashed(self)
+        if self._plan.unreachable_chance:
+            for node in cluster.nodes.values():
+                cluster.after(self._plan.latency_ms_max + 1, node.peer_seems_dead, self.id)
 
     def pause(self, duration_ms: int) -> None:
         """Freeze the simulated process. Its disk and the network continue."""
@@ -156,6 +161,7 @@ class SimulatedNode(Node):
             return
         self._cluster.trace.record(self._cluster.now, self.id, "receives", message)
         if type(message) is ProposeResponse:
+            self._tracer.end(message.context)
             self._clients.check_response(
                 message.context, message.results, error=message.error, unknown=message.unknown
             )
@@ -181,6 +187,8 @@ class SimulatedNode(Node):
         """Propose a batch of commands. ``context`` is the request ID."""
         if self.core is not None:
             self.core.propose(commands, context)
+            if not self.leads:
+                self._tracer.begin(context)
             self._step_done()
 
     def read(self, context: int, *, lease: bool = False) -> None:
@@ -215,6 +223,11 @@ class SimulatedNode(Node):
             self.core.report_unreachable(peer)
             self._step_done()
 
+    def peer_seems_dead(self, peer: str) -> None:
+        """Report to the core, rightly or wrongly, that ``peer`` has crashed."""
+        if self.core is not None and not self.paused and peer != self.id:
+            self.core.report_dead(peer)
+
     def snapshot_ended(self, peer: str, index: int) -> None:
         """Report to the core that ``peer`` got the snapshot at ``index``; 0 means a failure."""
         if self.core is not None and self.paused:
@@ -230,6 +243,7 @@ class SimulatedNode(Node):
                 self._cluster.counts["process pause detected"] += 1
                 self.core.clock_jumped()
             self.core.tick()
+            self._tracer.tick()
             self._checkers.ticked(self)
             self._after(self._next_tick_ms(), self._tick)
             self._step_done()
@@ -273,6 +287,7 @@ class SimulatedNode(Node):
                 continue
             self._batches[appended.first_index + appended.count - 1] = Batch(appended, [])
         if ready.committed:
+            self._settle_forwarded(ready.committed)
             self._to_apply.extend(ready.committed)
             self._schedule_apply()
         for read in ready.reads:
@@ -286,6 +301,17 @@ class SimulatedNode(Node):
             self._record(observation)
         if ready.positions is not None:
             self.disk.positions = ready.positions
+
+    def _settle_forwarded(self, entries: tuple[Entry, ...]) -> None:
+        """Resend the forwarded batches that were lost, and await the results of those found."""
+        for context, entry in self._tracer.scan(entries).items():
+            if entry is None:
+                self._cluster.counts["forwarded batch lost with its leader"] += 1
+                self._after(0, self._clients.resend, self, context)
+            elif commands := self._clients.proposals.get(context):
+                self._cluster.counts["forwarded batch found in the log"] += 1
+                appended = Appended(self.id, context, entry.index, len(commands), entry.term)
+                self._batches[entry.index + len(commands) - 1] = Batch(appended, [])
 
     def _send_before_persist(self, ready: Ready) -> None:
         if self.core is not None:

@@ -1,1 +1,1 @@
-"""Controls how writes reach Raft: throttles large writes, and retries idempotent ones."""
+"""Controls how writes reach Raft: throttles large writes."""

@@ -7,7 +7,7 @@ import pytest
 
 import raft.core
 
-ALLOWED = {"collections", "collections.abc", "dataclasses", "enum", "json", "typing"}
+ALLOWED = {"collections", "collections.abc", "dataclasses", "enum", "json", "math", "typing"}
 OWN = ("raft.core", "raft.config", "raft.errors")
 CORE = Path(raft.core.__path__[0])
 FILES = [*sorted(CORE.glob("*.py")), CORE.parent / "config.py", CORE.parent / "errors.py"]

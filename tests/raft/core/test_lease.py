@@ -304,18 +304,18 @@ def test_a_leader_that_steps_down_loses_its_lease() -> None:
 @pytest.mark.parametrize(
     ("tick_ms", "election_timeout_ms", "drift_percent", "lease_ns"),
     [
-        (20, 500, 10, 414_000_000),
-        (20, 500, 1, 455_400_000),
-        (100, 400, 50, 100_000_000),
+        (20, 500, 10, 126_000_000),
+        (20, 500, 1, 138_600_000),
+        (100, 400, 50, 50_000_000),
         (20, 500, 100, 0),
-        (10, 40, 10, 18_000_000),
+        (60, 1_500, 10, 378_000_000),
         (10, 30, 10, 9_000_000),
     ],
 )
 def test_the_lease_is_shorter_than_the_election_timeout(
     tick_ms: int, election_timeout_ms: int, drift_percent: int, lease_ns: int
 ) -> None:
-    """The lease lasts for the election timeout minus two ticks and the allowed clock drift."""
+    """The lease lasts for a quarter of the election timeout, minus the allowed clock drift."""
     config = RaftConfig(
         tick_ms=tick_ms,
         heartbeat_ms=tick_ms,
@@ -323,3 +323,4 @@ def test_the_lease_is_shorter_than_the_election_timeout(
         lease_drift_percent=drift_percent,
     )
     assert config.lease_ns == lease_ns
+    assert config.ticks_covering(config.lease_ms) <= config.election_ticks

@@ -18,6 +18,8 @@ from raft.testing.scripts.cluster import entries
         lambda: VoteRequest("a", "", 1, 0, 0),
         lambda: VoteRequest("a", "a", 1, 0, 0),
         lambda: Heartbeat("a", "b", -1, 0, 0),
+        lambda: Heartbeat("a", "b", 1, 0, 0, messages.LEASE_MS_MAX + 1),
+        lambda: AppendRequest("a", "b", 1, 0, 0, entries(1), 0, labels=()),
         lambda: AppendRequest("a", "b", 1, -1, 0, (), 0),
         lambda: AppendRequest("a", "b", 1, 0, -1, (), 0),
         lambda: AppendRequest("a", "b", 1, 0, 0, (), -1),

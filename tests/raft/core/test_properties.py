@@ -55,6 +55,7 @@ def build(kind: type[Message], sender: str, to: str, term: int, rest: list[Any])
 
 FIELDS: dict[str, some.SearchStrategy[Any]] = {
     "entries": LOG_ENTRIES,
+    "labels": some.none(),
     "boundary": BOUNDARIES,
     "commands": some.lists(some.binary(max_size=20), max_size=2).map(tuple),
     "results": some.just(()),

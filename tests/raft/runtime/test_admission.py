@@ -202,7 +202,7 @@ def test_a_batch_over_the_transport_limit_is_refused_before_sending(run: Run) ->
     run(scenario())
 
 
-def test_results_over_the_transport_limit_give_an_unknown_outcome(run: Run) -> None:
+def test_results_over_the_transport_limit_are_computed_by_the_follower(run: Run) -> None:
     """The commands are applied, but their results are too large to return to the follower."""
 
     async def scenario() -> None:
@@ -210,10 +210,8 @@ def test_results_over_the_transport_limit_give_an_unknown_outcome(run: Run) -> N
             leader = await servers.wait_for_leader()
             follower = next(name for name in "abc" if name != leader)
             servers[leader]._ports.transport.message_bytes_max = 1_000  # type: ignore[misc]  # writable on the in-memory transport
-            error = await outcome(servers[follower].propose([b"x" * 100] * 12, timeout_seconds=inf))
-            assert error is not None
-            assert error.outcome is Outcome.UNKNOWN
-            assert "exceed 1000 bytes" in str(error)
+            results = await servers[follower].propose([b"x" * 100] * 12, timeout_seconds=inf)
+            assert results == tuple(b"%d:%s" % (index, b"x" * 100) for index in range(2, 14))
             await servers.applied([b"x" * 100] * 12)
 
     run(scenario())

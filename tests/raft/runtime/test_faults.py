@@ -219,11 +219,12 @@ def test_the_cluster_continues_after_broken_connections(run: Run) -> None:
             waiting = asyncio.create_task(outcome(servers[follower].propose([b"x"])))
             await until(lambda: len(servers.logs[leader].load().entries) > 1, "the leader has it")
             servers.network.cut(leader, follower)
-            assert isinstance(await waiting, OutcomeUnknown)
+            assert await waiting is None
             servers.network.drop = lambda _message: False
             servers.network.heal()
             await servers.wait_for_leader()
             await servers[follower].propose([b"y"])
+            await servers.applied([b"x", b"y"])
 
     run(scenario())
 

@@ -19,6 +19,7 @@ from raft.runtime.applier import Applied
 from raft.runtime.proposals import Batch, Proposals
 from raft.testing.scripts.cluster import entries
 from raft.testing.servers import ListMachine, Servers, until
+from tests.support.proposals import untraced_proposals
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 Outcome = tuple[bytes, ...] | RaftError
@@ -261,7 +262,7 @@ def test_result_prediction_pauses_while_the_state_machine_is_far_behind(
 ) -> None:
     """Otherwise, there would be no backpressure on writers."""
     monkeypatch.setattr(module, "UNAPPLIED_BYTES_MAX", 2)
-    proposals = Proposals(1.0)
+    proposals = untraced_proposals()
     told = [in_log(proposals, index) for index in range(1, 8)]
     for index in range(1, 6):
         tell(proposals, [Entry(index, 1, EntryKind.COMMAND, b"?")], [b"x"])
@@ -317,7 +318,7 @@ def applied(proposals: Proposals, *terms: int, first: int) -> None:
 def test_a_batch_with_one_unpredictable_result_waits_for_the_state_machine(
     pieces: list[tuple[int, str]],
 ) -> None:
-    proposals = Proposals(1.0)
+    proposals = untraced_proposals()
     told = in_log(proposals, 2, 3)
     for first, results in pieces:
         foreseen(proposals, first, results)
@@ -330,7 +331,7 @@ def test_a_batch_with_one_unpredictable_result_waits_for_the_state_machine(
 def test_a_proposal_never_gets_the_predicted_results_of_later_entries() -> None:
     mistaken = []
     for count, gap, length in product(range(1, 4), range(4), range(1, 8)):
-        proposals = Proposals(1.0)
+        proposals = untraced_proposals()
         told = in_log(proposals, 2, count)
         foreseen(proposals, 2, "." * count)
         foreseen(proposals, 2 + count + gap, "abcdefg"[:length])
@@ -340,20 +341,21 @@ def test_a_proposal_never_gets_the_predicted_results_of_later_entries() -> None:
 
 
 def test_a_proposal_never_gets_the_predicted_result_of_an_entry_of_another_term() -> None:
-    proposals = Proposals(1.0)
+    proposals = untraced_proposals()
     gone = in_log(proposals, 2)
     cut = in_log(proposals, 3, 2)
     kept = in_log(proposals, 5, term=2)
     tell(proposals, entries(2, 1, 2, 2, first=2), [b"a", b"b", b"c", b"d"])
     assert (gone, cut, kept) == ([], [], [(b"d",)])
     applied(proposals, 2, 1, 2, 2, first=2)
-    assert [type(outcome) for outcome in (*gone, *cut)] == [LeadershipLost] * 2
+    assert (gone, proposals.has_held_batches) == ([], True)
+    assert [type(outcome) for outcome in cut] == [LeadershipLost]
     assert kept == [(b"d",)]
 
 
 @pytest.mark.parametrize("known", list(product((False, True), repeat=4)), ids=str)
 def test_predicted_and_applied_results_each_reach_the_right_caller(known: tuple[bool, ...]) -> None:
-    proposals = Proposals(1.0)
+    proposals = untraced_proposals()
     counts = (1, 2, 1, 3)
     firsts = [2 + sum(counts[:number]) for number in range(4)]
     told = [in_log(proposals, first, count) for first, count in zip(firsts, counts, strict=True)]

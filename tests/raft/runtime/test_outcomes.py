@@ -4,7 +4,10 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+import pytest
+
 from raft import NotLeader, OutcomeUnknown, ReadRejected
+from raft.core.messages import CONTROL
 from raft.testing.servers import FAST_CONFIG, Servers, outcome, until
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
@@ -116,5 +119,50 @@ def test_an_isolated_node_reports_no_leader_and_growing_staleness(run: Run) -> N
             assert servers.machines[alone].position >= held
             servers.network.heal()
             await servers.applied([b"x", b"y"])
+
+    run(told())
+
+
+@pytest.mark.parametrize("copies", [0, 1, 2])
+def test_a_forwarded_proposal_gets_its_results_after_the_leader_fails(
+    run: Run, copies: int
+) -> None:
+    """It applies exactly once, however many followers the leader had replicated it to."""
+
+    async def told() -> None:
+        async with Servers("abc") as servers:
+            leader = await servers.wait_for_leader()
+            await servers[leader].propose([b"before"])
+            await servers.applied([b"before"])
+            other, origin = followers = [name for name in "abc" if name != leader]
+            holders = [leader, *followers[:copies]]
+            servers.machines[leader].apply_gate.shut()
+            servers.network.drop = lambda message: (
+                message.to not in holders and not isinstance(message, CONTROL)
+            )
+            proposal = asyncio.create_task(servers[origin].propose([b"x", b"y"]))
+            await until(
+                lambda: all(servers[name].status().last_index == 4 for name in holders),
+                "the batch is appended",
+            )
+            isolate(servers, leader)
+            servers.network.drop = lambda _message: False
+            assert await proposal == ((b"3:x", b"4:y") if copies else (b"4:x", b"5:y"))
+            await servers[origin].propose([b"after"])
+            await servers.applied([b"before", b"x", b"y", b"after"], other, origin)
+
+    run(told())
+
+
+def test_a_follower_that_only_gets_heartbeats_knows_that_it_is_behind(run: Run) -> None:
+
+    async def told() -> None:
+        async with Servers("abc") as servers:
+            leader = await servers.wait_for_leader()
+            follower = next(name for name in "abc" if name != leader)
+            servers.network.hold_bulk(leader, follower)
+            await servers[leader].propose([b"x"])
+            await servers.ticks(follower, T)
+            assert servers[follower].driver.latest_known_index == 2
 
     run(told())

@@ -125,7 +125,7 @@ def test_a_follower_limits_the_bytes_that_it_forwards_to_the_leader(run: Run) ->
             def lose_answers(message: Message) -> bool:
                 if isinstance(message, ProposeRequest):
                     sent.append(sum(map(len, message.commands)))
-                return isinstance(message, ProposeResponse)
+                return isinstance(message, ProposeResponse | AppendRequest)
 
             servers.network.drop = lose_answers
             tasks = ask(servers, follower, 150)
@@ -191,7 +191,7 @@ def test_a_proposal_that_times_out_before_it_is_forwarded_is_rejected(run: Run) 
             leader = await servers.wait_for_leader()
             await servers[leader].propose([b"first"])
             follower = next(name for name in "abc" if name != leader)
-            servers.network.drop = lambda message: isinstance(message, ProposeResponse)
+            servers.network.drop = lambda message: isinstance(message, AppendRequest)
             sent = ask(servers, follower, WINDOW // 1_000)
             await servers.ticks(follower, 1)
             behind = await asyncio.gather(*ask(servers, follower, 20, timeout_seconds=0.3))

@@ -259,3 +259,19 @@ def test_thousands_of_concurrent_proposals_at_a_follower_all_succeed(scenario: T
         await servers.hold(commands)
 
     scenario(story, RaftConfig(election_timeout_ms=1_000, disk_stall_ms=60_000))
+
+
+def test_followers_notice_that_an_idle_leader_has_disconnected(run: Run, tmp_path: Path) -> None:
+
+    async def scenario() -> None:
+        servers = RealServers(tmp_path, replace(PATIENT, election_timeout_ms=500))
+        await servers.open()
+        leader = await servers.wait_for_leader()
+        servers.running[leader].driver.stop()  # so that it can't transfer its leadership
+        servers.roles.clear()
+        await servers.stop(leader)
+        await servers.wait_for_leader()
+        await servers.stop(*servers.running)
+        assert servers.roles[0].reason == "leader disconnected"
+
+    run(scenario())

@@ -163,26 +163,18 @@ def test_a_proposal_at_an_isolated_leader_has_an_unknown_outcome(run: Run) -> No
     run(scenario())
 
 
-def test_a_proposal_lost_in_forwarding_has_an_unknown_outcome_and_is_not_resent(run: Run) -> None:
+@pytest.mark.parametrize("lost", [ProposeRequest, ProposeResponse])
+def test_a_proposal_applies_once_if_a_forwarding_message_is_lost(run: Run, lost: type) -> None:
 
     async def scenario() -> None:
-        async with Servers("abc", config=IMPATIENT) as servers:
+        async with Servers("abc") as servers:
             leader = await servers.wait_for_leader()
             follower = next(name for name in "abc" if name != leader)
-            for lost, effect in ((ProposeRequest, []), (ProposeResponse, [b"ProposeResponse"])):
-                seen: list[str] = []
-
-                def drop(message: object, lost: type = lost, seen: list[str] = seen) -> bool:
-                    if isinstance(message, ProposeRequest):
-                        seen.append("request")
-                    return isinstance(message, lost)
-
-                servers.network.drop = drop
-                error = await outcome(servers[follower].propose([lost.__name__.encode()]))
-                assert isinstance(error, OutcomeUnknown)
-                assert seen == ["request"]
-                await servers.applied(effect, leader)
-            servers.network.drop = lambda _message: False
+            once = iter([True])
+            servers.network.drop = lambda message: isinstance(message, lost) and next(once, False)
+            assert await servers[follower].propose([b"x"]) == (b"2:x",)
+            await servers[follower].propose([b"y"])
+            await servers.applied([b"x", b"y"])
 
     run(scenario())
 

@@ -25,6 +25,7 @@ from raft.runtime.inbox import Inbox, Task
 from raft.runtime.proposals import FORWARDED_MAX, Batch, Proposals
 from raft.runtime.reads import Read, Reads
 from raft.testing.scripts.cluster import entries
+from tests.support.proposals import untraced_proposals
 
 
 class Told:
@@ -70,7 +71,7 @@ def nobody_leads(_name: int) -> None:
 
 
 def test_a_batch_completes_when_its_last_entry_is_applied() -> None:
-    proposals = Proposals(1.0)
+    proposals = untraced_proposals()
     told = Told()
     in_log(proposals, 1, 2, told=told, count=3)
     proposals.applied(applied(entries(1, 1, first=1)))
@@ -80,19 +81,27 @@ def test_a_batch_completes_when_its_last_entry_is_applied() -> None:
     assert proposals.waiting == 0
 
 
-def test_a_batch_overwritten_in_another_term_has_an_unknown_outcome() -> None:
-    proposals = Proposals(1.0)
+def test_a_batch_overwritten_in_another_term_is_queued_to_be_resent() -> None:
+    proposals = untraced_proposals()
     lost = Told()
     kept = Told()
     in_log(proposals, 1, 2, told=lost)
     in_log(proposals, 2, 3, told=kept, term=2)
     proposals.applied(applied(entries(2, 2, first=2)))
-    assert lost.error is LeadershipLost
+    assert (lost.outcomes, proposals.has_held_batches) == ([], True)
     assert kept.outcomes == [(b"3",)]
 
 
+def test_a_partly_committed_batch_has_an_unknown_outcome_and_is_not_resent() -> None:
+    proposals = untraced_proposals()
+    told = Told()
+    in_log(proposals, 1, 2, told=told, count=2)
+    proposals.applied(applied(entries(1, 2, first=2)))
+    assert (told.error, proposals.waiting) == (LeadershipLost, 0)
+
+
 def test_a_proposal_has_an_unknown_outcome_if_a_snapshot_replaces_its_entries() -> None:
-    proposals = Proposals(1.0)
+    proposals = untraced_proposals()
     told = Told()
     in_log(proposals, 1, 2, told=told)
     in_log(proposals, 2, 9, told=Told())
@@ -102,7 +111,7 @@ def test_a_proposal_has_an_unknown_outcome_if_a_snapshot_replaces_its_entries() 
 
 def test_a_pending_proposal_fails_when_a_later_one_takes_its_log_index() -> None:
     """This happens when the entry is truncated and the node later becomes leader again."""
-    proposals = Proposals(1.0)
+    proposals = untraced_proposals()
     told = Told()
     later = Told()
     in_log(proposals, 1, 5, told=told)
@@ -112,7 +121,7 @@ def test_a_pending_proposal_fails_when_a_later_one_takes_its_log_index() -> None
 
 
 def test_the_response_to_a_forwarded_batch_reaches_its_caller() -> None:
-    proposals = Proposals(1.0)
+    proposals = untraced_proposals()
     told = {context: Told() for context in range(1, 5)}
     for context, outcome in told.items():
         proposals.forwarded(batch(context, outcome), "b")
@@ -129,7 +138,7 @@ def test_the_response_to_a_forwarded_batch_reaches_its_caller() -> None:
 
 
 def test_on_timeout_unsent_proposals_fail_and_sent_ones_have_an_unknown_outcome() -> None:
-    proposals = Proposals(1.0)
+    proposals = untraced_proposals()
     held = Told()
     sent = Told()
     handed = Told()
@@ -152,7 +161,7 @@ def test_on_timeout_unsent_proposals_fail_and_sent_ones_have_an_unknown_outcome(
 
 def test_a_proposal_refused_by_the_old_leader_is_retried_with_its_full_deadline() -> None:
     """The shorter timeout after a leader change only applies to the attempt that was in flight."""
-    proposals = Proposals(1.0)
+    proposals = untraced_proposals()
     told = Told()
     proposals.forwarded(refused := batch(1, told), "b")
     proposals.on_leader_change(5.0)
@@ -164,7 +173,7 @@ def test_a_proposal_refused_by_the_old_leader_is_retried_with_its_full_deadline(
 
 
 def test_a_broken_connection_fails_only_the_batches_forwarded_over_it() -> None:
-    proposals = Proposals(1.0)
+    proposals = untraced_proposals()
     gone = Told()
     there = Told()
     proposals.forwarded(batch(1, gone), "b")
@@ -175,7 +184,7 @@ def test_a_broken_connection_fails_only_the_batches_forwarded_over_it() -> None:
 
 
 def test_forwarded_batches_are_limited_in_number_and_bytes() -> None:
-    proposals = Proposals(1.0)
+    proposals = untraced_proposals()
     assert proposals.may_forward(500, 100)
     proposals.forwarded(Batch(1, (), Told(), 9.0, 0.0, size=60), "b")
     assert (proposals.may_forward(40, 100), proposals.may_forward(41, 100)) == (True, False)
@@ -194,7 +203,7 @@ def test_forwarded_batches_are_limited_in_number_and_bytes() -> None:
 
 def test_the_timeout_of_an_unsent_batch_names_its_cause() -> None:
     for leader, error in ((None, NotLeader), ("b", DeadlinePassed)):
-        proposals = Proposals(1.0)
+        proposals = untraced_proposals()
         told = Told()
         proposals.hold(batch(1, told, deadline=1.0))
         proposals.expire(1.0, leader)
@@ -202,7 +211,7 @@ def test_the_timeout_of_an_unsent_batch_names_its_cause() -> None:
 
 
 def test_on_shutdown_unsent_proposals_fail_and_sent_ones_have_an_unknown_outcome() -> None:
-    proposals = Proposals(1.0)
+    proposals = untraced_proposals()
     held = Told()
     sent = Told()
     handed = Told()

@@ -93,7 +93,7 @@ def test_every_message_is_classified_as_request_reply_or_neither() -> None:
     neither = {
         message.__name__ for message in KINDS.values() if message not in EXPECTS_REPLY | REPLIES
     }
-    assert neither == {"InstallSnapshot", "TimeoutNow", "PositionNotice"}
+    assert neither == {"InstallSnapshot", "TimeoutNow", "PositionNotice", "CancelRequest"}
     assert not EXPECTS_REPLY & REPLIES
     assert {
         VoteResponse,

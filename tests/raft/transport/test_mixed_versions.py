@@ -72,7 +72,7 @@ def test_peer_without_a_common_version_is_unreachable(
             world.transport("a").send((control_message("a", "b", 1),))
             await until(lambda: world.recorder("a").lost == ["b"], "the loss is reported")
             assert (
-                "the peer supports protocol versions '7 8'; this node supports '3'" in caplog.text
+                "the peer supports protocol versions '7 8'; this node supports '3 4'" in caplog.text
             )
             assert world.recorder("b").messages == []
 

@@ -5,7 +5,7 @@ from typing import Any, get_type_hints
 
 from hypothesis import strategies as st
 
-from raft.core.messages import AppendRequest, InstallSnapshot, Message, PositionNotice
+from raft.core.messages import LEASE_MS_MAX, AppendRequest, InstallSnapshot, Message, PositionNotice
 from raft.core.model import NUMBER_MAX, Boundary, Configuration, Entry, EntryKind, Member, Position
 from raft.transport.codec import KINDS
 
@@ -48,6 +48,7 @@ def append_requests(draw: st.DrawFn) -> AppendRequest:
         previous_term,
         entries,
         draw(counted),
+        draw(st.none() | st.tuples(*[st.none() | numbers for _ in entries])),
     )
 
 
@@ -80,7 +81,8 @@ def plain(message_class: type[Message]) -> st.SearchStrategy[Message]:
     }
     hints = get_type_hints(message_class)
     own = [field.name for field in fields(message_class) if field.name not in {"sender", "to"}]
-    columns = {name: numbers if name == "context" else by_type[hints[name]] for name in own}
+    by_name = {"context": numbers, "lease_ms": st.integers(0, LEASE_MS_MAX)}
+    columns = {name: by_name.get(name, by_type[hints[name]]) for name in own}
     return st.builds(message_class, sender=st.just(SENDER), to=st.just(TO), **columns)
 
 

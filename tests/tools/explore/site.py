@@ -241,8 +241,14 @@ class Site:
         state.tick_count = state.election_elapsed = state.heartbeat_elapsed = (
             state.transfer_elapsed
         ) = 0
-        state.reads.round = state.reads.confirmed = 0
+        state.reads.round = state.reads.confirmed = state.reads.reconfigured = 0
         state.recent_rounds.clear()
+        # An early election only releases votes and times out, and both of those are moves already.
+        state.promised_until = state.promised_round = 0
+        # The explorer doesn't forward proposals.
+        state.leader_labels = False
+        log = state.log
+        log.set_labels(log.first_index, [0] * (log.last_index - log.boundary.index))
         state.stall = Stall()
         state.positions = Positions()
         state.announced = (0, 0)

@@ -23,10 +23,11 @@ from raft.core.progress import Progress
 from raft.core.reads import ReadQueue
 from raft.core.state import State
 from raft.runtime.lease import Lease
+from raft.runtime.tracing import Tracer
 from raft.testing.sim.disk import Disk
 from raft.testing.sim.node import SimulatedNode
 from raft.testing.sim.world import ScheduleFailed, World
-from tests.tools.mutants import core_faults, disk_faults, lease_faults
+from tests.tools.mutants import core_faults, disk_faults, forwarding_faults, lease_faults
 
 Patch = tuple[object, str, object]
 
@@ -93,12 +94,8 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     Mutant(
         "follower commit",
-        "heartbeats announce the whole commit index, and followers take it up to their last index,"
-        " unverified",
-        (
-            (replication, "broadcast_heartbeat", core_faults.announce_the_whole_commit),
-            (follower, "on_heartbeat", core_faults.commit_unverified),
-        ),
+        "followers take a heartbeat's commit index up to their last index, unverified",
+        ((follower, "on_heartbeat", core_faults.commit_unverified),),
     ),
     Mutant(
         "any log",
@@ -336,6 +333,31 @@ MUTANTS: tuple[Mutant, ...] = (
         "lease after a transfer",
         "takes the lease up again when a transfer is given up",
         ((RaftNode, "round_for_lease", property(lease_faults.after_a_transfer)),),
+    ),
+    Mutant(
+        "votes during the lease",
+        "votes as soon as the leader seems dead",
+        ((RaftNode, "report_dead", lease_faults.vote_before_the_lease_expires),),
+    ),
+    Mutant(
+        "resends too early",
+        "resends a batch that the new leader could still commit",
+        ((Tracer, "scan", forwarding_faults.resend_in_a_new_term),),
+    ),
+    Mutant(
+        "resends after a snapshot",
+        "resends a batch that a snapshot may contain",
+        ((Tracer, "scan", forwarding_faults.overlook_snapshots),),
+    ),
+    Mutant(
+        "appends a stale batch",
+        "appends a batch that was forwarded in an earlier term",
+        ((leader, "on_propose", forwarding_faults.append_in_any_term),),
+    ),
+    Mutant(
+        "appends a canceled batch",
+        "appends a batch after agreeing to cancel it",
+        ((leader, "on_cancel", forwarding_faults.forget_cancellations),),
     ),
     Mutant(
         "half a quorum",

@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Any
 from unittest.mock import patch
 
-from raft.core import elections, follower, leader, quorum, replication, startup
+from raft.core import elections, follower, leader, quorum, startup
 from raft.core.log import RaftLog
 from raft.core.membership import (
     Change,
@@ -59,18 +59,6 @@ def commit_anywhere(log: RaftLog, index: int) -> bool:
     """Allow the commit index to decrease."""
     log.commit = min(index, log.last_index)
     return True
-
-
-_broadcast = replication.broadcast_heartbeat
-
-
-def announce_the_whole_commit(state: State) -> None:
-    """Send the commit index in heartbeats without capping it at the follower's match index."""
-    before = len(state.outbox.messages)
-    _broadcast(state)
-    for position, message in enumerate(state.outbox.messages[before:], before):
-        if isinstance(message, Heartbeat):
-            state.outbox.messages[position] = replace(message, commit=state.log.commit)
 
 
 def commit_unverified(state: State, message: Heartbeat) -> None:

@@ -29,14 +29,21 @@ def whole_timeout(config: RaftConfig) -> int:
 
 
 def no_margin(config: RaftConfig) -> int:
-    """Allow for tick granularity but not for clock drift."""
-    return (config.election_ticks - 2) * config.tick_ms * MS
+    """Don't allow for clock drift."""
+    return config.lease_ms * MS
+
+
+def vote_before_the_lease_expires(node: RaftNode, peer: str) -> None:
+    """Assume that a leader that seems dead can't be using its lease."""
+    if peer == node.leader:
+        node.state.leader_seems_dead = True
+        node.state.promised_until = 0
 
 
 def vote_after_the_start(state: State, **arguments: Any) -> None:
     """Let a node vote immediately after it starts."""
     _init(state, **arguments)
-    state.votes_suppressed_until = 0
+    state.votes_suppressed_until = state.promised_until = 0
 
 
 def catch_up_late_ticks(node: SimulatedNode) -> None:
