@@ -1,5 +1,6 @@
 """Tests that nodes recover automatically from full disks without losing acknowledged writes."""
 
+import base64
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
@@ -31,16 +32,21 @@ def disks(tmp_path: Path) -> Iterator[list[Path]]:
         ]
 
 
+def use_disk(node: Node, disk: Path, socket_directory: Path) -> None:
+    """Configure a node to keep its data on a disk."""
+    node.data_dir = disk / node.name
+    node.environ |= {
+        "KVORUM_DATA_DIR": str(node.data_dir),
+        "KVORUM_SOCKET_PATH": str(socket_directory / f"{node.name}.sock"),
+    }
+
+
 @pytest.fixture
 def cluster(tmp_path: Path, disks: list[Path], request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Start three nodes on separate disks. The fixture parameter supplies their settings."""
     made = Cluster(tmp_path, settings=RELAXED_TIMEOUTS | getattr(request, "param", {}))
     for node, disk in zip(made.nodes, disks, strict=True):
-        node.data_dir = disk / "data"
-        node.environ |= {
-            "KVORUM_DATA_DIR": str(node.data_dir),
-            "KVORUM_SOCKET_PATH": str(tmp_path / f"{node.name}.sock"),
-        }
+        use_disk(node, disk, tmp_path)
     try:
         made.start_all()
         yield made
@@ -51,7 +57,8 @@ def cluster(tmp_path: Path, disks: list[Path], request: pytest.FixtureRequest) -
 class Writers:
     """Writes unique keys to every node and records which were acknowledged or rejected."""
 
-    def __init__(self, nodes: list[Node]) -> None:
+    def __init__(self, nodes: list[Node], pause_seconds: float = 0.02) -> None:
+        self._pause_seconds = pause_seconds
         self.acknowledged: dict[str, bytes] = {}
         self.rejected: set[str] = set()
         self._stop = threading.Event()
@@ -65,9 +72,14 @@ class Writers:
         for thread in self._threads:
             thread.join()
 
+    def wait_for(self, count: int) -> None:
+        """Wait until ``count`` more writes have been acknowledged."""
+        target = len(self.acknowledged) + count
+        wait_until(lambda: len(self.acknowledged) >= target, "writes are acknowledged")
+
     def _write(self, node: Node) -> None:
         number = 0
-        while not self._stop.wait(0.02):
+        while not self._stop.wait(self._pause_seconds):
             number += 1
             key = f"{node.name}/{number}"
             value = f"{key}:".encode() * (VALUE_BYTES // (len(key) + 1))
@@ -90,16 +102,11 @@ def check_everything(cluster: Cluster, writers: Writers) -> None:
     assert writers.acknowledged
     for node in cluster.nodes:
         held = {
-            row["Key"]: row["ModifyIndex"]
+            row["Key"]: base64.b64decode(row["Value"])
             for row in requests.get(f"{node.url}/v1/kv/?recurse&consistent", timeout=30).json()
         }
-        assert not writers.acknowledged.keys() - held.keys()
+        assert not [key for key, value in writers.acknowledged.items() if held.get(key) != value]
         assert not writers.rejected & held.keys()
-    last = list(writers.acknowledged)[-20:]
-    assert all(
-        cluster.nodes[0].get(key, "raw&consistent").content == writers.acknowledged[key]
-        for key in last
-    )
     index = requests.post(f"{cluster.nodes[0].url}/v1/cluster/check", timeout=30).json()["index"]
     verdict = wait_until(
         lambda: next(
@@ -150,8 +157,7 @@ def test_nodes_recover_when_disk_space_returns(
             assert node.get("before", "raw&stale").content == b"1"
         if len(nodes) == 1:
             rest = [node for node in cluster.nodes if node not in nodes]
-            before = len(writers.acknowledged)
-            wait_until(lambda: len(writers.acknowledged) > before + 20, "the others go on")
+            writers.wait_for(20)
             rest[0].store("meanwhile", b"1")
         for file in ballast:
             file.unlink()
@@ -160,8 +166,7 @@ def test_nodes_recover_when_disk_space_returns(
                 node.ready,
                 f"{node.name} is ready again; its log ends with: {node.log()[-2000:]}",
             )
-        before = len(writers.acknowledged)
-        wait_until(lambda: len(writers.acknowledged) > before + 20, "writes are acknowledged again")
+        writers.wait_for(20)
     finally:
         writers.stop()
     assert [node.agent_pid() for node in nodes] == pids, "no process has ended"
@@ -170,6 +175,50 @@ def test_nodes_recover_when_disk_space_returns(
 
 
 SHORT_LOG = {"KVORUM_RAFT_SNAPSHOT_THRESHOLD_ENTRIES": "40", "KVORUM_RAFT_TRAILING_ENTRIES": "4"}
+
+
+def leave_room_in_files(node: Node) -> None:
+    """Write and delete a lot of data, so that every node's databases can be written in place.
+
+    As in a cluster that has run for a while, the first thing to fail on a full disk is then a new
+    file, in the middle of a checkpoint.
+    """
+    for number in range(8):
+        node.store(f"padding/{number}", bytes(400_000))
+    requests.delete(f"{node.url}/v1/kv/padding/?recurse", timeout=30).raise_for_status()
+
+
+@pytest.mark.full_form
+@pytest.mark.timeout(1200)
+def test_nodes_that_share_a_disk_survive_filling_it_repeatedly(tmp_path: Path) -> None:
+    """All nodes run out of space together, as with Docker Compose, so none can repair another.
+
+    Traffic is light because SQLite only resets its WAL if no write overlaps the checkpoint.
+    """
+    cluster = Cluster(tmp_path, settings=RELAXED_TIMEOUTS | SHORT_LOG)
+    with small_disk(tmp_path / "disk", 3 * DISK_MEBIBYTES) as disk, ExitStack() as stack:
+        for node in cluster.nodes:
+            use_disk(node, disk, tmp_path)
+        stack.callback(cluster.kill_all)
+        cluster.start_all()
+        url = cluster.leader().url
+        requests.put(f"{url}/v1/retention", json={"Bytes": 2**20}, timeout=30).raise_for_status()
+        writers = Writers(cluster.nodes, pause_seconds=0.15)
+        stack.callback(writers.stop)
+        for restart in [cluster.kill_all, cluster.stop_all] * 5:
+            leave_room_in_files(cluster.leader())
+            writers.wait_for(50)
+            ballast = fill(disk)
+            wait_until(lambda: sum(map(is_waiting, cluster.nodes)) >= 2, "the nodes pause", 120)
+            ballast.unlink()
+            cluster.wait_ready()
+            writers.wait_for(3)
+            restart()
+            cluster.start_all()
+            assert not [node.name for node in cluster.nodes if "failed its checksum" in node.log()]
+        writers.stop()
+        check_everything(cluster, writers)
+        assert not list(disk.glob("*/damaged-*"))
 
 
 @pytest.mark.parametrize("cluster", [SHORT_LOG], indirect=True)

@@ -12,11 +12,12 @@ CHUNK_BYTES = 64 * 1024
 
 
 @contextmanager
-def small_disk(mount_point: Path, mebibytes: int) -> Iterator[Path]:
+def small_disk(mount_point: Path, mebibytes: int, *, inodes: int = 10_000) -> Iterator[Path]:
     """Mount a tmpfs of the given size, or skip the test if mounting isn't permitted."""
     mount_point.mkdir(parents=True, exist_ok=True)
+    options = f"size={mebibytes}m,nr_inodes={inodes}"
     mounted = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", f"size={mebibytes}m", "tmpfs", str(mount_point)],
+        ["mount", "-t", "tmpfs", "-o", options, "tmpfs", str(mount_point)],
         capture_output=True,
         text=True,
         check=False,

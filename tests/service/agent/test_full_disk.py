@@ -19,6 +19,7 @@ from service.domain.commands import KvPut
 from service.errors import StateUnreadable
 from service.store.dbapi import dbapi2
 from service.store.disk import files
+from tests.support.small_disk import small_disk
 from tests.support.state_node import open_machine
 
 
@@ -63,6 +64,16 @@ def test_sqlite_backup_error_is_recognized_as_a_full_disk(
         with pytest.raises(StorageFull), translate_errors("copy the state", tmp_path):
             machine.store._connection.backup(target)
     machine.store.close()
+
+
+def test_running_out_of_inodes_is_recognized_as_a_full_disk(tmp_path: Path) -> None:
+    """SQLite only reports that it's "unable to open database file" if it can't create its WAL."""
+    with small_disk(tmp_path, 8, inodes=20) as disk:
+        open_machine(disk).close()
+        for number in range(os.statvfs(disk).f_favail):
+            (disk / f"ballast-{number}").touch()
+        with pytest.raises(StorageFull), translate_errors("open the state", disk):
+            open_machine(disk)
 
 
 def test_other_io_errors_are_not_reported_as_a_full_disk(

@@ -1,5 +1,8 @@
 """Crash recovery at every system call that modifies the state, the Raft log, or snapshots."""
 
+import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -62,6 +65,24 @@ def test_crash_in_checkpoint_or_compaction_loses_nothing(library: Path) -> None:
 def test_crash_during_snapshot_install_leaves_a_whole_state(library: Path) -> None:
     """The state and the log must be either both old or both new."""
     assert around(library, RECEIVER, Arrive) == []
+
+
+@pytest.mark.parametrize("operation", ["checkpoint", "save_snapshot", "install", "rewrite"])
+def test_running_out_of_space_at_any_point_loses_nothing(library: Path, operation: str) -> None:
+    """The state accepts more writes once there's space, and is intact after a restart."""
+    stride = 1 if operation == "checkpoint" else by_form(full=1, short=7)
+    with workspace_directory() as directory:
+        recorder = {
+            "LD_PRELOAD": str(library),
+            "RECORD_DIRECTORY": directory,
+            "RECORD_TO": os.devnull,
+        }
+        subprocess.run(
+            [sys.executable, "-m", "tests.support.no_space", operation, directory, str(stride)],
+            env=os.environ | recorder,
+            cwd=Path(__file__).parents[3],
+            check=True,
+        )
 
 
 @pytest.mark.parametrize(

@@ -1,9 +1,11 @@
-/* An LD_PRELOAD library that records file operations under a directory and can make a sync fail.
+/* An LD_PRELOAD library that records file operations under a directory and can make them fail.
  *
  * Environment variables:
  *   RECORD_DIRECTORY   absolute path of the directory; files outside it are ignored
  *   RECORD_TO          output file
  *   RECORD_FAIL_SYNC   1-based number of the sync that fails with EIO; all others succeed
+ *
+ * The process can also simulate a full disk by calling fill_disk_after().
  *
  * Each record is a 40-byte header (kind, three padding bytes, descriptor, offset, length, path size,
  * data size) in native byte order, followed by the path and the data. recording.py parses them.
@@ -19,6 +21,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <sys/statvfs.h>
 #include <sys/types.h>
 #include <unistd.h>
 
@@ -39,6 +42,7 @@ static int output = -1;
 static const char *directory;
 static size_t directory_bytes;
 static long fail_sync, syncs;
+static long operations_left = -1, rejections;
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 
 #define REAL(result, name, ...) \
@@ -74,6 +78,38 @@ static void put(char kind, int descriptor, int64_t offset, int64_t length, const
     if (data_bytes) write_out(data, data_bytes);
 }
 
+/* Allow this many more operations that may need space, and fail the rest with ENOSPC. Pass -1 to
+ * remove the limit. Returns the number of operations that failed since the previous call. */
+int fill_disk_after(int operations) {
+    pthread_mutex_lock(&lock);
+    int rejected = rejections;
+    operations_left = operations;
+    rejections = 0;
+    pthread_mutex_unlock(&lock);
+    return rejected;
+}
+
+static int out_of_space(void) {
+    pthread_mutex_lock(&lock);
+    int full = operations_left == 0;
+    if (operations_left > 0) operations_left--;
+    rejections += full;
+    pthread_mutex_unlock(&lock);
+    if (full) errno = ENOSPC;
+    return full;
+}
+
+static int cannot_create(const char *path, int flags) {
+    return inside(path) && flags & O_CREAT && access(path, F_OK) && out_of_space();
+}
+
+int statvfs64(const char *path, struct statvfs64 *result) {
+    REAL(int, statvfs64, const char *, struct statvfs64 *);
+    int failed = real_statvfs64(path, result);
+    if (!failed && inside(path) && rejections) result->f_bavail = 0;
+    return failed;
+}
+
 static int opened(int descriptor, const char *path, int flags) {
     if (descriptor < 0 || !inside(path)) return descriptor;
     if (descriptor >= DESCRIPTORS) abort();
@@ -91,6 +127,7 @@ static int opened(int descriptor, const char *path, int flags) {
         va_start(rest, flags); \
         mode_t mode = va_arg(rest, mode_t); \
         va_end(rest); \
+        if (cannot_create(path, flags)) return -1; \
         return opened(real_##name(path, flags, mode), path, flags); \
     }
 OPEN(open)
@@ -103,6 +140,7 @@ OPEN(open64)
         va_start(rest, flags); \
         mode_t mode = va_arg(rest, mode_t); \
         va_end(rest); \
+        if (cannot_create(path, flags)) return -1; \
         return opened(real_##name(at, path, flags, mode), path, flags); \
     }
 OPENAT(openat)
@@ -122,6 +160,7 @@ int close(int descriptor) {
 ssize_t write(int descriptor, const void *bytes, size_t count) {
     REAL(ssize_t, write, int, const void *, size_t);
     if (!known(descriptor)) return real_write(descriptor, bytes, count);
+    if (out_of_space()) return -1;
     pthread_mutex_lock(&lock);
     int64_t before = lseek(descriptor, 0, SEEK_CUR);
     int append = fcntl(descriptor, F_GETFL) & O_APPEND;
@@ -136,6 +175,7 @@ ssize_t write(int descriptor, const void *bytes, size_t count) {
     ssize_t name(int descriptor, const void *bytes, size_t count, offset_type offset) { \
         REAL(ssize_t, name, int, const void *, size_t, offset_type); \
         if (!known(descriptor)) return real_##name(descriptor, bytes, count, offset); \
+        if (out_of_space()) return -1; \
         pthread_mutex_lock(&lock); \
         ssize_t written = real_##name(descriptor, bytes, count, offset); \
         if (written > 0) put('w', descriptor, offset, 0, NULL, bytes, written); \
@@ -184,11 +224,13 @@ SYNC(fdatasync)
 
 int rename(const char *path, const char *to) {
     REAL(int, rename, const char *, const char *);
+    if (inside(path) && out_of_space()) return -1;
     NAMES(real_rename(path, to), 'r', -1, 0, 0, path, to, strlen(to))
 }
 
 int renameat(int from, const char *path, int into, const char *to) {
     REAL(int, renameat, int, const char *, int, const char *);
+    if (inside(path) && out_of_space()) return -1;
     NAMES(real_renameat(from, path, into, to), 'r', -1, 0, 0, path, to, strlen(to))
 }
 
@@ -204,5 +246,6 @@ int unlinkat(int at, const char *path, int flags) {
 
 int mkdir(const char *path, mode_t mode) {
     REAL(int, mkdir, const char *, mode_t);
+    if (inside(path) && out_of_space()) return -1;
     NAMES(real_mkdir(path, mode), 'd', -1, 0, 0, path, NULL, 0)
 }
