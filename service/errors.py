@@ -89,6 +89,10 @@ class StateFileCorrupt(StateUnreadable):
     """The state file is corrupt, missing, or unverifiable, and none of it can be trusted."""
 
 
+class StateFileDetached(StateUnreadable):
+    """The open state was deleted or replaced, so only existing connections can still read it."""
+
+
 class DataTooOld(StateUnreadable):
     """A state file, Raft snapshot, or log entry predates the baseline feature level."""
 

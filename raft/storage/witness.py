@@ -7,8 +7,10 @@ write a sequence number and copies it to ``log.witness`` once the write is durab
 behind the witness has lost data or been rolled back.
 
 The file is memory-mapped, so an update takes a microsecond and no system call. It survives a
-process crash but may lag after a power loss. It can never be ahead, because the log is fsynced
+process crash but may lag after a power loss. It's never ahead of an intact log, which is fsynced
 first. A missing or corrupt witness file is ignored.
+
+The mapping also reveals when an older copy of the directory is written over the open files.
 """
 
 import mmap
@@ -42,8 +44,11 @@ class Witness:
             self._memory = mmap.mmap(file, _BYTES)
         finally:
             os.close(file)
-        number, checksum = _RECORD.unpack_from(self._memory)
-        self.number: int = number if checksum == _checksum(number) else 0
+        self.number = self._read()
+
+    def was_rolled_back(self) -> bool:
+        """Return whether another program has overwritten the file with an older copy."""
+        return 0 < self._read() < self.number
 
     def acknowledge(self, number: int) -> None:
         """Store the sequence number of the log's last durable write, without syncing this file."""
@@ -52,7 +57,14 @@ class Witness:
 
     def close(self) -> None:
         """Release the file. Idempotent."""
+        # Touching the mapping of a file that was truncated would crash the process.
+        if not self._memory.closed and self._memory.size() and self.was_rolled_back():
+            self.acknowledge(self.number)  # so that the old log is rejected when it's reopened
         self._memory.close()
+
+    def _read(self) -> int:
+        number, checksum = _RECORD.unpack_from(self._memory)
+        return int(number) if checksum == _checksum(number) else 0
 
 
 def read_sequence(directory: Path) -> int:

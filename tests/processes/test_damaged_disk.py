@@ -4,6 +4,7 @@ A node repairs itself from its log or its peers when that's safe, and stops serv
 """
 
 import base64
+import gzip
 import shutil
 import subprocess
 import time
@@ -338,6 +339,23 @@ def test_a_node_started_from_an_old_data_directory_is_repaired_by_its_peers(
         wait_until(lambda member=member: is_idle(member.pids()), f"{member.name} has no busy loop")
 
 
+def test_a_running_node_whose_files_are_overwritten_repairs_itself(cluster: Cluster) -> None:
+    """The node notices without any further writes, and rejoins under a new ID."""
+    node = cluster.followers()[0]
+    old = node.status()["node"]["id"]
+    backup = cluster.directory / "backup"
+    node.store("host", b"old")
+    with node.paused():
+        shutil.copytree(node.data_dir, backup, ignore=shutil.ignore_patterns("*.sock"))
+    node.store("host", b"new")
+    wait_until(lambda: node.get("host", "raw&stale").content == b"new", "the node has the write")
+    with node.paused():
+        shutil.copytree(backup, node.data_dir, dirs_exist_ok=True)
+    assert node.get("host", "raw&consistent").content != b"old"
+    wait_until(lambda: is_voter_again(cluster, node, old), "it votes again")
+    check_everything(cluster)
+
+
 def test_two_damaged_nodes_of_three_do_not_repair_themselves(cluster: Cluster) -> None:
     """Without a healthy quorum, the corrupt data may be the last copy.
 
@@ -378,3 +396,14 @@ def test_a_node_whose_data_are_deleted_is_not_ready(tmp_path: Path) -> None:
         )
         assert "log.db was deleted" in node.status()["node"]["waits_for"]
         assert node.status()["node"]["condition"] == "data-deleted"
+
+
+def test_a_node_whose_state_is_deleted_rejects_writes_but_saves_snapshots(tmp_path: Path) -> None:
+    with running(tmp_path, 1) as alone:
+        node = alone.leader()
+        node.store("before", MARK)
+        (node.data_dir / "state-1.db").unlink()
+        wait_until(lambda: "Rescue deleted" in node.unready_reason(), "it explains what to do")
+        assert node.put("after", b"1").status_code == 500
+        snapshot = requests.get(f"{node.url}/v1/snapshot?stale", timeout=30)
+        assert MARK in gzip.decompress(snapshot.content)

@@ -5,6 +5,7 @@ Installing a Raft snapshot creates the next generation and then points ``CURRENT
 never reused, because SQLite could otherwise apply an old write-ahead log to the new file.
 """
 
+import os
 import re
 import shutil
 from collections.abc import Iterator
@@ -49,6 +50,28 @@ def rewrite_path(data_dir: Path) -> Path:
 def checksums_path(state: Path) -> Path:
     """Return the path of the checksums for a state file."""
     return state.with_name(state.name + "-sums")
+
+
+class OpenFiles:
+    """The identities of a state file and its SQLite companions, which a connection must have open.
+
+    :raises StateUnreadable: if one of the files is missing.
+    """
+
+    def __init__(self, state: Path) -> None:
+        paths = [state.with_name(state.name + suffix) for suffix in ("", "-wal", "-shm")]
+        with wrap_os_errors(f"{state} can't be opened"):
+            self._originals = {path: path.stat() for path in paths}
+
+    def find_detached(self) -> Path | None:
+        """Return the path of a file that has been deleted, moved, or replaced, if there is one."""
+        for path, original in self._originals.items():
+            try:
+                if not os.path.samestat(original, path.stat()):
+                    return path
+            except (FileNotFoundError, NotADirectoryError):
+                return path
+        return None
 
 
 def read_current(data_dir: Path) -> int | None:

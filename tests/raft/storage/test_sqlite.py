@@ -14,6 +14,7 @@ from raft.core.model import Boundary, Entry, EntryKind, HardState
 from raft.errors import (
     DirectoryLocked,
     InvariantViolation,
+    StorageCorrupt,
     StorageDetached,
     StorageError,
     StorageFailed,
@@ -289,3 +290,21 @@ def test_write_fails_after_the_files_are_replaced(store: SqliteLog, tmp_path: Pa
         store.put("record", b"value")
     with pytest.raises(StorageDetached, match=r"log\.db was replaced"):
         store.check_in_place()
+
+
+@pytest.mark.parametrize("is_idle", [False, True])
+def test_log_that_is_overwritten_while_open_is_rejected(
+    store: SqliteLog, tmp_path: Path, is_idle: bool
+) -> None:
+    """Unlike rsync, cp writes into the existing files. Reopening them doesn't hide the loss."""
+    store.put("record", b"old")
+    backup = {path: path.read_bytes() for path in tmp_path.iterdir()}
+    store.put("record", b"new")
+    for path, content in backup.items():
+        path.write_bytes(content)
+    if not is_idle:
+        with pytest.raises(StorageCorrupt, match="overwritten with an older copy"):
+            store.put("another", b"value")
+    store.close()
+    with pytest.raises(StorageCorrupt):
+        SqliteLog(tmp_path)
