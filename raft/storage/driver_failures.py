@@ -37,14 +37,9 @@ _CODES = {
 }
 """Result codes by error message, for online backup errors, which don't carry a code."""
 _SHARED_MEMORY_SIZE = 4874
-"""SQLITE_IOERR_SHMSIZE: the -shm file couldn't grow.
-
-This always counts as a full disk, since cleaning up after the error may already have freed space.
-The file holds no durable data, so retrying is safe whatever the cause.
-"""
+"""SQLITE_IOERR_SHMSIZE: the -shm file couldn't grow, possibly because the disk is full."""
 _FREE_BYTES_MIN = 1024 * 1024
-_FREE_INODES_MIN = 16
-"""SQLite doesn't say why it couldn't create a file. Below either limit, we assume a full disk."""
+"""A disk with less free space than this is considered full."""
 
 DRIVER_ERRORS: tuple[type[Exception], ...] = (DBAPIError, dbapi2.Error, OSError, UnicodeDecodeError)
 """Exceptions that a database call can raise on an I/O error or a corrupt file.
@@ -77,11 +72,7 @@ def translate_driver_error(
         return StorageCorrupt(operation, cause, RESTORE_HINT)
     if opening and code in {_BUSY, _LOCKED}:
         return DirectoryLocked(operation, cause, "another process has the file open; stop it first")
-    if (
-        code == _FULL
-        or extended_code == _SHARED_MEMORY_SIZE
-        or (code == _CANTOPEN and _is_full(path.parent))
-    ):
+    if code == _FULL or (extended_code == _SHARED_MEMORY_SIZE and _is_full(path.parent)):
         return StorageFull(operation, cause, space_hint(path))
     if code in {_PERM, _READONLY, _CANTOPEN}:
         return StorageFailed(operation, cause, access_hint(path))
@@ -89,10 +80,5 @@ def translate_driver_error(
 
 
 def _is_full(directory: Path) -> bool:
-    try:
-        stats = os.statvfs(directory)
-    except OSError:
-        return False
-    # File systems without an inode limit, such as Btrfs, report a total of 0.
-    lacks_inodes = stats.f_files > 0 and stats.f_favail < _FREE_INODES_MIN
-    return lacks_inodes or stats.f_bavail * stats.f_frsize < _FREE_BYTES_MIN
+    stats = os.statvfs(directory)
+    return stats.f_bavail * stats.f_frsize < _FREE_BYTES_MIN

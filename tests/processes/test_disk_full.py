@@ -209,7 +209,12 @@ def test_nodes_that_share_a_disk_survive_filling_it_repeatedly(tmp_path: Path) -
             leave_room_in_files(cluster.leader())
             writers.wait_for(50)
             ballast = fill(disk)
-            wait_until(lambda: sum(map(is_waiting, cluster.nodes)) >= 2, "the nodes pause", 120)
+            # Keep filling, because a node that pauses frees some space by closing its files.
+            wait_until(
+                lambda: fill(disk) and sum(map(is_waiting, cluster.nodes)) >= 2,
+                "a majority of the nodes pause",
+                120,
+            )
             ballast.unlink()
             cluster.wait_ready()
             writers.wait_for(3)

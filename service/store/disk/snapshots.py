@@ -78,8 +78,9 @@ class FileCapture:
                 self._connection.backup(target)
                 actual = tuple(target.execute(statements.META).fetchone()[:2])
         except engine.DATABASE_ERRORS as error:
+            cause = engine.find_cause(error, copy)  # before removing the copy frees up space
             files.remove(copy)
-            raise engine.wrap_error(f"the state can't be copied to {copy}", error) from error
+            raise engine.wrap_error(f"the state can't be copied to {copy}", error) from cause
         if actual != (self.index, self.term):
             files.remove(copy)
             raise StateUnreadable(

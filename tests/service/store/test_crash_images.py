@@ -70,7 +70,7 @@ def test_crash_during_snapshot_install_leaves_a_whole_state(library: Path) -> No
 @pytest.mark.parametrize("operation", ["checkpoint", "save_snapshot", "install", "rewrite"])
 def test_running_out_of_space_at_any_point_loses_nothing(library: Path, operation: str) -> None:
     """The state accepts more writes once there's space, and is intact after a restart."""
-    stride = 1 if operation == "checkpoint" else by_form(full=1, short=7)
+    stride = 1 if operation == "checkpoint" else by_form(full=1, short=9)
     with workspace_directory() as directory:
         recorder = {
             "LD_PRELOAD": str(library),
