@@ -9,6 +9,7 @@
     ├── UpgradeNeeded             the next log entry requires a newer version
     ├── StateUnreadable           the state file can't be opened
     │   ├── DataTooOld            the data predates the baseline feature level
+    │   ├── StateFileDetached         the open state file was deleted or replaced
     │   └── StateFileCorrupt          the state file is corrupt
     ├── ForeignDirectory          the data directory belongs to another node
     ├── FormationFailed           members are incompatible, or a node name is in use
