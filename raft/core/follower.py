@@ -46,7 +46,7 @@ def on_append(state: State, message: AppendRequest) -> None:
 
     :raises LogDiverged: if the leader's log conflicts with locally committed entries.
     """
-    state.leader_labels = message.labels is not None
+    state.has_fast_failover = message.labels is not None
     if state.installing is not None or state.is_starting:
         # Entries can't be stored during a snapshot install or the startup check. The leader will
         # retry.
@@ -114,16 +114,13 @@ def on_heartbeat(state: State, message: Heartbeat) -> None:
 
     Only entries known to match the leader's log are committed.
     """
-    state.leader_labels = message.lease_ms > 0  # one protocol version introduced both
+    state.has_fast_failover = message.lease_ms > 0
     if state.is_starting:
         return  # the startup check is still pending
     state.record_round(message.round)
     if message.round > state.promised_round:  # a lease starts when its round is first sent
         state.promised_round = message.round
-        config = state.config
-        state.promise_not_to_vote(
-            config.ticks_covering(message.lease_ms) if message.lease_ms else config.election_ticks
-        )
+        state.promise_not_to_vote(state.config.ticks_covering(message.lease_ms))
     state.log.commit_to(min(message.commit, max(state.verified, state.log.commit)))
     state.send(HeartbeatResponse(state.node_id, message.sender, state.term, message.round))
 

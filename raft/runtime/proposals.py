@@ -8,8 +8,7 @@ A batch of commands is in one of three states:
   rejects it as retryable or the log proves that it was lost (:mod:`raft.runtime.tracing`). Its
   results come from the leader or the local state machine, whichever is first.
 * *appended*: in the local log. It succeeds if the entries applied at its indexes have the expected
-  term, and is resent if none of them do. If the :data:`Predict` hook predicts its results, it
-  completes as soon as it commits.
+  term. If the :data:`Predict` hook predicts its results, it completes as soon as it commits.
 
 Every batch completes exactly once. After a leader change, a forwarded batch waits for the log to
 settle it. Appended batches, and forwarded ones that can't be traced, get at most one more election
@@ -79,6 +78,7 @@ class Batch:
     :ivar attempt_deadline: an extra deadline set if the leader changes while the batch is in
         flight. It's cleared on retry.
     :ivar term: the term in which it was forwarded or appended.
+    :ivar any_leader: whether to resend it if this node appended it and another leader replaced it.
     :ivar measured_from: the submission time according to :func:`time.monotonic`, since the event
         loop's clock can be too coarse for metrics.
     """
@@ -91,6 +91,7 @@ class Batch:
     size: int = 0
     attempt_deadline: float = math.inf
     term: int = 0
+    any_leader: bool = False
     measured_from: float = field(default_factory=time.monotonic)
 
     def is_late(self, now: float) -> bool:
@@ -315,16 +316,16 @@ class Proposals:
         while self._in_log:
             pending = self._in_log[0]
             if pending.is_lost(applied):
-                self._resend(self._in_log.popleft().batch)
+                self._on_replaced(self._in_log.popleft().batch)
             elif (outcome := pending.collect(applied)) is not None:
                 self._complete(self._in_log.popleft().batch, outcome)
             else:
                 return
 
-    def _resend(self, batch: Batch) -> None:
-        if batch.commands:
+    def _on_replaced(self, batch: Batch) -> None:
+        if batch.any_leader:
             self.hold(batch)
-        else:  # a membership change, or a batch that its follower will resend
+        else:
             batch.on_done(LeadershipLost("another leader's entry replaced the proposal"))
 
     def _complete(self, batch: Batch, outcome: tuple[bytes, ...] | RaftError) -> None:

@@ -43,7 +43,7 @@ class Tracer:
     def begin(self, context: int) -> None:
         """Trace a batch that was just forwarded, unless the leader is too old to label it."""
         state = self._node.state
-        if state.leader_labels:
+        if state.has_fast_failover:
             checked = max(state.log.commit, state.verified)  # these entries predate the batch
             cancel_at_tick = state.tick_count + state.config.election_ticks
             self._traces[context] = _Trace(state.term, checked, cancel_at_tick)

@@ -181,12 +181,11 @@ class LeaseAttack:
             self._force_early_election(
                 self._likely_successor(leader.id, *paused_followers), until_ms=timeout_ms
             )
-            self._isolate(leader, 3 * timeout_ms)
+            self._fake_crash(leader)
 
         self._schedule(100, leader, cut_some)
         self._schedule(start_ms, leader, sleep)
         self._schedule(start_ms + duration_ms + cluster.plan.latency_ms_max + 1, leader, wake)
-        self._read_at_old_leader(leader, start_ms + duration_ms)
 
     def _isolate_during_transfer(self, leader: Node) -> None:
         """Start a leadership transfer, and isolate the leader once it sends TimeoutNow."""

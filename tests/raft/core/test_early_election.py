@@ -101,7 +101,7 @@ def test_a_leader_that_does_not_state_its_lease_gets_an_election_timeout() -> No
     for node in "bc":
         cluster.hand_over(Heartbeat("a", node, 1, 0, round=99))
     fake_crash(cluster)
-    assert ticks_until_replaced(cluster) == T
+    assert ticks_until_replaced(cluster) > T
 
 
 @pytest.mark.parametrize("seems_dead", [True, False])

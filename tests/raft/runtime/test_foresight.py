@@ -348,8 +348,7 @@ def test_a_proposal_never_gets_the_predicted_result_of_an_entry_of_another_term(
     tell(proposals, entries(2, 1, 2, 2, first=2), [b"a", b"b", b"c", b"d"])
     assert (gone, cut, kept) == ([], [], [(b"d",)])
     applied(proposals, 2, 1, 2, 2, first=2)
-    assert (gone, proposals.has_held_batches) == ([], True)
-    assert [type(outcome) for outcome in cut] == [LeadershipLost]
+    assert [type(outcome) for outcome in (*gone, *cut)] == [LeadershipLost] * 2
     assert kept == [(b"d",)]
 
 

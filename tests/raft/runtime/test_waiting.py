@@ -81,23 +81,27 @@ def test_a_batch_completes_when_its_last_entry_is_applied() -> None:
     assert proposals.waiting == 0
 
 
-def test_a_batch_overwritten_in_another_term_is_queued_to_be_resent() -> None:
+def test_a_batch_overwritten_in_another_term_has_an_unknown_outcome() -> None:
     proposals = untraced_proposals()
     lost = Told()
     kept = Told()
     in_log(proposals, 1, 2, told=lost)
     in_log(proposals, 2, 3, told=kept, term=2)
     proposals.applied(applied(entries(2, 2, first=2)))
-    assert (lost.outcomes, proposals.has_held_batches) == ([], True)
+    assert lost.error is LeadershipLost
     assert kept.outcomes == [(b"3",)]
 
 
-def test_a_partly_committed_batch_has_an_unknown_outcome_and_is_not_resent() -> None:
+def test_a_batch_for_any_leader_is_only_resent_if_none_of_it_has_committed() -> None:
     proposals = untraced_proposals()
     told = Told()
-    in_log(proposals, 1, 2, told=told, count=2)
+    partial, lost = batch(1, told, count=2), batch(2, Told(), count=2)
+    for first, pending in ((2, partial), (4, lost)):
+        pending.any_leader = True
+        proposals.appended(Appended("a", pending.context, first, 2, 1), pending)
     proposals.applied(applied(entries(1, 2, first=2)))
-    assert (told.error, proposals.waiting) == (LeadershipLost, 0)
+    assert told.error is LeadershipLost
+    assert (proposals.next_held(), proposals.waiting) == (lost, 0)
 
 
 def test_a_proposal_has_an_unknown_outcome_if_a_snapshot_replaces_its_entries() -> None:
