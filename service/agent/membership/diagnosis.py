@@ -17,6 +17,7 @@ CLOCK_SECONDS_MAX = 10.0
 PEER_ERROR_CHARACTERS_MAX = 300
 REPEAT_SECONDS = 60.0
 UNKNOWN_HOST = "its host name can't be resolved"
+EMPTY_DISK = "it lost its data and is waiting to join with an empty disk"
 OTHER_NODE = "a different node is responding at this address"
 
 

@@ -30,7 +30,7 @@ from raft.runtime.server import RaftServer
 from raft.transport.http_response import Origin
 from raft.transport.resolver import Resolver
 from service.agent.membership import diagnosis
-from service.agent.membership.bootstrap import REQUEST_TIMEOUT_SECONDS
+from service.agent.membership.bootstrap import REQUEST_TIMEOUT_SECONDS, fetch_hellos
 from service.agent.membership.shared_names import resolve_address
 from service.agent.peer_calls import Call, ErrorResponse, PeerRoute
 from service.certificates.naming import ANY_NODE
@@ -125,6 +125,8 @@ class Discovery:
         self._duplicate_processes: set[str] = set()
         self._silent_since: dict[NodeId, float] = {}
         self._failures: dict[str, str] = {}
+        self._without_raft: set[str] = set()  # addresses of nodes that aren't running Raft
+        self._empty_nodes: set[str] = set()  # names of nodes that have no data
         self._clocks = diagnosis.Clocks()
         self._next_transfer_at = 0.0
         self._is_urgent = False
@@ -205,9 +207,11 @@ class Discovery:
             address for member_addresses in candidates.values() for address in member_addresses
         }
         self._failures.clear()
+        self._without_raft.clear()
         responses, _ = await asyncio.gather(
             self._announce(addresses), self._try_seeds(others, tried=addresses)
         )
+        await self._identify_empty_nodes()
         warnings = [
             self._locate(member, announced.get(member.id), candidates[member], responses)
             for member in others
@@ -362,6 +366,8 @@ class Discovery:
             return ""
         timestamp = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(since))
         cause = self._failures.get(address, diagnosis.OTHER_NODE)
+        if member.name in self._empty_nodes:
+            cause = diagnosis.EMPTY_DISK
         return f"{member.name} at {address} has been unreachable since {timestamp} ({cause})"
 
     def _is_unreachable(self, member: Member) -> bool:
@@ -391,6 +397,15 @@ class Discovery:
 
         if self._server.leader is None or any(member.id in self._silent_since for member in others):
             await asyncio.gather(*map(send, self._seeds))
+
+    async def _identify_empty_nodes(self) -> None:
+        """Find out which of the nodes that aren't running Raft have no data.
+
+        A pod that loses its volume also gets a new address. Its old address then times out, which
+        would otherwise look like a network problem.
+        """
+        hellos = await fetch_hellos(self._call, self._without_raft)
+        self._empty_nodes = {hello.name for hello in hellos if hello and hello.cluster is None}
 
     async def _try_reported_addresses(self, responses: Responses, tried: set[str]) -> None:
         """Try unreachable members at the addresses where other members reached them."""
@@ -426,6 +441,8 @@ class Discovery:
                 responses[address] = response
             except ErrorResponse as error:
                 self._failures[address] = diagnosis.quote_peer_error(error.text)
+                if error.status == 503:
+                    self._without_raft.add(address)
             except (OSError, ValueError) as error:
                 self._failures[address] = diagnosis.explain_error(error)
             if (reply := responses.get(address)) and reply.clock_seconds is not None:
