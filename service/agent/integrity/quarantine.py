@@ -53,6 +53,11 @@ def directories(data_dir: Path) -> list[Path]:
     return sorted(path for path in data_dir.iterdir() if path.name.startswith(tuple(Kind)))
 
 
+def former_data(data_dir: Path) -> list[Path]:
+    """Return the quarantine directories that hold all of a node's files, not just its state."""
+    return [path for path in directories(data_dir) if not path.name.startswith(Kind.DAMAGED_STATE)]
+
+
 def quarantine_data(data_dir: Path, kind: Kind) -> Path:
     """Move the node's files into a new quarantine directory, and return its path.
 

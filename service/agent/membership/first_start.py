@@ -8,6 +8,7 @@ from functools import partial
 
 from kvorum.addresses import Address, parse_address
 from raft.storage.sqlite import SqliteLog
+from service.agent.integrity import quarantine
 from service.agent.membership import identity, rejoin
 from service.agent.membership.bootstrap import Bootstrap, Search
 from service.agent.membership.identity import Cluster, Identity
@@ -47,7 +48,8 @@ def create_bootstrap(
             votes=settings.join_as == AS_VOTER,
         )
     members = () if settings.join or search else settings.members
-    return Bootstrap(hello, members, cluster, call, acl, search=search)
+    former_data = quarantine.former_data(settings.data_dir)
+    return Bootstrap(hello, members, cluster, call, acl, search=search, former_data=former_data)
 
 
 async def become_member(

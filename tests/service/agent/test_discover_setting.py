@@ -1,12 +1,16 @@
 """Real agents with TLS form and join a cluster through one DNS name."""
 
 import asyncio
+import shutil
 import socket
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from raft.testing.servers import until
+from service.agent.integrity.quarantine import Kind, quarantine_data
+from service.agent.membership.diagnosis import EMPTY_DISK
 from service.ipc import membership as ask
 from tests.support.agent.agent_cluster import AgentCluster, Node, run, wait_until_settled
 from tests.support.cluster import free_ports
@@ -153,5 +157,47 @@ def test_sole_voter_updates_its_address_without_confirmation_from_a_learner() ->
             lambda: a.server.status().configuration.voters[0].address == a.address,
             "the configuration has the new address",
         )
+
+    run(scenario)
+
+
+def test_survivor_reports_members_that_came_back_empty_at_new_addresses() -> None:
+    """Nothing responds at their old addresses, but the network isn't to blame."""
+
+    async def scenario(cluster: AgentCluster) -> None:
+        pods = Pods(cluster)
+        survivor, *lost = [pods.start(name) for name in "abc"]
+        await pods.settle()
+        await asyncio.gather(*(node.stop() for node in lost))
+        for name in "bc":
+            pods.start(name)
+        await until(
+            lambda: sum(EMPTY_DISK in warning for warning in survivor.context.warnings()) == 2,
+            "the survivor reports both empty nodes",
+        )
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("kind", [Kind.BY_HAND, Kind.DAMAGED, Kind.REMOVED])
+def test_no_cluster_forms_until_set_aside_data_is_moved_away(kind: Kind, tmp_path: Path) -> None:
+    """The node with the old data also holds back a node that could form a cluster alone."""
+
+    async def scenario(cluster: AgentCluster) -> None:
+        pods = Pods(cluster)
+        node = pods.start("b", expect="1")
+        old_cluster = await pods.settle()
+        await node.stop()
+        data_dir = node.flags["data_dir"]
+        saved = quarantine_data(Path(data_dir), kind)
+        node = pods.start("b", expect="1", data_dir=data_dir)
+        empty = pods.start("a", expect="1")
+        await until(lambda: f"set aside in {saved}" in node.waits_for, "b names its old data")
+        await until(lambda: "waiting for b to agree" in empty.waits_for, "a waits for b")
+
+        await node.stop()
+        shutil.move(saved, tmp_path)
+        pods.start("b", expect="1", data_dir=data_dir)
+        assert len(await pods.settle() - old_cluster) == 1
 
     run(scenario)

@@ -2,7 +2,7 @@
 
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
@@ -312,3 +312,44 @@ def test_comparison_of_equal_data_directories_picks_the_first(tmp_path: Path) ->
     first, second = (inspect(data_directory(tmp_path / name, name)) for name in ("n1", "n2"))
     assert best([first, second]) is first
     assert best([second, first]) is second
+
+
+def start_empty(path: Path) -> Path:
+    """Create the files of a node that has started but hasn't joined a cluster."""
+    path.mkdir(exist_ok=True)
+    with closing(SqliteLog(path)) as store:
+        load_identity(store, path.name)
+    return path
+
+
+def test_comparison_ignores_a_node_that_restarted_empty(
+    directory: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The empty node doesn't count toward the quorum that rules out lost writes."""
+    assert recover(directory, "--compare", start_empty(tmp_path / "n2"), "--yes") == 0
+    output = capsys.readouterr().err
+    assert "n2: this node has no data" in output
+    assert "Writes after entry 5" in output
+
+
+def test_comparison_rejects_a_directory_that_no_node_has_used(
+    directory: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Docker mounts an empty directory if you mistype a volume's name."""
+    (tmp_path / "typo").mkdir()
+    assert recover(directory, "--compare", tmp_path / "typo", "--yes") == 3
+    assert "typo is not a kvorum data directory" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("has_restarted", [False, True])
+def test_recovery_points_to_data_that_was_set_aside_too_early(
+    directory: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], has_restarted: bool
+) -> None:
+    other = data_directory(tmp_path / "n2", "n2")
+    assert run(["data", "set-aside", str(other)]) == 0
+    (saved,) = other.glob("set-aside-*")
+    if has_restarted:
+        start_empty(other)
+    for arguments in ([other], [directory, "--compare", other]):
+        assert recover(*arguments, "--yes") == 3
+        assert f"its data was set aside in {saved}" in capsys.readouterr().err

@@ -9,6 +9,7 @@ import pytest
 from kvorum.cli.main import run
 from raft.storage.directory import DirectoryLock
 from service.agent.integrity.quarantine import Kind, quarantine_data
+from service.agent.membership import rejoin
 from tests.support.data_directories import contents, data_directory
 
 
@@ -46,3 +47,10 @@ def test_empty_missing_or_busy_directory_is_left_alone(
         assert run(["data", "set-aside", str(running)]) == 3
     assert "in use by process" in capsys.readouterr().err
     assert (running / "log.db").exists()
+
+
+def test_node_stops_waiting_for_its_old_cluster(directory: Path) -> None:
+    """A node that was rejoining when the quorum was lost can join the recovered cluster."""
+    rejoin.store(directory, rejoin.RejoinInfo("c1", []))
+    assert run(["data", "set-aside", str(directory)]) == 0
+    assert rejoin.load(directory) is None
