@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 import requests
@@ -20,6 +21,7 @@ from tests.support.cluster import free_ports
 from tests.support.containers import (
     NGINX_DOWNLOAD_SITE,
     PROJECT_LABEL,
+    SERVICES,
     TOP,
     Cluster,
     ClusterError,
@@ -29,7 +31,7 @@ from tests.support.containers import (
     run,
     wait_until,
 )
-from tests.support.form import IS_FULL
+from tests.support.form import IS_FULL, by_form
 from tests.support.terminal import COMMAND, shell_blocks
 from tests.support.traffic import downloading, get, sending
 from tests.support.ui.tab import CHROMIUM, Tab, chromium
@@ -40,6 +42,8 @@ pytestmark = [pytest.mark.docker, pytest.mark.slow, pytest.mark.timeout(900)]
 UP_SECONDS_MAX = 600
 QUICKSTART = (TOP / "docs/quickstart.md").read_text(encoding="utf-8")
 KEY_EXAMPLES, FAILOVER_EXAMPLES = QUICKSTART.split("\n## Survive a leader failure\n")
+RECOVERY_PAGE = TOP / "docs/operations/recovery.md"
+RECOVER, VERIFY_RECOVERY = shell_blocks(RECOVERY_PAGE, "Recover a Docker Compose cluster")
 
 
 def succeeds(argv: list[str]) -> bool:
@@ -318,6 +322,66 @@ def test_data_survive_losing_all_containers_and_one_volume(cluster: Cluster) -> 
     wait_until("a new voter", lambda: cluster.incarnation(node) not in {None, before}, 120)
     cluster.wait_ready([node])
     assert requests.get(f"{node.url}/v1/kv/outlives?raw&stale", timeout=30).content == value
+
+
+def lose_quorum(cluster: Cluster, survivor: str) -> str:
+    """Write a new key, delete every volume but the survivor's, and return the key."""
+    key = f"recovered/{uuid4()}"
+    url = f"{cluster.nodes[survivor].url}/v1/kv/{key}"
+    assert requests.put(url, b"intact", timeout=30).json() is True
+    assert requests.get(f"{url}?consistent", timeout=30).ok  # waits for the survivor to apply it
+    lost = cluster.others(cluster.nodes[survivor])
+    cluster.stop(lost, kill=True)
+    for node in lost:
+        cluster.wipe(node)
+    status = f"docker compose exec {survivor} kvorum status 2>&1 || true"
+    wait_until("a diagnosis", lambda: run_example(status, cluster).count("lost its data") >= 2, 120)
+    return key
+
+
+def check_recovery(cluster: Cluster, key: str) -> None:
+    """Check that every node rejoins as a voter and has the key."""
+    nodes = cluster.nodes.values()
+    cluster.wait_ready(nodes)
+    wait_until("three voters", lambda: all(map(cluster.incarnation, nodes)), 120)
+    run_example(VERIFY_RECOVERY, cluster)
+    for node in nodes:
+        assert requests.get(f"{node.url}/v1/kv/{key}?raw&stale", timeout=30).text == "intact"
+
+
+@with_one_compose
+@pytest.mark.parametrize("survivor", by_form(full=SERVICES, short=("node2",)))
+def test_recovery_recipe_works_after_naming_the_wrong_survivor(
+    cluster: Cluster, survivor: str
+) -> None:
+    key = lose_quorum(cluster, survivor)
+    wrong = cluster.others(cluster.nodes[survivor])[0].name
+    with pytest.raises(ClusterError, match="choose a node that still has its data"):
+        run_example(f"SURVIVOR={wrong}\n{RECOVER}", cluster)
+    run_example(f"SURVIVOR={survivor}\n{RECOVER}", cluster)
+    check_recovery(cluster, key)
+
+
+@with_one_compose
+@pytest.mark.full_form
+def test_recovery_recipe_refuses_to_split_a_healthy_cluster(cluster: Cluster) -> None:
+    with cluster.restarting_on_exit(), pytest.raises(ClusterError, match="still has a quorum"):
+        run_example(f"SURVIVOR=node1\n{RECOVER}", cluster)
+    cluster.wait_ready(cluster.nodes.values())
+
+
+@with_one_compose
+@pytest.mark.full_form
+def test_comparing_recipe_never_sets_aside_the_only_copy(cluster: Cluster) -> None:
+    """It stops if node1 is empty, and works once the names are swapped."""
+    key = lose_quorum(cluster, "node2")
+    (recipe,) = shell_blocks(RECOVERY_PAGE, "If several nodes have data")
+    recipe = recipe.replace("kvorum_", f"{os.environ['COMPOSE_PROJECT_NAME']}_")
+    with pytest.raises(ClusterError, match="choose a node that still has its data"):
+        run_example(recipe, cluster)
+    swapped = {"node1": "node2", "node2": "node1"}
+    run_example(re.sub(r"node[12]", lambda name: swapped[name[0]], recipe), cluster)
+    check_recovery(cluster, key)
 
 
 @with_one_compose

@@ -4,6 +4,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,6 +25,7 @@ SECTION = re.compile(r"^## (.*?)\n(.*?)(?=^## |\Z)", re.MULTILINE | re.DOTALL)
 BLOCK = re.compile(r"^```(sh|text)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 BETTER = re.compile(r"recover \S+/(node\d) instead")
 COPYING = "Stop the nodes and copy their data"
+RESTORING = "Restore data that was set aside"
 KEYS = 30
 HUGE = 2**63 - 1
 BEHIND = encode(KvPut(b"behind", b"1"))
@@ -158,7 +160,7 @@ class Reader:
         return subprocess.run(
             [
                 "bash",
-                "-ec",
+                "-c",
                 f'kvorum() {{ "{sys.executable}" -P -m kvorum "$@"; }}\n{commands}',
             ],
             env=node.environ | {"KVORUM_HTTP_ADDR": node.url},
@@ -251,9 +253,42 @@ def test_the_guide_recovers_from_the_loss_of_most_nodes(cluster: Cluster, page: 
     reader = Reader(cluster)
     copying = page[COPYING][0]
     lines = [line for line in copying.text.splitlines() if "node3" not in line]
-    reader.recover({COPYING: [Block("sh", "\n".join(lines))]}, page["Recover from a lost quorum"])
+    commands = "\n".join(lines).removesuffix("&&")
+    reader.recover({COPYING: [Block("sh", commands)]}, page["Recover from a lost quorum"])
     reader.start(page)
     check(cluster)
+
+
+@pytest.mark.processes
+@pytest.mark.slow
+@pytest.mark.full_form
+def test_setting_aside_the_last_copy_loses_nothing(cluster: Cluster, page: Page) -> None:
+    """No empty cluster forms, and the guide's commands bring the data back."""
+    append(cluster)
+    survivor, *lost = cluster.nodes
+    for node in lost:
+        node.wipe()
+    reader = Reader(cluster)
+    reader.run(survivor, "kvorum data set-aside /var/lib/kvorum").check_returncode()
+    (saved,) = survivor.data_dir.glob("set-aside-*")
+    for node in cluster.nodes:
+        node.start()
+    wait_until(lambda: str(saved) in survivor.unready_reason(), "the survivor names its data")
+    wait_until(lambda: all("to form the cluster" in node.log() for node in lost), "the others wait")
+    cluster.stop_all()
+    survivor.environ["SAVED"] = str(saved)
+    reader.type(page[RESTORING])
+    reader.recover(page, page["Recover from a lost quorum"])
+    reader.start(page)
+    check(cluster)
+
+
+def test_pasted_commands_stop_at_the_first_failure(page: Page) -> None:
+    """An interactive shell keeps going after an error, so every block must be one chain."""
+    for block in chain.from_iterable(page.values()):
+        if block.language == "sh":
+            for line in block.text.splitlines()[:-1]:
+                assert line.startswith("#") or line.endswith(("&&", "\\")), line
 
 
 @pytest.mark.slow
@@ -264,5 +299,7 @@ def test_the_commands_of_the_guide_undo_a_recovery(tmp_path: Path, page: Page) -
     reader = Reader(cluster)
     reader.type([Block("sh", "# on node1\nkvorum data recover /var/lib/kvorum --yes")])
     assert inspect(cluster.nodes[0].data_dir) != before
-    reader.type(page["Undo a recovery"])
+    (saved,) = cluster.nodes[0].data_dir.glob("before-recovery-*")
+    cluster.nodes[0].environ["SAVED"] = str(saved)
+    reader.type(page[RESTORING])
     assert inspect(cluster.nodes[0].data_dir) == before

@@ -41,7 +41,7 @@ class Site:
 
     def follow(self, block: str) -> str:
         """Run a block on the machines that its first line names, and return all output."""
-        places, *commands = block.splitlines()
+        places, *commands = [line.removesuffix("&&").strip() for line in block.splitlines()]
         machines = re.findall(r"admin|kv\d", places)
         return "".join(self.type(machine, command) for machine in machines for command in commands)
 
