@@ -48,6 +48,7 @@ def create_report(node: NodeContext, numbers: Mapping[str, float]) -> dict[str, 
         waits_for=reason,
         warnings=node.warnings(),
         unreachable=node.discovery.unreachable if node.discovery else [],
+        empty_nodes=sorted(node.discovery.empty_nodes) if node.discovery else [],
         durations=node.durations,
     )
     fields: dict[str, Any] = msgspec.to_builtins(base)

@@ -126,6 +126,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     :param durations: histograms for ``/metrics``.
     :param warnings: current warnings about this node and its peers.
     :param unreachable: the names of the members that don't respond to this node.
+    :param empty_nodes: the names of nodes that are waiting to join with no data.
     :param backup: None if backups are disabled.
     :param cache: None if no Redis URL is configured.
     """
@@ -159,6 +160,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     durations: dict[str, Durations] = {}
     warnings: list[str] = []
     unreachable: list[str] = []
+    empty_nodes: list[str] = []
     backup: BackupReport | None = None
     cache: CacheReport | None = None
 

@@ -335,7 +335,12 @@ def lose_quorum(cluster: Cluster, survivor: str) -> str:
     for node in lost:
         cluster.wipe(node)
     status = f"docker compose exec {survivor} kvorum status 2>&1 || true"
-    wait_until("a diagnosis", lambda: run_example(status, cluster).count("lost its data") >= 2, 120)
+
+    def is_diagnosed() -> bool:
+        output = run_example(status, cluster)
+        return output.count("lost its data") >= 2 and "network" not in output
+
+    wait_until("the survivor reports the lost volumes", is_diagnosed, 120)
     return key
 
 

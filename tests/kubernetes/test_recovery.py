@@ -43,7 +43,7 @@ def test_one_surviving_volume_recovers_the_cluster(release: Release, writer: Wri
 
     def is_diagnosed() -> bool:
         status = release.shell("kubectl exec kvorum-1 -- kvorum status 2>&1 || true")
-        return status.count("lost its data") >= 2 and "firewall" not in status
+        return status.count("lost its data") >= 2 and "network" not in status
 
     wait_for("the survivor reports the lost volumes", is_diagnosed)
     with pytest.raises(ClusterError, match="choose a node that still has its data"):

@@ -94,6 +94,7 @@ class Discovery:
     :ivar address_warnings: warnings about reachable members' addresses.
     :ivar clock_warnings: warnings about reachable members' clocks.
     :ivar unreachable: the names of unreachable members.
+    :ivar empty_nodes: the names of nodes that are waiting to join with no data.
     """
 
     def __init__(
@@ -113,6 +114,7 @@ class Discovery:
         self.address_warnings: list[str] = []
         self.clock_warnings: list[str] = []
         self.unreachable: list[str] = []
+        self.empty_nodes: set[str] = set()
         self._on_other_cluster = on_other_cluster
         self._server = server
         self._seeds = seeds
@@ -126,7 +128,6 @@ class Discovery:
         self._silent_since: dict[NodeId, float] = {}
         self._failures: dict[str, str] = {}
         self._without_raft: set[str] = set()  # addresses of nodes that aren't running Raft
-        self._empty_nodes: set[str] = set()  # names of nodes that have no data
         self._clocks = diagnosis.Clocks()
         self._next_transfer_at = 0.0
         self._is_urgent = False
@@ -366,7 +367,7 @@ class Discovery:
             return ""
         timestamp = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(since))
         cause = self._failures.get(address, diagnosis.OTHER_NODE)
-        if member.name in self._empty_nodes:
+        if member.name in self.empty_nodes:
             cause = diagnosis.EMPTY_DISK
         return f"{member.name} at {address} has been unreachable since {timestamp} ({cause})"
 
@@ -405,7 +406,7 @@ class Discovery:
         would otherwise look like a network problem.
         """
         hellos = await fetch_hellos(self._call, self._without_raft)
-        self._empty_nodes = {hello.name for hello in hellos if hello and hello.cluster is None}
+        self.empty_nodes = {hello.name for hello in hellos if hello and hello.cluster is None}
 
     async def _try_reported_addresses(self, responses: Responses, tried: set[str]) -> None:
         """Try unreachable members at the addresses where other members reached them."""

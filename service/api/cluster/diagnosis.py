@@ -68,24 +68,16 @@ def join_names(names: Sequence[str]) -> str:
     return " and ".join(filter(None, (", ".join(names[:-1]), *names[-1:])))
 
 
-def outages(down: Sequence[str], tolerance: Margin, start_command: str) -> list[Problem]:
+def outages(
+    down: Sequence[str], tolerance: Margin, start_command: str, empty: Sequence[str]
+) -> list[Problem]:
     """Return a problem for each unreachable member, preceded by one for any loss of quorum.
 
     :param down: the names of the unreachable members.
     :param start_command: the shell command that starts a node, with ``NODE`` in place of its name.
+    :param empty: the names of nodes that are known to be running with no data.
     """
-    problems = [
-        Problem(
-            "down",
-            DOWN,
-            name,
-            f"{name} is down or unreachable",
-            f"If {name} is running, check its network, disk, and clock.",
-            f"If {name} has stopped, start it.",
-            start_command.replace("NODE", shlex.quote(name)) or None,
-        )
-        for name in down
-    ]
+    problems = [_empty(name) if name in empty else _down(name, start_command) for name in down]
     if tolerance.spare_voters >= 0 or not down:
         return problems
     quorum_lost = Problem(
@@ -99,6 +91,29 @@ def outages(down: Sequence[str], tolerance: Margin, start_command: str) -> list[
         " their data, follow docs/operations/recovery.md in kvorum's documentation.",
     )
     return [quorum_lost, *problems]
+
+
+def _down(name: str, start_command: str) -> Problem:
+    return Problem(
+        "down",
+        DOWN,
+        name,
+        f"{name} is down or unreachable",
+        f"If {name} is running, check its network, disk, and clock.",
+        f"If {name} has stopped, start it.",
+        start_command.replace("NODE", shlex.quote(name)) or None,
+    )
+
+
+def _empty(name: str) -> Problem:
+    return Problem(
+        "down",
+        DOWN,
+        name,
+        f"{name} has an empty disk",
+        f"{name} is running, but can't vote until it rejoins.",
+        "If the cluster has a leader and this persists, check the node's logs.",
+    )
 
 
 def election() -> Problem:

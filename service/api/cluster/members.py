@@ -43,7 +43,10 @@ def show_status() -> Status:
         "node": msgspec.convert(node, NodeStatus),  # leaves out the other fields of the report
         "warnings": report.warnings,
         "problems": outages(
-            report.unreachable, margin_from_report(report), services().settings.start_command
+            report.unreachable,
+            margin_from_report(report),
+            services().settings.start_command,
+            report.empty_nodes,
         ),
         "backup": report.backup,
         "cache": report.cache,

@@ -100,6 +100,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     :param warnings: messages about misconfigured member addresses.
     :param clock_warnings: messages about clock skew between this node and other members.
     :param events: events from the last 24 hours, oldest first.
+    :param empty_nodes: the names of nodes that are waiting to join with no data.
     """
 
     own: NodeStatus
@@ -108,6 +109,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     warnings: list[str] = []
     clock_warnings: list[str] = []
     events: list[Event] = []
+    empty_nodes: list[str] = []
 
 
 class TrafficReport(msgspec.Struct, frozen=True):

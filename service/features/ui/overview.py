@@ -180,7 +180,9 @@ class Overview:
         return [member.name for member in self.members if not self.is_up(member)]
 
     def _problems(self) -> Iterator[Problem]:
-        yield from diagnosis.outages(self._down(), self.margin, self._settings.start_command)
+        yield from diagnosis.outages(
+            self._down(), self.margin, self._settings.start_command, self._status.empty_nodes
+        )
         if self.leader is None and self.margin.spare_voters >= 0:
             yield diagnosis.election()
         yield from filter(None, map(self._member_problem, filter(self.is_up, self.members)))
@@ -211,6 +213,21 @@ class Overview:
             self._status.events, min([own.started_at_ms, *start_times]), own.at_ms
         )
 
+    def _summarize_lost_quorum(self) -> tuple[str, str]:
+        """Return why there's no quorum, and what would restore it."""
+        shortfall = -self.margin.spare_voters
+        voters = [member.name for member in self.members if member.voter and not self.is_up(member)]
+        empty = [name for name in voters if name in self._status.empty_nodes]
+        usable = [name for name in voters if name not in empty]
+        if len(usable) < shortfall:
+            summary = f"No quorum: {join_names(empty)} restarted with no data."
+            return summary, "To recover, follow docs/operations/recovery.md."
+        missing = f"{spell_number(len(self._down()))} of {spell_number(len(self.members))} nodes"
+        summary = f"No quorum: {missing} can't be reached, so this node rejects writes."
+        quantifier = f"{spell_number(shortfall)} of " if shortfall < len(usable) else ""
+        needed = " or ".join(usable) if shortfall == 1 else quantifier + join_names(usable)
+        return summary, f"Start or reconnect {needed}."
+
     def _summarize(self, problems: list[Problem]) -> tuple[str, str, str]:
         """Return the cluster's state code, a one-sentence summary, and a detail message."""
         down = self._down()
@@ -220,14 +237,7 @@ class Overview:
             summary = f"{self._settings.name} isn't part of a cluster."
             return "starting", summary, "It can't accept writes."
         if spare < 0:
-            missing = f"{spell_number(len(down))} of {spell_number(count)} nodes"
-            summary = f"No quorum: {missing} can't be reached, so this node rejects writes."
-            voters = [
-                member.name for member in self.members if member.voter and not self.is_up(member)
-            ]
-            quantifier = f"{spell_number(-spare)} of " if -spare < len(voters) else ""
-            needed = " or ".join(voters) if spare == -1 else quantifier + join_names(voters)
-            return "no-quorum", summary, f"Start or reconnect {needed}."
+            return "no-quorum", *self._summarize_lost_quorum()
         if self.leader is None:
             return "electing", "A leader election is in progress.", "This is usually brief."
         leader_text = f"{self.leader.name} is the leader."

@@ -235,6 +235,7 @@ class StatusPoller:
             warnings=discovery.address_warnings if discovery else [],
             clock_warnings=discovery.clock_warnings if discovery else [],
             events=events,
+            empty_nodes=sorted(discovery.empty_nodes) if discovery else [],
         )
 
     def _poll_only(self, members: list[Member]) -> None:
