@@ -5,10 +5,10 @@ import logging
 import socket
 from collections.abc import Callable, Sequence
 from functools import partial
+from pathlib import Path
 
 from kvorum.addresses import Address, parse_address
 from raft.storage.sqlite import SqliteLog
-from service.agent.integrity import quarantine
 from service.agent.membership import identity, rejoin
 from service.agent.membership.bootstrap import Bootstrap, Search
 from service.agent.membership.identity import Cluster, Identity
@@ -27,11 +27,14 @@ def create_bootstrap(
     store: SqliteLog,
     call: Call,
     acl: Callable[[], tuple[bool, bool]],
+    *,
+    former_data: Sequence[Path],
 ) -> Bootstrap:
     """Build a :class:`Bootstrap` from the settings and the stored cluster record.
 
     :param acl: returns whether ACLs are enabled and whether they deny by default.
     :param call: sends one request to a peer.
+    :param former_data: the directories that hold data this node has set aside.
     """
     cluster = identity.load_cluster(store)
     if cluster is None and rejoin.load(settings.data_dir):
@@ -48,7 +51,6 @@ def create_bootstrap(
             votes=settings.join_as == AS_VOTER,
         )
     members = () if settings.join or search else settings.members
-    former_data = quarantine.former_data(settings.data_dir)
     return Bootstrap(hello, members, cluster, call, acl, search=search, former_data=former_data)
 
 
