@@ -219,7 +219,7 @@ class LeaseAttack:
         target = self._transfer(leader)
         if target is not None and target.reachable:
             target.pause(late_ms)
-        self._schedule(late_ms + 10, leader, lambda: self._isolate(leader, 4 * self._timeout_ms))
+        self._schedule(late_ms - 1, leader, lambda: self._isolate(leader, 4 * self._timeout_ms))
         self._read_at_old_leader(leader, late_ms)
 
     def _transfer(self, leader: Node, target: str = "") -> Node | None:
