@@ -5,11 +5,13 @@ import errno
 import gc
 import logging
 import socket
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from raft.core.messages import PositionRequest
 from raft.testing.contracts.transport_doubles import (
     MemorySource,
     bulk_message,
@@ -23,6 +25,7 @@ from raft.transport.http_client import HttpClient, call
 from raft.transport.http_server import MESSAGES_PATH
 from raft.transport.resolver import Resolver
 from raft.transport.versions import encode_versions
+from tests.raft.transport.conftest import GENEROUS_LIMITS, HttpWorld, opened
 
 
 def open_files() -> int:
@@ -107,6 +110,23 @@ def test_a_connection_that_the_peer_closes_right_after_the_handshake_is_not_used
             await transport.stop()
 
     asyncio.run(scenario())
+
+
+def test_a_restarted_peer_is_dialed_without_waiting_for_the_backoff(run: Any) -> None:
+    lane = replace(GENEROUS_LIMITS.control, redial_seconds_min=3600, redial_seconds_max=3600)
+    messages = (control_message("a", "b", 1), bulk_message("a", "b", 1))
+
+    async def scenario() -> None:
+        async with opened(HttpWorld(replace(GENEROUS_LIMITS, control=lane, bulk=lane))) as world:
+            await world.kill("b")
+            world.transports["a"].send(messages)
+            await until(lambda: len(world.recorders["a"].lost) == 2, "both lanes back off")
+            world.transports["a"].send(messages)
+            await world.restart("b")
+            world.transports["b"].send((PositionRequest("b", "a", 1, 1),))
+            await until(lambda: len(world.recorders["b"].messages) == 2, "both messages arrive")
+
+    run(scenario())
 
 
 def test_call_reports_every_failure_as_oserror(raw_peer: Any) -> None:
