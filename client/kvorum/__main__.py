@@ -1,14 +1,18 @@
 """Entry point for the ``kvorum`` command and ``python -m kvorum``."""
 
+import gc
 import sys
 from typing import NoReturn
 
 _CLI_DEPENDENCIES = frozenset({"click", "msgpack", "msgspec", "rich", "yaml"})
 """The modules installed by the ``cli`` extra."""
+_GC_THRESHOLD = 50_000
+"""High enough that garbage collection doesn't slow down the CLI's imports."""
 
 
 def main() -> NoReturn:
     """Run the CLI, or print installation instructions if a dependency is missing."""
+    gc.set_threshold(_GC_THRESHOLD)
     try:
         from kvorum.cli.main import main as run  # noqa: PLC0415 - the import fails without click
 

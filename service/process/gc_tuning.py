@@ -21,8 +21,15 @@ def return_free_memory() -> None:
         _trim(0)
 
 
-def tune_gc() -> None:
-    """Freeze existing objects and raise the collection threshold. Call this after all imports."""
-    gc.collect()
-    gc.freeze()
+def raise_gc_threshold() -> None:
+    """Collect less often. Call this before large imports, which allocate many objects."""
     gc.set_threshold(GC_THRESHOLD)
+
+
+def tune_gc() -> None:
+    """Freeze existing objects and raise the collection threshold. Call this after all imports.
+
+    Imports leave only a few hundred unreachable objects, so collecting first isn't worth the delay.
+    """
+    gc.freeze()
+    raise_gc_threshold()

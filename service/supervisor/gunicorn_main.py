@@ -11,6 +11,8 @@ from gunicorn.app.base import BaseApplication
 from gunicorn.app.wsgiapp import WSGIApplication
 from gunicorn.arbiter import Arbiter
 
+from service.process.gc_tuning import raise_gc_threshold
+
 PAUSE_SECONDS_MIN = 5.0
 """Gunicorn checks workers every second, so a gap this long means that it was paused itself."""
 
@@ -43,4 +45,5 @@ class Application(WSGIApplication, _Runner):  # type: ignore[misc]  # gunicorn h
 
 
 if __name__ == "__main__":
+    raise_gc_threshold()  # workers inherit it, which speeds up their imports
     Application().run()
