@@ -3,13 +3,17 @@
 This matters for writes, because a client that loses its connection can't tell whether the write was
 applied. On SIGTERM, the worker:
 
-1. Responds to all blocking queries immediately.
-2. Accepts the connections already in the kernel's backlog, but no new ones (:class:`Listener`).
-3. Adds ``Connection: close`` to every response and closes the connection afterward.
+1. Accepts the connections already in the kernel's backlog, but no new ones (:class:`Listener`).
+2. Adds ``Connection: close`` to every response and closes the connection afterward.
+3. Responds to all blocking queries immediately.
 4. Stops reading from idle connections after :data:`IDLE_SECONDS`. Requests that have already
    arrived are still served.
 5. Fails any remaining requests, such as writes waiting for a leader, with an "outcome unknown"
    error after :data:`DRAIN_TIMEOUT_SECONDS`.
+
+The order matters. A client that reconnected during step 1 would stall for a second (see
+:func:`block_new_connections`), and one whose blocking query returned before step 2 would repeat it
+in a busy loop on the same connection.
 
 One race is inherent in HTTP (RFC 9112, section 9.5): a client can send a request just as the server
 closes an idle connection. The request is never executed, but the client can't know that.
@@ -105,13 +109,14 @@ def block_new_connections(listener: Any) -> bool:
 class Listener(StreamServer):
     """A listener that drains its backlog before closing, so no established connection is lost.
 
-    :ivar shared: whether other processes will keep listening on the same socket.
+    :ivar is_shared: returns whether other processes will keep listening on the same socket.
     :ivar exhausted: called when ``accept()`` runs out of file descriptors or memory.
     """
 
-    shared = False
+    is_shared: Callable[[], bool] = staticmethod(lambda: False)
     exhausted: Callable[[], None] = staticmethod(lambda: None)
     _accepted = False
+    _is_backlog_empty = False
 
     def do_read(self) -> Any:
         """Accept a connection, or return None if none is waiting or resources are exhausted.
@@ -119,11 +124,17 @@ class Listener(StreamServer):
         After a failure, the connection stays in the backlog, so back off to avoid a busy loop.
         """
         try:
-            return super().do_read()
+            connection = super().do_read()
         except OSError as error:
+            if error.errno == errno.EINVAL:  # another worker has shut down the socket
+                self.stop_accepting()
+                return None
             if error.errno not in EXHAUSTION_ERRNOS:
                 raise
             log.warning("failed to accept a connection: %s", error.strerror)
+        else:
+            self._is_backlog_empty = connection is None
+            return connection
         self.exhausted()
         self.stop_accepting()
         self._timer = self.loop.timer(EXHAUSTED_SECONDS)
@@ -146,12 +157,25 @@ class Listener(StreamServer):
                 # Gunicorn reads the listening socket's address for each new connection, so let
                 # their greenlets run before closing it.
                 gevent.sleep(0 if self._accepted else _POLL_SECONDS)
-                self._accepted = False
+                self._accepted = self._is_backlog_empty = False
                 self._do_read()  # type: ignore[attr-defined]  # the listener's watcher calls this method; gevent's type stubs lack it
-            if has_filter and self.shared:
-                with suppress(FileNotFoundError):  # another worker has already removed the filter
-                    self.socket.setsockopt(socket.SOL_SOCKET, _SO_DETACH_FILTER, 0)
+            if has_filter:
+                self._stop_dropping_connections()
         super().close()
+
+    def _stop_dropping_connections(self) -> None:
+        """Let the other workers accept new connections, or refuse them if all are stopping.
+
+        Closing our descriptor isn't enough, since the filter stays until the slowest worker has
+        closed its own. ``shutdown()`` applies to all workers, but it resets any connections in the
+        backlog, so a worker that had no room for them leaves it to the others.
+        """
+        if self.is_shared():
+            with suppress(FileNotFoundError):  # another worker has already removed the filter
+                self.socket.setsockopt(socket.SOL_SOCKET, _SO_DETACH_FILTER, 0)
+        elif self._is_backlog_empty:
+            with suppress(OSError):  # another worker has already shut down the socket
+                self.socket.shutdown(socket.SHUT_RD)
 
 
 class DrainingWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no types
@@ -176,6 +200,7 @@ class DrainingWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no typ
         self.open = 0
         self.https: Certificate | None = None
         self._stop_event: Any = None  # created in run()
+        self._has_closed_listeners = False
 
     def run(self) -> None:
         """Serve clients until SIGTERM, then drain connections."""
@@ -189,6 +214,7 @@ class DrainingWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no typ
                 sock, handle=partial(self.handle, sock), spawn=Pool(self.connection_limit())
             )
             listener.exhausted = self.free_descriptors
+            listener.is_shared = lambda: not getattr(self.wsgi, "stopping", False)
             # Accepting one connection at a time spreads them evenly across workers.
             listener.max_accept = 1 if self.cfg.workers > 1 else listener.max_accept
             listener.start()
@@ -219,11 +245,10 @@ class DrainingWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no typ
     def is_last(self) -> bool:
         """Return whether keep-alive is disabled, making each connection's next response its last.
 
-        This applies during worker or node shutdown, which the application may learn of first. It
-        also applies before the node is removed, because load balancers only reroute new
-        connections.
+        This applies during shutdown, once the listeners have closed. It also applies before the
+        node is removed, because load balancers only reroute new connections.
         """
-        return not self.alive or self._is_node_stopping or getattr(self.wsgi, "leaving", False)
+        return self._has_closed_listeners or getattr(self.wsgi, "leaving", False)
 
     def close_idle(self) -> None:
         """Stop reading from idle connections, but serve requests that have already arrived."""
@@ -236,16 +261,12 @@ class DrainingWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no typ
     def free_descriptors(self) -> None:
         """Close some idle connections, if possible, after ``accept()`` runs out of resources."""
 
-    @property
-    def _is_node_stopping(self) -> bool:
-        return bool(getattr(self.wsgi, "stopping", False))
-
     def _stop(self, listeners: list[Listener]) -> None:
         started_at = time.monotonic()
-        getattr(self.wsgi, "release", _noop)()
         for listener in listeners:
-            listener.shared = not self._is_node_stopping
             listener.close()
+        self._has_closed_listeners = True
+        getattr(self.wsgi, "release", _noop)()
         while self.open and time.monotonic() < started_at + DRAIN_TIMEOUT_SECONDS:
             if time.monotonic() >= started_at + IDLE_SECONDS:
                 self.close_idle()

@@ -5,6 +5,8 @@ that window, so the tests only require responses to requests sent within it.
 """
 
 import http.client
+import os
+import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -130,6 +132,28 @@ def test_request_on_an_idle_connection_is_answered_at_shutdown(shared: Cluster) 
         assert unused.sock is not None
         assert unused.sock.recv(1) == b""
     assert "drain timed out" not in node.log()
+
+
+def test_clients_are_not_sent_away_until_the_port_refuses_connections(shared: Cluster) -> None:
+    """Until then, a reconnect could stall and a released blocking query would spin."""
+    node = shared.followers()[0]
+    node.store("watched", b"x")
+    query = f"/v1/kv/watched?index={node.get('watched').headers['X-Consul-Index']}"
+    with closing(connection(node)) as kept:
+        os.kill(node.agent_pid(), signal.SIGUSR2)  # the first step of a shutdown
+        try:
+            wait_until(
+                lambda: b"stopping" in exchange(kept, "GET", "/readyz")[1], "the worker is notified"
+            )
+            sent_at = time.monotonic()
+            assert exchange(kept, "GET", f"{query}&wait=200ms")[2] != "close"
+            assert time.monotonic() - sent_at > 0.1, "the query must still block"
+            kept.request("GET", f"{query}&wait=10m")
+        finally:
+            exit_code = node.terminate()
+        response = kept.getresponse()
+        assert response.read()
+        assert (exit_code, response.status, response.getheader("Connection")) == (0, 200, "close")
 
 
 def exchange(

@@ -330,7 +330,7 @@ class BlockingQueries:
             )
 
     def state_changed(self, state: NodeState) -> None:
-        """Handle a node status update, such as a new state file or a shutdown. Never blocks."""
+        """Handle a node status update, such as a new state file. Never blocks."""
         self._subscriptions.renew()
         if state.generation != self._generation:
             is_first_update = self._generation == 0
@@ -343,8 +343,6 @@ class BlockingQueries:
             if not is_first_update:
                 self._mark_dirty(self._groups.values(), forced=True)
                 _wake(self._feeds)
-        if state.quitting and not self.quitting:
-            self.release()
 
     def _mark_dirty(self, groups: Iterable[_Group], *, forced: bool = False) -> None:
         for group in list(groups):

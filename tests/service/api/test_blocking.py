@@ -210,7 +210,7 @@ def test_shutdown_answers_all_waiting_queries(worker: Any) -> None:
         wait(worker, f"/v1/kv/{uri}index={index}&{LONG}") for uri in ("a?", "?recurse&", "none?")
     ]
     assert not any(job.ready() for job in jobs)
-    worker.agent.update_state(quitting=True)
+    worker.fast.release()
     gevent.joinall(jobs, timeout=30, raise_error=True)
     assert [job.value.status for job in jobs] == [200, 200, 404]
     assert worker.call("GET", f"/v1/kv/a?index={index}&{LONG}").status == 200

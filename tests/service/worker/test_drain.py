@@ -73,10 +73,39 @@ def test_shared_listener_accepts_again_after_one_worker_stops(listener: Any) -> 
             listener, handle=lambda _client, _address: None, spawn=gevent.pool.Pool(1)
         )
         server.start()
-        server.shared = True
+        server.is_shared = lambda: True
         server.close()
         with closing(socket.create_connection(address, timeout=60)), closing(other.accept()[0]):
             pass
+
+
+def test_connections_are_refused_as_soon_as_the_first_worker_of_a_node_stops(listener: Any) -> None:
+    """Its clients reconnect immediately, even if a slower worker still has the socket open."""
+    address = listener.getsockname()
+    fast, slow = (
+        Listener(listening, handle=print, spawn=gevent.pool.Pool(1))
+        for listening in (listener, listener.dup())
+    )
+    with closing(slow):
+        fast.start()
+        slow.start()
+        fast.close()
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(address, timeout=5)
+        assert slow.do_read() is None
+
+
+def test_a_full_worker_leaves_queued_connections_to_the_others(listener: Any) -> None:
+    with (
+        closing(listener.dup()) as other,
+        socket.create_connection(listener.getsockname(), timeout=60) as client,
+    ):
+        server = Listener(listener, handle=print, spawn=gevent.pool.Pool(0))
+        server.start()
+        server.close()
+        with closing(other.accept()[0]) as served:
+            client.sendall(b"hello")
+            assert served.recv(5) == b"hello"
 
 
 def test_two_workers_can_close_a_shared_listener_at_once(listener: Any) -> None:
@@ -87,7 +116,7 @@ def test_two_workers_can_close_a_shared_listener_at_once(listener: Any) -> None:
     ]
     for server in servers:
         server.start()
-        server.shared = True
+        server.is_shared = lambda: True
     gevent.joinall([gevent.spawn(server.close) for server in servers], raise_error=True)
     assert all(server.closed for server in servers)
 
