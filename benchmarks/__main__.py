@@ -5,9 +5,8 @@ import sys
 from importlib import import_module
 
 COMMANDS = {
-    "compare": ("compare.main", "compare with Consul, etcd, or another checkout (15 minutes)"),
+    "compare": ("compare.main", "compare with Consul, etcd, or another checkout (20 minutes)"),
     "publish": ("compare.publish", "regenerate the performance page's tables and chart"),
-    "failover": ("failover", "time from killing the leader to the next acknowledged write"),
     "million": ("million", "load time, memory, disk, and restart time with a million keys"),
     "writers": ("writers", "CPU per write with a full history, after 20 and 10,000 tokens"),
 }

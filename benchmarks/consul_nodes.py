@@ -93,12 +93,13 @@ class ConsulNode(Node):
             self.process = subprocess.Popen(self.argv, env=self.environ, stdout=log, stderr=log)
 
     def ready(self) -> bool:
-        """Return whether the server knows the leader and all of its peers."""
+        """Return whether the server knows the leader, and all servers are voters."""
         answer = requests.get(
             f"{self.url}/v1/operator/raft/configuration", headers=self._headers, timeout=5
         )
         servers = answer.json()["Servers"] if answer.status_code == 200 else []
-        return len(servers) == self._count and any(server["Leader"] for server in servers)
+        voters = sum(server["Voter"] for server in servers)
+        return voters == self._count and any(server["Leader"] for server in servers)
 
 
 class ConsulCluster(Cluster):

@@ -1,6 +1,6 @@
 """Compares kvorum with Consul, with etcd, or with another checkout of kvorum.
 
-    python -m benchmarks compare            the published benchmarks, in about 15 minutes
+    python -m benchmarks compare            the published benchmarks, in about 20 minutes
     python -m benchmarks compare --quick    a few short rows, in a minute
     python -m benchmarks compare --peers checkout:../before --only put64,real64 --pairs 15
 
@@ -20,17 +20,18 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
-from benchmarks.compare import limits, machine, nodes, report, results, rows, systems
+from benchmarks.compare import failover, limits, machine, nodes, report, results, rows, systems
 from benchmarks.compare.rows import ROWS
 from benchmarks.compare.systems import CHECKOUT, InvalidMeasurement, System
 from benchmarks.processes import end_on_sigterm
 from service.process.open_files import raise_limit
 
 PEERS = ("consul", "etcd")
+FAILOVER = "failover"
 MEMORY = "memory"
-BENCHMARKS = (*ROWS, MEMORY)
+BENCHMARKS = (*ROWS, FAILOVER, MEMORY)
 FULL = {
-    "only": [*(name for name, row in ROWS.items() if not row.optional), MEMORY],
+    "only": [*(name for name, row in ROWS.items() if not row.optional), FAILOVER, MEMORY],
     "pairs": results.ROUNDS_MIN,
     "seconds": 1.0,
     "keys": (0, 100_000, 500_000),
@@ -67,7 +68,7 @@ def parse(words: list[str]) -> argparse.Namespace:
         metavar="ROWS",
         help=f"comma-separated workloads: {', '.join(BENCHMARKS)}",
     )
-    add("--pairs", type=int, help="pairs of runs per ratio (default: 9)")
+    add("--pairs", type=int, help="pairs of runs per ratio, and leader kills (default: 9)")
     add("--seconds", type=float, help="duration of each run (default: 1)")
     add(
         "--clients",
@@ -118,7 +119,7 @@ def _measure_speed(
                 log(limits.fill(system, rows.KEYS))
         written = []
         for name in options.only:
-            if name == MEMORY:
+            if name not in ROWS:
                 continue
             row = ROWS[name]
             if options.clients and row.scenario and row.connections > 1:
@@ -131,6 +132,23 @@ def _measure_speed(
             run.rows[name] = results.summarize(result)
             log(f"{row.title}\n{report.details(result)}")
             report.write(options.out, run)
+
+
+def _measure_failover(
+    options: argparse.Namespace, folder: Path, run: results.Run, log: Callable[[str], None]
+) -> None:
+    """Run one new cluster at a time, with Consul's shortest election timeout."""
+    for number, name in enumerate(["kvorum", *options.peers]):
+        directory = folder / f"failover{number}"
+        kills = []
+        with systems.started(name, directory, systems.CONSUL_FASTEST_TIMING) as system:
+            for _ in range(options.pairs):
+                kill = failover.measure(system)
+                kills.append(kill)
+                log(f"{system.name} failover: {kill.gap_ms:,.0f} ms, {kill.failed} requests failed")
+        run.versions[system.name] = system.release
+        run.failovers[system.name] = kills
+        report.write(options.out, run)
 
 
 def _measure_memory(
@@ -173,11 +191,13 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="kvorum-compare-") as folder:
         run = _new_run(options, Path(folder))
         try:
-            if options.only != [MEMORY]:
+            if any(name in ROWS for name in options.only):
                 _measure_speed(options, Path(folder), run, log)
+            if FAILOVER in options.only:
+                _measure_failover(options, Path(folder), run, log)
             if MEMORY in options.only:
                 _measure_memory(options, Path(folder), run, log)
         except InvalidMeasurement as error:
-            sys.exit(f"couldn't load the test data: {error}")
+            sys.exit(f"couldn't finish the comparison: {error}")
     log(f"saved the results in {options.out}\n{report.tables([run])}")
     return int(any(row.errors for row in run.rows.values()))

@@ -66,6 +66,21 @@ def _memory_table(run: Run) -> str:
     return table(["Memory per node", *run.memory_mib], lines)
 
 
+def _failover_table(run: Run) -> str:
+    lines = [
+        [
+            name,
+            str(len(kills)),
+            f"{_number(statistics.median(kill.gap_ms for kill in kills))} ms",
+            f"{_number(max(kill.gap_ms for kill in kills))} ms",
+            f"{sum(kill.failed for kill in kills):,}",
+        ]
+        for name, kills in run.failovers.items()
+    ]
+    headings = ["Failover", "Leader kills", "Median write gap", "Longest gap", "Failed requests"]
+    return table(headings, lines)
+
+
 def _conditions(run: Run) -> str:
     text = f"at commit {run.commit} ({run.machine})"
     if run.rounds:
@@ -79,12 +94,16 @@ def _conditions(run: Run) -> str:
 
 def tables(runs: Sequence[Run]) -> str:
     """Return the result tables and their test conditions. Later runs override earlier ones."""
-    parts = [_speed_table(runs)]
+    parts = [_speed_table(runs)] if results.latest(runs) else []
+    if with_failovers := [run for run in runs if run.failovers]:
+        parts.append(_failover_table(with_failovers[-1]))
     if with_memory := [run for run in runs if run.memory_mib]:
         parts.append(_memory_table(with_memory[-1]))
     parts.append(f"Measured {_conditions(runs[0])}")
     for run in runs[1:]:
         titles = [f"*{ROWS[name].title}*" for name in run.rows]
+        if run.failovers:
+            titles.append("failover")
         if run.memory_mib:
             titles.append("memory")
         parts.append(f"We measured {' and '.join(titles)} separately {_conditions(run)}")

@@ -30,6 +30,17 @@ class Measurement(msgspec.Struct, omit_defaults=True):
     errors: dict[str, str] = {}
 
 
+class Failover(msgspec.Struct):
+    """The effect of one leader crash on clients of the other nodes.
+
+    :ivar gap_ms: the longest time without an acknowledged write.
+    :ivar failed: the number of writes that got an error or no response.
+    """
+
+    gap_ms: float
+    failed: int
+
+
 class Run(msgspec.Struct, omit_defaults=True):
     """One invocation of ``compare``. A condition is None if it wasn't recorded.
 
@@ -37,6 +48,7 @@ class Run(msgspec.Struct, omit_defaults=True):
     :ivar versions: each system's version or commit, with kvorum first.
     :ivar rows: keyed like :data:`ROWS`.
     :ivar memory_mib: a node's memory use, by system name and then by key count.
+    :ivar failovers: the result of each leader kill, by system name.
     """
 
     machine: str
@@ -47,6 +59,7 @@ class Run(msgspec.Struct, omit_defaults=True):
     versions: dict[str, str] = {}
     rows: dict[str, Measurement] = {}
     memory_mib: dict[str, dict[int, float]] = {}
+    failovers: dict[str, list[Failover]] = {}
 
     @property
     def commit(self) -> str:

@@ -21,13 +21,14 @@ NODES = 3
 ASK_SECONDS = 30.0
 CHECKOUT = "checkout:"
 CONSUL_SETTINGS = (
-    "performance { raft_multiplier = 5 } limits { http_max_conns_per_client = 16000 }"
+    "limits { http_max_conns_per_client = 16000 }"
     ' telemetry { prometheus_retention_time = "1h" disable_hostname = true'
     ' filter_default = false prefix_filter = ["+consul.rpc.queries_blocking"] }'
 )
-"""Keep Consul's default election timeout, since 10,000 clients can trigger an election with a
-shorter one. Export only one metric, so that telemetry doesn't slow Consul down.
-"""
+"""Export only one metric, so that telemetry doesn't slow Consul down."""
+CONSUL_DEFAULT_TIMING = "performance { raft_multiplier = 5 }"
+"""Used under heavy load, since 10,000 clients can trigger an election with shorter timeouts."""
+CONSUL_FASTEST_TIMING = "performance { raft_multiplier = 1 }"
 _IDLE_CORES = 0.5
 _IDLE_SECONDS = 0.1
 _IDLE_TRIES = 50
@@ -160,7 +161,7 @@ def _checkout(peer: str) -> Path:
     return Path(peer.removeprefix(CHECKOUT)).expanduser().resolve()
 
 
-def _create(name: str, directory: Path) -> System:
+def _create(name: str, directory: Path, consul_timing: str) -> System:
     if name == "etcd":
         told = subprocess.check_output([_find_etcd(), "--version"], env={}, text=True)
         return System("etcd", told.split()[2], _EtcdCluster(directory), dialects.Etcd())
@@ -168,7 +169,7 @@ def _create(name: str, directory: Path) -> System:
         servers = ConsulCluster(directory, find_consul(), NODES, acl.TOKEN)
         for node in servers.nodes:
             assert isinstance(node, ConsulNode)
-            node.argv += ["-hcl", CONSUL_SETTINGS]
+            node.argv += ["-hcl", CONSUL_SETTINGS, "-hcl", consul_timing]
         return System("Consul", version(find_consul()).split(" v")[-1], servers, dialects.Consul())
     cluster = Cluster(directory, NODES, acl.SETTINGS)
     cluster.token = acl.TOKEN
@@ -180,14 +181,17 @@ def _create(name: str, directory: Path) -> System:
 
 
 @contextmanager
-def started(name: str, directory: Path) -> Iterator[System]:
+def started(
+    name: str, directory: Path, consul_timing: str = CONSUL_DEFAULT_TIMING
+) -> Iterator[System]:
     """Run a fresh cluster for the duration of the block.
 
     :param name: ``kvorum``, or another system for which :func:`problem` reports nothing.
     :param directory: where to put data and logs. It must not exist yet.
+    :param consul_timing: Consul's Raft timing, in HCL. Other systems use their defaults.
     """
     directory.mkdir()
-    system = _create(name, directory)
+    system = _create(name, directory, consul_timing)
     try:
         system.cluster.start_all()
         for node in system.cluster.nodes if system.cluster.token else ():

@@ -10,7 +10,7 @@ from uuid import UUID
 import pytest
 
 from benchmarks import acl
-from benchmarks.compare import dialects, main, rows
+from benchmarks.compare import dialects, failover, main, rows
 from benchmarks.compare.rows import KEYS, ROWS, Run, Sample
 from benchmarks.compare.systems import InvalidMeasurement
 from kvorum import Client
@@ -98,6 +98,10 @@ def test_systems_are_measured_in_turn_and_a_failure_spoils_only_one_result() -> 
     result = rows.alternate(ROWS["put64"], sides, 2, 1.0, lambda: None)
     assert "".join(order) == "bka" + "akb" + "ka"
     assert (result.ratios("a"), result.void) == ([2, 3], {"b": "3 requests failed"})
+
+
+def test_the_write_gap_ignores_earlier_pauses_and_the_old_leaders_last_responses() -> None:
+    assert failover.write_gap([0, 50, 52, 53, 73, 74], killed=51) == 20
 
 
 def test_prefilling_is_on_by_default_except_for_quick_runs_and_checkouts(tmp_path: Path) -> None:

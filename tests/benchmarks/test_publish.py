@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from benchmarks.compare import chart, publish, report, results
 from benchmarks.compare.report import TIMES
-from benchmarks.compare.results import Measurement, Run
+from benchmarks.compare.results import Failover, Measurement, Run
 from benchmarks.compare.rows import ROWS, Result, Sample
 
 
@@ -52,6 +52,14 @@ def test_a_saved_run_renders_rounded_ratios_memory_and_sync_time(tmp_path: Path)
     assert "| 900 ms | | failed |" in page
     assert "| 1,000 keys | 120 MiB | 30 MiB |" in page
     assert "took 0.42 ms" in page
+
+
+def test_a_separate_failover_run_adds_write_gaps_and_failed_requests(tmp_path: Path) -> None:
+    kills = [Failover(100, 0), Failover(1900, 3), Failover(130, 4)]
+    report.write(tmp_path, replace(run_with(), failovers={"Consul": kills}))
+    page = re.sub(" +", " ", report.tables([COMPLETE, *results.load(tmp_path / report.RAW)]))
+    assert "| Consul | 3 | 130 ms | 1,900 ms | 7 |" in page
+    assert "We measured failover separately" in page
 
 
 def test_the_chart_draws_losses_as_large_as_wins() -> None:
