@@ -98,6 +98,17 @@ def minority(aim: FaultTarget) -> Iterator[str]:
         yield f"{' and '.join(aim.hit)} can't reach the other nodes"
 
 
+def rejected_connections(aim: FaultTarget) -> Iterator[str]:
+    """A firewall rejects connections."""
+    # To these peers, the node looks dead, although it may still hold a lease or even a quorum.
+    peers = sorted(aim.random.sample(aim.others, aim.random.randint(1, len(aim.others))))
+    # Let resets through, or each side's firewall would discard the other's rejections.
+    match = "-p tcp ! --tcp-flags RST RST"
+    target = "REJECT --reject-with tcp-reset"
+    with aim.cluster.dropping(_both_ways([aim.node], peers), match, target):
+        yield f"a firewall cuts {aim.node} off from {' and '.join(peers)} by rejecting connections"
+
+
 def one_way(aim: FaultTarget) -> Iterator[str]:
     """The network fails in one direction."""
     is_deaf = aim.random.random() < 0.5
@@ -303,7 +314,15 @@ class Kind:
         return str(self.cause.__doc__).rstrip(".")
 
 
-_NETWORK = (minority, one_way, bridge, lost_packets, large_packets, new_address)
+_NETWORK = (
+    minority,
+    rejected_connections,
+    one_way,
+    bridge,
+    lost_packets,
+    large_packets,
+    new_address,
+)
 _PROCESS = (stop_process, kill_process, pause_process)
 _CLAIMS = {
     # A node only detects a rolled-back disk if its peers respond in time
