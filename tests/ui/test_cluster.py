@@ -121,6 +121,29 @@ def test_election_replay_escapes_html_in_node_names(tab: Tab, api: Api) -> None:
     tab.expect_text("wins the election", ".events")
 
 
+def test_each_pre_vote_is_listed_once_with_its_reason(tab: Tab, api: Api) -> None:
+    """The page only claims a timeout if the node reported one."""
+    overview = api.call("GET", "cluster/overview")
+    role = {"kind": "role", "role": "pre-candidate", "term": 89}
+    request = {"kind": "pre-vote-request", "to": "n1", "term": 90}
+    events = [
+        request | {"node": "n2"},
+        role | {"node": "n2", "reason": "leader disconnected"},
+        request | {"node": "n2"},
+        role | {"node": "n2", "role": "follower", "reason": "yielded to another candidate"},
+        request | {"node": "n3"},
+        role | {"node": "n2", "reason": "leader heartbeat timed out"},
+        request | {"node": "n2"},
+    ]
+    fix_stream(tab, overview, [event | {"at_ms": overview["at_ms"]} for event in events])
+    tab.page.emulate_media(reduced_motion="reduce")
+
+    tab.open("live")
+    steps = tab.page.locator(".events li")
+    expect(steps).to_contain_text(["n2 times out", "n3 starts", "n2 yields", "n2 can't connect"])
+    expect(steps).to_have_count(4)
+
+
 def test_the_overview_shows_past_outages_and_its_chart_scale_ignores_outliers(
     tab: Tab, api: Api
 ) -> None:

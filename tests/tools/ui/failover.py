@@ -142,7 +142,8 @@ def record(browser: Browser, cluster: Cluster, directory: Path) -> list[str]:
     winner = cluster.leader().name
     pause_at(tab, f"{leader.name} stops responding")
     recorder.still("2. Kill the leader", REPLAY_STEP_MS)
-    for event in (f"{winner} times out", f"{winner} starts the election", f"votes for {winner}"):
+    steps = (f"{winner} can't connect", f"{winner} starts the election", f"votes for {winner}")
+    for event in steps:
         go_live(tab)  # A paused page doesn't list later events.
         pause_at(tab, event)
         recorder.still("3. The others hold an election (replayed step by step)", REPLAY_STEP_MS)

@@ -1,6 +1,6 @@
 // Captions for recorded Raft events, written for people who don't know Raft.
 
-// Merge repeats within this window, since a node without a quorum keeps requesting votes.
+// Merge repeats within this window, since a node keeps requesting votes until it has a quorum.
 const REPEAT_MS = 5000;
 
 // Each returns a caption, an explanation, and a short label if the event is a milestone.
@@ -25,14 +25,11 @@ const DESCRIBERS = {
     "It rejects writes until a majority of nodes are back. No committed entry is lost.",
     "No quorum",
   ],
-  "pre-vote-request": ({ node }) => [
-    `${node} times out and starts a pre-vote.`,
-    "The heartbeats have stopped, so it asks whether it could win an election. Asking first keeps"
-      + " a node with a bad connection from disrupting the others.",
-  ],
+  "pre-vote-request": describePreVote,
   "pre-vote": ({ node, to, granted }) => [
     `${node} ${granted ? "grants" : "rejects"} ${to}'s pre-vote.`,
-    "A node only agrees if it isn't getting heartbeats either and its own log isn't newer.",
+    "A node only agrees if it has lost the leader too, the leader's lease has expired, and its own"
+      + " log isn't newer.",
   ],
   "vote-request": ({ node, term }) => [
     `${node} starts the election for term ${term}.`,
@@ -52,17 +49,61 @@ const DESCRIBERS = {
     `${node} sends ${to} a Raft snapshot.`,
     `The entries that ${to} needs have been compacted, so it gets a full copy of the data instead.`,
   ],
-  role: ({ node, role, term }) => role === "leader" && [
-    `${node} wins the election for term ${term}.`,
-    "A majority voted for it, counting its own vote. Writes resume, and no committed entry is lost.",
-    `${node} elected`,
-  ],
+  role: describeRole,
   members: () => [
     "The cluster's membership changes.",
     "Membership changes are log entries too, so all nodes agree on who can vote.",
     "Membership change",
   ],
 };
+
+function describePreVote(request, preCandidacies) {
+  const { node } = request;
+  switch (preVoteReason(request, preCandidacies)) {
+    case "leader disconnected":
+      return [
+        `${node} can't connect to the leader and starts a pre-vote.`,
+        "The leader seems to have crashed, so this node skips the election timeout. It only waits"
+          + " for the leader's short read lease to expire before asking whether it could win.",
+      ];
+    case "leader heartbeat timed out":
+    case "election timed out":
+      return [
+        `${node} times out and starts a pre-vote.`,
+        "The heartbeats have stopped, so it asks whether it could win an election. Asking first"
+          + " keeps a node with a bad connection from disrupting the others.",
+      ];
+    default:
+      return [
+        `${node} starts a pre-vote.`,
+        "It has no leader, so it asks whether it could win an election.",
+      ];
+  }
+}
+
+/** Return why a request's sender became a pre-candidate, if that role change was recorded. */
+function preVoteReason(request, preCandidacies) {
+  // A request proposes the next term, and can be recorded just before or after the role change.
+  const distanceMs = ({ at_ms }) => Math.abs(at_ms - request.at_ms);
+  return preCandidacies
+    .filter(({ node, term }) => node === request.node && term + 1 === request.term)
+    .sort((event, other) => distanceMs(event) - distanceMs(other))[0]?.reason;
+}
+
+function describeRole({ node, role, term, reason }) {
+  if (reason === "yielded to another candidate") {
+    return [
+      `${node} yields to another candidate.`,
+      "Both lost the leader at the same time. To avoid a split vote, the node with the older log"
+        + " withdraws, and node IDs break a tie.",
+    ];
+  }
+  return role === "leader" && [
+    `${node} wins the election for term ${term}.`,
+    "A majority voted for it, counting its own vote. Writes resume, and no committed entry is lost.",
+    `${node} elected`,
+  ];
+}
 
 const stepCache = new WeakMap();
 
@@ -75,8 +116,9 @@ export function replaySteps({ events }) {
 function buildSteps(events) {
   const steps = [];
   const stepsByText = new Map();
+  const preCandidacies = events.filter(({ role }) => role === "pre-candidate");
   for (const event of events) {
-    const [text, why, milestone] = DESCRIBERS[event.kind]?.(event) || [];
+    const [text, why, milestone] = DESCRIBERS[event.kind]?.(event, preCandidacies) || [];
     if (!text) continue;
     let step = stepsByText.get(text);
     if (!step || event.at_ms - step.repeatedMs > REPEAT_MS) {

@@ -4,6 +4,8 @@
 const FLIGHT_MS = 500;
 // How long an overview can lag behind a role change.
 const OVERVIEW_LAG_MS = 2000;
+// Longer than a Raft tick, but shorter than an election timeout.
+const REPEAT_MS = 200;
 // Animation delays as multiples of FLIGHT_MS, so that each reply starts after its request arrives.
 const DELAYS = {
   "append-accepted": 1,
@@ -43,5 +45,13 @@ export function flightsAt(events, timeMs) {
   const progress = (event) => (timeMs - event.seen_ms) / FLIGHT_MS - (DELAYS[event.kind] ?? 0);
   return events
     .filter((event) => event.to && progress(event) >= 0 && progress(event) < 1)
+    .filter((event) => !isRepeatedPreVote(event, events))
     .map((event) => ({ ...event, progress: progress(event) }));
+}
+
+// An early election repeats its pre-vote every tick, which would draw a pile of identical labels.
+function isRepeatedPreVote(event, events) {
+  const isJustBefore = ({ at_ms }) => at_ms < event.at_ms && event.at_ms - at_ms < REPEAT_MS;
+  const isSame = (other) => ["kind", "node", "to", "granted"].every((key) => other[key] === event[key]);
+  return event.kind.startsWith("pre-vote") && events.filter(isJustBefore).some(isSame);
 }
