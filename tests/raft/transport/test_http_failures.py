@@ -234,7 +234,7 @@ def test_requests_and_queues_for_an_unresponsive_peer_are_bounded(
             assert lanes.control._queue_bytes == sum(
                 len(encoded) for encoded, _ in lanes.control._queue
             )
-            assert lanes.control._queue[-1][0][-1] == 30, "the newest heartbeat is kept"
+            assert lanes.control._queue[-1][0][-2] == 30, "the newest heartbeat is kept"
             assert lanes.bulk._queue[0][0][3] == 3, "the bulk messages that came first are kept"
             assert recorder.lost
             await transport.stop()
