@@ -110,6 +110,7 @@ def test_a_result_that_depends_on_the_state_waits_for_the_state_machine(run: Run
             follower = next(name for name in "abc" if name != leader)
             first = await servers[leader].barrier() + 1
             servers.machines[leader].apply_gate.shut()
+            servers.machines[follower].apply_gate.shut()
             waiting = []
             for name, commands in (
                 (leader, (b"?1",)),
