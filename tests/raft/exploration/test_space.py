@@ -28,13 +28,16 @@ TIME = {
         "election_elapsed",
         "election_deadline",
         "votes_suppressed_until",
+        "promised_until",
+        "promised_round",
+        "early_election_until",
         "heartbeat_elapsed",
         "transfer_elapsed",
         "stall",
         "abstains_until",
     },
     Progress: {"contact_tick", "read_round", "_round_since"},
-    ReadQueue: {"round", "confirmed", "_waiting", "_rounds"},
+    ReadQueue: {"round", "confirmed", "reconfigured", "_waiting", "_rounds"},
     RaftNode: {"_number"},
 }
 """Attributes that the explorer resets, or that are constant during a search."""
@@ -68,6 +71,7 @@ CONTENT = {
             "timeout_now_sent",
         }
         | {"outbox", "recent_rounds", "startup", "positions", "announced", "saved_positions"}
+        | {"has_fast_failover", "leader_seems_dead", "canceled"}
     ),
     Progress: {
         "_inflight",

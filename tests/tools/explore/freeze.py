@@ -14,6 +14,7 @@ from operator import attrgetter
 from typing import Any
 
 PLAIN: frozenset[type] = frozenset((int, bool, str, bytes, type(None)))
+COLLECTIONS: frozenset[type] = frozenset((list, deque, set))
 PACKAGES = ("raft.", "tests.tools.explore.")
 
 
@@ -46,8 +47,8 @@ class Freezer:
         if names is None:
             return value
         freeze = self.freeze
-        if kind is list or kind is deque:
-            return (kind, *map(freeze, value))
+        if kind in COLLECTIONS:
+            return (kind, *map(freeze, sorted(value) if kind is set else value))
         if kind is dict:
             return (dict, *[(key, freeze(value[key])) for key in sorted(value)])
         if not names:
@@ -67,7 +68,7 @@ class Freezer:
         if type(frozen) is not tuple or not frozen or type(frozen[0]) is not type:
             return frozen
         kind = frozen[0]
-        if kind is list or kind is deque:
+        if kind in COLLECTIONS:
             return kind(map(self.thaw, frozen[1:]))
         if kind is dict:
             return {key: self.thaw(item) for key, item in frozen[1:]}
