@@ -22,7 +22,7 @@ FIRST_SEEDS = {
     "label too new": 4,
     "install in two": 16,
     "older copy": 16,
-    "outdated quorum": 61,
+    "outdated quorum": 83,
     "diverges silently": 5,
     "terms used again": 36,
     "truncates always": 3,
