@@ -5,7 +5,7 @@ import { h } from "../lib/dom.js";
 import { codeBlock, command, shellQuote } from "../parts/command.js";
 import { section } from "../parts/layout.js";
 
-const PROGRAM = `import dataclasses, signal, kvorum
+const PROGRAM = `import dataclasses, time, kvorum
 
 @dataclasses.dataclass
 class App:
@@ -14,7 +14,8 @@ class App:
 settings = kvorum.settings(App, prefix="myapp/")
 kvorum.register()  # take part in rollouts
 print(settings.current)
-signal.pause()`;
+while True:
+    time.sleep(1)`;
 
 export function firstSteps({ acl }) {
   const node = apiUrl("").replace(/\/v1\/$/, "");
