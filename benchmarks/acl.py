@@ -6,7 +6,7 @@ from types import MappingProxyType
 
 import requests
 
-from tests.support.cluster import wait_until
+from tests.support.polling import wait_until
 
 TOKEN = "3b1f0c52-8f0e-4d6b-9b57-6f2f7a1e9d24"
 """The management token. It's safe to hard-code because the clusters are local and temporary."""

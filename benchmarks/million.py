@@ -33,7 +33,8 @@ from benchmarks import acl, workload
 from benchmarks.compare import machine
 from benchmarks.consul_nodes import ConsulCluster, find_consul, version
 from benchmarks.processes import MIB, disk_mib, end_on_sigterm, memory, table
-from tests.support.cluster import Cluster, Node, WaitTimeout, wait_until
+from tests.support.cluster import Cluster, Node
+from tests.support.polling import WaitTimeout, wait_until
 
 VALUE_BYTES = 128
 LISTINGS = 10

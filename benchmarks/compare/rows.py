@@ -13,7 +13,7 @@ from benchmarks.compare import instances, nodes
 from benchmarks.compare.dialects import TRANSACTION_OPERATIONS, Dialect, Names, Requests, http
 from benchmarks.compare.load import quantile
 from benchmarks.compare.systems import InvalidMeasurement, System, settle
-from tests.support.cluster import WaitTimeout
+from tests.support.polling import WaitTimeout
 
 KEYS = [b"bench/%b%d" % (team, number) for team in acl.TEAMS for number in range(500)]
 MANY_KEYS = [b"many/k%d" % number for number in range(50_000)]

@@ -15,7 +15,8 @@ from benchmarks import acl
 from benchmarks.compare import dialects, load, machine
 from benchmarks.compare.load import Address, LoadResult
 from benchmarks.consul_nodes import ConsulCluster, ConsulNode, find_consul, version
-from tests.support.cluster import Cluster, Node, free_ports, total_cpu_seconds, wait_until
+from tests.support.cluster import Cluster, Node, free_ports, total_cpu_seconds
+from tests.support.polling import wait_until
 
 NODES = 3
 ASK_SECONDS = 30.0

@@ -29,7 +29,7 @@ from tests.support.containers import (
     nginx_image,
     remove_all,
     run,
-    wait_until,
+    wait_for,
 )
 from tests.support.form import IS_FULL, by_form
 from tests.support.terminal import COMMAND, shell_blocks
@@ -115,7 +115,7 @@ def test_the_image_contains_a_list_of_its_installed_packages(cluster: Cluster) -
 def test_container_is_healthy_if_livez_answers(cluster: Cluster) -> None:
     health = ["docker", "inspect", "--format", "{{.State.Health.Status}}"]
     health += [node.container for node in cluster.nodes.values()]
-    wait_until("the nodes are healthy", lambda: run(health).split() == ["healthy"] * 3, 120)
+    wait_for(lambda: run(health).split() == ["healthy"] * 3, "the nodes are healthy", 120)
     for node in cluster.nodes.values():
         assert (
             run(["docker", "exec", node.container, "/opt/kvorum/healthcheck.sh"]) == "/livez: 200"
@@ -134,7 +134,7 @@ def test_a_node_that_has_never_joined_is_unhealthy() -> None:
     node = compose("run", "--detach", "--no-deps", *lost, "node4")
     try:
         live = ["docker", "exec", node, "/opt/kvorum/healthcheck.sh"]
-        wait_until("the node answers", lambda: succeeds(live), 120)
+        wait_for(lambda: succeeds(live), "the node answers", 120)
         assert check_health(node) == "/readyz: 503"
     finally:
         run(["docker", "rm", "--force", node])
@@ -219,7 +219,7 @@ def wait_for_log_lines(command: str, expected: str, since: str, cluster: Cluster
         lines = run_example(command, cluster).replace("\x1b[2K", "").splitlines()
         return wanted <= {re.sub(r"\d+", "N", line) for line in lines if line >= since}
 
-    wait_until(f"the logs contain {expected}", are_logged, 60)
+    wait_for(are_logged, f"the logs contain {expected}", 60)
 
 
 @with_one_compose
@@ -248,7 +248,7 @@ def test_quickstart_failover_examples_print_the_documented_output(cluster: Clust
                 if "compose kill" in command:
                     cluster.wait_ready([survivor])
                 elif "compose stop" in command:
-                    wait_until("the quorum is lost", has_no_leader, 60)
+                    wait_for(has_no_leader, "the quorum is lost", 60)
                     assert check_health(survivor.container) == "/livez: 200"
                 else:
                     cluster.wait_ready(cluster.nodes.values())
@@ -267,7 +267,7 @@ def test_readme_commands_print_the_documented_output(cluster: Cluster) -> None:
             assert not comment or printed == comment.removeprefix("for example, "), line
         cluster.nodes = Cluster().nodes
     url = f"{cluster.nodes['node2'].url}/v1/kv/greeting?raw&cached"
-    wait_until("a hit", lambda: requests.get(url, timeout=60).headers.get("X-Cache") == "HIT", 60)
+    wait_for(lambda: requests.get(url, timeout=60).headers.get("X-Cache") == "HIT", "a hit", 60)
     cluster.wait_ready(cluster.nodes.values())
 
 
@@ -319,7 +319,7 @@ def test_data_survive_losing_all_containers_and_one_volume(cluster: Cluster) -> 
     cluster.wait_ready(nodes)
     before = cluster.incarnation(nodes[0])
     node = cluster.wipe(nodes[0])
-    wait_until("a new voter", lambda: cluster.incarnation(node) not in {None, before}, 120)
+    wait_for(lambda: cluster.incarnation(node) not in {None, before}, "a new voter", 120)
     cluster.wait_ready([node])
     assert requests.get(f"{node.url}/v1/kv/outlives?raw&stale", timeout=30).content == value
 
@@ -340,7 +340,7 @@ def lose_quorum(cluster: Cluster, survivor: str) -> str:
         output = run_example(status, cluster)
         return output.count("lost its data") >= 2 and "network" not in output
 
-    wait_until("the survivor reports the lost volumes", is_diagnosed, 120)
+    wait_for(is_diagnosed, "the survivor reports the lost volumes", 120)
     return key
 
 
@@ -348,7 +348,7 @@ def check_recovery(cluster: Cluster, key: str) -> None:
     """Check that every node rejoins as a voter and has the key."""
     nodes = cluster.nodes.values()
     cluster.wait_ready(nodes)
-    wait_until("three voters", lambda: all(map(cluster.incarnation, nodes)), 120)
+    wait_for(lambda: all(map(cluster.incarnation, nodes)), "three voters", 120)
     run_example(VERIFY_RECOVERY, cluster)
     for node in nodes:
         assert requests.get(f"{node.url}/v1/kv/{key}?raw&stale", timeout=30).text == "intact"
@@ -413,7 +413,7 @@ def test_cluster_grows_to_five_nodes_and_shrinks_back(
     compose("--profile", "cache", "up", "--detach", "--no-recreate")
     up = ["env", "-u", "COMPOSE_PROFILES", quoted, "bash", "-c", "make up 2>&1"]
     assert "node3 node4 node5 redis\n" in run(up, UP_SECONDS_MAX)
-    wait_until("five nodes vote", lambda: len(voters()) == 5, 120)
+    wait_for(lambda: len(voters()) == 5, "five nodes vote", 120)
     compose("exec", "-T", "node1", "kvorum", "member", "keep", *cluster.nodes)
     compose("--profile", "five", "rm", "--stop", "--force", "node4", "node5")
     assert voters() == list(cluster.nodes)
@@ -465,7 +465,7 @@ def test_another_user_can_run_the_image(cluster: Cluster) -> None:
     node = run(["docker", "run", "--detach", *options, image, "server", *alone])
     try:
         ready = ["docker", "exec", node, "/opt/kvorum/healthcheck.sh", "--ready"]
-        wait_until("the node is ready", lambda: succeeds(ready), timeout_seconds=120)
+        wait_for(lambda: succeeds(ready), "the node is ready", seconds=120)
         run(["docker", "exec", node, "kvorum", "kv", "put", "greeting", "hello"])
     finally:
         run(["docker", "rm", "--force", "--volumes", node])
@@ -489,7 +489,7 @@ def test_shop_example_starts_with_imported_settings(
         names = {instance["Name"] for instance in found if instance["State"] == "current"}
         return names == {"shop@web-1", "shop@web-2", "shop@web-3"}
 
-    wait_until("all instances use the change", are_current, 120)
+    wait_for(are_current, "all instances use the change", 120)
     for port in ports:
         assert requests.get(f"http://127.0.0.1:{port}/", timeout=60).json()["banner"] == "Sale"
 
@@ -528,7 +528,7 @@ def test_nginx_recipe_interrupts_no_requests_or_downloads(cluster: Cluster, ngin
         listed = requests.get(f"{url}/v1/clients?prefix=edge/", timeout=60).json()["Clients"]
         return bool(listed) and succeeds(["curl", "--fail", nginx])
 
-    wait_until("an instance can try the change", is_ready, 120)
+    wait_for(is_ready, "an instance can try the change", 120)
     compose("exec", "-T", "nginx-sidecar", "truncate", "-s", "10G", "/run/nginx/download")
     with sending(lambda: get(nginx)) as traffic, downloading(f"{nginx}download") as download:
         run(shlex.split(change))

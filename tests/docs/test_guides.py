@@ -10,9 +10,10 @@ import requests
 import yaml
 
 import kvorum
-from tests.support.cluster import running, wait_until
+from tests.support.cluster import running
 from tests.support.identity_provider import IdentityProvider
 from tests.support.live_shop import QUICK, App
+from tests.support.polling import wait_until
 from tests.support.terminal import COMMAND, FILE, TOP, Terminal
 
 pytestmark = pytest.mark.processes

@@ -17,10 +17,11 @@ from typing import Any, NamedTuple
 import pytest
 
 from tests.support.balancer import HAPROXY, haproxy
-from tests.support.cluster import free_ports, running, wait_until
+from tests.support.cluster import free_ports, running
 from tests.support.consul_server import ConsulServer, find_consul
 from tests.support.form import by_form
 from tests.support.migration_clients import FOLDERS, LOCK, Api, Clients
+from tests.support.polling import wait_until
 
 pytestmark = [
     pytest.mark.processes,

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from kvorum import Client
-from tests.support.cluster import Cluster, running, wait_until
+from tests.support.cluster import Cluster, running
+from tests.support.polling import wait_until
 
 TOP = Path(__file__).parents[2]
 pytestmark = pytest.mark.processes

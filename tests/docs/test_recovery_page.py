@@ -17,8 +17,9 @@ from raft.storage.sqlite import SqliteLog
 from service.domain.codec import encode, stamp
 from service.domain.commands import KvPut
 from service.offline.directory import inspect
-from tests.support.cluster import Cluster, Node, running, wait_until
+from tests.support.cluster import Cluster, Node, running
 from tests.support.data_directories import data_directory
+from tests.support.polling import wait_until
 
 PAGE = Path(__file__).parents[2] / "docs/operations/recovery.md"
 SECTION = re.compile(r"^## (.*?)\n(.*?)(?=^## |\Z)", re.MULTILINE | re.DOTALL)

@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 import kvorum
-from tests.support.cluster import RELAXED_TIMEOUTS, START_SECONDS, Cluster, wait_until
+from tests.support.cluster import RELAXED_TIMEOUTS, START_SECONDS, Cluster
 from tests.support.form import IS_FULL
+from tests.support.polling import wait_until
 from tests.support.terminal import TOP, Terminal
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(600)]

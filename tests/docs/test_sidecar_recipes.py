@@ -20,10 +20,11 @@ import psycopg
 import pytest
 
 from tests.support.acl_cluster import AclCluster
-from tests.support.cluster import free_ports, wait_until
+from tests.support.cluster import free_ports
 from tests.support.form import IS_FULL, by_form
 from tests.support.installed import Program
 from tests.support.machines import Machine, machines
+from tests.support.polling import wait_until
 from tests.support.terminal import TOP
 from tests.support.traffic import Traffic, downloading, get, keeping_alive, sending
 

@@ -79,9 +79,9 @@ def test_good_change_fails_no_requests_during_a_rolling_restart(release: Release
     (change,) = shell_blocks(GUIDE, "5. Roll out a change")
     with traffic(release, *SERVICE_CLIENTS) as failed, ThreadPoolExecutor() as pool:
         rollout = pool.submit(run_script, release, change.replace("Sale", "New"))
-        wait_for("a canary", lambda: rollout.done() or "New" in str(pages(release)))
+        wait_for(lambda: rollout.done() or "New" in str(pages(release)), "a canary")
         release.kubectl("rollout restart deployment/storefront")
-        wait_for("the old pods exit", lambda: old_pods.keys().isdisjoint(release.addresses(APP)))
+        wait_for(lambda: old_pods.keys().isdisjoint(release.addresses(APP)), "the old pods exit")
         rollout.result()
     assert not failed
     assert pages(release) == ["New: mugs are $12.00\n"] * 3
@@ -100,7 +100,7 @@ def test_bad_change_stops_at_one_pod(
     with traffic(release, *pod_clients(release, "new")) as failed:
         with pytest.raises(ClusterError, match=rf"(?s)exited with 15.*{cause}.*other 2 .*never"):
             follow(release, "6. Try two bad changes", block)
-        wait_for("the previous pages", lambda: pages(release) == before)
+        wait_for(lambda: pages(release) == before, "the previous pages")
     assert len(failed) == failing_pods
 
 
@@ -120,7 +120,7 @@ def test_container_restart_is_reported(release: Release) -> None:
 
     before = failures()
     release.kubectl(f"exec {pod} --container app -- node --eval 'process.kill(1)'")
-    wait_for("the sidecar reports a failure", lambda: failures() > before)
+    wait_for(lambda: failures() > before, "the sidecar reports a failure")
 
 
 @contextmanager
@@ -128,7 +128,7 @@ def outage(release: Release) -> Iterator[None]:
     """Stop kvorum for the duration of the block."""
     release.kubectl("scale statefulset/kvorum --replicas 0")
     try:
-        wait_for("kvorum stops", lambda: not release.pods())
+        wait_for(lambda: not release.pods(), "kvorum stops")
         yield
     finally:
         release.kubectl("scale statefulset/kvorum --replicas 1")
@@ -142,10 +142,10 @@ def test_sidecar_restarts_while_kvorum_is_unreachable(release: Release) -> None:
     before = restart_count()
     with outage(release):
         release.kubectl(f"exec {pod} --container sidecar -- sh -c 'kill 1'")
-        wait_for("the restart", lambda: restart_count() != before)
+        wait_for(lambda: restart_count() != before, "the restart")
         wait_for(
-            "the sidecar loads its cache",
             lambda: "serving revision" in release.kubectl(f"logs {pod} --container sidecar"),
+            "the sidecar loads its cache",
         )
 
 
@@ -164,7 +164,7 @@ def test_deploy_waits_while_kvorum_is_unreachable(release: Release) -> None:
     with traffic(release, *SERVICE_CLIENTS) as failed:
         with outage(release):
             release.kubectl("rollout restart deployment/storefront")
-            wait_for("the new pod's sidecar retries", is_new_pod_retrying)
+            wait_for(is_new_pod_retrying, "the new pod's sidecar retries")
             assert old_pods.keys() < release.addresses(APP).keys()
         release.kubectl("rollout status deployment/storefront")
     assert not failed

@@ -64,8 +64,8 @@ def test_a_bad_rollout_is_withdrawn(release: Release) -> None:
     release.follow("Connect an application")
     shops = release.kubectl("get pods --selector app=shop --output jsonpath={..metadata.name}")
     wait_for(
-        "all instances report",
         lambda: all(map(release.kvorum("clients shop/prod/").count, shops.split())),
+        "all instances report",
     )
     with pytest.raises(ClusterError, match=r"(?s)exited with 15.*aborted.*between 0 and 50"):
         release.follow("Try a canary rollout")
@@ -128,8 +128,8 @@ def test_a_bad_upgrade_is_rolled_back(release: Release, writer: Writer) -> None:
         )  # the last revision may have failed
         release.wait_until_converged()
         release.run(*upgrade, "--set=settings.log_level=loud")
-        wait_for("the error", lambda: "loud" in release.kubectl("describe pod kvorum-2"))
-        wait_for("a crash", lambda: "invalid settings" in release.kubectl("logs kvorum-2"))
+        wait_for(lambda: "loud" in release.kubectl("describe pod kvorum-2"), "the error")
+        wait_for(lambda: "invalid settings" in release.kubectl("logs kvorum-2"), "a crash")
         release.run("helm", "rollback", "kvorum", "--wait")
         release.wait_until_converged()
 
@@ -153,16 +153,16 @@ def test_writes_continue_if_the_leaders_machine_fails(
     victim = next(pod for pod in places if places[pod] != writer.machine)
     other = next(pod for pod in places if pod != victim)
     wait_for(
-        f"{victim} leads",
         lambda: leader(release) == victim or release.kvorum(f"member transfer {victim}"),
+        f"{victim} leads",
     )
     run([TOOL, fault, places[victim]], 300)
     try:
         wait_for(
-            "another leader",
             lambda: any(
                 member["leader"] and member["name"] != victim for member in release.members(other)
             ),
+            "another leader",
         )
         writer.wait_for_writes()
         release.kubectl(f"wait pod/{victim} --for condition=Ready=false --timeout 300s")
@@ -178,7 +178,7 @@ def test_reinstalling_keeps_secrets_and_data(release: Release, writer: Writer) -
     names = ("kvorum-token", "kvorum-tls", "kvorum-authority")
     before = [release.secret(name) for name in names]
     release.follow("Uninstall")
-    wait_for("the pods end", lambda: not release.pods())
+    wait_for(lambda: not release.pods(), "the pods end")
     release.helm("install")
     assert [release.secret(name) for name in names] == before
     writer.check()

@@ -23,7 +23,7 @@ def writer(release: Release) -> Writer:
 def test_helm_scales_down_after_undoing_kubectl_scale(release: Release, writer: Writer) -> None:
     """Helm 4 has to take back ownership of the replica count."""
     release.kubectl("scale statefulset kvorum --replicas 3")
-    wait_for("three pods", lambda: len(release.pods()) == 3)
+    wait_for(lambda: len(release.pods()) == 3, "three pods")
     (remedy,) = shell_blocks(CHART / "README.md", "Undo kubectl scale")
     if release.run("helm", "version", "--short").startswith("v3"):
         remedy = remedy.replace(" --force-conflicts", "")
@@ -45,7 +45,7 @@ def test_one_surviving_volume_recovers_the_cluster(release: Release, writer: Wri
         status = release.shell("kubectl exec kvorum-1 -- kvorum status 2>&1 || true")
         return status.count("lost its data") >= 2 and "network" not in status
 
-    wait_for("the survivor reports the lost volumes", is_diagnosed)
+    wait_for(is_diagnosed, "the survivor reports the lost volumes")
     with pytest.raises(ClusterError, match="choose a node that still has its data"):
         release.shell(RECOVER, SURVIVOR="kvorum-0")
     release.shell(RECREATE)

@@ -84,7 +84,7 @@ def test_good_change_passes_during_a_rolling_restart(release: Release) -> None:
     with ThreadPoolExecutor() as pool:
         rollout = pool.submit(roll_out, release, "new", "30s")
         wait_for(
-            "the trial", lambda: rollout.done() or any(row["Rollout"] for row in instances(release))
+            lambda: rollout.done() or any(row["Rollout"] for row in instances(release)), "the trial"
         )
         release.kubectl("rollout restart deployment/shop")
         release.kubectl("rollout status deployment/shop")

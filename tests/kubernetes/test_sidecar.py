@@ -69,10 +69,10 @@ def test_good_change_passes_while_the_deployment_is_scaled_down(release: Release
     """The terminated pod doesn't count as a failure."""
     with traffic(release, SERVICE_CLIENT) as failed, ThreadPoolExecutor() as pool:
         rollout = pool.submit(roll_out, release, 'return 200 "Sale";')
-        wait_for("a canary", lambda: rollout.done() or "Sale" in pages(release))
+        wait_for(lambda: rollout.done() or "Sale" in pages(release), "a canary")
         release.kubectl("scale deployment/nginx --replicas 2")
         rollout.result()
-        wait_for("two pods with the change", lambda: pages(release) == ["Sale", "Sale"])
+        wait_for(lambda: pages(release) == ["Sale", "Sale"], "two pods with the change")
     assert not failed
 
 
@@ -83,4 +83,4 @@ def test_bad_change_stops_at_one_pod(release: Release) -> None:
         ClusterError, match=r"(?s)exited with 15.*The other .* never received the change"
     ):
         roll_out(release, "return 500;")
-    wait_for("the old pages", lambda: pages(release) == before)
+    wait_for(lambda: pages(release) == before, "the old pages")

@@ -78,11 +78,11 @@ def test_cron_job_renews_the_certificate_without_restarts(
         # Modifying a pod refreshes its Secrets immediately. The renewal below has to work without
         # that.
         release.kubectl(f"annotate pods --selector {NODES} certificate=old")
-        wait_for("the old certificate", lambda: days_left(release) == {10})
+        wait_for(lambda: days_left(release) == {10}, "the old certificate")
         schedule = release.kubectl("get cronjob kvorum-renew --output jsonpath={.spec.schedule}")
         change = "patch cronjob kvorum-renew --field-manager helm --patch "
         release.kubectl(change + repr(json.dumps({"spec": {"schedule": "* * * * *"}})))
-        wait_for("the new certificate", lambda: days_left(release) == {90})
+        wait_for(lambda: days_left(release) == {90}, "the new certificate")
         release.kubectl(change + repr(json.dumps({"spec": {"schedule": schedule}})))
     assert release.containers() == before
 
@@ -115,7 +115,7 @@ def test_backup_restores_a_cluster_that_lost_all_volumes(release: Release, write
         listed = json.loads(release.kvorum("snapshot list s3://backups/kvorum --output json"))
         return [backup["file"] for backup in listed if backup["index"] >= index]
 
-    wait_for("a backup of the last write", backups)
+    wait_for(backups, "a backup of the last write")
     release.lose_volumes(*release.pods())
     assert release.kvorum("kv list --keys") == ""
     (backup,) = backups()
@@ -123,7 +123,7 @@ def test_backup_restores_a_cluster_that_lost_all_volumes(release: Release, write
     release.follow("Restore", 1, BACKUP=backup)
     as_app = f"env KVORUM_HTTP_TOKEN_FILE= KVORUM_HTTP_TOKEN={token}"
     assert release.kubectl(f"exec kvorum-1 -- {as_app} kvorum kv get app/colour").strip() == "blue"
-    wait_for("the chart's token", lambda: release.ask("/v1/acl/token/self"))
+    wait_for(lambda: release.ask("/v1/acl/token/self"), "the chart's token")
     assert "the first colour" in release.kvorum("history app/colour")
     assert written <= set(release.ask("/v1/kv/load/?keys"))
     release.run("helm", "test", "kvorum")

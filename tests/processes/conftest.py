@@ -10,7 +10,8 @@ import pytest
 import requests
 
 from tests.support.acl_cluster import AclCluster
-from tests.support.cluster import RELAXED_TIMEOUTS, REQUEST_SECONDS, Cluster, running, wait_until
+from tests.support.cluster import RELAXED_TIMEOUTS, REQUEST_SECONDS, Cluster, running
+from tests.support.polling import wait_until
 
 
 @pytest.fixture

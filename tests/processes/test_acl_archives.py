@@ -12,8 +12,9 @@ import requests
 from kvorum.snapshots.container import Writer
 from service.domain.entries import Row
 from service.features.backup import consul_records
-from tests.support.cluster import running, wait_until
+from tests.support.cluster import running
 from tests.support.consul_server import STARTUP_TIMEOUT_SECONDS, ConsulServer, find_consul
+from tests.support.polling import wait_until
 
 PROGRAM = find_consul()
 pytestmark = [

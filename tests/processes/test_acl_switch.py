@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 import requests
 
-from tests.support.cluster import Node, running, wait_until
+from tests.support.cluster import Node, running
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 

@@ -9,7 +9,8 @@ import requests
 from prometheus_client.parser import text_string_to_metric_families
 
 from service.api.monitoring.metric_names import METRICS, PREFIX
-from tests.support.cluster import Cluster, Node, running, wait_until
+from tests.support.cluster import Cluster, Node, running
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
 

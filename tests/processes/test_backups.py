@@ -16,7 +16,8 @@ import pytest
 import requests
 
 from kvorum.snapshots.storage import open_backup_storage
-from tests.support.cluster import REQUEST_SECONDS, Node, alive, command_line, running, wait_until
+from tests.support.cluster import REQUEST_SECONDS, Node, alive, command_line, running
+from tests.support.polling import wait_until
 from tests.support.s3_server import BUCKET, needs_s3_server, s3_server
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]

@@ -14,7 +14,7 @@ import pytest
 import requests
 
 from tests.support.balancer import HAPROXY, balancer
-from tests.support.cluster import wait_until
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.skipif(not HAPROXY, reason="needs HAProxy")]
 

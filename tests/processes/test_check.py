@@ -11,7 +11,8 @@ import requests
 from raft.storage.dbapi import dbapi2
 from service.domain.levels import FEATURE_LEVEL
 from service.store.disk import page_checksums
-from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.cluster import Cluster, Node
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(180)]
 

@@ -14,8 +14,9 @@ import pytest
 
 from kvorum import Client, ClientError, Conflict, LockLost, LockTimeout
 from kvorum.locks import held, session
-from tests.support.cluster import WAIT_TIMEOUT_SECONDS, Node, alive, running, wait_until
+from tests.support.cluster import Node, alive, running
 from tests.support.consul_server import find_consul
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, wait_until
 from tests.support.programs import started
 from tests.support.relay import Relay
 

@@ -17,7 +17,8 @@ import requests
 from raft.core.model import HardState
 from raft.ports import WriteBatch
 from raft.storage.sqlite import SqliteLog
-from tests.support.cluster import Cluster, Node, running, total_cpu_seconds, wait_until
+from tests.support.cluster import Cluster, Node, running, total_cpu_seconds
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(300)]
 

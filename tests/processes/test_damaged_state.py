@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import Node, free_ports, wait_until
+from tests.support.cluster import Node, free_ports
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(120)]
 

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 import requests
 
-from tests.support.cluster import RELAXED_TIMEOUTS, Cluster, Node, wait_until
+from tests.support.cluster import RELAXED_TIMEOUTS, Cluster, Node
 from tests.support.form import by_form
+from tests.support.polling import wait_until
 from tests.support.small_disk import fill, fill_all_but, small_disk
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(240)]

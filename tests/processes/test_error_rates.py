@@ -12,7 +12,8 @@ import pytest
 import requests
 
 from kvorum import Client
-from tests.support.cluster import Cluster, free_ports, wait_until
+from tests.support.cluster import Cluster, free_ports
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.processes
 

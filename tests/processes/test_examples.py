@@ -14,14 +14,8 @@ import pytest
 import requests
 
 from kvorum import Client
-from tests.support.cluster import (
-    REQUEST_SECONDS,
-    WAIT_TIMEOUT_SECONDS,
-    Cluster,
-    free_ports,
-    running,
-    wait_until,
-)
+from tests.support.cluster import REQUEST_SECONDS, Cluster, free_ports, running
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, wait_until
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 PREFIX = "shop/prod/"

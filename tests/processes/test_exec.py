@@ -22,7 +22,8 @@ from kvorum.live.application import Application
 from kvorum.live.identity import Identity
 from kvorum.live.prefixes import Prefixes
 from kvorum.live.watcher import SettingsWatcher
-from tests.support.cluster import WAIT_TIMEOUT_SECONDS, Node, alive, running, wait_until
+from tests.support.cluster import Node, alive, running
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, wait_until
 from tests.support.programs import Run, started
 
 pytestmark = pytest.mark.processes

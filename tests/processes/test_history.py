@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 import requests
 
-from tests.support.cluster import REQUEST_SECONDS, Node, running, wait_until
+from tests.support.cluster import REQUEST_SECONDS, Node, running
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.processes
 

@@ -17,8 +17,9 @@ import pytest
 from kvorum import Client, ClientError
 from service.certificates.authority import Authority
 from service.certificates.node_dir import ensure_certificate
-from tests.support.cluster import Cluster, free_ports, wait_until
+from tests.support.cluster import Cluster, free_ports
 from tests.support.consul_server import find_consul
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(120)]
 

@@ -13,8 +13,9 @@ import pytest
 from kvorum import Client
 from kvorum.cli.main import run
 from service.features.instances.suspects import DELAY_MS_MAX
-from tests.support.cluster import Cluster, wait_until
+from tests.support.cluster import Cluster
 from tests.support.form import by_form
+from tests.support.polling import wait_until
 from tests.support.ui.shop import Api
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(900)]

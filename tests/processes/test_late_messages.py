@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 import requests
 
-from tests.support.cluster import Cluster, Node, running, wait_until
+from tests.support.cluster import Cluster, Node, running
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 import requests
 
-from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.cluster import Cluster, Node
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 

@@ -9,7 +9,8 @@ import pytest
 import requests
 from jsonschema import Draft202012Validator
 
-from tests.support.cluster import REQUEST_SECONDS, running, wait_until
+from tests.support.cluster import REQUEST_SECONDS, running
+from tests.support.polling import wait_until
 from tests.support.schemas import mismatches
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]

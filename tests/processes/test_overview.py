@@ -10,7 +10,8 @@ import pytest
 import requests
 
 from kvorum.cli.main import run
-from tests.support.cluster import WAIT_TIMEOUT_SECONDS, Cluster, Node, wait_until
+from tests.support.cluster import Cluster, Node
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, wait_until
 from tests.support.schemas import mismatches, ref
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]

@@ -10,7 +10,8 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from tests.support.cluster import free_ports, wait_until
+from tests.support.cluster import free_ports
+from tests.support.polling import wait_until
 from tests.tools.processes.patient_clients import Client
 
 pytestmark = pytest.mark.slow

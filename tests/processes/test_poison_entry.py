@@ -17,7 +17,8 @@ from service.domain.entries import Session
 from service.errors import RequestFailed, RequestRejected
 from service.ipc.client import AgentClient
 from service.settings import load
-from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.cluster import Cluster, Node
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(240)]
 

@@ -16,8 +16,9 @@ import requests
 
 from tests.support.acl_cluster import AclCluster, documented_rules
 from tests.support.balancer import first_code_block
-from tests.support.cluster import REQUEST_SECONDS, Node, free_ports, wait_until
+from tests.support.cluster import REQUEST_SECONDS, Node, free_ports
 from tests.support.installed import Program
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.processes
 FILES = Path(__file__).with_name("real_clients")

@@ -3,8 +3,9 @@
 import pytest
 import requests
 
-from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.cluster import Cluster, Node
 from tests.support.load import await_checks, running_workloads
+from tests.support.polling import wait_until
 from tests.tools.chaos.record import Guarantee
 from tests.tools.chaos.workloads import Equal, Keys, Writes
 

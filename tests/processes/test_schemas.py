@@ -13,7 +13,8 @@ import requests
 
 from kvorum import Client, SchemaViolated
 from kvorum.cli.main import run
-from tests.support.cluster import Cluster, wait_until
+from tests.support.cluster import Cluster
+from tests.support.polling import wait_until
 from tests.support.schema_cases import CASES
 
 pytestmark = pytest.mark.processes

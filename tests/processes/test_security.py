@@ -9,8 +9,9 @@ import pytest
 
 from service.certificates.authority import CERTIFICATE, Authority
 from service.certificates.node_dir import ensure_certificate
-from tests.support.cluster import Cluster, wait_until
+from tests.support.cluster import Cluster
 from tests.support.peer_port import ROUTES
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(120)]
 

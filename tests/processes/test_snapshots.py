@@ -17,8 +17,9 @@ from kvorum import Client
 from kvorum.cli.keys import import_command
 from kvorum.snapshots.container import Writer
 from service.features.backup import consul_records
-from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.cluster import Cluster, Node
 from tests.support.form import by_form
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -15,8 +15,9 @@ from contextlib import closing
 import pytest
 
 from service.worker.drain import IDLE_SECONDS
-from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.cluster import Cluster, Node
 from tests.support.form import by_form
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 

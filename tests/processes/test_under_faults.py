@@ -10,8 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from kvorum import Client
-from tests.support.cluster import WAIT_TIMEOUT_SECONDS, Cluster, Node, wait_until
+from tests.support.cluster import Cluster, Node
 from tests.support.load import await_checks, running_workloads
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, wait_until
 from tests.tools.chaos.record import Guarantee
 from tests.tools.chaos.workloads import Equal, Expiry, Keys, Locks, Writes
 

@@ -7,7 +7,8 @@ from urllib.parse import urlsplit
 import pytest
 import requests
 
-from tests.support.cluster import REQUEST_SECONDS, Cluster, Node, wait_until
+from tests.support.cluster import REQUEST_SECONDS, Cluster, Node
+from tests.support.polling import wait_until
 from tests.support.watching import Watcher
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]

@@ -9,7 +9,8 @@ import requests
 
 from kvorum import Client
 from kvorum.cli.main import run
-from tests.support.cluster import REQUEST_SECONDS, Cluster, Node, wait_until
+from tests.support.cluster import REQUEST_SECONDS, Cluster, Node
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
 

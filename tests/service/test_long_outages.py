@@ -23,8 +23,8 @@ from raft.transport.versions import VERSIONS_PATH
 from service.agent.integrity import full_disk
 from service.ipc import client as agent_client
 from tests.raft.transport.conftest import GENEROUS_LIMITS, HttpWorld, opened
-from tests.support.cluster import wait_until
 from tests.support.live_shop import QUICK, App
+from tests.support.polling import wait_until
 from tests.support.settings_node import PREFIX, FakeSettingsNode
 
 pytestmark = pytest.mark.slow

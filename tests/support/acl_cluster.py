@@ -7,7 +7,8 @@ from uuid import uuid4
 
 import requests
 
-from tests.support.cluster import REQUEST_SECONDS, Cluster, wait_until
+from tests.support.cluster import REQUEST_SECONDS, Cluster
+from tests.support.polling import wait_until
 
 
 def documented_rules(page: str) -> str:

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import requests
 
-from tests.support.cluster import free_ports, wait_until
+from tests.support.cluster import free_ports
+from tests.support.polling import wait_until
 
 HAPROXY = shutil.which("haproxy") or shutil.which("/usr/sbin/haproxy") or ""
 """The path to HAProxy, or an empty string if it isn't installed."""

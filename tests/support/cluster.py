@@ -7,8 +7,7 @@ import signal
 import socket
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
@@ -18,8 +17,8 @@ import requests
 
 from service.certificates.authority import KEY, Authority
 from service.certificates.node_dir import ensure_certificate, tls_settings
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, WaitTimeout, wait_until
 
-WAIT_TIMEOUT_SECONDS = 60.0
 START_SECONDS = 150.0
 """In a fresh checkout, compiling bytecode at startup can take over a minute on a busy machine."""
 REQUEST_SECONDS = 30.0
@@ -28,30 +27,6 @@ RELAXED_TIMEOUTS = {"KVORUM_RAFT_ELECTION_TIMEOUT_MS": "3000", "KVORUM_STOP_DEAD
 
 Failover takes 3 to 6 seconds with these, so the first request after losing a leader can fail.
 """
-
-
-class WaitTimeout(AssertionError):
-    """Raised when :func:`wait_until` times out."""
-
-
-def wait_until(
-    condition: Callable[[], Any], what: str, seconds: float = WAIT_TIMEOUT_SECONDS
-) -> Any:
-    """Poll ``condition`` until it returns a truthy value, and return that value.
-
-    Exceptions from ``requests`` count as "not yet."
-
-    :param what: describes the condition in the error message.
-    :raises WaitTimeout: after ``seconds``.
-    """
-    started = time.monotonic()
-    while time.monotonic() < started + seconds:
-        with suppress(requests.RequestException):
-            if result := condition():
-                return result
-        # Back off so that polling doesn't take CPU time from the nodes.
-        time.sleep(min(0.02 + (time.monotonic() - started) / 50, 0.1))
-    raise WaitTimeout(f"timed out after {seconds:g} seconds waiting until: {what}")
 
 
 PORT_BLOCK = 200

@@ -8,7 +8,8 @@ from typing import Any
 
 import requests
 
-from tests.support.cluster import free_ports, wait_until
+from tests.support.cluster import free_ports
+from tests.support.polling import wait_until
 
 _FETCHED = Path(__file__).parents[2] / ".consul/usr/bin/consul"
 STARTUP_TIMEOUT_SECONDS = 60.0

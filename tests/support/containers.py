@@ -21,6 +21,8 @@ from tempfile import NamedTemporaryFile
 
 import requests
 
+from tests.support.polling import wait_until
+
 TOP = Path(__file__).resolve().parent.parent.parent
 SERVICES = ("node1", "node2", "node3")
 PROJECT_LABEL = "com.docker.compose.project"
@@ -34,7 +36,7 @@ NGINX_DOWNLOAD_SITE = "location / { return 200; } location /download { root /run
 
 
 class ClusterError(Exception):
-    """A command failed, or the cluster didn't reach the expected state in time."""
+    """A command failed, or the cluster isn't in the expected state."""
 
 
 @dataclass(frozen=True)
@@ -122,17 +124,8 @@ def remove_all(label: str) -> None:
             run(["docker", kind, "rm", *removal, *found.split()])
 
 
-def wait_until(what: str, condition: Callable[[], bool], timeout_seconds: float) -> float:
-    """Poll until ``condition`` is true, and return the elapsed seconds.
-
-    :raises ClusterError: on timeout, with ``what`` in the message.
-    """
-    started = time.monotonic()
-    while not condition():
-        if time.monotonic() - started > timeout_seconds:
-            raise ClusterError(f"{what}: timed out after {timeout_seconds:g} seconds")
-        time.sleep(0.2)
-    return time.monotonic() - started
+wait_for = partial(wait_until, ignore=(), interval_seconds=0.2)
+"""Polls slowly enough for conditions that run Docker commands, and ignores no errors."""
 
 
 class Cluster:
@@ -161,7 +154,7 @@ class Cluster:
     def leader(self) -> Node:
         """Return the current leader.
 
-        :raises ClusterError: if no node reports a leader within 30 seconds.
+        :raises WaitTimeout: if no node reports a leader within 30 seconds.
         """
         found: list[Node] = []
 
@@ -175,16 +168,16 @@ class Cluster:
                     return True
             return False
 
-        wait_until("a leader", named, timeout_seconds=30)
+        wait_for(named, "a leader", seconds=30)
         return found[0]
 
     def wait_ready(self, nodes: Iterable[Node], timeout_seconds: float = 120) -> float:
         """Wait until each node serves a consistent read, and return the elapsed seconds."""
         started = time.monotonic()
         for node in nodes:
-            wait_until(
-                f"{node.name} answers consistent reads",
+            wait_for(
                 partial(_serves_reads, node),
+                f"{node.name} answers consistent reads",
                 timeout_seconds,
             )
         return time.monotonic() - started

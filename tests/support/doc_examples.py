@@ -16,7 +16,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from service.domain.acl import rules
-from tests.support.cluster import WAIT_TIMEOUT_SECONDS, Cluster, wait_until
+from tests.support.cluster import Cluster
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, wait_until
 
 FIRST_DOCUMENTED_PORT = 8501
 STOP_NODES = "docker compose stop "

@@ -4,7 +4,8 @@ import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from tests.support.cluster import Cluster, wait_until
+from tests.support.cluster import Cluster
+from tests.support.polling import wait_until
 from tests.tools.chaos.record import Guarantee
 from tests.tools.chaos.run import Run, Workload
 

@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.cluster import WAIT_TIMEOUT_SECONDS, wait_until
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, wait_until
 
 _NAMESPACES = "--mount", "--net", "--uts", "--ipc", "--pid"
 _BOOT = """

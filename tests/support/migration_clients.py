@@ -11,7 +11,7 @@ from typing import Any
 
 import requests
 
-from tests.support.cluster import wait_until
+from tests.support.polling import wait_until
 
 PAUSED = "writes are paused"
 LOCK = "shop/lock"

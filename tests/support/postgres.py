@@ -9,7 +9,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.support.cluster import free_ports, wait_until
+from tests.support.cluster import free_ports
+from tests.support.polling import wait_until
 
 POSTGRES = max(map(str, Path("/usr/lib/postgresql").glob("*/bin/postgres")), default="")
 """The path of Debian's server binary, or an empty string if it isn't installed."""

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from tests.support.cluster import WAIT_TIMEOUT_SECONDS
+from tests.support.polling import WAIT_TIMEOUT_SECONDS
 
 
 class Run:

@@ -12,7 +12,8 @@ from typing import Any
 import requests
 import yaml
 
-from tests.support.cluster import REQUEST_SECONDS, Node, free_ports, wait_until
+from tests.support.cluster import REQUEST_SECONDS, Node, free_ports
+from tests.support.polling import wait_until
 
 FILES = Path(__file__).resolve().parents[2] / "docker/helm/kvorum/files"
 ALERTS = FILES / "alerts.yaml"

@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.cluster import WaitTimeout, wait_until
+from tests.support.polling import WaitTimeout, wait_until
 from tests.support.terminal import COMMAND, TOP
 
 TIMEOUT_SECONDS = 180

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 import requests
 
-from tests.support.cluster import free_ports, wait_until
+from tests.support.cluster import free_ports
+from tests.support.polling import wait_until
 
 BUCKET = "backups"
 KEY_ID = "kvorum-tests"

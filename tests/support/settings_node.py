@@ -9,7 +9,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, Self
 from urllib.parse import parse_qs, urlsplit
 
-from tests.support.cluster import wait_until
+from tests.support.polling import wait_until
 
 PREFIX = "shop/"
 Report = dict[str, Any]

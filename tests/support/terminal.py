@@ -7,7 +7,7 @@ import sys
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from tests.support.cluster import WaitTimeout, wait_until
+from tests.support.polling import WaitTimeout, wait_until
 
 TOP = Path(__file__).parents[2]
 FILE = re.compile(r"as\s`([\w/]+\.(?:py|hcl|json))`[^$]*?```\w+\n(.*?)```", re.DOTALL)

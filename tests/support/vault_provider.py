@@ -11,7 +11,8 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 import pytest
 import requests
 
-from tests.support.cluster import REQUEST_SECONDS, free_ports, wait_until
+from tests.support.cluster import REQUEST_SECONDS, free_ports
+from tests.support.polling import wait_until
 
 PASSWORD = "password-of-ada"
 _ROOT = "root-of-the-test"

@@ -23,7 +23,8 @@ import requests
 
 from service.process.gc_tuning import tune_gc
 from service.process.open_files import raise_limit
-from tests.support.cluster import REQUEST_SECONDS, Cluster, total_cpu_seconds, wait_until
+from tests.support.cluster import REQUEST_SECONDS, Cluster, total_cpu_seconds
+from tests.support.polling import wait_until
 
 PREFIX = "shop/prod/"
 REPORT_SECONDS = 10.0

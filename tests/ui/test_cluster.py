@@ -11,7 +11,8 @@ import pytest
 import requests
 from playwright.sync_api import expect
 
-from tests.support.cluster import Cluster, wait_until
+from tests.support.cluster import Cluster
+from tests.support.polling import wait_until
 from tests.support.ui.shop import Api
 from tests.support.ui.tab import SCRIPT, Tab
 

@@ -12,7 +12,7 @@ import requests
 from playwright.sync_api import Route, expect
 
 from kvorum.formats.values import TEXT
-from tests.support.cluster import wait_until
+from tests.support.polling import wait_until
 from tests.support.ui.shop import DATABASE, Api
 from tests.support.ui.tab import SCRIPT, Tab
 

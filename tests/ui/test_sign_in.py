@@ -12,7 +12,8 @@ import requests
 from playwright.sync_api import Route, expect
 
 from kvorum import Client, PermissionDenied
-from tests.support.cluster import REQUEST_SECONDS, free_ports, running, wait_until
+from tests.support.cluster import REQUEST_SECONDS, free_ports, running
+from tests.support.polling import wait_until
 from tests.support.programs import Run, started
 from tests.support.s3_server import BUCKET, needs_s3_server, s3_server
 from tests.support.terminal import COMMAND, FILE, TOP, Terminal

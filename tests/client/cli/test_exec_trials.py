@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from kvorum.cli.programs.exec_command import program_name
-from tests.support.cluster import alive, wait_until
+from tests.support.cluster import alive
+from tests.support.polling import wait_until
 from tests.support.programs import Run, started
 from tests.support.settings_node import PREFIX, FakeSettingsNode
 

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from kvorum.cli.sidecar import command, runner
 from kvorum.live.canary import RolloutTracker
-from tests.support.cluster import wait_until
+from tests.support.polling import wait_until
 from tests.support.settings_node import PREFIX, FakeSettingsNode
 
 

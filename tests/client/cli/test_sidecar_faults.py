@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.client.cli.test_sidecar import running
-from tests.support.cluster import wait_until
 from tests.support.form import by_form
+from tests.support.polling import wait_until
 from tests.support.settings_node import FakeSettingsNode, Report
 
 pytestmark = pytest.mark.processes

@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 import requests
 
-from tests.support.cluster import WAIT_TIMEOUT_SECONDS, free_ports, wait_until
+from tests.support.cluster import free_ports
 from tests.support.live_shop import kill_group
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, wait_until
 from tests.support.postgres import POSTGRES, running_postgres
 from tests.support.settings_node import FakeSettingsNode
 

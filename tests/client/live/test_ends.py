@@ -14,8 +14,8 @@ import pytest
 from kvorum import Client
 from kvorum.live.prefixes import Prefixes
 from kvorum.live.remote import Remote
-from tests.support.cluster import WAIT_TIMEOUT_SECONDS, wait_until
 from tests.support.live_shop import PRELUDE, kill_group
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, wait_until
 from tests.support.settings_node import PREFIX, FakeSettingsNode
 
 pytestmark = pytest.mark.processes

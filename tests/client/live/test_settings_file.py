@@ -10,7 +10,7 @@ from pydantic_settings import BaseSettings
 
 import kvorum
 from kvorum.live.pydantic_source import KvorumSource
-from tests.support.cluster import wait_until
+from tests.support.polling import wait_until
 
 
 @dataclass(frozen=True)

@@ -16,7 +16,8 @@ import gevent
 import gevent.hub
 import pytest
 
-from tests.support.cluster import WAIT_TIMEOUT_SECONDS, free_ports
+from tests.support.cluster import free_ports
+from tests.support.polling import WAIT_TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.processes
 

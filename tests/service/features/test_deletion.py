@@ -12,7 +12,8 @@ import pytest
 
 from service.domain.levels import FEATURE_LEVEL
 from tests.processes import test_check, test_cluster, test_idempotency, test_python_clients
-from tests.support.cluster import Cluster, Node, running, wait_until
+from tests.support.cluster import Cluster, Node, running
+from tests.support.polling import wait_until
 
 SERVICE = Path(__file__).parents[3] / "service"
 FEATURES = sorted(path.parent.name for path in SERVICE.glob("features/*/__init__.py"))

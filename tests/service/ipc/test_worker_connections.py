@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from raft.testing.servers import until
 from service.ipc import protocol, worker_connections
 from service.ipc.worker_connections import WorkerConnection, listen
 
@@ -81,14 +82,9 @@ def run(directory: Path, scenario: Scenario) -> None:
             listener.close()
             for client in clients:
                 client.writer.transport.abort()
-            await until(lambda: len(handler.left) >= len(clients))
+            await until(lambda: len(handler.left) >= len(clients), "the workers disconnect")
 
     asyncio.run(asyncio.wait_for(main(), 30))
-
-
-async def until(condition: Callable[[], Any]) -> None:
-    while not condition():  # noqa: ASYNC110 - the handler has no event to wait for
-        await asyncio.sleep(0.001)
 
 
 def test_frames_are_exchanged_after_the_handshake(tmp_path: Path) -> None:
@@ -101,11 +97,11 @@ def test_frames_are_exchanged_after_the_handshake(tmp_path: Path) -> None:
             + protocol.frame(protocol.Propose([2], [b"x"]))
         )
         assert await client.receive() == protocol.BarrierPassed(1, 5, 1)
-        await until(lambda: len(handler.messages) == 2)
+        await until(lambda: len(handler.messages) == 2, "the messages arrive")
         assert handler.messages == [protocol.Barrier(1), protocol.Propose([2], [b"x"])]
         assert [worker.pid for worker in handler.greeted] == [77]
         client.writer.close()
-        await until(lambda: handler.left == handler.greeted)
+        await until(lambda: handler.left == handler.greeted, "the worker disconnects")
         handler.greeted[0].send(protocol.BarrierPassed(9, 9, 9))
 
     run(tmp_path, scenario)
@@ -121,7 +117,7 @@ def test_split_and_joined_frames_are_decoded(tmp_path: Path) -> None:
             await client.send(data[position : position + 1])
             await asyncio.sleep(0)
         await client.send(data[200:])
-        await until(lambda: len(handler.messages) == len(proposals))
+        await until(lambda: len(handler.messages) == len(proposals), "the messages arrive")
         assert handler.messages == proposals
 
     run(tmp_path, scenario)
@@ -134,7 +130,7 @@ def test_responses_of_one_loop_turn_share_one_write(
     async def scenario(handler: Handler, connect: Any) -> None:
         client = await connect()
         await client.send(HELLO)
-        await until(lambda: handler.greeted)
+        await until(lambda: handler.greeted, "the worker connects")
         transport = handler.greeted[0]._transport
         writes: list[bytes] = []
         monkeypatch.setattr(handler.greeted[0], "_transport", Counting(transport, writes))
@@ -190,7 +186,7 @@ def test_bad_frames_end_the_connection(
         await good.send(HELLO)
         await bad.send(data)
         assert await bad.receive() is None
-        await until(lambda: handler.left)
+        await until(lambda: handler.left, "the worker disconnects")
         assert not handler.messages
         await good.send(protocol.frame(protocol.Barrier(3)))
         assert await good.receive() == protocol.BarrierPassed(3, 5, 1)
@@ -207,7 +203,7 @@ def test_frames_after_a_bad_frame_are_ignored(tmp_path: Path) -> None:
             HELLO + b"\x00\x00\x00\x01\xc1" + protocol.frame(protocol.Propose([1], [b"x"]))
         )
         assert await client.receive() is None
-        await until(lambda: handler.left)
+        await until(lambda: handler.left, "the worker disconnects")
         assert handler.messages == []
 
     run(tmp_path, scenario)
@@ -223,7 +219,7 @@ def test_a_worker_that_does_not_read_is_cut_off(
         client = await connect()
         client.writer.transport.pause_reading()
         await client.send(HELLO)
-        await until(lambda: handler.greeted)
+        await until(lambda: handler.greeted, "the worker connects")
         for _ in range(200):
             handler.greeted[0].send(protocol.Results([1], [bytes(100_000)]))
             await asyncio.sleep(0)

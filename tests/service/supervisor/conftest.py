@@ -7,27 +7,19 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
 
 import pytest
 
+from tests.support.polling import wait_until
+
 STAND_INS = Path(__file__).parent / "stand_ins"
 WAIT_SECONDS = 60.0
 """Generous enough for a heavily loaded machine. No test asserts on timing."""
 NODES = 3
 """The cluster size. A cluster needs this many consecutive API ports and peer ports."""
-
-
-def wait_for(condition: Callable[[], object], what: str, seconds: float = WAIT_SECONDS) -> None:
-    """Poll until the condition is true, or fail the test after ``seconds``."""
-    deadline = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > deadline:
-            pytest.fail(f"waited {seconds:g} s for {what}")
-        time.sleep(0.01)
 
 
 def alive(pid: int) -> bool:
@@ -106,13 +98,15 @@ class Node:
 
     def wait_spawned(self) -> None:
         """Wait until both children run."""
-        wait_for(lambda: any(line.startswith("agent pid") for line in self.events), "the agent")
-        wait_for(lambda: any(line.startswith("web pid") for line in self.events), "the web server")
+        wait_until(lambda: any(line.startswith("agent pid") for line in self.events), "the agent")
+        wait_until(
+            lambda: any(line.startswith("web pid") for line in self.events), "the web server"
+        )
 
     def wait_started(self) -> None:
         """Wait until both children run and the supervisor has reached the agent."""
         self.wait_spawned()
-        wait_for(lambda: "the agent is accepting connections" in self.log, "the agent")
+        wait_until(lambda: "the agent is accepting connections" in self.log, "the agent")
 
     def send(self, number: signal.Signals) -> None:
         """Signal the supervisor."""
@@ -142,12 +136,6 @@ def start_node(tmp_path: Path) -> Iterator[Callable[..., Node]]:
         if node.process.poll() is None:
             node.process.kill()
             node.process.wait()
-
-
-@pytest.fixture(name="wait_for")
-def wait_for_fixture() -> Callable[..., None]:
-    """Return :func:`wait_for`."""
-    return wait_for
 
 
 @pytest.fixture(name="alive")

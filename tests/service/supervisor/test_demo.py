@@ -11,12 +11,8 @@ from pathlib import Path
 import pytest
 import requests
 
-from tests.support.cluster import (
-    RELAXED_TIMEOUTS,
-    REQUEST_SECONDS,
-    WAIT_TIMEOUT_SECONDS,
-    wait_until,
-)
+from tests.support.cluster import RELAXED_TIMEOUTS, REQUEST_SECONDS
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, wait_until
 
 DEMO = Path(__file__).parents[3] / "examples" / "demo.py"
 

@@ -15,9 +15,9 @@ import pytest
 from kvorum.errors import KvorumError
 from service.supervisor.dev_cluster import ClusterFailed, PlanInvalid, plan_cluster
 from service.supervisor.listening import AddressInUse
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.processes
-Wait = Callable[..., None]
 Alive = Callable[[int], bool]
 STAND_INS = Path(__file__).parent / "stand_ins"
 WAIT_SECONDS = 60.0
@@ -114,7 +114,7 @@ def test_cluster_prints_its_nodes_and_cleans_up_at_the_stop(
 
 
 def test_the_printed_command_restarts_a_node(
-    start_cluster: Callable[..., Cluster], wait_for: Wait, alive: Alive
+    start_cluster: Callable[..., Cluster], alive: Alive
 ) -> None:
     """The restarted node also stops with the cluster."""
     cluster = start_cluster()
@@ -126,19 +126,19 @@ def test_the_printed_command_restarts_a_node(
     hint = next(line for line in lines if line.startswith("to restart"))
     subprocess.run(["sh", "-c", hint.partition("run: ")[2]], check=True)
     pid = int(next(lines).removeprefix("restarted n1 with pid "))
-    wait_for(lambda: cluster.events.read_text().count("web pid") == 3, "the restarted node")
+    wait_until(lambda: cluster.events.read_text().count("web pid") == 3, "the restarted node")
     cluster.process.terminate()
     assert (cluster.finish()[0], alive(pid)) == (0, False)
 
 
 def test_dead_node_is_reported_even_during_the_stop(
-    start_cluster: Callable[..., Cluster], wait_for: Wait, alive: Alive
+    start_cluster: Callable[..., Cluster], alive: Alive
 ) -> None:
     cluster = start_cluster()
     cluster.wait_ready()
     cluster.process.send_signal(signal.SIGSTOP)
     os.kill(cluster.nodes[1]["pids"]["agent"], signal.SIGKILL)
-    wait_for(lambda: not alive(cluster.nodes[1]["pids"]["supervisor"]), "the node's end")
+    wait_until(lambda: not alive(cluster.nodes[1]["pids"]["supervisor"]), "the node's end")
     cluster.process.send_signal(signal.SIGTERM)
     cluster.process.send_signal(signal.SIGCONT)
     code, told = cluster.finish()

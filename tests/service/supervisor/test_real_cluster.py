@@ -15,11 +15,11 @@ import requests
 
 from kvorum import Client
 from service.supervisor.processes import child_pids
-from tests.support.cluster import RELAXED_TIMEOUTS, wait_until
+from tests.support.cluster import RELAXED_TIMEOUTS
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 KVORUM = (sys.executable, "-m", "kvorum")
-Wait = Callable[..., None]
 Alive = Callable[[int], bool]
 WAIT_SECONDS = 60.0
 """A generous timeout, since stopping a cluster can take more than 10 seconds."""
@@ -102,7 +102,7 @@ def cluster(tmp_path: Path, port: int) -> Iterator[Cluster]:
 
 @pytest.mark.full_form
 def test_imported_keys_survive_the_death_of_the_leader(
-    cluster: Cluster, tmp_path: Path, wait_for: Wait, alive: Alive
+    cluster: Cluster, tmp_path: Path, alive: Alive
 ) -> None:
     files = tmp_path / "files"
     files.mkdir()
@@ -114,7 +114,7 @@ def test_imported_keys_survive_the_death_of_the_leader(
     survivor = (leader + 1) % 3
     os.kill(cluster.nodes[leader]["pids"]["supervisor"], signal.SIGKILL)
     for pid in cluster.pids(leader):
-        wait_for(lambda pid=pid: not alive(pid), f"the end of {pid}")
+        wait_until(lambda pid=pid: not alive(pid), f"the end of {pid}")
     cluster.wait_for_answer(survivor, "/v1/kv/p/f1?consistent")
     code, _out, err = cluster.run(
         survivor,
@@ -148,12 +148,12 @@ def test_imported_keys_survive_the_death_of_the_leader(
 
 
 def test_killed_worker_is_replaced_and_killing_the_dev_command_ends_all_processes(
-    tmp_path: Path, port: int, wait_for: Wait, alive: Alive
+    tmp_path: Path, port: int, alive: Alive
 ) -> None:
     with dev(tmp_path, port, 1) as cluster:
         supervisor, _agent, worker = cluster.pids(0)
         os.kill(worker, signal.SIGKILL)
-        wait_for(lambda: not alive(worker), "the worker's end")
+        wait_until(lambda: not alive(worker), "the worker's end")
         cluster.wait_for_answer(0, "/readyz")
         assert "docs/operations/nodes.md#memory" in (tmp_path / "n1/node.log").read_text()
         pids = [supervisor]
@@ -162,4 +162,4 @@ def test_killed_worker_is_replaced_and_killing_the_dev_command_ends_all_processe
         assert len(pids) == 4
         cluster.process.kill()
         cluster.process.communicate()
-        wait_for(lambda: not any(map(alive, pids)), "the end of all processes")
+        wait_until(lambda: not any(map(alive, pids)), "the end of all processes")

@@ -10,9 +10,10 @@ from typing import Any
 
 import pytest
 
+from tests.support.polling import wait_until
+
 pytestmark = pytest.mark.processes
 Start = Callable[..., Any]
-Wait = Callable[..., None]
 Alive = Callable[[int], bool]
 STOPPED_IN_ORDER = ["web SIGTERM", "web ended", "agent SIGTERM", "agent ended"]
 
@@ -30,44 +31,40 @@ def test_stop_signal_ends_the_web_server_before_the_agent(
     assert node.signals().index("agent SIGUSR2") < node.signals().index("agent SIGTERM")
 
 
-def test_early_sighup_is_delivered_once_the_agent_is_ready(
-    start_node: Start, wait_for: Wait
-) -> None:
+def test_early_sighup_is_delivered_once_the_agent_is_ready(start_node: Start) -> None:
     """SIGHUP would kill an agent that's still starting."""
     node = start_node(STAND_IN_AGENT="waits for SIGUSR1")
     node.wait_spawned()
     node.send(signal.SIGHUP)
-    wait_for(
+    wait_until(
         lambda: "received SIGHUP, deferring the reload" in node.log,
         "the line in the log",
     )
     assert node.signals() == []
     os.kill(node.pid_of("agent pid"), signal.SIGUSR1)
-    wait_for(lambda: node.signals() == ["agent SIGUSR1", "agent SIGHUP"], "the agent's signal")
+    wait_until(lambda: node.signals() == ["agent SIGUSR1", "agent SIGHUP"], "the agent's signal")
 
 
-def test_sighup_during_shutdown_is_ignored(start_node: Start, wait_for: Wait) -> None:
+def test_sighup_during_shutdown_is_ignored(start_node: Start) -> None:
     """It isn't forwarded to the agent and doesn't count as a second stop signal."""
     node = start_node(STAND_IN_WEB="stubborn")
     node.wait_started()
     node.send(signal.SIGTERM)
-    wait_for(lambda: "web SIGTERM" in node.events, "the first signal's effect")
+    wait_until(lambda: "web SIGTERM" in node.events, "the first signal's effect")
     node.send(signal.SIGHUP)
-    wait_for(lambda: "ignoring SIGHUP during shutdown" in node.log, "the line in the log")
+    wait_until(lambda: "ignoring SIGHUP during shutdown" in node.log, "the line in the log")
     assert "agent SIGHUP" not in node.events
     assert node.process.poll() is None
     node.send(signal.SIGTERM)
     assert node.wait_code() == 1
 
 
-def test_supervisor_uses_the_settings_that_the_agent_reloaded(
-    start_node: Start, wait_for: Wait
-) -> None:
+def test_supervisor_uses_the_settings_that_the_agent_reloaded(start_node: Start) -> None:
     """Covers the shutdown timeout and the log level."""
     node = start_node(STAND_IN_WEB="stubborn", STAND_IN_AGENT="tells on SIGHUP")
     node.wait_started()
     node.send(signal.SIGHUP)
-    wait_for(lambda: "agent told" in node.events, "the agent to tell")
+    wait_until(lambda: "agent told" in node.events, "the agent to tell")
     node.send(signal.SIGTERM)
     assert node.wait_code() == 1
     after = [json.loads(line) for line in node.log.splitlines()]
@@ -109,19 +106,17 @@ def test_supervisor_derives_its_exit_code_from_an_agent_that_fails_to_start(
     assert "web server has stopped" in node.log
 
 
-def test_a_killed_web_server_takes_the_node_down(
-    start_node: Start, wait_for: Wait, alive: Alive
-) -> None:
+def test_a_killed_web_server_takes_the_node_down(start_node: Start, alive: Alive) -> None:
     node = start_node()
     node.wait_started()
     os.kill(node.pid_of("web pid"), signal.SIGKILL)
     assert node.wait_code() == 6
     assert node.signals() == ["agent SIGUSR2", "agent SIGTERM", "agent ended"]
-    wait_for(lambda: not alive(node.pid_of("web worker")), "the worker's end")
+    wait_until(lambda: not alive(node.pid_of("web worker")), "the worker's end")
 
 
 def test_process_ignoring_sigterm_is_killed_at_the_deadline(
-    start_node: Start, wait_for: Wait, alive: Alive
+    start_node: Start, alive: Alive
 ) -> None:
     node = start_node(STAND_IN_WEB="stubborn", KVORUM_STOP_DEADLINE_MS="700")
     node.wait_started()
@@ -131,24 +126,22 @@ def test_process_ignoring_sigterm_is_killed_at_the_deadline(
     assert time.monotonic() - started >= 0.7
     assert "did not exit within 700 ms" in node.log
     for process in ("agent pid", "web pid", "web worker"):
-        wait_for(
+        wait_until(
             lambda process=process: not alive(node.pid_of(process)), f"the end of the {process}"
         )
 
 
-def test_a_second_signal_kills_at_once(start_node: Start, wait_for: Wait, alive: Alive) -> None:
+def test_a_second_signal_kills_at_once(start_node: Start, alive: Alive) -> None:
     node = start_node(STAND_IN_WEB="stubborn")
     node.wait_started()
     node.send(signal.SIGTERM)
-    wait_for(lambda: "web SIGTERM" in node.events, "the first signal's effect")
+    wait_until(lambda: "web SIGTERM" in node.events, "the first signal's effect")
     node.send(signal.SIGINT)
     assert node.wait_code() == 1
-    wait_for(lambda: not alive(node.pid_of("web worker")), "the worker's end")
+    wait_until(lambda: not alive(node.pid_of("web worker")), "the worker's end")
 
 
-def test_no_process_outlives_a_killed_supervisor(
-    start_node: Start, wait_for: Wait, alive: Alive
-) -> None:
+def test_no_process_outlives_a_killed_supervisor(start_node: Start, alive: Alive) -> None:
     node = start_node()
     node.wait_started()
     pids = [node.pid_of(what) for what in ("agent pid", "web pid", "web worker")]
@@ -156,7 +149,7 @@ def test_no_process_outlives_a_killed_supervisor(
     node.send(signal.SIGKILL)
     node.wait_code()
     for pid in pids:
-        wait_for(lambda pid=pid: not alive(pid), f"the end of {pid}")
+        wait_until(lambda pid=pid: not alive(pid), f"the end of {pid}")
     assert node.signals() == []
 
 
@@ -172,9 +165,9 @@ def test_address_in_use_is_reported_before_any_child_process_starts(
     assert node.events == []
 
 
-def test_orphaned_processes_are_reaped(start_node: Start, wait_for: Wait) -> None:
+def test_orphaned_processes_are_reaped(start_node: Start) -> None:
     node = start_node(STAND_IN_AGENT="orphan", STAND_IN_SUBREAPER="1")
     node.wait_started()
-    wait_for(lambda: any("agent orphan" in line for line in node.events), "the orphan")
+    wait_until(lambda: any("agent orphan" in line for line in node.events), "the orphan")
     orphan = node.pid_of("agent orphan")
-    wait_for(lambda: not os.path.exists(f"/proc/{orphan}"), "the orphan's end")  # noqa: PTH110 - a procfs path
+    wait_until(lambda: not os.path.exists(f"/proc/{orphan}"), "the orphan's end")  # noqa: PTH110 - a procfs path

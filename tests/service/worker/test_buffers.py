@@ -18,7 +18,7 @@ from service.worker.connection import Connection
 from service.worker.response import EncodedResponse
 from service.worker.shared import WorkerContext
 from service.worker.spool import Spool
-from tests.service.worker.test_room import until
+from tests.support.polling import gevent_until
 from tests.support.worker.serving import ENVIRON, WAIT_TIMEOUT_SECONDS, receive_all
 
 KIB = 1024
@@ -132,7 +132,7 @@ def test_long_bodies_wait_for_buffer_space(server: Server) -> None:
     """Waiting bodies are read in order, and other clients aren't delayed."""
     request = PUT % (200 * KIB) + LONG[: 200 * KIB]
     hoarders = [server.send("a", request[:-1]) for _ in range(12)]
-    until(lambda: len(server.buffers._waiting) == 10)
+    gevent_until(lambda: len(server.buffers._waiting) == 10)
     assert server.buffers.memory.total <= LIMIT
     assert server.ask("b", request) == b"204800"
 
@@ -154,7 +154,7 @@ def test_stalled_body_does_not_block_other_requests(
     monkeypatch.setattr(buffers, "UPLOAD_SECONDS", 0.0)
     request = PUT % len(LONG) + LONG
     hoarders = [server.send("a", request[: 20 * KIB]) for _ in range(2)]
-    until(lambda: len(server.buffers._uploads) == 2)
+    gevent_until(lambda: len(server.buffers._uploads) == 2)
     assert server.ask("a", request) == b"524288"
     assert is_refusal(receive_all(hoarders[0]))
 
@@ -177,17 +177,19 @@ def test_client_with_most_buffered_bytes_loses_connections(server: Server, data:
     for _ in range(60):
         server.send("a", data)
         assert server.buffers.memory.total <= LIMIT * 5 // 4
-    until(lambda: server.served[1].dead or server.served[1] not in server.application.waiting)
+    gevent_until(
+        lambda: server.served[1].dead or server.served[1] not in server.application.waiting
+    )
     assert not receive_all(server.clients[1]).endswith(b"\r\n0\r\n\r\n")
     assert server.ask("c", PUT % (100 * KIB) + LONG[: 100 * KIB]) == b"102400"
     modest.sendall(b"\r\n\r\n")
-    until(lambda: server.served[0] in server.application.waiting)
+    gevent_until(lambda: server.served[0] in server.application.waiting)
 
 
 def test_parsed_headers_count_towards_the_memory_limit(server: Server) -> None:
     """Parsed headers use much more memory than their raw size."""
     server.send("a", (GET % b"/wait")[:-2] + b"".join(b"%d:\r\n" % n for n in range(90)) + b"\r\n")
-    until(lambda: server.served[0] in server.application.waiting)
+    gevent_until(lambda: server.served[0] in server.application.waiting)
     assert server.buffers.memory.total > 10 * KIB
 
 
@@ -208,7 +210,7 @@ def test_client_loses_connections_if_its_unread_responses_exceed_the_buffer_limi
         server.send("a", GET % b"/long")
         assert server.buffers.memory.total <= LIMIT
         assert server.buffers.disk.total <= 2 * LIMIT * (not disk_is_full)
-    until(lambda: sum(greenlet.dead for greenlet in server.served) >= 15)
+    gevent_until(lambda: sum(greenlet.dead for greenlet in server.served) >= 15)
     assert server.ask("c", GET % b"/long") == LONG
     assert receive_all(modest).endswith(LONG)
 

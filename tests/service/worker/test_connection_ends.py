@@ -1,7 +1,6 @@
 """Closing connections on timeout, client disconnect, and worker shutdown."""
 
 import socket
-import time
 from collections.abc import Iterator
 from contextlib import closing
 from types import SimpleNamespace
@@ -16,6 +15,7 @@ from service.worker.connection import Connection
 from service.worker.gunicorn_worker import Worker
 from service.worker.response import EncodedResponse
 from service.worker.timeouts import TIMEOUT_SECONDS_BY_STATE, ConnectionTimeouts
+from tests.support.polling import gevent_until
 from tests.support.worker.serving import (
     GET,
     LAST,
@@ -26,14 +26,6 @@ from tests.support.worker.serving import (
     receive_all,
     wsgi,
 )
-
-
-def until(condition: Any) -> None:
-    """Let greenlets run until the condition holds."""
-    deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline
-        gevent.sleep(0.001)
 
 
 class Watched(KvorumServer):
@@ -55,7 +47,7 @@ class Watched(KvorumServer):
 
     def until(self, state: State) -> None:
         """Wait until the connection reaches a state."""
-        until(lambda: self.connections and self.connections[0].state is state)
+        gevent_until(lambda: self.connections and self.connections[0].state is state)
 
 
 @pytest.fixture
@@ -114,7 +106,7 @@ def test_steady_upload_may_exceed_the_timeout(watched: Watched) -> None:
         client.sendall(
             b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % size + b"x" * (size // 2)
         )
-        until(lambda: watched.connections and watched.connections[0].state is State.BODY)
+        gevent_until(lambda: watched.connections and watched.connections[0].state is State.BODY)
         connection = watched.connections[0]
         gevent.sleep(0)
         begun = connection.since
@@ -151,10 +143,10 @@ def test_application_learns_of_a_disconnect_while_it_waits(ends: str) -> None:
             client.close()
         else:
             client.shutdown(socket.SHUT_WR)
-        until(lambda: watched.told)
+        gevent_until(lambda: watched.told)
         assert watched.told == waiting
         watched.look(2.5)  # the request may have begun to wait only after the first report
-        until(lambda: len(watched.told) > 1)
+        gevent_until(lambda: len(watched.told) > 1)
         gate.set()
         if ends != "closes":
             assert receive_all(client).endswith(b"\r\n\r\nok")
@@ -197,7 +189,7 @@ def test_pipelined_request_is_not_read_before_its_turn(monkeypatch: pytest.Monke
         client.sendall(GET)
         watched.until(State.HANDLING)
         client.sendall(GET)
-        until(lambda: State.HANDLING in told)
+        gevent_until(lambda: State.HANDLING in told)
         for _ in range(20):
             gevent.sleep(0)
         assert told == [State.IDLE, State.HANDLING]
@@ -238,7 +230,7 @@ def test_idle_connections_end(begun: bytes) -> None:
     worker._timeouts = SimpleNamespace(connections=own.connections)
     with connected(own.serve) as client:
         client.sendall(begun)
-        until(
+        gevent_until(
             lambda: (
                 own.connections
                 and own.connections[0].state is (State.HEAD if begun else State.IDLE)
@@ -263,7 +255,7 @@ def test_active_request_is_not_closed_as_idle() -> None:
         worker._timeouts = SimpleNamespace(connections=own.connections)
         with connected(own.serve) as client:
             client.sendall(sent)
-            until(
+            gevent_until(
                 lambda own=own: (
                     own.connections and own.connections[0].state in (State.BODY, State.HANDLING)
                 )

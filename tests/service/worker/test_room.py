@@ -3,7 +3,7 @@
 import errno
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import gevent
@@ -17,6 +17,7 @@ from service.api.fast.application import FastPath
 from service.worker import drain, timeouts
 from service.worker.channel import State
 from service.worker.gunicorn_worker import Worker
+from tests.support.polling import gevent_until
 from tests.support.worker.serving import WAIT_TIMEOUT_SECONDS, Application, KvorumServer, exchange
 
 PLACES = 8
@@ -66,7 +67,7 @@ class Serving:
             )
         )
         self.clients[-1].sendall(sent)
-        until(
+        gevent_until(
             lambda: any(
                 not sent or connection.state is not State.IDLE
                 for connection in self.connections - before
@@ -89,14 +90,6 @@ class Serving:
         self._greenlet.get(timeout=WAIT_TIMEOUT_SECONDS)
         self.worker._timeouts.close()
         self.worker.tmp.close()
-
-
-def until(condition: Callable[[], object]) -> None:
-    """Let greenlets run until the condition holds."""
-    deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline
-        gevent.sleep(0.001)
 
 
 def answers(client: Any) -> bool:
@@ -129,7 +122,7 @@ def test_a_new_client_takes_the_place_of_the_longest_idle_one(serving: Serving) 
         assert answers(serving.connect())
     assert [client.recv(1) for client in idle[1:4]] == [b""] * 3
     assert answers(idle[0])
-    until(lambda: len(serving.connections) <= PLACES)
+    gevent_until(lambda: len(serving.connections) <= PLACES)
     serving.application.go_on.set()
     assert waiting.recv(9000).startswith(b"HTTP/1.1 200 OK\r\n")
 

@@ -9,7 +9,8 @@ from typing import Any
 
 import requests
 
-from tests.support.cluster import WAIT_TIMEOUT_SECONDS, Node, wait_until
+from tests.support.cluster import Node
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, wait_until
 
 MANAGEMENT = "5b1f0c52-7a0e-4c0b-9d55-3f6f4b1e8a10"
 WITH_ACL = {

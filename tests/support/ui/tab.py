@@ -20,7 +20,7 @@ from playwright.sync_api import (
     sync_playwright,
 )
 
-from tests.support.cluster import WAIT_TIMEOUT_SECONDS
+from tests.support.polling import WAIT_TIMEOUT_SECONDS
 
 LOG = logging.getLogger(__name__)
 LOG.setLevel(logging.INFO)  # pytest shows the failed requests of a failed test

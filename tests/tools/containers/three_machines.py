@@ -23,7 +23,7 @@ from tests.support.containers import (
     built_image,
     remove_all,
     run,
-    wait_until,
+    wait_for,
 )
 
 MACHINES = ("kv1", "kv2", "kv3", "kv4")
@@ -116,9 +116,7 @@ class Site:
 
 def write(url: str, key: str, value: str) -> None:
     """Write a key, retrying during elections."""
-    wait_until(
-        f"{key} is written", lambda: requests.put(f"{url}/kv/{key}", value, timeout=30).ok, 60
-    )
+    wait_for(lambda: requests.put(f"{url}/kv/{key}", value, timeout=30).ok, f"{key} is written", 60)
 
 
 def rehearse(site: Site) -> None:

@@ -13,8 +13,9 @@ from typing import Self
 
 import requests
 
-from tests.support.cluster import Cluster, free_ports, wait_until
+from tests.support.cluster import Cluster, free_ports
 from tests.support.consul_server import find_consul  # noqa: F401  (users of Pair import it from here)
+from tests.support.polling import wait_until
 
 NODE = "n1"
 CONSUL_VERSION = "1.8.7"

@@ -6,7 +6,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Self
 
-from tests.support.cluster import Cluster, WaitTimeout
+from tests.support.cluster import Cluster
+from tests.support.polling import WaitTimeout
 from tests.tools.fuzz.inputs import Input
 from tests.tools.fuzz.judge import Judge, Wrong
 from tests.tools.fuzz.sender import Sender, Sent

@@ -6,14 +6,8 @@ from typing import Any
 
 import requests
 
-from tests.support.cluster import (
-    WAIT_TIMEOUT_SECONDS,
-    Cluster,
-    Node,
-    WaitTimeout,
-    alive,
-    wait_until,
-)
+from tests.support.cluster import Cluster, Node, alive
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, WaitTimeout, wait_until
 from tests.tools.fuzz.inputs import Facts
 
 _SEVERE = re.compile(r'"level": ?"(?:error|critical)"')

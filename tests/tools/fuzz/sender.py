@@ -13,7 +13,8 @@ import requests
 from raft.core.messages import ProposeRequest
 from raft.transport.codec import encode
 from raft.transport.http_server import MESSAGES_PATH
-from tests.support.cluster import Cluster, wait_until
+from tests.support.cluster import Cluster
+from tests.support.polling import wait_until
 from tests.tools.fuzz.connection import Connection
 from tests.tools.fuzz.inputs import ARCHIVE, COMMAND, HTTP, LEADER, PEER, Facts, Input
 

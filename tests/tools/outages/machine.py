@@ -10,7 +10,8 @@ from contextlib import chdir, closing
 from pathlib import Path
 
 from service.supervisor.child import Child
-from tests.support.cluster import PORT_BLOCK, WAIT_TIMEOUT_SECONDS, WaitTimeout, free_ports
+from tests.support.cluster import PORT_BLOCK, free_ports
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, WaitTimeout
 from tests.tools.outages.rows import Reader, Setup
 
 KVORUM = sys.executable, "-m", "kvorum"

@@ -21,7 +21,8 @@ from tempfile import TemporaryDirectory
 import msgspec
 import requests
 
-from tests.support.cluster import REQUEST_SECONDS, running, wait_until
+from tests.support.cluster import REQUEST_SECONDS, running
+from tests.support.polling import wait_until
 from tests.tools.chaos.report import document
 from tests.tools.chaos.report.words import clock, count
 from tests.tools.outages import rows

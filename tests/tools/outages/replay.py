@@ -7,7 +7,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
-from tests.support.cluster import WaitTimeout
+from tests.support.polling import WaitTimeout
 from tests.tools.outages import rows
 from tests.tools.outages.fleet import Fleet
 from tests.tools.outages.machine import until

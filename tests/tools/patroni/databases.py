@@ -15,7 +15,8 @@ import requests
 import yaml
 
 from tests.support.balancer import first_code_block
-from tests.support.cluster import WAIT_TIMEOUT_SECONDS, alive, free_ports, wait_until
+from tests.support.cluster import alive, free_ports
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, wait_until
 from tests.support.postgres import POSTGRES, USER
 
 PATRONI = shutil.which("patroni") or ""

@@ -20,7 +20,8 @@ import requests
 from benchmarks.consul_nodes import ConsulCluster, find_consul
 from tests.support.acl_cluster import AclCluster, documented_rules
 from tests.support.balancer import HAPROXY, balancer
-from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.cluster import Cluster, Node
+from tests.support.polling import wait_until
 from tests.tools.patroni.databases import PATRONI, POSTGRES, Databases, Failover
 
 TIMES = {"ttl": 20, "loop_wait": 2, "retry_timeout": 9}

@@ -17,15 +17,9 @@ import requests
 
 from service.certificates.authority import Authority
 from service.certificates.node_dir import delete_key, ensure_certificate
-from tests.support.cluster import (
-    RELAXED_TIMEOUTS,
-    REQUEST_SECONDS,
-    Cluster,
-    Node,
-    running,
-    wait_until,
-)
+from tests.support.cluster import RELAXED_TIMEOUTS, REQUEST_SECONDS, Cluster, Node, running
 from tests.support.live_shop import ACL, MANAGEMENT, Shop
+from tests.support.polling import wait_until
 from tests.support.prometheus import MISSING, REASON, Prometheus, dashboard_queries, scraping
 from tests.support.small_disk import fill_all_but, small_disk
 

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from kvorum import Client
-from tests.support.cluster import START_SECONDS, Cluster, Node, wait_until
+from tests.support.cluster import START_SECONDS, Cluster, Node
+from tests.support.polling import wait_until
 from tests.tools.processes import upgrade_history
 from tests.tools.processes.upgrade_data import Data, lost
 

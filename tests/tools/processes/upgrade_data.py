@@ -7,7 +7,8 @@ from uuid import uuid4
 
 import requests
 
-from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.cluster import Cluster, Node
+from tests.support.polling import wait_until
 
 PREFIX = "kept/"
 KEYS = 600

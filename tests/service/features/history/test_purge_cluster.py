@@ -13,14 +13,8 @@ import pytest
 import requests
 
 from tests.service.features.redis_cache.conftest import RedisServer
-from tests.support.cluster import (
-    RELAXED_TIMEOUTS,
-    REQUEST_SECONDS,
-    Cluster,
-    Node,
-    WaitTimeout,
-    wait_until,
-)
+from tests.support.cluster import RELAXED_TIMEOUTS, REQUEST_SECONDS, Cluster, Node
+from tests.support.polling import WaitTimeout, wait_until
 
 pytestmark = [
     pytest.mark.processes,

@@ -19,17 +19,12 @@ import requests
 from kvorum.cli.main import run
 from service.domain.levels import FEATURE_LEVEL
 from tests.support.acl_cluster import AclCluster
-from tests.support.cluster import (
-    RELAXED_TIMEOUTS,
-    WAIT_TIMEOUT_SECONDS,
-    Node,
-    connection_owners,
-    wait_until,
-)
+from tests.support.cluster import RELAXED_TIMEOUTS, Node, connection_owners
 from tests.support.consul_server import ConsulServer, find_consul
 from tests.support.form import by_form
 from tests.support.identity_provider import CLIENT_SECRET, IdentityProvider
 from tests.support.login_site import REDIRECT, auth_url, setup_requests
+from tests.support.polling import WAIT_TIMEOUT_SECONDS, wait_until
 
 log = logging.getLogger(__name__)
 

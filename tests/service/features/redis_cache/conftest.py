@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.support.cluster import free_ports, wait_until
+from tests.support.cluster import free_ports
+from tests.support.polling import wait_until
 
 
 class RedisServer:

@@ -9,7 +9,8 @@ from uuid import uuid4
 import pytest
 import requests
 
-from tests.support.cluster import RELAXED_TIMEOUTS, Cluster, Node, wait_until
+from tests.support.cluster import RELAXED_TIMEOUTS, Cluster, Node
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(400)]
 

@@ -3,7 +3,6 @@
 import json
 import logging
 import tempfile
-import time
 from base64 import b64encode
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -12,6 +11,7 @@ from functools import partial
 from uuid import uuid4
 
 import kvorum
+from tests.support.polling import WaitTimeout, wait_until
 from tests.tools.chaos.run import Run
 
 INSTANCES = 3
@@ -133,9 +133,10 @@ def transaction(prefix: str, number: int) -> tuple[str, str, bytes, dict[str, st
 
 def eventually(condition: Callable[[], object]) -> bool:
     """Wait for a condition while the cluster is healthy, and return whether it came true."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not condition():
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(0.25)
+    try:
+        wait_until(
+            condition, "the fleet settles", PATIENCE_SECONDS, ignore=(), interval_seconds=0.25
+        )
+    except WaitTimeout:
+        return False
     return True
