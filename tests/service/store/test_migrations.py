@@ -11,6 +11,7 @@ import pytest
 from sqlalchemy import Column, Index, Integer, LargeBinary, Text, text
 
 from service.domain.commands import KvPut, RaiseLevel
+from service.domain.levels import FEATURE_LEVEL
 from service.store.dbapi import dbapi2
 from service.store.disk import engine, files, schema
 from service.store.machine import KvMachine
@@ -22,7 +23,7 @@ from tests.support.state_node import entry
 ON_PUT = "AFTER INSERT ON kv BEGIN INSERT INTO labels (key) VALUES (NEW.key); END"
 ON_LABEL = "AFTER INSERT ON labels BEGIN INSERT INTO pins VALUES (NEW.key); END"
 ON_UPDATE = "AFTER UPDATE ON labels BEGIN DELETE FROM labels WHERE key = NEW.key; END"
-UPGRADE = [(2, 1, entry(RaiseLevel(7)))]
+UPGRADE = [(2, 1, entry(RaiseLevel(FEATURE_LEVEL)))]
 
 
 class Label(NamedTuple):
@@ -116,7 +117,7 @@ def test_open_reader_sees_the_migration_in_its_next_transaction(tmp_path: Path) 
         assert reader.execute("SELECT key FROM pins").fetchall() == [(b"a",)]
         reader.execute("COMMIT")
         assert LABELS.select(reader) == [Label(b"a", is_pinned=True)]
-        assert engine.level(reader) == 7
+        assert engine.level(reader) == FEATURE_LEVEL
 
 
 def test_crash_during_a_migration_leaves_the_previous_level(tmp_path: Path) -> None:
