@@ -408,14 +408,33 @@ class StorageVersion(StorageError):
 class MachineFailed(RaftError):
     """The state machine raised an exception. Entries can't be skipped, so the node stops.
 
-    :param index: the first index in the failed batch.
+    :param index: the entry that failed, or the first one that could have.
+    :param cause: the state machine's exception, which is available as ``__cause__``.
+    :param last_index: the last entry that could have failed. Defaults to ``index``.
+    :param operation: what failed, such as "save its state," if no entry is at fault. ``index`` is
+        then the last entry that the state includes.
     """
 
     outcome = Outcome.UNKNOWN
 
-    def __init__(self, index: int, cause: BaseException) -> None:
-        super().__init__(f"the state machine failed at index {index}: {cause!r}")
+    def __init__(
+        self,
+        index: int,
+        cause: BaseException,
+        *,
+        last_index: int | None = None,
+        operation: str | None = None,
+    ) -> None:
         self.index = index
+        self.last_index = index if last_index is None else last_index
+        if operation:
+            detail = f"to {operation}"
+        elif self.last_index == index:
+            detail = f"at index {index}"
+        else:
+            detail = f"at an index from {index} to {last_index}"
+        super().__init__(f"the state machine failed {detail}: {cause!r}")
+        self.__cause__ = cause
 
 
 class EntryUnknown(RaftError):

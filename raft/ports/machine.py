@@ -58,7 +58,8 @@ class StateMachine(Protocol):
         If a command fails, encode the error in its result, identically on every node. Raising an
         exception stops the node. The one special case is :class:`raft.errors.EntryUnknown`, for
         entries that require a newer application version: the node keeps running but stops applying
-        entries.
+        entries. If you know which entry caused a failure, raise :class:`raft.errors.MachineFailed`
+        with its index. Otherwise, the node can only report the batch's range of indexes.
 
         :param entries: (index, term, data) tuples, contiguous within and across calls. For no-op
             and configuration entries, ``data`` is None and you only need to record the index and

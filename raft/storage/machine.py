@@ -2,6 +2,8 @@
 
 from collections.abc import Callable, Sequence
 
+from raft.errors import EntryUnknown, MachineFailed
+
 CHUNK_BYTES = 64 * 1024
 
 
@@ -12,8 +14,8 @@ class MemoryMachine:
     library rebuilds the state from the latest snapshot and the log.
     """
 
-    def __init__(self) -> None:
-        self._position = (0, 0)
+    # A class-level default means that subclasses don't have to call super().__init__().
+    _position: tuple[int, int] = (0, 0)
 
     def execute(self, command: bytes) -> bytes:
         """Apply a command and return the result for the client that proposed it.
@@ -42,10 +44,19 @@ class MemoryMachine:
         *,
         awaited: bool = True,  # noqa: ARG002  # the results are always available
     ) -> list[bytes]:
-        """Pass each entry's command to :meth:`execute`, and return one result for each entry."""
-        results = []
+        """Pass each entry's command to :meth:`execute`, and return one result for each entry.
+
+        :raises MachineFailed: with the entry's index, if :meth:`execute` raises an exception.
+        """
+        results: list[bytes] = []
         for index, term, command in entries:
-            results.append(b"" if command is None else self.execute(command))
+            try:
+                results.append(b"" if command is None else self.execute(command))
+            except EntryUnknown as error:
+                error.results = results  # execute() can't know the batch's earlier results
+                raise
+            except Exception as error:
+                raise MachineFailed(index, error) from error
             self._position = (index, term)
         return results
 

@@ -360,7 +360,7 @@ def test_invalid_results_of_the_state_machine_stop_the_node(
             await servers["a"].propose([b"x"])
             machine = servers.machines["a"]
             good = machine.apply
-            machine.apply = lambda entries: results(good(entries))  # type: ignore[method-assign]  # injected bug
+            machine.apply = lambda entries, **_: results(good(entries))  # type: ignore[method-assign]  # injected bug
             assert isinstance(await outcome(servers["a"].propose([b"y"])), OutcomeUnknown)
             assert isinstance(await servers["a"].failure(), MachineFailed)
 

@@ -1,0 +1,81 @@
+"""A bug in a state machine is logged, and never blamed on the wrong entry."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+import pytest
+
+from raft import EntryUnknown, MachineFailed, RaftConfig, RaftError
+from raft.storage.machine import MemoryMachine
+from raft.testing.local import LocalCluster
+
+pytestmark = pytest.mark.anyio
+
+
+class Numbers(MemoryMachine):
+    """A first attempt, which neither calls ``super().__init__()`` nor implements ``dump``."""
+
+    def __init__(self) -> None:
+        self.numbers: list[int] = []
+
+    def execute(self, command: bytes) -> bytes | None:
+        if command == b"newer":
+            raise EntryUnknown(self.applied()[0] + 1, "an unknown command")
+        if command == b"no result":
+            return None
+        self.numbers.append(int(command))
+        return command
+
+
+class Batches(Numbers):
+    """A state machine that doesn't say which entry of a batch failed."""
+
+    def apply(self, entries: Sequence[tuple[int, int, bytes | None]], **_: bool) -> list[bytes]:
+        return [command and self.execute(command) for _index, _term, command in entries]
+
+
+async def failure_after(cluster: LocalCluster[Numbers], commands: list[bytes]) -> MachineFailed:
+    """Propose one batch that starts at index 2, and return the error that stops the node."""
+    await cluster["a"].barrier()
+    with suppress(RaftError):
+        await cluster["a"].propose(commands)
+    return await cluster["a"].failure()
+
+
+@pytest.mark.parametrize("bad", [b"oops", b"no result"])
+async def test_the_error_names_the_failed_entry_before_and_after_a_restart(bad: bytes) -> None:
+    async with LocalCluster(["a"], Numbers) as cluster:
+        first = await failure_after(cluster, [b"1", bad, b"3"])
+        await cluster.stop("a")
+        await cluster.start("a")
+        for failure in (first, await cluster["a"].failure()):
+            assert (failure.index, failure.last_index) == (3, 3)
+            assert "failed at index 3:" in str(failure)
+
+
+async def test_the_error_names_a_range_if_the_failed_entry_is_unknown() -> None:
+    async with LocalCluster(["a"], Batches) as cluster:
+        failure = await failure_after(cluster, [b"1", b"oops", b"3"])
+    assert "failed at an index from 2 to 4:" in str(failure)
+
+
+async def test_a_failed_snapshot_blames_no_entry() -> None:
+    config = RaftConfig(snapshot_threshold_entries=5, trailing_entries=0)
+    async with LocalCluster(["a"], Numbers, config=config) as cluster:
+        failure = await failure_after(cluster, [b"1"] * 10)
+    assert str(failure) == "the state machine failed to save its state: NotImplementedError()"
+
+
+@pytest.mark.parametrize("machine", [Numbers, Batches])
+async def test_the_traceback_is_logged_once(
+    machine: type[Numbers], caplog: pytest.LogCaptureFixture
+) -> None:
+    async with LocalCluster(["a"], machine) as cluster:
+        await failure_after(cluster, [b"oops"])
+    assert caplog.text.count("self.numbers.append(int(command))") == 1
+
+
+def test_an_unknown_command_keeps_the_results_that_precede_it() -> None:
+    with pytest.raises(EntryUnknown) as caught:
+        Numbers().apply([(1, 1, b"7"), (2, 1, b"newer")])
+    assert (caught.value.index, caught.value.results) == (2, [b"7"])
