@@ -22,8 +22,11 @@ pytestmark = pytest.mark.slow
 pytest.importorskip("raft.storage.dbapi")
 pytest.importorskip("httptools")
 
-PAGES = [Path(raft.__file__).parent / name for name in ("README.md", "DESIGN.md", "DIVERGENCES.md")]
-PAGE = PAGES[0]
+PAGES = [
+    Path(raft.__file__).parent / name
+    for name in ("README.md", "RECOVERY.md", "DESIGN.md", "DIVERGENCES.md")
+]
+PAGE, RECOVERY_PAGE = PAGES[:2]
 BLOCK = re.compile(r"^```python\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 PROMISE = re.compile(r"^(?P<indent> *)print\(.*\)  # (?P<expected>.*)$", re.MULTILINE)
 PORTS = range(7101, 7106)
@@ -44,7 +47,9 @@ def free_ports(count: int) -> list[int]:
 @pytest.fixture
 def blocks() -> list[str]:
     """Return the code samples, with their ports replaced by free ones."""
-    found = BLOCK.findall(PAGE.read_text(encoding="utf-8"))
+    found = BLOCK.findall(
+        "".join(page.read_text(encoding="utf-8") for page in (PAGE, RECOVERY_PAGE))
+    )
     for told, free in zip(PORTS, free_ports(len(PORTS)), strict=True):
         found = [block.replace(str(told), str(free)) for block in found]
     return found
