@@ -18,6 +18,7 @@ from typing import NamedTuple, Protocol
 from service.api.http.errors import backend_failure
 from service.api.http.params import request_id
 from service.api.http.responses import OK, finalize_response
+from service.api.http.types import Environ
 from service.api.monitoring.metrics import RequestMetrics
 from service.api.reads.consistency import Freshness, contact
 from service.api.reads.required_index import RequiredIndex
@@ -117,11 +118,11 @@ _ABSENT = Entry(
 class Filler(Protocol):
     """A nonblocking cache miss handler. See :class:`service.api.fast.plain_reads.PlainReads`."""
 
-    def parse(self, head: bytes) -> tuple[bytes, str] | None:
-        """Return the key and token secret, or None if the request isn't supported."""
+    def parse(self, head: bytes) -> tuple[bytes, Environ] | None:
+        """Return the key and headers, or None if the request isn't supported."""
 
     def read(
-        self, key: bytes, secret: str, required: int
+        self, key: bytes, environ: Environ, required: int
     ) -> tuple[EncodedResponse, int, int] | None:
         """Return ``(response, applied index, token expiry)``, or None to use the full handler."""
 

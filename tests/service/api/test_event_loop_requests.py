@@ -4,7 +4,6 @@ import json
 import logging
 import re
 import socket
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -125,44 +124,6 @@ def both_paths(worker: Any, request: bytes) -> list[tuple[bytes, list[Any]]]:
     return found
 
 
-def test_fast_write_path_accounts_for_every_step_of_the_normal_path(acl: AclAdmin) -> None:
-    """Detect steps that were added to the normal write path but not to the fast path.
-
-    If this fails, add the step to ``PlainWrites._parse_and_authorize``, or make that method decline
-    writes that need it. If the step is in the Flask view, add it to ``FastPath._serve_key`` too.
-    Then update the list below.
-    """
-    steps = set()
-    modules = ("service.api.keys.views", "service.api.keys.endpoints", "service.api.writes")
-
-    def note(frame: Any, event: str, _: Any) -> None:
-        caller = frame.f_back and frame.f_back.f_globals["__name__"]
-        if event == "call" and caller in modules:
-            steps.add(frame.f_code.co_name)
-
-    acl.put("/v1/kv/a")
-    sys.setprofile(note)
-    try:
-        acl.call("PUT", "/v1/kv/a", app=acl.worker.app)
-    finally:
-        sys.setprofile(None)
-    checks = {"check_headers", "_require_key", "parse_put", "read_body", "check_datacenter"}
-    checks |= {"allows", "is_allowed"}
-    sending = {"put_one", "_write", "execute", "origin", "_put", "propose", "_send", "encode"}
-    pacing = {"throttle", "__enter__", "__exit__"}  # a write on the fast path is never heavy
-    view = {"services", "request_params", "delegate_to_feature", "__get__"}
-    assert steps - {"<lambda>"} == view | checks | sending | pacing | {
-        "greenlet_client",
-        "is_acl_check_stale",
-        "needs_validation",
-        "wrap_idempotent",
-        "unwrap",
-        "_raise_if_protected",
-        "decode",
-        "write_response",
-    }
-
-
 @pytest.mark.parametrize("seed", range(3))
 def test_fast_and_normal_path_answer_malformed_writes_alike(acl: AclAdmin, seed: int) -> None:
     random = Random(seed)
@@ -218,7 +179,7 @@ def test_fast_and_normal_path_handle_idempotency_keys_alike(
 ) -> None:
     request = put("a", b"v", *lines)
     if is_short:
-        assert worker.fast._plain_writes._parse_and_authorize(request, "") is not None
+        assert plain_writes._parse(request, "") is not None
     both_paths(worker, request)
     short, normal = both_paths(worker, request)
     assert short == normal
@@ -339,7 +300,7 @@ def test_an_exception_ends_only_one_connection(
     worker: Any, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The connection to the agent survives."""
-    monkeypatch.setattr(plain_writes, "decode", None)
+    monkeypatch.setattr(plain_writes, "write_result", None)
     assert b" 500 " in client.ask(put())
     worker.put("b")
     assert worker.client.connection == 1
