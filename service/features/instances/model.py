@@ -152,6 +152,7 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     :param failure: when the current failure started, if the process is failing and tracks this.
     :param owner: the accessor that the process belongs to, if it's not the request's. It must be an
         identity with the same auth method and subject.
+    :param needs_middleware: whether it serves ASGI without the middleware that counts requests.
     """
 
     name: str
@@ -182,6 +183,7 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     startup_crash: str = ""
     failure: Failure | None = None
     owner: str = ""
+    needs_middleware: bool = False
 
     @property
     def group_id(self) -> bytes:
