@@ -5,14 +5,17 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
+import gevent
 import pytest
+from gevent.lock import BoundedSemaphore
 
 from service.api import quotas
+from service.features.login import provider as providers
 from service.features.login.routes import oidc
 from tests.support.acl_admin import ACL_ENABLED
 from tests.support.api_worker import Worker
 from tests.support.identity_provider import IdentityProvider
-from tests.support.login_site import LoginSite, problem_code, visit_provider
+from tests.support.login_site import LoginSite, call_back, problem_code, visit_provider
 
 PROXY = "10.0.0.1"
 
@@ -104,3 +107,21 @@ def test_sign_ins_are_limited_per_client_behind_a_trusted_proxy(
     monkeypatch.setattr(oidc, "_exchange", exchange_after_another_sign_in)
     sign_in(first)
     assert statuses == [status, 200]
+
+
+def test_sign_in_waits_for_a_free_slot(
+    make_worker: Callable[..., Worker], provider: IdentityProvider, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It gets the next slot that's released, and only fails if the wait times out."""
+    slots = BoundedSemaphore()
+    monkeypatch.setattr(providers, "BoundedSemaphore", lambda _: slots)
+    site = LoginSite(make_worker(**ACL_ENABLED), provider)
+    body = visit_provider(site)
+    with slots:
+        with monkeypatch.context() as patch:
+            patch.setattr(quotas, "WAIT_SECONDS_MAX", 0)
+            assert call_back(site, body).status == 429
+        sign_in = gevent.spawn(call_back, site, body)
+        site.worker.until(lambda: slots.linkcount() or sign_in.dead)
+    assert sign_in.get().status == 200
+    assert not slots.locked()
