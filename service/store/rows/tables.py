@@ -161,6 +161,10 @@ IDENTITY_SUBJECTS = StateTable(
         Column("subject", Text, nullable=False),
         # When a rule or key change last revoked one of the identity's logins, in Unix time
         Column("revoked_ms", Integer, nullable=False),
+        # The latest login's sources, which outlive it so that logging out can't evade a revocation
+        added_in(8, Column("sources", Text, nullable=False, server_default=text("''"))),
+        # Whether one of those sources has since been revoked
+        added_in(8, Column("is_revoked", Integer, nullable=False, server_default=text("0"))),
         sqlite_with_rowid=False,
     ),
     level=7,
