@@ -134,36 +134,34 @@ async def leads(server: RaftServer) -> None:
     await server.barrier()
 
 
-def test_one_surviving_node_is_recovered_as_a_new_cluster(new_disk: Callable[[], Disk]) -> None:
-
-    async def scenario() -> None:
-        network = MemoryNetwork()
-        old = new_disk().fill(1, 1, 2)
-        empty = new_disk()
-        assert old.recover() == Boundary(4, 3, ALONE)
-        assert old.log.hard_state() == HardState(3, None, 1)
-        assert old.log.get("cluster") == b"new"
-        survivor = old.server("a", network)
-        newcomer = empty.server("d", network)
-        await survivor.start()
-        await newcomer.start()
-        newcomer.add_addresses({"a": "a"})
-        try:
-            await leads(survivor)
-            assert old.machine.commands == commands(1, 2, 3)
-            await survivor.propose([b"more"])
-            await survivor.change(AddLearner(Member("d", "d", "d"), promote=True))
-            await until(
-                lambda: survivor.status().configuration.voter_ids == ("a", "d"),
-                "the new node has a vote",
-            )
-            await newcomer.barrier()
-            assert empty.machine.commands == old.machine.commands == [*commands(1, 2, 3), b"more"]
-        finally:
-            await survivor.stop()
-            await newcomer.stop()
-
-    asyncio.run(scenario())
+async def test_one_surviving_node_is_recovered_as_a_new_cluster(
+    new_disk: Callable[[], Disk],
+) -> None:
+    network = MemoryNetwork()
+    old = new_disk().fill(1, 1, 2)
+    empty = new_disk()
+    assert old.recover() == Boundary(4, 3, ALONE)
+    assert old.log.hard_state() == HardState(3, None, 1)
+    assert old.log.get("cluster") == b"new"
+    survivor = old.server("a", network)
+    newcomer = empty.server("d", network)
+    await survivor.start()
+    await newcomer.start()
+    newcomer.add_addresses({"a": "a"})
+    try:
+        await leads(survivor)
+        assert old.machine.commands == commands(1, 2, 3)
+        await survivor.propose([b"more"])
+        await survivor.change(AddLearner(Member("d", "d", "d"), promote=True))
+        await until(
+            lambda: survivor.status().configuration.voter_ids == ("a", "d"),
+            "the new node has a vote",
+        )
+        await newcomer.barrier()
+        assert empty.machine.commands == old.machine.commands == [*commands(1, 2, 3), b"more"]
+    finally:
+        await survivor.stop()
+        await newcomer.stop()
 
 
 @pytest.mark.parametrize("keeps", [False, True], ids=["forgetful machine", "lasting machine"])
@@ -182,24 +180,20 @@ def test_recovery_keeps_a_received_snapshot_that_was_not_yet_installed(
 
 
 @pytest.mark.parametrize("last_term", [2, 2**63 - 1], ids=["a later term", "no later term"])
-def test_recovery_skips_the_log_entries_it_is_told_to_skip_and_keeps_the_rest(
+async def test_recovery_skips_the_log_entries_it_is_told_to_skip_and_keeps_the_rest(
     new_disk: Callable[[], Disk], last_term: int
 ) -> None:
-
-    async def scenario() -> None:
-        disk = new_disk().fill(1, 1, 2, 2, last_term)
-        disk.machine.poison = b"c3"
-        disk.recover(leave_out=[3, 5])
-        server = disk.server("a", MemoryNetwork())
-        disk.machine.poison = b"c3"
-        await server.start()
-        try:
-            await leads(server)
-            assert disk.machine.commands == commands(1, 2, 4)
-        finally:
-            await server.stop()
-
-    asyncio.run(scenario())
+    disk = new_disk().fill(1, 1, 2, 2, last_term)
+    disk.machine.poison = b"c3"
+    disk.recover(leave_out=[3, 5])
+    server = disk.server("a", MemoryNetwork())
+    disk.machine.poison = b"c3"
+    await server.start()
+    try:
+        await leads(server)
+        assert disk.machine.commands == commands(1, 2, 4)
+    finally:
+        await server.stop()
 
 
 @pytest.mark.parametrize("last_term", [2, 2**63 - 1], ids=["a later term", "no later term"])
@@ -222,31 +216,27 @@ def test_recovery_discards_a_term_out_of_range(new_disk: Callable[[], Disk], hug
 
 @pytest.mark.parametrize("keeps", [False, True], ids=["forgetful machine", "lasting machine"])
 @pytest.mark.parametrize("huge", HUGE)
-def test_recovery_keeps_the_data_of_a_log_whose_term_is_out_of_range(
+async def test_recovery_keeps_the_data_of_a_log_whose_term_is_out_of_range(
     new_disk: Callable[[], Disk], huge: int, *, keeps: bool
 ) -> None:
     """No higher term is available, so recovery replaces the log with a snapshot of the state."""
-
-    async def scenario() -> None:
-        disk = new_disk().fill(1, huge, huge)
-        if keeps:
-            disk.machine = ListMachine(keeps=True)
-            disk.machine.apply([(1, 1, b"c1"), (2, huge, b"c2")])
-        assert disk.recover() == Boundary(4, 1, ALONE)
-        assert disk.log.load() == (Boundary(4, 1, ALONE), ())
-        assert disk.log.get("cluster") == b"new"
-        assert disk.machine.captures_open == 0
-        server = disk.server("a", MemoryNetwork())
-        await server.start()
-        try:
-            await leads(server)
-            await server.propose([b"more"])
-            assert disk.machine.commands == [*commands(1, 2, 3), b"more"]
-            assert server.status().term < 100
-        finally:
-            await server.stop()
-
-    asyncio.run(scenario())
+    disk = new_disk().fill(1, huge, huge)
+    if keeps:
+        disk.machine = ListMachine(keeps=True)
+        disk.machine.apply([(1, 1, b"c1"), (2, huge, b"c2")])
+    assert disk.recover() == Boundary(4, 1, ALONE)
+    assert disk.log.load() == (Boundary(4, 1, ALONE), ())
+    assert disk.log.get("cluster") == b"new"
+    assert disk.machine.captures_open == 0
+    server = disk.server("a", MemoryNetwork())
+    await server.start()
+    try:
+        await leads(server)
+        await server.propose([b"more"])
+        assert disk.machine.commands == [*commands(1, 2, 3), b"more"]
+        assert server.status().term < 100
+    finally:
+        await server.stop()
 
 
 @pytest.mark.parametrize("index", [0, 2, 6, 2**63, 2**64, -1])
@@ -295,25 +285,21 @@ def restore(disk: Disk, boundary: Boundary) -> None:
     )
 
 
-def test_a_restored_cluster_starts_with_the_given_state(new_disk: Callable[[], Disk]) -> None:
-
-    async def scenario() -> None:
-        network = MemoryNetwork()
-        disks = {name: new_disk() for name in "abc"}
-        for disk in disks.values():
-            restore(disk, Boundary(70, 5, OLD))
-            assert disk.log.get("cluster") == b"new"
-        servers = {name: disk.server(name, network) for name, disk in disks.items()}
-        await asyncio.gather(*(server.start() for server in servers.values()))
-        try:
-            await servers["a"].propose([b"c3"], timeout_seconds=20)
-            for name, server in servers.items():
-                assert await server.barrier(20) > 70
-                assert disks[name].machine.commands == commands(1, 2, 3)
-        finally:
-            await asyncio.gather(*(server.stop() for server in servers.values()))
-
-    asyncio.run(scenario())
+async def test_a_restored_cluster_starts_with_the_given_state(new_disk: Callable[[], Disk]) -> None:
+    network = MemoryNetwork()
+    disks = {name: new_disk() for name in "abc"}
+    for disk in disks.values():
+        restore(disk, Boundary(70, 5, OLD))
+        assert disk.log.get("cluster") == b"new"
+    servers = {name: disk.server(name, network) for name, disk in disks.items()}
+    await asyncio.gather(*(server.start() for server in servers.values()))
+    try:
+        await servers["a"].propose([b"c3"], timeout_seconds=20)
+        for name, server in servers.items():
+            assert await server.barrier(20) > 70
+            assert disks[name].machine.commands == commands(1, 2, 3)
+    finally:
+        await asyncio.gather(*(server.stop() for server in servers.values()))
 
 
 def test_a_restore_refuses_non_empty_storage_and_an_out_of_range_index_or_term(

@@ -54,35 +54,31 @@ def failing_lookups(port: int) -> Callable[..., Any]:
 
 
 @pytest.mark.parametrize("outside_raft", [False, True])
-def test_peer_is_reached_again_after_a_long_outage(
+async def test_peer_is_reached_again_after_a_long_outage(
     monkeypatch: pytest.MonkeyPatch, outside_raft: bool
 ) -> None:
     """Covers Raft messages, other peer requests, and DNS lookups."""
     limits = replace(
         GENEROUS_LIMITS, control=replace(GENEROUS_LIMITS.control, redial_seconds_max=0)
     )
-
-    async def scenario() -> None:
-        async with opened(HttpWorld(limits)) as world:
-            address = world.addresses["b"]
-            files = open_files()
-            monkeypatch.setattr(socket, "getaddrinfo", failing_lookups(int(address.split(":")[1])))
-            if outside_raft:
-                for _ in range(2 * FAILURES):
-                    with pytest.raises((socket.gaierror, ConnectionRefusedError)):
-                        await call(address, VERSIONS_PATH, b"", 60)
-                assert (await call(address, VERSIONS_PATH, b"", 60))[0] == 200
-            else:
-                send = world.transports["a"].send
-                message = control_message("a", "b", 1)
-                arrived = asyncio.Event()
-                world.recorders["b"].receive = lambda _messages: arrived.set()
-                world.recorders["a"].unreachable = lambda _peer: send((message,))
-                send((message,))
-                await asyncio.wait_for(arrived.wait(), 120)
-            assert open_files() <= files + 2  # both ends of one connection
-
-    asyncio.run(scenario())
+    async with opened(HttpWorld(limits)) as world:
+        address = world.addresses["b"]
+        files = open_files()
+        monkeypatch.setattr(socket, "getaddrinfo", failing_lookups(int(address.split(":")[1])))
+        if outside_raft:
+            for _ in range(2 * FAILURES):
+                with pytest.raises((socket.gaierror, ConnectionRefusedError)):
+                    await call(address, VERSIONS_PATH, b"", 60)
+            assert (await call(address, VERSIONS_PATH, b"", 60))[0] == 200
+        else:
+            send = world.transports["a"].send
+            message = control_message("a", "b", 1)
+            arrived = asyncio.Event()
+            world.recorders["b"].receive = lambda _messages: arrived.set()
+            world.recorders["a"].unreachable = lambda _peer: send((message,))
+            send((message,))
+            await asyncio.wait_for(arrived.wait(), 120)
+        assert open_files() <= files + 2  # both ends of one connection
 
 
 def test_worker_reconnects_to_its_agent_after_a_long_outage(
@@ -140,13 +136,11 @@ def test_live_settings_resume_watching_and_reporting_after_a_long_outage(
             wait_until(lambda: open_files() <= files + 5, "only a stream and a report are open")
 
 
-def test_full_disk_backoff_never_overflows(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+async def test_full_disk_backoff_never_overflows(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setattr(full_disk, "BACKOFF_SECONDS_MAX", 0)
     monkeypatch.setattr(full_disk, "has_free_space", lambda _directory: True)
-
-    async def scenario() -> None:
-        space = full_disk.DiskSpace(tmp_path)
-        for _ in range(FAILURES):
-            await space.wait()
-
-    asyncio.run(scenario())
+    space = full_disk.DiskSpace(tmp_path)
+    for _ in range(FAILURES):
+        await space.wait()

@@ -1,6 +1,5 @@
 """Tests for resolving peer addresses from the configuration and from the application."""
 
-from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from typing import Any
 
@@ -30,7 +29,6 @@ from raft.testing.servers import (
     until,
 )
 
-Run = Callable[[Coroutine[Any, Any, None]], None]
 ENTRY_BY_ENTRY = replace(FAST_CONFIG, append_bytes_max=1)
 
 
@@ -149,39 +147,31 @@ async def lead(servers: Servers, name: str) -> None:
         await servers[leader].transfer(name)
 
 
-def test_a_member_is_reached_at_its_new_address_after_a_move(run: Run) -> None:
-
-    async def scenario() -> None:
-        async with Servers("abc") as servers:
-            await servers.wait_for_leader()
-            await move(servers, "a", "elsewhere")
-            await lead(servers, "a")
-            for name in "abc":
-                await servers[name].propose([name.encode()])
-            await servers.applied([b"a", b"b", b"c"])
-
-    run(scenario())
+async def test_a_member_is_reached_at_its_new_address_after_a_move() -> None:
+    async with Servers("abc") as servers:
+        await servers.wait_for_leader()
+        await move(servers, "a", "elsewhere")
+        await lead(servers, "a")
+        for name in "abc":
+            await servers[name].propose([name.encode()])
+        await servers.applied([b"a", b"b", b"c"])
 
 
-def test_a_joining_server_ignores_outdated_addresses_in_old_entries(run: Run) -> None:
-
-    async def scenario() -> None:
-        async with Servers("abc", config=ENTRY_BY_ENTRY) as servers:
-            await servers.wait_for_leader()
-            await move(servers, "a", "elsewhere")
-            await lead(servers, "a")
-            await servers["a"].propose([b"x"])
-            joined = await start_at(servers, "d", "d")
-            joined.add_addresses({"a": "elsewhere", "b": "b", "c": "c"})
-            await servers["a"].change(AddLearner(Member("d", "d", "d"), promote=True))
-            await until(lambda: "d" in joined.status().configuration.voter_ids, "d votes")
-            await joined.propose([b"y"])
-            await servers.applied([b"x", b"y"])
-
-    run(scenario())
+async def test_a_joining_server_ignores_outdated_addresses_in_old_entries() -> None:
+    async with Servers("abc", config=ENTRY_BY_ENTRY) as servers:
+        await servers.wait_for_leader()
+        await move(servers, "a", "elsewhere")
+        await lead(servers, "a")
+        await servers["a"].propose([b"x"])
+        joined = await start_at(servers, "d", "d")
+        joined.add_addresses({"a": "elsewhere", "b": "b", "c": "c"})
+        await servers["a"].change(AddLearner(Member("d", "d", "d"), promote=True))
+        await until(lambda: "d" in joined.status().configuration.voter_ids, "d votes")
+        await joined.propose([b"y"])
+        await servers.applied([b"x", b"y"])
 
 
-def test_a_joining_node_keeps_the_given_leader_address_until_the_leader_commits(run: Run) -> None:
+async def test_a_joining_node_keeps_the_given_leader_address_until_the_leader_commits() -> None:
     """A new leader may not know yet that the entry containing its address is committed."""
 
     def located(index: int, address: str) -> Entry:
@@ -189,77 +179,64 @@ def test_a_joining_node_keeps_the_given_leader_address_until_the_leader_commits(
             index, 1, EntryKind.CONFIGURATION, encode_configuration(configuration(a=address, b="b"))
         )
 
-    async def scenario() -> None:
-        async with Servers("") as servers:
-            joined = await start_at(servers, "d", "d")
-            joined.add_addresses({"a": "new"})
+    async with Servers("") as servers:
+        joined = await start_at(servers, "d", "d")
+        joined.add_addresses({"a": "new"})
 
-            def hear(
-                previous: int, previous_term: int, commit: int, *entries: Entry
-            ) -> tuple[int, str]:
-                joined.driver.receive(
-                    (AppendRequest("a", "d", 2, previous, previous_term, entries, commit),)
-                )
-                return (
-                    joined.status().commit_index,
-                    joined.driver._address_updater.addresses.peer_addresses("d")["a"],
-                )
-
-            fake_startup_check(joined, "a", 2)
-            assert hear(0, 0, 1, located(1, "old")) == (1, "new")
-            assert hear(1, 1, 2, located(2, "newest"), Entry(3, 2, EntryKind.NOOP, b"")) == (
-                2,
-                "new",
+        def hear(
+            previous: int, previous_term: int, commit: int, *entries: Entry
+        ) -> tuple[int, str]:
+            joined.driver.receive(
+                (AppendRequest("a", "d", 2, previous, previous_term, entries, commit),)
             )
-            assert hear(3, 2, 3) == (3, "newest")
-
-    run(scenario())
-
-
-def test_addresses_in_the_log_replace_those_supplied_when_joining(run: Run) -> None:
-
-    async def scenario() -> None:
-        async with Servers("abc") as servers:
-            leader = await servers.wait_for_leader()
-            wrong, moving = [name for name in "abc" if name != leader]
-            await servers[leader].barrier()
-            joined = await start_at(servers, "d", "d")
-            joined.add_addresses({leader: leader, wrong: "nowhere", moving: moving})
-            await servers[leader].change(AddLearner(Member("d", "d", "d"), promote=True))
-            await vote(servers, leader, "d")
-            await move(servers, moving, "elsewhere")
-            for name in (wrong, moving):
-                await lead(servers, name)
-                assert await joined.propose([name.encode()])
-
-    run(scenario())
-
-
-def test_a_server_joins_once_a_wrong_address_is_corrected(run: Run) -> None:
-
-    async def scenario() -> None:
-        async with Servers("abc") as servers:
-            leader = await servers.wait_for_leader()
-            await servers[leader].barrier()
-            joined = await start_at(servers, "d", "d")
-            joined.add_addresses(dict.fromkeys("abc", "nowhere"))
-            await servers[leader].change(AddLearner(Member("d", "d", "d")))
-            await servers.ticks("d", 2 * FAST_CONFIG.election_ticks)
-            assert joined.status().configuration.members == ()
-            joined.add_addresses({name: name for name in "abc"})
-            await until(lambda: "d" in joined.status().configuration, "d belongs to the cluster")
-            await servers.stop("d")
-            await move(servers, "a", "elsewhere")
-            await lead(servers, "a")
-            again = await start_at(servers, "d", "d")
-            # Without this, no response reaches the leader, and it stops sending.
-            again.add_addresses({"a": "elsewhere"})
-            await until(
-                lambda: (
-                    configuration(a="elsewhere").voters[0] in again.status().configuration.voters
-                ),
-                "d has caught up",
+            return (
+                joined.status().commit_index,
+                joined.driver._address_updater.addresses.peer_addresses("d")["a"],
             )
-            await again.propose([b"x"])
 
-    run(scenario())
+        fake_startup_check(joined, "a", 2)
+        assert hear(0, 0, 1, located(1, "old")) == (1, "new")
+        assert hear(1, 1, 2, located(2, "newest"), Entry(3, 2, EntryKind.NOOP, b"")) == (
+            2,
+            "new",
+        )
+        assert hear(3, 2, 3) == (3, "newest")
+
+
+async def test_addresses_in_the_log_replace_those_supplied_when_joining() -> None:
+    async with Servers("abc") as servers:
+        leader = await servers.wait_for_leader()
+        wrong, moving = [name for name in "abc" if name != leader]
+        await servers[leader].barrier()
+        joined = await start_at(servers, "d", "d")
+        joined.add_addresses({leader: leader, wrong: "nowhere", moving: moving})
+        await servers[leader].change(AddLearner(Member("d", "d", "d"), promote=True))
+        await vote(servers, leader, "d")
+        await move(servers, moving, "elsewhere")
+        for name in (wrong, moving):
+            await lead(servers, name)
+            assert await joined.propose([name.encode()])
+
+
+async def test_a_server_joins_once_a_wrong_address_is_corrected() -> None:
+    async with Servers("abc") as servers:
+        leader = await servers.wait_for_leader()
+        await servers[leader].barrier()
+        joined = await start_at(servers, "d", "d")
+        joined.add_addresses(dict.fromkeys("abc", "nowhere"))
+        await servers[leader].change(AddLearner(Member("d", "d", "d")))
+        await servers.ticks("d", 2 * FAST_CONFIG.election_ticks)
+        assert joined.status().configuration.members == ()
+        joined.add_addresses({name: name for name in "abc"})
+        await until(lambda: "d" in joined.status().configuration, "d belongs to the cluster")
+        await servers.stop("d")
+        await move(servers, "a", "elsewhere")
+        await lead(servers, "a")
+        again = await start_at(servers, "d", "d")
+        # Without this, no response reaches the leader, and it stops sending.
+        again.add_addresses({"a": "elsewhere"})
+        await until(
+            lambda: configuration(a="elsewhere").voters[0] in again.status().configuration.voters,
+            "d has caught up",
+        )
+        await again.propose([b"x"])

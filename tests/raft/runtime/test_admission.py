@@ -35,7 +35,6 @@ from raft.core.progress import Progress
 from raft.runtime.driver import Driver
 from raft.testing.servers import FAST_CONFIG, Servers, outcome
 
-Run = Callable[[Coroutine[Any, Any, None]], None]
 SMALL = replace(FAST_CONFIG, proposal_bytes_max=50, uncommitted_bytes_max=130)
 
 
@@ -108,35 +107,31 @@ def do(driver: Driver, call: tuple[str, Any, Any], settle: Callable[[Any], None]
 
 @pytest.mark.slow
 @pytest.mark.parametrize("who", ["leader", "follower"])
-def test_a_refused_call_leaves_the_node_unchanged(run: Run, who: str) -> None:
+async def test_a_refused_call_leaves_the_node_unchanged(who: str) -> None:
+    async with Servers("abc", config=SMALL) as servers:
+        leader = await servers.wait_for_leader()
+        await servers[leader].propose([b"x"])
+        driver = servers[
+            leader if who == "leader" else next(name for name in "abc" if name != leader)
+        ].driver
+        refused: set[str] = set()
 
-    async def scenario() -> None:
-        async with Servers("abc", config=SMALL) as servers:
-            leader = await servers.wait_for_leader()
-            await servers[leader].propose([b"x"])
-            driver = servers[
-                leader if who == "leader" else next(name for name in "abc" if name != leader)
-            ].driver
-            refused: set[str] = set()
+        @settings(max_examples=400, deadline=None, derandomize=True, database=None)
+        @given(call=CALLS)
+        def whatever(call: tuple[str, Any, Any]) -> None:
+            before = everything(driver)
+            told = []
+            try:
+                do(driver, call, told.append)
+            except (TypeError, ValueError) as error:
+                told.append(error)
+            if told and isinstance(told[0], Exception):
+                assert not isinstance(told[0], RaftError) or told[0].outcome is Outcome.REJECTED
+                assert everything(driver) == before, call
+                refused.add(call[0])
 
-            @settings(max_examples=400, deadline=None, derandomize=True, database=None)
-            @given(call=CALLS)
-            def whatever(call: tuple[str, Any, Any]) -> None:
-                before = everything(driver)
-                told = []
-                try:
-                    do(driver, call, told.append)
-                except (TypeError, ValueError) as error:
-                    told.append(error)
-                if told and isinstance(told[0], Exception):
-                    assert not isinstance(told[0], RaftError) or told[0].outcome is Outcome.REJECTED
-                    assert everything(driver) == before, call
-                    refused.add(call[0])
-
-            whatever()
-            assert refused == {"propose", "change", "transfer", "read", "add_addresses"}
-
-    run(scenario())
+        whatever()
+        assert refused == {"propose", "change", "transfer", "read", "add_addresses"}
 
 
 @pytest.mark.parametrize(
@@ -158,63 +153,51 @@ def test_a_refused_call_leaves_the_node_unchanged(run: Run, who: str) -> None:
     ],
     ids=lambda value: repr(value)[:30],
 )
-def test_leader_and_followers_refuse_the_same_invalid_batches(
-    run: Run, commands: Any, error: type[Rejected], words: str
+async def test_leader_and_followers_refuse_the_same_invalid_batches(
+    commands: Any, error: type[Rejected], words: str
 ) -> None:
-
-    async def scenario() -> None:
-        async with Servers("abc", config=SMALL) as servers:
-            await servers.wait_for_leader()
-            for name in "abc":
-                with pytest.raises(error, match=words) as caught:
-                    await servers[name].propose(commands)
-                assert caught.value.outcome is Outcome.REJECTED
-                await servers[name].propose([b"x" * 50, b"y" * 16])
-                await servers[name].propose([b"", b"", b"", b""])
-            await servers.applied([b"x" * 50, b"y" * 16, b"", b"", b"", b""] * 3)
-
-    run(scenario())
+    async with Servers("abc", config=SMALL) as servers:
+        await servers.wait_for_leader()
+        for name in "abc":
+            with pytest.raises(error, match=words) as caught:
+                await servers[name].propose(commands)
+            assert caught.value.outcome is Outcome.REJECTED
+            await servers[name].propose([b"x" * 50, b"y" * 16])
+            await servers[name].propose([b"", b"", b"", b""])
+        await servers.applied([b"x" * 50, b"y" * 16, b"", b"", b"", b""] * 3)
 
 
-def test_a_batch_over_the_transport_limit_is_refused_before_sending(run: Run) -> None:
+async def test_a_batch_over_the_transport_limit_is_refused_before_sending() -> None:
+    async with Servers("abc") as servers:
+        leader = await servers.wait_for_leader()
+        follower = next(name for name in "abc" if name != leader)
+        sent: list[int] = []
 
-    async def scenario() -> None:
-        async with Servers("abc") as servers:
-            leader = await servers.wait_for_leader()
-            follower = next(name for name in "abc" if name != leader)
-            sent: list[int] = []
+        def watch(message: object) -> bool:
+            if isinstance(message, ProposeRequest):
+                sent.append(len(message.commands))
+            return False
 
-            def watch(message: object) -> bool:
-                if isinstance(message, ProposeRequest):
-                    sent.append(len(message.commands))
-                return False
-
-            servers.network.drop = watch
-            for name in (leader, follower):
-                servers[name]._ports.transport.message_bytes_max = 1_000  # type: ignore[misc]  # writable on the in-memory transport
-                error = await outcome(servers[name].propose([b"x" * 100] * 10))
-                assert isinstance(error, BatchTooLarge)
-                assert (error.size > 1_000, error.limit, error.count) == (True, 1_000, 10)
-            assert sent == []
-            await servers[follower].propose([b"x" * 100] * 8)
-            assert sent == [8]
-
-    run(scenario())
+        servers.network.drop = watch
+        for name in (leader, follower):
+            servers[name]._ports.transport.message_bytes_max = 1_000  # type: ignore[misc]  # writable on the in-memory transport
+            error = await outcome(servers[name].propose([b"x" * 100] * 10))
+            assert isinstance(error, BatchTooLarge)
+            assert (error.size > 1_000, error.limit, error.count) == (True, 1_000, 10)
+        assert sent == []
+        await servers[follower].propose([b"x" * 100] * 8)
+        assert sent == [8]
 
 
-def test_results_over_the_transport_limit_are_computed_by_the_follower(run: Run) -> None:
+async def test_results_over_the_transport_limit_are_computed_by_the_follower() -> None:
     """The commands are applied, but their results are too large to return to the follower."""
-
-    async def scenario() -> None:
-        async with Servers("abc") as servers:
-            leader = await servers.wait_for_leader()
-            follower = next(name for name in "abc" if name != leader)
-            servers[leader]._ports.transport.message_bytes_max = 1_000  # type: ignore[misc]  # writable on the in-memory transport
-            results = await servers[follower].propose([b"x" * 100] * 12, timeout_seconds=inf)
-            assert results == tuple(b"%d:%s" % (index, b"x" * 100) for index in range(2, 14))
-            await servers.applied([b"x" * 100] * 12)
-
-    run(scenario())
+    async with Servers("abc") as servers:
+        leader = await servers.wait_for_leader()
+        follower = next(name for name in "abc" if name != leader)
+        servers[leader]._ports.transport.message_bytes_max = 1_000  # type: ignore[misc]  # writable on the in-memory transport
+        results = await servers[follower].propose([b"x" * 100] * 12, timeout_seconds=inf)
+        assert results == tuple(b"%d:%s" % (index, b"x" * 100) for index in range(2, 14))
+        await servers.applied([b"x" * 100] * 12)
 
 
 def operations(
@@ -242,54 +225,45 @@ def operations(
         ("5", TypeError),
     ],
 )
-def test_a_call_with_an_expired_deadline_is_refused(
-    run: Run, timeout_seconds: Any, expected: type[Exception]
+async def test_a_call_with_an_expired_deadline_is_refused(
+    timeout_seconds: Any, expected: type[Exception]
 ) -> None:
-
-    async def scenario() -> None:
-        async with Servers("abc") as servers:
-            leader = await servers.wait_for_leader()
-            await servers[leader].propose([b"x"])
-            for name in "abc":
-                driver = servers[name].driver
-                for operation in operations(
-                    servers[name], next(other for other in "abc" if other != name)
-                ).values():
-                    before = everything(driver)
-                    with pytest.raises(expected):
-                        await operation(timeout_seconds)
-                    assert everything(driver) == before
-
-    run(scenario())
-
-
-def test_a_call_with_an_infinite_deadline_waits_for_its_result(run: Run) -> None:
-
-    async def scenario() -> None:
-        servers = Servers("abc", config=replace(FAST_CONFIG, proposal_timeout_ms=100))
-        await servers.start("a")
-        waiting = [
-            asyncio.create_task(servers["a"].propose([b"x"], inf)),
-            asyncio.create_task(servers["a"].barrier(inf)),
-        ]
-        await servers.ticks("a", 100)
-        assert not any(task.done() for task in waiting)
-        await servers.start("b")
-        await asyncio.gather(*waiting)
+    async with Servers("abc") as servers:
         leader = await servers.wait_for_leader()
-        await servers[leader].change(AddLearner(Member("d", "d", "d")), inf)
-        assert await servers[leader].transfer("b" if leader == "a" else "a", inf) != leader
-        for name in "ab":
-            await servers.stop(name)
+        await servers[leader].propose([b"x"])
+        for name in "abc":
+            driver = servers[name].driver
+            for operation in operations(
+                servers[name], next(other for other in "abc" if other != name)
+            ).values():
+                before = everything(driver)
+                with pytest.raises(expected):
+                    await operation(timeout_seconds)
+                assert everything(driver) == before
 
-    run(scenario())
+
+async def test_a_call_with_an_infinite_deadline_waits_for_its_result() -> None:
+    servers = Servers("abc", config=replace(FAST_CONFIG, proposal_timeout_ms=100))
+    await servers.start("a")
+    waiting = [
+        asyncio.create_task(servers["a"].propose([b"x"], inf)),
+        asyncio.create_task(servers["a"].barrier(inf)),
+    ]
+    await servers.ticks("a", 100)
+    assert not any(task.done() for task in waiting)
+    await servers.start("b")
+    await asyncio.gather(*waiting)
+    leader = await servers.wait_for_leader()
+    await servers[leader].change(AddLearner(Member("d", "d", "d")), inf)
+    assert await servers[leader].transfer("b" if leader == "a" else "a", inf) != leader
+    for name in "ab":
+        await servers.stop(name)
 
 
 @pytest.mark.parametrize("fault", [ValueError("no time"), "text"])
-def test_a_batch_is_rejected_if_the_callback_that_stamps_commands_fails(
-    run: Run, fault: object
+async def test_a_batch_is_rejected_if_the_callback_that_stamps_commands_fails(
+    fault: object,
 ) -> None:
-
     def stamp(command: bytes) -> Any:
         if command != b"bad":
             return command
@@ -297,65 +271,54 @@ def test_a_batch_is_rejected_if_the_callback_that_stamps_commands_fails(
             raise fault
         return fault
 
-    async def scenario() -> None:
-        async with Servers("abc") as servers:
-            await servers.wait_for_leader()
-            for name in "abc":
-                servers[name].driver.requests.stamp = stamp
-            for name in "abc":
-                good, bad, more = await asyncio.gather(
-                    outcome(servers[name].propose([b"1"])),
-                    outcome(servers[name].propose([b"x", b"bad"])),
-                    outcome(servers[name].propose([b"2"])),
-                )
-                assert (good, more) == (None, None)
-                assert isinstance(bad, Rejected)
-                assert "proposal 1" in str(bad)
-            await servers.applied([b"1", b"2"] * 3)
-
-    run(scenario())
+    async with Servers("abc") as servers:
+        await servers.wait_for_leader()
+        for name in "abc":
+            servers[name].driver.requests.stamp = stamp
+        for name in "abc":
+            good, bad, more = await asyncio.gather(
+                outcome(servers[name].propose([b"1"])),
+                outcome(servers[name].propose([b"x", b"bad"])),
+                outcome(servers[name].propose([b"2"])),
+            )
+            assert (good, more) == (None, None)
+            assert isinstance(bad, Rejected)
+            assert "proposal 1" in str(bad)
+        await servers.applied([b"1", b"2"] * 3)
 
 
-def test_a_batch_is_rejected_if_the_callback_that_prepends_commands_fails(run: Run) -> None:
-
+async def test_a_batch_is_rejected_if_the_callback_that_prepends_commands_fails() -> None:
     def precede(commands: Sequence[bytes]) -> list[bytes]:
         if b"raises" in commands:
             raise ValueError("no clock")
         return [b"x" * 100_000_000] if b"long" in commands else []
 
-    async def scenario() -> None:
-        async with Servers("abc") as servers:
-            await servers.wait_for_leader()
-            for name in "abc":
-                driver = servers[name].driver
-                driver.requests._precede = driver._forwarded._precede = precede
-            for name in "abc":
-                for command in (b"raises", b"long"):
-                    assert isinstance(await outcome(servers[name].propose([command])), Rejected)
-                assert await outcome(servers[name].propose([b"1"])) is None
-            await servers.applied([b"1"] * 3)
-
-    run(scenario())
+    async with Servers("abc") as servers:
+        await servers.wait_for_leader()
+        for name in "abc":
+            driver = servers[name].driver
+            driver.requests._precede = driver._forwarded._precede = precede
+        for name in "abc":
+            for command in (b"raises", b"long"):
+                assert isinstance(await outcome(servers[name].propose([command])), Rejected)
+            assert await outcome(servers[name].propose([b"1"])) is None
+        await servers.applied([b"1"] * 3)
 
 
-def test_a_malformed_membership_change_is_refused(run: Run) -> None:
-
-    async def scenario() -> None:
-        async with Servers("a") as servers:
-            await servers.wait_for_leader()
-            await servers["a"].propose([b"x"])
-            last = servers["a"].status().last_index
-            nonsense: Any = [
-                None,
-                "remove a",
-                AddLearner(Member("d", "d", "")),
-                AddLearner(Member("d", None, "d")),
-                JointChange((7,)),
-            ]  # type: ignore[arg-type]  # deliberately invalid
-            for wanted in nonsense:
-                with pytest.raises(ChangeRejected):
-                    await servers["a"].change(wanted)
-            assert servers["a"].status().last_index == last
-            await servers["a"].propose([b"y"])
-
-    run(scenario())
+async def test_a_malformed_membership_change_is_refused() -> None:
+    async with Servers("a") as servers:
+        await servers.wait_for_leader()
+        await servers["a"].propose([b"x"])
+        last = servers["a"].status().last_index
+        nonsense: Any = [
+            None,
+            "remove a",
+            AddLearner(Member("d", "d", "")),
+            AddLearner(Member("d", None, "d")),
+            JointChange((7,)),
+        ]  # type: ignore[arg-type]  # deliberately invalid
+        for wanted in nonsense:
+            with pytest.raises(ChangeRejected):
+                await servers["a"].change(wanted)
+        assert servers["a"].status().last_index == last
+        await servers["a"].propose([b"y"])

@@ -1,9 +1,7 @@
 """Tests for follower catch-up while the leader keeps writing and compacting its log."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
@@ -14,7 +12,6 @@ from raft.testing.servers import FAST_CONFIG, Servers, until
 from raft.transport.memory import MemoryTransport
 
 SHORT_LOG = replace(FAST_CONFIG, snapshot_threshold_entries=20, trailing_entries=3)
-Run = Callable[[Coroutine[Any, Any, None]], None]
 
 
 async def installing(servers: Servers, commands: list[bytes]) -> tuple[NodeId, NodeId]:
@@ -52,82 +49,70 @@ async def write(servers: Servers, leader: NodeId, commands: list[bytes], count: 
         await servers[leader].propose(commands[-1:])
 
 
-def test_a_follower_needs_only_one_snapshot_under_constant_writes(run: Run) -> None:
+async def test_a_follower_needs_only_one_snapshot_under_constant_writes() -> None:
     """The leader retains the entries after the snapshot, even beyond its compaction threshold."""
+    async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
+        commands: list[bytes] = []
+        leader, late = await installing(servers, commands)
+        await write(servers, leader, commands, 60)
+        servers.machines[late].restore_gate.open()
+        await servers.applied(commands)
+        assert len(servers.machines[late].restored) == 1
+        await write(servers, leader, commands, 30)
+        length = servers[leader].status()
+        assert length.last_index - length.first_index <= SHORT_LOG.snapshot_threshold_entries + 3, (
+            "nobody needs the old entries any more"
+        )
 
-    async def scenario() -> None:
-        async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
-            commands: list[bytes] = []
-            leader, late = await installing(servers, commands)
-            await write(servers, leader, commands, 60)
-            servers.machines[late].restore_gate.open()
-            await servers.applied(commands)
-            assert len(servers.machines[late].restored) == 1
-            await write(servers, leader, commands, 30)
-            length = servers[leader].status()
+
+async def test_the_leader_compacts_its_log_if_a_snapshot_transfer_takes_too_long() -> None:
+    async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
+        commands: list[bytes] = []
+        leader, late = await installing(servers, commands)
+        for _ in range(LOG_RETENTION_FACTOR + 2):
+            await write(servers, leader, commands, 20)
+            status = servers[leader].status()
             assert (
-                length.last_index - length.first_index <= SHORT_LOG.snapshot_threshold_entries + 3
-            ), "nobody needs the old entries any more"
-
-    run(scenario())
-
-
-def test_the_leader_compacts_its_log_if_a_snapshot_transfer_takes_too_long(run: Run) -> None:
-
-    async def scenario() -> None:
-        async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
-            commands: list[bytes] = []
-            leader, late = await installing(servers, commands)
-            for _ in range(LOG_RETENTION_FACTOR + 2):
-                await write(servers, leader, commands, 20)
-                status = servers[leader].status()
-                assert (
-                    status.last_index - status.first_index
-                    <= LOG_RETENTION_FACTOR * SHORT_LOG.snapshot_threshold_entries + 5
-                )
-            servers.machines[late].restore_gate.open()
-            await servers.applied(commands)
-            assert len(servers.machines[late].restored) > 1
-
-    run(scenario())
+                status.last_index - status.first_index
+                <= LOG_RETENTION_FACTOR * SHORT_LOG.snapshot_threshold_entries + 5
+            )
+        servers.machines[late].restore_gate.open()
+        await servers.applied(commands)
+        assert len(servers.machines[late].restored) > 1
 
 
-def test_the_leader_compacts_its_log_after_a_failed_snapshot_transfer(
-    run: Run, monkeypatch: pytest.MonkeyPatch
+async def test_the_leader_compacts_its_log_after_a_failed_snapshot_transfer(
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
+        sending = asyncio.Event()
+        broken = asyncio.Event()
 
-    async def scenario() -> None:
-        async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
-            sending = asyncio.Event()
-            broken = asyncio.Event()
+        async def send_snapshot(*_: object) -> None:
+            sending.set()
+            await broken.wait()
+            raise OSError("the connection broke")
 
-            async def send_snapshot(*_: object) -> None:
-                sending.set()
-                await broken.wait()
-                raise OSError("the connection broke")
-
-            monkeypatch.setattr(MemoryTransport, "send_snapshot", send_snapshot)
-            commands: list[bytes] = []
-            leader = await servers.wait_for_leader()
-            late = next(name for name in "abc" if name != leader)
-            await lose(servers, leader, late)
-            await write(servers, leader, commands, 30)
-            await until(lambda: servers[leader].status().first_index > 1, "the leader cuts its log")
-            await servers.start(late)
-            await until(sending.is_set, "the leader sends a snapshot")
-            await write(servers, leader, commands, 40)
-            held = servers[leader].status()
-            assert held.last_index - held.first_index > SHORT_LOG.snapshot_threshold_entries + 5, (
-                "the log is kept for the follower"
-            )
-            await servers.stop(late)
-            broken.set()
-            await until(
-                lambda: length(servers, leader) <= SHORT_LOG.snapshot_threshold_entries,
-                "the log is cut",
-            )
-
-    run(scenario())
+        monkeypatch.setattr(MemoryTransport, "send_snapshot", send_snapshot)
+        commands: list[bytes] = []
+        leader = await servers.wait_for_leader()
+        late = next(name for name in "abc" if name != leader)
+        await lose(servers, leader, late)
+        await write(servers, leader, commands, 30)
+        await until(lambda: servers[leader].status().first_index > 1, "the leader cuts its log")
+        await servers.start(late)
+        await until(sending.is_set, "the leader sends a snapshot")
+        await write(servers, leader, commands, 40)
+        held = servers[leader].status()
+        assert held.last_index - held.first_index > SHORT_LOG.snapshot_threshold_entries + 5, (
+            "the log is kept for the follower"
+        )
+        await servers.stop(late)
+        broken.set()
+        await until(
+            lambda: length(servers, leader) <= SHORT_LOG.snapshot_threshold_entries,
+            "the log is cut",
+        )
 
 
 def length(servers: Servers, node: NodeId) -> int:
@@ -136,25 +121,21 @@ def length(servers: Servers, node: NodeId) -> int:
     return status.last_index - status.first_index
 
 
-def test_a_follower_that_applies_slowly_accepts_no_more_entries(
-    run: Run, monkeypatch: pytest.MonkeyPatch
+async def test_a_follower_that_applies_slowly_accepts_no_more_entries(
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """This backpressure keeps unapplied entries from exhausting the follower's memory."""
     monkeypatch.setattr(applier, "QUEUED_BYTES_MAX", 100)
-
-    async def scenario() -> None:
-        async with Servers("abc") as servers:
-            leader = await servers.wait_for_leader()
-            slow = next(name for name in "abc" if name != leader)
-            servers.machines[slow].apply_gate.shut()
-            commands = [bytes(101)]
-            await servers[leader].propose(commands)
-            await until(lambda: servers[slow].driver.applier.is_behind, "the entry waits")
-            held = servers[slow].status().last_index
-            await write(servers, leader, commands, 10)
-            await servers.ticks(slow, 5)
-            assert servers[slow].status().last_index == held
-            servers.machines[slow].apply_gate.open()
-            await servers.applied(commands)
-
-    run(scenario())
+    async with Servers("abc") as servers:
+        leader = await servers.wait_for_leader()
+        slow = next(name for name in "abc" if name != leader)
+        servers.machines[slow].apply_gate.shut()
+        commands = [bytes(101)]
+        await servers[leader].propose(commands)
+        await until(lambda: servers[slow].driver.applier.is_behind, "the entry waits")
+        held = servers[slow].status().last_index
+        await write(servers, leader, commands, 10)
+        await servers.ticks(slow, 5)
+        assert servers[slow].status().last_index == held
+        servers.machines[slow].apply_gate.open()
+        await servers.applied(commands)

@@ -3,9 +3,8 @@
 The server uses real files, and the tests control when each write completes.
 """
 
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -17,7 +16,6 @@ from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
 from raft.testing.servers import FAST_CONFIG, Gate, ListMachine, fake_startup_check, until
 
-Run = Callable[[Coroutine[Any, Any, None]], None]
 VOTERS = Configuration(voters=tuple(Member(name, name, name) for name in "abcde"))
 
 
@@ -101,79 +99,67 @@ async def open_follower(directory: Path) -> tuple[RaftServer, GatedLog, Wire, Li
 
 
 @pytest.mark.parametrize("same_length", [True, False])
-def test_entries_replaced_during_a_disk_write_are_not_acknowledged(
-    run: Run, tmp_path: Path, same_length: bool
+async def test_entries_replaced_during_a_disk_write_are_not_acknowledged(
+    tmp_path: Path, same_length: bool
 ) -> None:
     """A new leader overwrites entries that are still being written.
 
     The replacements must not be acknowledged or applied until their own write completes.
     """
-
-    async def scenario() -> None:
-        server, log, wire, machine = await open_follower(tmp_path)
-        state = server.driver.node.state
-        log.hold(3)
-        first = len(log.begun)
-        server.driver.receive(
-            (AppendRequest("b", "a", 1, 1, 1, commands(1, 2, b"old-2", b"old-3"), 1),)
-        )
-        await until(lambda: len(log.begun) == first + 1, "the old entries are being written")
-        new = commands(2, 2, b"new-2", b"new-3") if same_length else commands(2, 2, b"new-2")
-        server.driver.receive((AppendRequest("c", "a", 2, 1, 1, new, new[-1].index),))
-        await until(lambda: state.log.last_term == 2, "the new entries are in memory")
-        log.gates[first].open()
-        await until(
-            lambda: len(log.begun) == first + 2, "the old write has ended, the new one waits"
-        )
-        assert [entry.data for entry in log.begun[first].entries] == [b"old-2", b"old-3"]
-        ticks = state.tick_count
-        await until(
-            lambda: state.tick_count > ticks + 3, "whatever the old write led to has happened"
-        )
-        assert state.log.durable == 1
-        assert wire.accepted(2) == []
-        assert machine.commands == [b"one"]
-        log.gates[first + 1].open()
-        log.gates[first + 2].open()
-        await until(lambda: wire.accepted(2), "the new entries are durable")
-        assert set(wire.accepted(2)) == {new[-1].index}
-        await until(
-            lambda: machine.commands == [b"one", *(entry.data for entry in new)], "they are applied"
-        )
-        await server.stop()
-        again = SqliteLog(tmp_path)
-        assert again.load().entries[1:] == new
-        again.close()
-
-    run(scenario())
+    server, log, wire, machine = await open_follower(tmp_path)
+    state = server.driver.node.state
+    log.hold(3)
+    first = len(log.begun)
+    server.driver.receive(
+        (AppendRequest("b", "a", 1, 1, 1, commands(1, 2, b"old-2", b"old-3"), 1),)
+    )
+    await until(lambda: len(log.begun) == first + 1, "the old entries are being written")
+    new = commands(2, 2, b"new-2", b"new-3") if same_length else commands(2, 2, b"new-2")
+    server.driver.receive((AppendRequest("c", "a", 2, 1, 1, new, new[-1].index),))
+    await until(lambda: state.log.last_term == 2, "the new entries are in memory")
+    log.gates[first].open()
+    await until(lambda: len(log.begun) == first + 2, "the old write has ended, the new one waits")
+    assert [entry.data for entry in log.begun[first].entries] == [b"old-2", b"old-3"]
+    ticks = state.tick_count
+    await until(lambda: state.tick_count > ticks + 3, "whatever the old write led to has happened")
+    assert state.log.durable == 1
+    assert wire.accepted(2) == []
+    assert machine.commands == [b"one"]
+    log.gates[first + 1].open()
+    log.gates[first + 2].open()
+    await until(lambda: wire.accepted(2), "the new entries are durable")
+    assert set(wire.accepted(2)) == {new[-1].index}
+    await until(
+        lambda: machine.commands == [b"one", *(entry.data for entry in new)], "they are applied"
+    )
+    await server.stop()
+    again = SqliteLog(tmp_path)
+    assert again.load().entries[1:] == new
+    again.close()
 
 
-def test_a_vote_is_sent_only_after_its_own_disk_write(run: Run, tmp_path: Path) -> None:
-
-    async def scenario() -> None:
-        server, log, wire, _ = await open_follower(tmp_path)
-        state = server.driver.node.state
-        state.election_elapsed = state.config.election_ticks
-        log.hold(2)
-        first = len(log.begun)
-        server.driver.receive((AppendRequest("b", "a", 1, 1, 1, commands(1, 2, b"two"), 1),))
-        await until(lambda: len(log.begun) == first + 1, "an entry is being written")
-        server.driver.receive((VoteRequest("c", "a", 7, 9, 6, transfer=True),))
-        await until(lambda: state.term == 7, "the later term is known")
-        log.gates[first].open()
-        await until(lambda: len(log.begun) == first + 2, "the vote is being written")
-        ticks = state.tick_count
-        await until(
-            lambda: state.tick_count > ticks + 3, "whatever the earlier write led to has happened"
-        )
-        assert [message for message in wire.sent if type(message).__name__ == "VoteResponse"] == []
-        log.gates[first + 1].open()
-        await until(
-            lambda: [message for message in wire.sent if type(message).__name__ == "VoteResponse"],
-            "the vote leaves",
-        )
-        assert log.begun[first + 1].hard_state is not None
-        assert log.begun[first + 1].hard_state[:2] == (7, "c")
-        await server.stop()
-
-    run(scenario())
+async def test_a_vote_is_sent_only_after_its_own_disk_write(tmp_path: Path) -> None:
+    server, log, wire, _ = await open_follower(tmp_path)
+    state = server.driver.node.state
+    state.election_elapsed = state.config.election_ticks
+    log.hold(2)
+    first = len(log.begun)
+    server.driver.receive((AppendRequest("b", "a", 1, 1, 1, commands(1, 2, b"two"), 1),))
+    await until(lambda: len(log.begun) == first + 1, "an entry is being written")
+    server.driver.receive((VoteRequest("c", "a", 7, 9, 6, transfer=True),))
+    await until(lambda: state.term == 7, "the later term is known")
+    log.gates[first].open()
+    await until(lambda: len(log.begun) == first + 2, "the vote is being written")
+    ticks = state.tick_count
+    await until(
+        lambda: state.tick_count > ticks + 3, "whatever the earlier write led to has happened"
+    )
+    assert [message for message in wire.sent if type(message).__name__ == "VoteResponse"] == []
+    log.gates[first + 1].open()
+    await until(
+        lambda: [message for message in wire.sent if type(message).__name__ == "VoteResponse"],
+        "the vote leaves",
+    )
+    assert log.begun[first + 1].hard_state is not None
+    assert log.begun[first + 1].hard_state[:2] == (7, "c")
+    await server.stop()

@@ -5,10 +5,9 @@ commits, without waiting for the state machine.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Sequence
 from functools import partial
 from itertools import product
-from typing import Any
 
 import pytest
 
@@ -21,7 +20,6 @@ from raft.testing.scripts.cluster import entries
 from raft.testing.servers import ListMachine, Servers, until
 from tests.support.proposals import untraced_proposals
 
-Run = Callable[[Coroutine[Any, Any, None]], None]
 Outcome = tuple[bytes, ...] | RaftError
 
 
@@ -84,178 +82,150 @@ async def ask(servers: Servers, name: str, *commands: bytes) -> list[bytes]:
     return list(await servers[name].propose(commands))
 
 
-def test_a_predictable_result_is_returned_before_the_command_is_applied(run: Run) -> None:
-
-    async def scenario() -> None:
-        async with Foreseeing("abc") as servers:
-            leader = await servers.wait_for_leader()
-            await servers[leader].barrier()
-            servers.machines[leader].apply_gate.shut()
-            assert await ask(servers, leader, b"x", b"y") == [b"told x", b"told y"]
-            for name in "abc":
-                assert await ask(servers, name, name.encode()) == [b"told " + name.encode()]
-            assert servers.machines[leader].commands == []
-            servers.machines[leader].apply_gate.open()
-            await servers.applied([b"x", b"y", b"a", b"b", b"c"])
-            assert servers.machines[leader].awaited[-1] is False
-
-    run(scenario())
+async def test_a_predictable_result_is_returned_before_the_command_is_applied() -> None:
+    async with Foreseeing("abc") as servers:
+        leader = await servers.wait_for_leader()
+        await servers[leader].barrier()
+        servers.machines[leader].apply_gate.shut()
+        assert await ask(servers, leader, b"x", b"y") == [b"told x", b"told y"]
+        for name in "abc":
+            assert await ask(servers, name, name.encode()) == [b"told " + name.encode()]
+        assert servers.machines[leader].commands == []
+        servers.machines[leader].apply_gate.open()
+        await servers.applied([b"x", b"y", b"a", b"b", b"c"])
+        assert servers.machines[leader].awaited[-1] is False
 
 
-def test_a_result_that_depends_on_the_state_waits_for_the_state_machine(run: Run) -> None:
-
-    async def scenario() -> None:
-        async with Foreseeing("abc") as servers:
-            leader = await servers.wait_for_leader()
-            follower = next(name for name in "abc" if name != leader)
-            first = await servers[leader].barrier() + 1
-            servers.machines[leader].apply_gate.shut()
-            servers.machines[follower].apply_gate.shut()
-            waiting = []
-            for name, commands in (
-                (leader, (b"?1",)),
-                (leader, (b"2", b"?3")),
-                (follower, (b"?4",)),
-                (follower, (b"5", b"?6", b"7")),
-            ):
-                waiting.append(asyncio.create_task(ask(servers, name, *commands)))
-                await asyncio.sleep(0)  # it is proposed now
-                assert await ask(servers, name, b"x") == [b"told x"]  # queued after it
-            assert not any(task.done() for task in waiting)
-            servers.machines[leader].apply_gate.open()
-            results = [
-                b"%d:%s" % numbered
-                for numbered in enumerate(
-                    [b"?1", b"x", b"2", b"?3", b"x", b"?4", b"x", b"5", b"?6", b"7"], first
-                )
-            ]
-            assert await asyncio.gather(*waiting) == [
-                results[0:1],
-                results[2:4],
-                results[5:6],
-                results[7:10],
-            ]
-
-    run(scenario())
-
-
-def test_a_read_barrier_waits_until_commands_with_predicted_results_are_applied(run: Run) -> None:
-
-    async def scenario() -> None:
-        async with Foreseeing("abc") as servers:
-            leader = await servers.wait_for_leader()
-            await servers[leader].barrier()
-            servers.machines[leader].apply_gate.shut()
-            await ask(servers, leader, b"x")
-            read = [
-                asyncio.create_task(servers[leader].barrier(lease=lease)) for lease in (False, True)
-            ]
-            confirmed = servers[leader].driver.node.heartbeat_round + 2
-            await until(
-                lambda: servers[leader].driver.node.state.reads.confirmed >= confirmed,
-                "the strict one is confirmed, too",
+async def test_a_result_that_depends_on_the_state_waits_for_the_state_machine() -> None:
+    async with Foreseeing("abc") as servers:
+        leader = await servers.wait_for_leader()
+        follower = next(name for name in "abc" if name != leader)
+        first = await servers[leader].barrier() + 1
+        servers.machines[leader].apply_gate.shut()
+        servers.machines[follower].apply_gate.shut()
+        waiting = []
+        for name, commands in (
+            (leader, (b"?1",)),
+            (leader, (b"2", b"?3")),
+            (follower, (b"?4",)),
+            (follower, (b"5", b"?6", b"7")),
+        ):
+            waiting.append(asyncio.create_task(ask(servers, name, *commands)))
+            await asyncio.sleep(0)  # it is proposed now
+            assert await ask(servers, name, b"x") == [b"told x"]  # queued after it
+        assert not any(task.done() for task in waiting)
+        servers.machines[leader].apply_gate.open()
+        results = [
+            b"%d:%s" % numbered
+            for numbered in enumerate(
+                [b"?1", b"x", b"2", b"?3", b"x", b"?4", b"x", b"5", b"?6", b"7"], first
             )
-            assert not any(task.done() for task in read)
-            servers.machines[leader].apply_gate.open()
-            assert await asyncio.gather(*read) == [servers.machines[leader].indexes[-1]] * 2
+        ]
+        assert await asyncio.gather(*waiting) == [
+            results[0:1],
+            results[2:4],
+            results[5:6],
+            results[7:10],
+        ]
 
-    run(scenario())
+
+async def test_a_read_barrier_waits_until_commands_with_predicted_results_are_applied() -> None:
+    async with Foreseeing("abc") as servers:
+        leader = await servers.wait_for_leader()
+        await servers[leader].barrier()
+        servers.machines[leader].apply_gate.shut()
+        await ask(servers, leader, b"x")
+        read = [
+            asyncio.create_task(servers[leader].barrier(lease=lease)) for lease in (False, True)
+        ]
+        confirmed = servers[leader].driver.node.heartbeat_round + 2
+        await until(
+            lambda: servers[leader].driver.node.state.reads.confirmed >= confirmed,
+            "the strict one is confirmed, too",
+        )
+        assert not any(task.done() for task in read)
+        servers.machines[leader].apply_gate.open()
+        assert await asyncio.gather(*read) == [servers.machines[leader].indexes[-1]] * 2
 
 
 @pytest.mark.parametrize("need", ["lease", "quorum", "follower", "result", "election", "stop"])
-def test_queued_entries_are_applied_at_once_for_a_read_a_result_or_an_election(
-    run: Run, need: str
+async def test_queued_entries_are_applied_at_once_for_a_read_a_result_or_an_election(
+    need: str,
 ) -> None:
     """The batching delay never expires in this test, so the timer can't be what applies the
     entry.
     """
+    async with Foreseeing("abc") as servers:
+        leader = await servers.wait_for_leader()
+        other = next(name for name in "abc" if name != leader)
+        for name in "abc":
+            await servers[name].barrier()
+            servers[name].driver.backlog.delay = lambda *_: 1e9
+        await ask(servers, leader, b"x")
+        await until(lambda: servers[leader].holds_lease, "the leader has its lease")
+        name = other if need == "follower" else leader
+        server = servers[name]
+        machine = servers.machines[name]
+        assert machine.commands == []
+        if need == "lease":  # the read must not wait for the next turn of the driver
+            server.driver.requests.read(lambda _: None, lease=True)
+            assert not server.driver.backlog._entries
+        if need == "result":
+            await ask(servers, name, b"?")
+        elif need == "election":
+            server.driver.node.step_down("the test wants another election")
+            await until(lambda: machine.commands, "the former leader has applied the entry")
+        elif need == "stop":
+            await server.stop()
+        else:
+            committed = servers[leader].status().commit_index
+            assert await server.barrier(lease=need == "lease") >= committed
+        assert machine.commands[0] == b"x"
 
-    async def scenario() -> None:
-        async with Foreseeing("abc") as servers:
+
+async def test_only_the_leader_predicts_results_and_only_once_per_committed_entry() -> None:
+    async with Foreseeing("abc") as servers:
+        for number in range(6):
             leader = await servers.wait_for_leader()
-            other = next(name for name in "abc" if name != leader)
-            for name in "abc":
-                await servers[name].barrier()
-                servers[name].driver.backlog.delay = lambda *_: 1e9
-            await ask(servers, leader, b"x")
-            await until(lambda: servers[leader].holds_lease, "the leader has its lease")
-            name = other if need == "follower" else leader
-            server = servers[name]
-            machine = servers.machines[name]
-            assert machine.commands == []
-            if need == "lease":  # the read must not wait for the next turn of the driver
-                server.driver.requests.read(lambda _: None, lease=True)
-                assert not server.driver.backlog._entries
-            if need == "result":
-                await ask(servers, name, b"?")
-            elif need == "election":
-                server.driver.node.step_down("the test wants another election")
-                await until(lambda: machine.commands, "the former leader has applied the entry")
-            elif need == "stop":
-                await server.stop()
-            else:
-                committed = servers[leader].status().commit_index
-                assert await server.barrier(lease=need == "lease") >= committed
-            assert machine.commands[0] == b"x"
-
-    run(scenario())
-
-
-def test_only_the_leader_predicts_results_and_only_once_per_committed_entry(run: Run) -> None:
-
-    async def scenario() -> None:
-        async with Foreseeing("abc") as servers:
-            for number in range(6):
-                leader = await servers.wait_for_leader()
-                await asyncio.gather(
-                    *(
-                        ask(servers, name, b"%d" % number, b"?%d" % number)
-                        for name in "abc"
-                        for _ in range(5)
-                    )
+            await asyncio.gather(
+                *(
+                    ask(servers, name, b"%d" % number, b"?%d" % number)
+                    for name in "abc"
+                    for _ in range(5)
                 )
-                log = servers[leader].driver.node.state.log
-                term = servers[leader].driver.node.term
-                asked = [entry for led, entry in servers.asked[leader] if led == term]
-                begin = next(entry.index for entry in asked if entry.term == term)
-                assert asked[0].index <= begin
-                assert [entry.index for entry in asked] == list(
-                    range(asked[0].index, log.commit + 1)
-                )
-                assert [log.term_at(entry.index) for entry in asked] == [
-                    entry.term for entry in asked
-                ]
-                await servers[leader].transfer(next(name for name in "abc" if name != leader))
-            for asked_ever in servers.asked.values():
-                indexes = [entry.index for _, entry in asked_ever]
-                assert indexes == sorted(set(indexes))
-            assert servers.astray == []
-
-    run(scenario())
+            )
+            log = servers[leader].driver.node.state.log
+            term = servers[leader].driver.node.term
+            asked = [entry for led, entry in servers.asked[leader] if led == term]
+            begin = next(entry.index for entry in asked if entry.term == term)
+            assert asked[0].index <= begin
+            assert [entry.index for entry in asked] == list(range(asked[0].index, log.commit + 1))
+            assert [log.term_at(entry.index) for entry in asked] == [entry.term for entry in asked]
+            await servers[leader].transfer(next(name for name in "abc" if name != leader))
+        for asked_ever in servers.asked.values():
+            indexes = [entry.index for _, entry in asked_ever]
+            assert indexes == sorted(set(indexes))
+        assert servers.astray == []
 
 
-def test_a_command_acknowledged_before_being_applied_survives_a_leader_change(run: Run) -> None:
-
-    async def scenario() -> None:
-        async with Foreseeing("abc") as servers:
-            first = await servers.wait_for_leader()
-            await servers[first].barrier()
-            servers.machines[first].apply_gate.shut()
-            assert await ask(servers, first, b"x") == [b"told x"]
-            assert servers.machines[first].commands == []
-            others = [name for name in "abc" if name != first]
-            servers.network.cut(first, others[0])
-            servers.network.cut(first, others[1])
-            second = await servers.wait_for_leader(*others)
-            await servers[second].barrier()
-            servers.machines[second].apply_gate.shut()
-            assert await ask(servers, second, b"y") == [b"told y"]
-            servers.network.heal()
-            servers.open_gates()
-            await servers.applied([b"x", b"y"])
-            assert servers.astray == []
-
-    run(scenario())
+async def test_a_command_acknowledged_before_being_applied_survives_a_leader_change() -> None:
+    async with Foreseeing("abc") as servers:
+        first = await servers.wait_for_leader()
+        await servers[first].barrier()
+        servers.machines[first].apply_gate.shut()
+        assert await ask(servers, first, b"x") == [b"told x"]
+        assert servers.machines[first].commands == []
+        others = [name for name in "abc" if name != first]
+        servers.network.cut(first, others[0])
+        servers.network.cut(first, others[1])
+        second = await servers.wait_for_leader(*others)
+        await servers[second].barrier()
+        servers.machines[second].apply_gate.shut()
+        assert await ask(servers, second, b"y") == [b"told y"]
+        servers.network.heal()
+        servers.open_gates()
+        await servers.applied([b"x", b"y"])
+        assert servers.astray == []
 
 
 def test_result_prediction_pauses_while_the_state_machine_is_far_behind(

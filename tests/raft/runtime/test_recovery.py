@@ -1,8 +1,5 @@
 """Tests for startup recovery, including interrupted snapshot installs and inconsistent storage."""
 
-from collections.abc import Callable, Coroutine
-from typing import Any
-
 import pytest
 
 from raft import (
@@ -16,7 +13,6 @@ from raft.storage.memory import MemoryLog, MemorySnapshots
 from raft.testing.scripts.cluster import configuration, entries
 from raft.testing.servers import ListMachine, Servers
 
-Run = Callable[[Coroutine[Any, Any, None]], None]
 ABC = configuration("abc")
 HARD = HardState(4, "a", 3)
 
@@ -148,16 +144,12 @@ def test_a_mismatch_between_state_and_log_is_explained(disk: Disk, text: str) ->
     assert disk.log.load() == before
 
 
-def test_a_server_does_not_start_if_state_and_log_do_not_match(run: Run) -> None:
-
-    async def scenario() -> None:
-        servers = Servers("a", keeps=True)
-        servers.machines["a"].position = (7, 2)
-        with pytest.raises(StorageCorrupt, match="the log has no such entry"):
-            await servers.start("a")
-        await servers.stop("a")
-
-    run(scenario())
+async def test_a_server_does_not_start_if_state_and_log_do_not_match() -> None:
+    servers = Servers("a", keeps=True)
+    servers.machines["a"].position = (7, 2)
+    with pytest.raises(StorageCorrupt, match="the log has no such entry"):
+        await servers.start("a")
+    await servers.stop("a")
 
 
 @pytest.mark.parametrize(
@@ -168,31 +160,23 @@ def test_a_server_does_not_start_if_state_and_log_do_not_match(run: Run) -> None
         (Boundary(START_MAX, 1, ABC), 1, f"the last index is {START_MAX};"),
     ],
 )
-def test_a_node_does_not_start_with_a_term_or_index_out_of_range(
-    run: Run, boundary: Boundary, term: int, text: str
+async def test_a_node_does_not_start_with_a_term_or_index_out_of_range(
+    boundary: Boundary, term: int, text: str
 ) -> None:
-
-    async def scenario() -> None:
-        servers = Servers("a", keeps=True)
-        servers.logs["a"].reset(boundary, HardState(term))
-        servers.machines["a"].position = (boundary.index, boundary.term)
-        with pytest.raises(StorageCorrupt, match=text):
-            await servers.start("a")
-        await servers.stop("a")
-
-    run(scenario())
+    servers = Servers("a", keeps=True)
+    servers.logs["a"].reset(boundary, HardState(term))
+    servers.machines["a"].position = (boundary.index, boundary.term)
+    with pytest.raises(StorageCorrupt, match=text):
+        await servers.start("a")
+    await servers.stop("a")
 
 
-def test_term_and_vote_survive_a_restart(run: Run) -> None:
-
-    async def scenario() -> None:
-        async with Servers("abc") as servers:
-            leader = await servers.wait_for_leader()
-            follower = next(name for name in "abc" if name != leader)
-            before = servers[follower].status()
-            await servers.stop(follower)
-            assert servers.logs[follower].hard_state()[:2] == (before.term, before.vote)
-            await servers.start(follower)
-            assert servers[follower].status().term >= before.term
-
-    run(scenario())
+async def test_term_and_vote_survive_a_restart() -> None:
+    async with Servers("abc") as servers:
+        leader = await servers.wait_for_leader()
+        follower = next(name for name in "abc" if name != leader)
+        before = servers[follower].status()
+        await servers.stop(follower)
+        assert servers.logs[follower].hard_state()[:2] == (before.term, before.vote)
+        await servers.start(follower)
+        assert servers[follower].status().term >= before.term

@@ -1,14 +1,10 @@
 """Tests for leadership changes during a rolling restart."""
 
-from collections.abc import Callable, Coroutine
 from itertools import permutations
-from typing import Any
 
 import pytest
 
 from raft.testing.servers import Servers, until
-
-Run = Callable[[Coroutine[Any, Any, None]], None]
 
 
 async def restart_all(servers: Servers, order: tuple[str, ...]) -> list[str]:
@@ -39,19 +35,15 @@ async def restart_all(servers: Servers, order: tuple[str, ...]) -> list[str]:
 
 
 @pytest.mark.parametrize("order", list(permutations("abc")), ids="".join)
-def test_a_rolling_restart_moves_leadership_at_most_twice(run: Run, order: tuple[str, ...]) -> None:
+async def test_a_rolling_restart_moves_leadership_at_most_twice(order: tuple[str, ...]) -> None:
     """Leadership goes to a server that has already been restarted, if there is one."""
-
-    async def scenario() -> None:
-        async with Servers("abc", keeps=True) as servers:
-            # Worst case: the first restart already forces a leadership transfer.
-            while (leader := await servers.wait_for_leader()) != order[0]:
-                await servers[leader].barrier()
-                await servers[leader].transfer(order[0])
-            term = servers[leader].status().term
-            led = await restart_all(servers, order)
-            moves = len(led) - 1
-            assert moves == 2, led
-            assert servers[led[-1]].status().term - term == moves
-
-    run(scenario())
+    async with Servers("abc", keeps=True) as servers:
+        # Worst case: the first restart already forces a leadership transfer.
+        while (leader := await servers.wait_for_leader()) != order[0]:
+            await servers[leader].barrier()
+            await servers[leader].transfer(order[0])
+        term = servers[leader].status().term
+        led = await restart_all(servers, order)
+        moves = len(led) - 1
+        assert moves == 2, led
+        assert servers[led[-1]].status().term - term == moves

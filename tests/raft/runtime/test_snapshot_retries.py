@@ -1,8 +1,6 @@
 """Tests for exponential backoff after failed snapshot transfers."""
 
-from collections.abc import Callable, Coroutine
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
@@ -13,7 +11,6 @@ from raft.runtime import snapshotter
 from raft.testing.servers import FAST_CONFIG, Servers, until
 from raft.transport.memory import MemoryTransport
 
-Run = Callable[[Coroutine[Any, Any, None]], None]
 FAR_TOO_LONG = 10_000.0
 
 
@@ -55,47 +52,39 @@ async def behind(servers: Servers, commands: list[bytes]) -> tuple[NodeId, NodeI
 SHORT_LOG = replace(FAST_CONFIG, snapshot_threshold_entries=20, trailing_entries=3)
 
 
-def test_the_leader_backs_off_after_two_failed_snapshot_transfers(
-    run: Run, monkeypatch: pytest.MonkeyPatch
+async def test_the_leader_backs_off_after_two_failed_snapshot_transfers(
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(snapshotter, "backoff_seconds", lambda _failures: FAR_TOO_LONG)
-
-    async def scenario() -> None:
-        refusing = Refusing(monkeypatch)
-        async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
-            leader, late = await behind(servers, [])
-            await servers.start(late)
-            await until(lambda: refusing.tried == 2, "it is sent twice")
-            await servers.ticks(leader, 100)
-            assert refusing.tried == 2
-
-    run(scenario())
+    refusing = Refusing(monkeypatch)
+    async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
+        leader, late = await behind(servers, [])
+        await servers.start(late)
+        await until(lambda: refusing.tried == 2, "it is sent twice")
+        await servers.ticks(leader, 100)
+        assert refusing.tried == 2
 
 
-def test_a_follower_catches_up_after_several_failed_snapshot_transfers(
-    run: Run, monkeypatch: pytest.MonkeyPatch
+async def test_a_follower_catches_up_after_several_failed_snapshot_transfers(
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     waited: list[int] = []
     monkeypatch.setattr(
         snapshotter, "backoff_seconds", lambda failures: waited.append(failures) or 0.0
     )
-
-    async def scenario() -> None:
-        refusing = Refusing(monkeypatch)
-        async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
-            commands: list[bytes] = []
-            leader, late = await behind(servers, commands)
-            await servers.start(late)
-            await until(lambda: refusing.tried >= 5, "it is sent again and again")
-            refusing.on = False
-            await servers.applied(commands)
-            assert waited[:4] == [2, 3, 4, 5]
-            await until(
-                lambda: not servers[leader].driver.snapshotter._failures,
-                "its failures are forgotten",
-            )
-
-    run(scenario())
+    refusing = Refusing(monkeypatch)
+    async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
+        commands: list[bytes] = []
+        leader, late = await behind(servers, commands)
+        await servers.start(late)
+        await until(lambda: refusing.tried >= 5, "it is sent again and again")
+        refusing.on = False
+        await servers.applied(commands)
+        assert waited[:4] == [2, 3, 4, 5]
+        await until(
+            lambda: not servers[leader].driver.snapshotter._failures,
+            "its failures are forgotten",
+        )
 
 
 def test_the_retry_delay_doubles_up_to_a_limit() -> None:

@@ -2,9 +2,7 @@
 
 import asyncio
 import math
-from collections.abc import Callable, Coroutine
 from dataclasses import replace
-from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -13,7 +11,6 @@ from raft.core.ready import LeaderChanged
 from raft.runtime.ticker import Ticker
 from raft.testing.servers import FAST_CONFIG, Servers, until
 
-Run = Callable[[Coroutine[Any, Any, None]], None]
 SLEEPY = replace(FAST_CONFIG, tick_ms=20, heartbeat_ms=100, election_timeout_ms=1000)
 
 
@@ -36,66 +33,50 @@ def test_a_woken_ticker_counts_only_deferred_ticks_that_have_passed(
     assert (tick.call_count, loop.call_at.call_args.args[0]) == (ticks, timer)
 
 
-def test_a_sleeping_follower_counts_its_ticks_before_a_message(run: Run) -> None:
+async def test_a_sleeping_follower_counts_its_ticks_before_a_message() -> None:
     """Counting them after a heartbeat would let the follower vote before the lease expires."""
-
-    async def scenario() -> None:
-        async with Servers("ab", config=SLEEPY) as servers:
-            driver = servers["a" if await servers.wait_for_leader() == "b" else "b"].driver
-            await until(lambda: driver._ticker.deferred, "the follower sleeps")
-            expected = driver.node.state.tick_count + driver._ticker.deferred
-            seen = []
-            driver._ticker._wakeup_at = driver.loop.time()
-            silent = driver.silent_ticks
-            driver.tap = lambda _: seen.append(driver.node.state.tick_count)
-            driver.receive(())
-            assert seen == [expected]
-            assert driver.node.ticks_without_leader == silent
-
-    run(scenario())
+    async with Servers("ab", config=SLEEPY) as servers:
+        driver = servers["a" if await servers.wait_for_leader() == "b" else "b"].driver
+        await until(lambda: driver._ticker.deferred, "the follower sleeps")
+        expected = driver.node.state.tick_count + driver._ticker.deferred
+        seen = []
+        driver._ticker._wakeup_at = driver.loop.time()
+        silent = driver.silent_ticks
+        driver.tap = lambda _: seen.append(driver.node.state.tick_count)
+        driver.receive(())
+        assert seen == [expected]
+        assert driver.node.ticks_without_leader == silent
 
 
-def test_a_follower_does_not_sleep_past_its_election_timeout(run: Run) -> None:
+async def test_a_follower_does_not_sleep_past_its_election_timeout() -> None:
     """Otherwise, failover would be slower in an idle cluster."""
-
-    async def scenario() -> None:
-        async with Servers("ab", config=SLEEPY) as servers:
-            driver = servers["a" if await servers.wait_for_leader() == "b" else "b"].driver
-            await until(driver._quiet_ticks, "the follower is idle")
-            driver.node.state.election_elapsed = driver.node.state.election_deadline - 3
-            assert driver._quiet_ticks() == 2
-
-    run(scenario())
+    async with Servers("ab", config=SLEEPY) as servers:
+        driver = servers["a" if await servers.wait_for_leader() == "b" else "b"].driver
+        await until(driver._quiet_ticks, "the follower is idle")
+        driver.node.state.election_elapsed = driver.node.state.election_deadline - 3
+        assert driver._quiet_ticks() == 2
 
 
-def test_a_proposal_wakes_a_sleeping_leader(run: Run) -> None:
+async def test_a_proposal_wakes_a_sleeping_leader() -> None:
     """The proposal's deadline has to be checked on every tick."""
-
-    async def scenario() -> None:
-        async with Servers("a", config=SLEEPY) as servers:
-            driver = servers[await servers.wait_for_leader()].driver
-            await until(lambda: driver._ticker.deferred, "the leader sleeps")
-            driver.requests.propose([b"x"], lambda _: None)
-            driver._turn()
-            assert not driver._ticker.deferred
-
-    run(scenario())
+    async with Servers("a", config=SLEEPY) as servers:
+        driver = servers[await servers.wait_for_leader()].driver
+        await until(lambda: driver._ticker.deferred, "the leader sleeps")
+        driver.requests.propose([b"x"], lambda _: None)
+        driver._turn()
+        assert not driver._ticker.deferred
 
 
-def test_a_proposal_keeps_its_deadline_if_its_leader_is_reported_later(run: Run) -> None:
+async def test_a_proposal_keeps_its_deadline_if_its_leader_is_reported_later() -> None:
     """A new leader accepts proposals one driver iteration before it reports its leadership."""
-
-    async def scenario() -> None:
-        async with Servers("a") as servers:
-            driver = servers[await servers.wait_for_leader()].driver
-            batch = driver.requests.propose([b"x"], lambda _: None)
-            changes = [
-                observation
-                for observation in servers.observations["a"]
-                if isinstance(observation, LeaderChanged)
-            ]
-            driver._on_observation(changes[-1])
-            assert batch is not None
-            assert batch.attempt_deadline == math.inf
-
-    run(scenario())
+    async with Servers("a") as servers:
+        driver = servers[await servers.wait_for_leader()].driver
+        batch = driver.requests.propose([b"x"], lambda _: None)
+        changes = [
+            observation
+            for observation in servers.observations["a"]
+            if isinstance(observation, LeaderChanged)
+        ]
+        driver._on_observation(changes[-1])
+        assert batch is not None
+        assert batch.attempt_deadline == math.inf

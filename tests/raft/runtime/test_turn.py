@@ -1,7 +1,7 @@
 """Tests for the order of steps in a driver loop iteration. ``Driver._turn`` explains the order."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -55,20 +55,16 @@ def record(driver: Driver) -> list[list[str]]:
 
 
 @pytest.mark.parametrize(("first", "second"), PAIRS)
-def test_each_driver_loop_iteration_runs_its_steps_in_dependency_order(
-    run: Callable[[Coroutine[Any, Any, None]], None], first: str, second: str
+async def test_each_driver_loop_iteration_runs_its_steps_in_dependency_order(
+    first: str, second: str
 ) -> None:
-
-    async def scenario() -> None:
-        async with Servers("abc") as servers:
-            leader = servers[await servers.wait_for_leader()]
-            turns = record(leader.driver)
-            for number in range(5):
-                await asyncio.gather(leader.propose([b"%d" % number]), leader.barrier())
-            both = [steps for steps in turns if first in steps and second in steps]
-            assert both
-            for steps in both:
-                last = len(steps) - 1 - steps[::-1].index(first)
-                assert last < steps.index(second), steps
-
-    run(scenario())
+    async with Servers("abc") as servers:
+        leader = servers[await servers.wait_for_leader()]
+        turns = record(leader.driver)
+        for number in range(5):
+            await asyncio.gather(leader.propose([b"%d" % number]), leader.barrier())
+        both = [steps for steps in turns if first in steps and second in steps]
+        assert both
+        for steps in both:
+            last = len(steps) - 1 - steps[::-1].index(first)
+            assert last < steps.index(second), steps

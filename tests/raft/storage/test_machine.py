@@ -1,6 +1,5 @@
 """Tests for the in-memory state machine and for the state machine contract suite itself."""
 
-import asyncio
 from collections.abc import Callable
 
 import pytest
@@ -81,32 +80,28 @@ def test_the_contract_tests_fail_for_each_broken_state_machine(
     assert failed
 
 
-def test_a_state_machine_is_rebuilt_from_snapshot_and_log() -> None:
-
-    async def story() -> None:
-        config = RaftConfig(
-            **{
-                name: getattr(FAST_CONFIG, name)
-                for name in ("tick_ms", "heartbeat_ms", "election_timeout_ms")
-            },
-            snapshot_threshold_entries=20,
-            trailing_entries=5,
+async def test_a_state_machine_is_rebuilt_from_snapshot_and_log() -> None:
+    config = RaftConfig(
+        **{
+            name: getattr(FAST_CONFIG, name)
+            for name in ("tick_ms", "heartbeat_ms", "election_timeout_ms")
+        },
+        snapshot_threshold_entries=20,
+        trailing_entries=5,
+    )
+    async with LocalCluster(["a", "b", "c"], Counter, config=config) as cluster:
+        for _ in range(60):
+            await cluster["a"].propose([b"2"])
+        leader = next(name for name in "abc" if cluster[name].leads)
+        other = next(name for name in "abc" if name != leader)
+        await until(
+            lambda: cluster[other].status().boundary_index > 0, f"{other} has compacted its log"
         )
-        async with LocalCluster(["a", "b", "c"], Counter, config=config) as cluster:
-            for _ in range(60):
-                await cluster["a"].propose([b"2"])
-            leader = next(name for name in "abc" if cluster[name].leads)
-            other = next(name for name in "abc" if name != leader)
-            await until(
-                lambda: cluster[other].status().boundary_index > 0, f"{other} has compacted its log"
-            )
-            await cluster.stop(other)
-            await cluster[leader].propose([b"3"])
-            await cluster.start(other)
-            await cluster[other].barrier()
-            assert cluster.machines[other].total == 123
-            await cluster.start("d")
-            await cluster[leader].change(AddLearner(cluster.member("d")))
-            await until(lambda: cluster.machines["d"].total == 123, "d has got the sum")
-
-    asyncio.run(story())
+        await cluster.stop(other)
+        await cluster[leader].propose([b"3"])
+        await cluster.start(other)
+        await cluster[other].barrier()
+        assert cluster.machines[other].total == 123
+        await cluster.start("d")
+        await cluster[leader].change(AddLearner(cluster.member("d")))
+        await until(lambda: cluster.machines["d"].total == 123, "d has got the sum")

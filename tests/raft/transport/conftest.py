@@ -1,12 +1,11 @@
 """Fixtures that connect two Raft HTTP transports on localhost."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, Self, cast
 
 import pytest
-import uvloop
 
 from raft.core.model import NodeId
 from raft.ports.transport import Transport
@@ -16,6 +15,7 @@ from raft.transport.http_server import HttpServer
 from raft.transport.limits import HttpLimits, LaneLimits
 from raft.transport.security import Security
 from raft.transport.versions import VERSIONS_PATH, encode_versions
+from tests.support.event_loops import other_tasks
 
 GENEROUS_LIMITS = HttpLimits(
     connect_seconds=600,
@@ -127,8 +127,7 @@ async def opened(world: HttpWorld) -> AsyncIterator[HttpWorld]:
         yield world
     finally:
         await world.close()
-    mine = asyncio.current_task()
-    assert [task for task in asyncio.all_tasks() if task is not mine] == []
+    assert other_tasks() == set()
 
 
 @pytest.fixture
@@ -232,15 +231,7 @@ def _cheap_debugging(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(asyncio.constants, "DEBUG_STACK_DEPTH", 1)
 
 
-@pytest.fixture(params=[None, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
-def run(request: pytest.FixtureRequest) -> Callable[[Awaitable[None]], None]:
-    """Return a scenario runner, parametrized over asyncio and uvloop."""
-
-    def run_it(scenario: Awaitable[None]) -> None:
-        async def main() -> None:
-            await scenario
-
-        with asyncio.Runner(loop_factory=request.param, debug=True) as runner:
-            runner.run(main())
-
-    return run_it
+@pytest.fixture
+def anyio_backend() -> tuple[str, dict[str, Any]]:
+    """Run async tests in asyncio's debug mode."""
+    return "asyncio", {"debug": True}

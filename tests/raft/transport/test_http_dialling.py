@@ -26,6 +26,7 @@ from raft.transport.http_server import MESSAGES_PATH
 from raft.transport.resolver import Resolver
 from raft.transport.versions import encode_versions
 from tests.raft.transport.conftest import GENEROUS_LIMITS, HttpWorld, opened
+from tests.support.event_loops import on_both_loops
 
 
 def open_files() -> int:
@@ -33,33 +34,27 @@ def open_files() -> int:
     return len(list(Path("/proc/self/fd").iterdir()))
 
 
-def test_an_unanswered_dial_times_out_and_leaks_nothing(
+async def test_an_unanswered_dial_times_out_and_leaks_nothing(
     caplog: pytest.LogCaptureFixture, single: Any
 ) -> None:
-
-    async def scenario() -> None:
-        with socket.socket() as listener:
-            listener.bind(("127.0.0.1", 0))
-            listener.listen(0)
-            address = f"127.0.0.1:{listener.getsockname()[1]}"
-            # The listen backlog is full, so further connection attempts hang.
-            fillers = [socket.socket() for _ in range(3)]
-            for filler in fillers:
-                filler.setblocking(False)
-                filler.connect_ex(listener.getsockname())
-            transport, recorder = await single(address)
-            files = open_files()
-            for losses in (1, 2, 3):
-                transport.send((control_message("a", "b", 1),))
-                await until(
-                    lambda losses=losses: len(recorder.lost) == losses, "the loss is reported"
-                )  # type: ignore[misc]  # mypy can't infer it
-            await transport.stop()
-            assert open_files() <= files
-            for filler in fillers:
-                filler.close()
-
-    asyncio.run(scenario(), debug=True)
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        listener.listen(0)
+        address = f"127.0.0.1:{listener.getsockname()[1]}"
+        # The listen backlog is full, so further connection attempts hang.
+        fillers = [socket.socket() for _ in range(3)]
+        for filler in fillers:
+            filler.setblocking(False)
+            filler.connect_ex(listener.getsockname())
+        transport, recorder = await single(address)
+        files = open_files()
+        for losses in (1, 2, 3):
+            transport.send((control_message("a", "b", 1),))
+            await until(lambda losses=losses: len(recorder.lost) == losses, "the loss is reported")  # type: ignore[misc]  # mypy can't infer it
+        await transport.stop()
+        assert open_files() <= files
+        for filler in fillers:
+            filler.close()
     warnings = [
         record
         for record in caplog.records
@@ -74,24 +69,20 @@ def test_an_unanswered_dial_times_out_and_leaks_nothing(
     "address",
     ["no-such-host.invalid:8300", "a..b:8300", "nonsense", "127.0.0.1:99999", "x" * 300 + ":1"],
 )
-def test_a_message_to_an_invalid_or_unresolvable_address_is_reported_as_lost(
+async def test_a_message_to_an_invalid_or_unresolvable_address_is_reported_as_lost(
     address: str, single: Any
 ) -> None:
-
-    async def scenario() -> None:
-        transport, recorder = await single(address)
-        transport.send((control_message("a", "b", 1), bulk_message("a", "b", 1)))
-        await until(lambda: recorder.lost, "the loss is reported")
-        with pytest.raises(OSError, match=r".+"):
-            await transport.send_snapshot(
-                snapshot_message("a", "b"), MemorySource(snapshot_message("a", "b").boundary, b"x")
-            )
-        await transport.stop()
-
-    asyncio.run(scenario(), debug=True)
+    transport, recorder = await single(address)
+    transport.send((control_message("a", "b", 1), bulk_message("a", "b", 1)))
+    await until(lambda: recorder.lost, "the loss is reported")
+    with pytest.raises(OSError, match=r".+"):
+        await transport.send_snapshot(
+            snapshot_message("a", "b"), MemorySource(snapshot_message("a", "b").boundary, b"x")
+        )
+    await transport.stop()
 
 
-def test_a_connection_that_the_peer_closes_right_after_the_handshake_is_not_used(
+async def test_a_connection_that_the_peer_closes_right_after_the_handshake_is_not_used(
     single: Any,
 ) -> None:
     """Otherwise, proposals would be forwarded over a dead connection until it timed out."""
@@ -102,171 +93,147 @@ def test_a_connection_that_the_peer_closes_right_after_the_handshake_is_not_used
         writer.write(frame_request(head, encode_versions()))
         writer.close()
 
-    async def scenario() -> None:
-        async with await asyncio.start_server(greet_and_close, "127.0.0.1", 0) as peer:
-            transport, recorder = await single(f"127.0.0.1:{peer.sockets[0].getsockname()[1]}")
-            assert not transport.ensure_connection("b")
-            await until(lambda: recorder.lost, "the loss is reported")
-            await transport.stop()
-
-    asyncio.run(scenario())
+    async with await asyncio.start_server(greet_and_close, "127.0.0.1", 0) as peer:
+        transport, recorder = await single(f"127.0.0.1:{peer.sockets[0].getsockname()[1]}")
+        assert not transport.ensure_connection("b")
+        await until(lambda: recorder.lost, "the loss is reported")
+        await transport.stop()
 
 
-def test_a_restarted_peer_is_dialed_without_waiting_for_the_backoff(run: Any) -> None:
+@on_both_loops
+async def test_a_restarted_peer_is_dialed_without_waiting_for_the_backoff() -> None:
     lane = replace(GENEROUS_LIMITS.control, redial_seconds_min=3600, redial_seconds_max=3600)
     messages = (control_message("a", "b", 1), bulk_message("a", "b", 1))
-
-    async def scenario() -> None:
-        async with opened(HttpWorld(replace(GENEROUS_LIMITS, control=lane, bulk=lane))) as world:
-            await world.kill("b")
-            world.transports["a"].send(messages)
-            await until(lambda: len(world.recorders["a"].lost) == 2, "both lanes back off")
-            world.transports["a"].send(messages)
-            await world.restart("b")
-            world.transports["b"].send((PositionRequest("b", "a", 1, 1),))
-            await until(lambda: len(world.recorders["b"].messages) == 2, "both messages arrive")
-
-    run(scenario())
+    async with opened(HttpWorld(replace(GENEROUS_LIMITS, control=lane, bulk=lane))) as world:
+        await world.kill("b")
+        world.transports["a"].send(messages)
+        await until(lambda: len(world.recorders["a"].lost) == 2, "both lanes back off")
+        world.transports["a"].send(messages)
+        await world.restart("b")
+        world.transports["b"].send((PositionRequest("b", "a", 1, 1),))
+        await until(lambda: len(world.recorders["b"].messages) == 2, "both messages arrive")
 
 
-def test_call_reports_every_failure_as_oserror(raw_peer: Any) -> None:
-
-    async def scenario() -> None:
-        with socket.socket() as unused:
-            unused.bind(("127.0.0.1", 0))
-            with pytest.raises(ConnectionRefusedError):
-                await call(f"127.0.0.1:{unused.getsockname()[1]}", "/", b"", 5.0)
-        with pytest.raises(ConnectionError, match="not an address"):
-            await call("nonsense", "/", b"", 5.0)
-        async with raw_peer(None) as peer:
-            with pytest.raises(TimeoutError, match=r"did not respond within 0\.1 s"):
-                await call(peer.address, "/", b"", 0.1)
-        async with raw_peer(b"not http\r\n\r\n") as peer:
-            with pytest.raises(ConnectionError, match="not HTTP"):
-                await call(peer.address, "/", b"", 5.0)
-        async with raw_peer(
-            b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok"
-        ) as peer:
-            assert await call(peer.address, "/", b"", 5.0) == (200, b"ok")
-
-    asyncio.run(scenario(), debug=True)
+async def test_call_reports_every_failure_as_oserror(raw_peer: Any) -> None:
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        with pytest.raises(ConnectionRefusedError):
+            await call(f"127.0.0.1:{unused.getsockname()[1]}", "/", b"", 5.0)
+    with pytest.raises(ConnectionError, match="not an address"):
+        await call("nonsense", "/", b"", 5.0)
+    async with raw_peer(None) as peer:
+        with pytest.raises(TimeoutError, match=r"did not respond within 0\.1 s"):
+            await call(peer.address, "/", b"", 0.1)
+    async with raw_peer(b"not http\r\n\r\n") as peer:
+        with pytest.raises(ConnectionError, match="not HTTP"):
+            await call(peer.address, "/", b"", 5.0)
+    async with raw_peer(
+        b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok"
+    ) as peer:
+        assert await call(peer.address, "/", b"", 5.0) == (200, b"ok")
 
 
-def test_a_caller_reconnects_after_a_failure(raw_peer: Any) -> None:
-
-    async def scenario() -> None:
-        async with raw_peer(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok") as peer:
-            caller = HttpClient(peer.address, 1.0, Dialer())
-            for _ in range(3):
-                assert await caller.call(MESSAGES_PATH, b"x", 5.0) == (200, b"ok")
-            assert peer.connections == 1
-            peer.answer = None
-            with pytest.raises(TimeoutError):
-                await caller.call(MESSAGES_PATH, b"x", 0.05)
-            peer.answer = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+async def test_a_caller_reconnects_after_a_failure(raw_peer: Any) -> None:
+    async with raw_peer(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok") as peer:
+        caller = HttpClient(peer.address, 1.0, Dialer())
+        for _ in range(3):
             assert await caller.call(MESSAGES_PATH, b"x", 5.0) == (200, b"ok")
-            assert peer.connections == 2
-            await caller.close()
-            with pytest.raises(ConnectionAbortedError):
-                await caller.call(MESSAGES_PATH, b"x", 5.0)
+        assert peer.connections == 1
+        peer.answer = None
+        with pytest.raises(TimeoutError):
+            await caller.call(MESSAGES_PATH, b"x", 0.05)
+        peer.answer = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+        assert await caller.call(MESSAGES_PATH, b"x", 5.0) == (200, b"ok")
+        assert peer.connections == 2
+        await caller.close()
+        with pytest.raises(ConnectionAbortedError):
+            await caller.call(MESSAGES_PATH, b"x", 5.0)
 
-    asyncio.run(scenario(), debug=True)
 
-
-def test_names_are_resolved_at_each_dial(
+async def test_names_are_resolved_at_each_dial(
     monkeypatch: pytest.MonkeyPatch, raw_peer: Any, single: Any
 ) -> None:
     """A hostname's IP address can change at any time, especially in container networks."""
+    async with (
+        raw_peer(b"HTTP/1.1 204 No Content\r\n\r\n") as first,
+        raw_peer(b"HTTP/1.1 204 No Content\r\n\r\n") as second,
+    ):
+        loop = asyncio.get_running_loop()
+        present = first
 
-    async def scenario() -> None:
-        async with (
-            raw_peer(b"HTTP/1.1 204 No Content\r\n\r\n") as first,
-            raw_peer(b"HTTP/1.1 204 No Content\r\n\r\n") as second,
-        ):
-            loop = asyncio.get_running_loop()
-            present = first
+        async def resolve(host: str, port: int, **_: object) -> list[Any]:
+            assert (host, port) == ("node-b", 8300)
+            return [
+                (
+                    socket.AF_INET,
+                    socket.SOCK_STREAM,
+                    6,
+                    "",
+                    ("127.0.0.1", int(present.address.rpartition(":")[2])),
+                )
+            ]
 
-            async def resolve(host: str, port: int, **_: object) -> list[Any]:
-                assert (host, port) == ("node-b", 8300)
-                return [
-                    (
-                        socket.AF_INET,
-                        socket.SOCK_STREAM,
-                        6,
-                        "",
-                        ("127.0.0.1", int(present.address.rpartition(":")[2])),
-                    )
-                ]
-
-            monkeypatch.setattr(loop, "getaddrinfo", resolve)
-            transport, _ = await single("node-b:8300")
-            transport.send((control_message("a", "b", 1),))
-            await until(lambda: first.requests, "the first address is used")
-            present = second
-            for writer in first._writers:
-                writer.transport.abort()
-            await until(
-                lambda: transport._peers["b"].control._connection is None, "the loss is noticed"
-            )
-            transport.send((control_message("a", "b", 2),))
-            await until(lambda: second.requests, "the second address is used")
-            await transport.stop()
-
-    asyncio.run(scenario(), debug=True)
+        monkeypatch.setattr(loop, "getaddrinfo", resolve)
+        transport, _ = await single("node-b:8300")
+        transport.send((control_message("a", "b", 1),))
+        await until(lambda: first.requests, "the first address is used")
+        present = second
+        for writer in first._writers:
+            writer.transport.abort()
+        await until(
+            lambda: transport._peers["b"].control._connection is None, "the loss is noticed"
+        )
+        transport.send((control_message("a", "b", 2),))
+        await until(lambda: second.requests, "the second address is used")
+        await transport.stop()
 
 
-def test_concurrent_dials_share_one_hanging_dns_lookup(
+async def test_concurrent_dials_share_one_hanging_dns_lookup(
     monkeypatch: pytest.MonkeyPatch, raw_peer: Any, single: Any
 ) -> None:
+    async with raw_peer(b"HTTP/1.1 204 No Content\r\n\r\n") as peer:
+        questions: list[str] = []
 
-    async def scenario() -> None:
-        async with raw_peer(b"HTTP/1.1 204 No Content\r\n\r\n") as peer:
-            questions: list[str] = []
+        async def resolve(host: str, port: int, **_: object) -> list[Any]:
+            questions.append(host)
+            if host == "dead":
+                await asyncio.Event().wait()
+            return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", port))]
 
-            async def resolve(host: str, port: int, **_: object) -> list[Any]:
-                questions.append(host)
-                if host == "dead":
-                    await asyncio.Event().wait()
-                return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", port))]
-
-            monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", resolve)
-            transport, recorder = await single("dead:8300")
-            transport.connect({"b": "dead:8300", "c": peer.address.replace("127.0.0.1", "living")})
-            for losses in (1, 3, 5):
-                transport.send(
-                    (
-                        control_message("a", "b", 1),
-                        bulk_message("a", "b", 1),
-                        control_message("a", "c", 1),
-                    )
+        monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", resolve)
+        transport, recorder = await single("dead:8300")
+        transport.connect({"b": "dead:8300", "c": peer.address.replace("127.0.0.1", "living")})
+        for losses in (1, 3, 5):
+            transport.send(
+                (
+                    control_message("a", "b", 1),
+                    bulk_message("a", "b", 1),
+                    control_message("a", "c", 1),
                 )
-                await until(
-                    lambda losses=losses: len(recorder.lost) >= losses, "the losses are reported"
-                )  # type: ignore[misc]  # mypy can't infer it
-            assert questions == ["dead", "living"]
-            assert len(peer.requests) == 3
-            assert set(recorder.lost) == {"b"}
-            await transport.stop()
+            )
+            await until(
+                lambda losses=losses: len(recorder.lost) >= losses, "the losses are reported"
+            )  # type: ignore[misc]  # mypy can't infer it
+        assert questions == ["dead", "living"]
+        assert len(peer.requests) == 3
+        assert set(recorder.lost) == {"b"}
+        await transport.stop()
 
-    asyncio.run(scenario(), debug=True)
 
+async def test_second_address_of_a_host_is_tried(
+    monkeypatch: pytest.MonkeyPatch, raw_peer: Any
+) -> None:
+    async with raw_peer(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok") as peer:
+        own = ("127.0.0.1", int(peer.address.rpartition(":")[2]))
 
-def test_second_address_of_a_host_is_tried(monkeypatch: pytest.MonkeyPatch, raw_peer: Any) -> None:
+        async def resolve(_host: str, port: int, **_: object) -> list[Any]:
+            return [
+                (socket.AF_INET6, socket.SOCK_STREAM, 6, "", ("::1", port, 0, 0)),
+                (socket.AF_INET, socket.SOCK_STREAM, 6, "", own),
+            ]
 
-    async def scenario() -> None:
-        async with raw_peer(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok") as peer:
-            own = ("127.0.0.1", int(peer.address.rpartition(":")[2]))
-
-            async def resolve(_host: str, port: int, **_: object) -> list[Any]:
-                return [
-                    (socket.AF_INET6, socket.SOCK_STREAM, 6, "", ("::1", port, 0, 0)),
-                    (socket.AF_INET, socket.SOCK_STREAM, 6, "", own),
-                ]
-
-            monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", resolve)
-            assert await call(f"both:{own[1]}", "/", b"", 5.0) == (200, b"ok")
-
-    asyncio.run(scenario(), debug=True)
+        monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", resolve)
+        assert await call(f"both:{own[1]}", "/", b"", 5.0) == (200, b"ok")
 
 
 def test_an_abandoned_dns_lookup_logs_no_error() -> None:
@@ -295,7 +262,7 @@ def test_an_abandoned_dns_lookup_logs_no_error() -> None:
 @pytest.mark.parametrize(
     "number", [errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL, errno.ENETUNREACH, errno.ETIMEDOUT, None]
 )
-def test_the_next_address_is_tried_after_any_error_or_timeout(
+async def test_the_next_address_is_tried_after_any_error_or_timeout(
     monkeypatch: pytest.MonkeyPatch, raw_peer: Any, number: int | None
 ) -> None:
     """An error of None simulates a connection attempt that hangs."""
@@ -306,26 +273,23 @@ def test_the_next_address_is_tried_after_any_error_or_timeout(
         limits.append(timeout(seconds))
         return limits[-1]
 
-    async def scenario() -> None:
-        async with raw_peer(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok") as peer:
-            loop = asyncio.get_running_loop()
-            port = int(peer.address.rpartition(":")[2])
-            connect = loop.create_connection
+    async with raw_peer(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok") as peer:
+        loop = asyncio.get_running_loop()
+        port = int(peer.address.rpartition(":")[2])
+        connect = loop.create_connection
 
-            async def resolve(*_: object) -> list[tuple[str, int]]:
-                return [("2001:db8::1", port), ("127.0.0.1", port)]
+        async def resolve(*_: object) -> list[tuple[str, int]]:
+            return [("2001:db8::1", port), ("127.0.0.1", port)]
 
-            async def only_ipv4(factory: Any, host: str, port: int) -> Any:
-                if host == "127.0.0.1":
-                    return await connect(factory, host, port)
-                if number is not None:
-                    raise OSError(number, "no IPv6")
-                min(limits, key=lambda limit: limit.when() or 0).reschedule(loop.time())
-                return await loop.create_future()
+        async def only_ipv4(factory: Any, host: str, port: int) -> Any:
+            if host == "127.0.0.1":
+                return await connect(factory, host, port)
+            if number is not None:
+                raise OSError(number, "no IPv6")
+            min(limits, key=lambda limit: limit.when() or 0).reschedule(loop.time())
+            return await loop.create_future()
 
-            monkeypatch.setattr(Resolver, "resolve", resolve)
-            monkeypatch.setattr(loop, "create_connection", only_ipv4)
-            monkeypatch.setattr(asyncio, "timeout", record)
-            assert await call("node-b:8300", "/", b"", 60.0) == (200, b"ok")
-
-    asyncio.run(scenario(), debug=True)
+        monkeypatch.setattr(Resolver, "resolve", resolve)
+        monkeypatch.setattr(loop, "create_connection", only_ipv4)
+        monkeypatch.setattr(asyncio, "timeout", record)
+        assert await call("node-b:8300", "/", b"", 60.0) == (200, b"ok")

@@ -50,45 +50,33 @@ async def exchange(world: Any, version: int, reply: Message) -> tuple[bytes, byt
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_answers_have_the_version_of_the_request(open_http_world: OpenWorld, version: int) -> None:
-
-    async def scenario() -> None:
-        async with open_http_world() as world:
-            reply = HeartbeatResponse("b", "a", 1, 1)
-            _, body = await exchange(world, version, reply)
-            assert decode_batch(body, CLUSTER, "a", 1_000) == (version, (reply,))
-
-    asyncio.run(scenario(), debug=True)
+async def test_answers_have_the_version_of_the_request(
+    open_http_world: OpenWorld, version: int
+) -> None:
+    async with open_http_world() as world:
+        reply = HeartbeatResponse("b", "a", 1, 1)
+        _, body = await exchange(world, version, reply)
+        assert decode_batch(body, CLUSTER, "a", 1_000) == (version, (reply,))
 
 
-def test_peer_without_a_common_version_is_unreachable(
+async def test_peer_without_a_common_version_is_unreachable(
     open_http_world: OpenWorld, caplog: pytest.LogCaptureFixture
 ) -> None:
-
-    async def scenario() -> None:
-        async with open_http_world() as world:
-            later = (HTTPStatus.OK, b"7 8")
-            world.servers["b"].add_sync_route(VERSIONS_PATH, lambda _body, _origin: later)
-            world.transport("a").send((control_message("a", "b", 1),))
-            await until(lambda: world.recorder("a").lost == ["b"], "the loss is reported")
-            assert (
-                "the peer supports protocol versions '7 8'; this node supports '3 4'" in caplog.text
-            )
-            assert world.recorder("b").messages == []
-
-    asyncio.run(scenario(), debug=True)
+    async with open_http_world() as world:
+        later = (HTTPStatus.OK, b"7 8")
+        world.servers["b"].add_sync_route(VERSIONS_PATH, lambda _body, _origin: later)
+        world.transport("a").send((control_message("a", "b", 1),))
+        await until(lambda: world.recorder("a").lost == ["b"], "the loss is reported")
+        assert "the peer supports protocol versions '7 8'; this node supports '3 4'" in caplog.text
+        assert world.recorder("b").messages == []
 
 
-def test_messages_are_dropped_if_a_peer_never_states_its_version(
+async def test_messages_are_dropped_if_a_peer_never_states_its_version(
     open_http_world: OpenWorld, tight_limits: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
-
-    async def scenario() -> None:
-        async with open_http_world(tight_limits) as world:
-            silence = Pending()
-            world.servers["b"].add_sync_route(VERSIONS_PATH, lambda _body, _origin: silence)
-            world.transport("a").send((bulk_message("a", "b", 1),))
-            await until(lambda: world.recorder("a").lost, "the loss is reported")
-            assert "did not report its protocol versions within 0.3 s" in caplog.text
-
-    asyncio.run(scenario(), debug=True)
+    async with open_http_world(tight_limits) as world:
+        silence = Pending()
+        world.servers["b"].add_sync_route(VERSIONS_PATH, lambda _body, _origin: silence)
+        world.transport("a").send((bulk_message("a", "b", 1),))
+        await until(lambda: world.recorder("a").lost, "the loss is reported")
+        assert "did not report its protocol versions within 0.3 s" in caplog.text

@@ -2,11 +2,11 @@
 
 import asyncio
 import ssl
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, Self
+from typing import Self
 
 import pytest
 
@@ -27,9 +27,9 @@ from raft.transport.http_server import MESSAGES_PATH, SNAPSHOT_PATH, HttpServer
 from raft.transport.limits import HttpLimits
 from raft.transport.security import Contexts, Security
 from raft.transport.versions import VERSIONS_PATH
+from tests.support.event_loops import on_both_loops
 from tests.support.transport.certificates import Authority
 
-Run = Callable[[Coroutine[Any, Any, None]], None]
 BODY = b"x" * 1_000
 LIMITS = HttpLimits.for_config(RaftConfig(election_timeout_ms=30_000, proposal_timeout_ms=30_000))
 """Long timeouts, because a connection that timed out would lose its message."""
@@ -88,42 +88,34 @@ def _without_certificate(authority: Authority) -> Contexts:
 
 @pytest.mark.parametrize("path", ["/note", VERSIONS_PATH, MESSAGES_PATH, SNAPSHOT_PATH])
 @pytest.mark.parametrize("reason", ["another authority", "expired", "no certificate", "no TLS"])
-def test_clients_without_a_valid_certificate_are_refused(
-    run: Run, authority: Authority, tmp_path: Path, reason: str, path: str
+@on_both_loops
+async def test_clients_without_a_valid_certificate_are_refused(
+    authority: Authority, tmp_path: Path, reason: str, path: str
 ) -> None:
-
-    async def scenario() -> None:
-        async with served(own(authority, "a")) as (server, read):
-            security = (
-                None
-                if reason == "no TLS"
-                else Security(strangers(authority, tmp_path)[reason], same)
-            )
-            with pytest.raises(OSError, match=r".+"):
-                await call(server.address, path, BODY, 30, security=security)
-            assert read == []
-            assert server.connections == set()
-
-    run(scenario())
+    async with served(own(authority, "a")) as (server, read):
+        security = (
+            None if reason == "no TLS" else Security(strangers(authority, tmp_path)[reason], same)
+        )
+        with pytest.raises(OSError, match=r".+"):
+            await call(server.address, path, BODY, 30, security=security)
+        assert read == []
+        assert server.connections == set()
 
 
-def test_a_node_can_not_use_the_id_of_another(run: Run, authority: Authority) -> None:
+@on_both_loops
+async def test_a_node_can_not_use_the_id_of_another(authority: Authority) -> None:
     """The id in the header is compared with the certificate before the body is read."""
-
-    async def scenario() -> None:
-        async with served(own(authority, "a")) as (server, read):
-            security = Security(authority.contexts("b"), lambda _name, _node: True)
-            status, reason = await call(
-                server.address, "/note", BODY, 30, security=security, sender="c"
-            )
-            assert (status, reason) == (403, b"the certificate is for b, not for c")
-            assert read == []
-            assert await call(server.address, "/note", BODY, 30, security=security, sender="b") == (
-                200,
-                b"noted",
-            )
-
-    run(scenario())
+    async with served(own(authority, "a")) as (server, read):
+        security = Security(authority.contexts("b"), lambda _name, _node: True)
+        status, reason = await call(
+            server.address, "/note", BODY, 30, security=security, sender="c"
+        )
+        assert (status, reason) == (403, b"the certificate is for b, not for c")
+        assert read == []
+        assert await call(server.address, "/note", BODY, 30, security=security, sender="b") == (
+            200,
+            b"noted",
+        )
 
 
 class Pair:
@@ -159,96 +151,81 @@ class Pair:
             await until(lambda found=recorder: found.messages, f"{to} has a message of {sender}")
 
 
-def test_a_message_with_a_forged_sender_is_refused(run: Run, authority: Authority) -> None:
-
-    async def scenario() -> None:
-        security = own(authority, "b")
-        async with Pair(a=own(authority, "a"), b=security) as pair:
-            forged = HttpTransport(HttpServer("127.0.0.1:0", security=security), "c", CLUSTER)
-            await forged.start(Recorder())
-            forged.connect({"a": pair.transports["a"].address})
-            forged.send((control_message("c", "a", 1),))
-            await pair.exchange()
-            await forged.stop()
-            assert {message.sender for message in pair.recorders["a"].messages} == {"b"}
-
-    run(scenario())
+@on_both_loops
+async def test_a_message_with_a_forged_sender_is_refused(authority: Authority) -> None:
+    security = own(authority, "b")
+    async with Pair(a=own(authority, "a"), b=security) as pair:
+        forged = HttpTransport(HttpServer("127.0.0.1:0", security=security), "c", CLUSTER)
+        await forged.start(Recorder())
+        forged.connect({"a": pair.transports["a"].address})
+        forged.send((control_message("c", "a", 1),))
+        await pair.exchange()
+        await forged.stop()
+        assert {message.sender for message in pair.recorders["a"].messages} == {"b"}
 
 
-def test_a_peer_with_the_wrong_certificate_gets_no_messages(
-    run: Run, authority: Authority, caplog: pytest.LogCaptureFixture
+@on_both_loops
+async def test_a_peer_with_the_wrong_certificate_gets_no_messages(
+    authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
-
-    async def scenario() -> None:
-        async with Pair(a=own(authority, "a"), b=own(authority, "x")) as pair:
-            pair.transports["a"].send((control_message("a", "b", 1),))
-            await until(lambda: "is for x, not for b" in caplog.text, "the reason is logged")
-            assert pair.recorders["b"].messages == []
-
-    run(scenario())
+    async with Pair(a=own(authority, "a"), b=own(authority, "x")) as pair:
+        pair.transports["a"].send((control_message("a", "b", 1),))
+        await until(lambda: "is for x, not for b" in caplog.text, "the reason is logged")
+        assert pair.recorders["b"].messages == []
 
 
-def test_certificates_are_replaced_while_nodes_run(
-    run: Run, authority: Authority, tmp_path: Path
+@on_both_loops
+async def test_certificates_are_replaced_while_nodes_run(
+    authority: Authority, tmp_path: Path
 ) -> None:
-
-    async def scenario() -> None:
-        both = {name: Security(authority.contexts(name), same) for name in "ab"}
-        async with Pair(**both) as pair:
-            await pair.exchange()
-            (tmp_path / "next").mkdir()
-            successor = Authority(tmp_path / "next")
-            for name, security in both.items():
-                security.replace(successor.contexts(name))
-            for transport in pair.transports.values():
-                for connection in tuple(transport._server.connections):
-                    connection.abort()
-            # A message is lost if its sender hasn't noticed yet that the connection is closed.
-            peers = [
-                peer for transport in pair.transports.values() for peer in transport._peers.values()
-            ]
-            await until(
-                lambda: not any(peer.control._connection for peer in peers),
-                "the old connections have ended",
-            )
-            await pair.exchange()
-
-    run(scenario())
+    both = {name: Security(authority.contexts(name), same) for name in "ab"}
+    async with Pair(**both) as pair:
+        await pair.exchange()
+        (tmp_path / "next").mkdir()
+        successor = Authority(tmp_path / "next")
+        for name, security in both.items():
+            security.replace(successor.contexts(name))
+        for transport in pair.transports.values():
+            for connection in tuple(transport._server.connections):
+                connection.abort()
+        # A message is lost if its sender hasn't noticed yet that the connection is closed.
+        peers = [
+            peer for transport in pair.transports.values() for peer in transport._peers.values()
+        ]
+        await until(
+            lambda: not any(peer.control._connection for peer in peers),
+            "the old connections have ended",
+        )
+        await pair.exchange()
 
 
 @pytest.mark.parametrize("old", [None, "optional"])
-def test_a_node_with_optional_tls_talks_to_peers_with_and_without_tls(
-    run: Run, authority: Authority, old: str | None
+@on_both_loops
+async def test_a_node_with_optional_tls_talks_to_peers_with_and_without_tls(
+    authority: Authority, old: str | None
 ) -> None:
-
-    async def scenario() -> None:
-        optional = Security(authority.contexts("a"), same, optional=True)
-        other = own(authority, "b") if old else None
-        async with Pair(a=optional, b=other) as pair:
-            await pair.exchange()
-
-    run(scenario())
+    optional = Security(authority.contexts("a"), same, optional=True)
+    other = own(authority, "b") if old else None
+    async with Pair(a=optional, b=other) as pair:
+        await pair.exchange()
 
 
-def test_unauthenticated_clients_cannot_use_up_the_sockets(run: Run, authority: Authority) -> None:
-
-    async def scenario() -> None:
-        limits = HttpLimits(connections_max=5)
-        server = HttpServer("127.0.0.1:0", limits=limits, security=own(authority, "a"))
-        await server.start()
-        host, port = server.address.split(":")
-        silent = [await asyncio.open_connection(host, int(port)) for _ in range(30)]
-        ended = [asyncio.create_task(reader.read()) for reader, _ in silent[:25]]
-        async with asyncio.timeout(15):
-            await asyncio.gather(*ended, return_exceptions=True)
-        security = own(authority, "b")
-        status, _ = await call(server.address, VERSIONS_PATH, b"", 30, security=security)
-        assert status == 200
-        for _, writer in silent:
-            writer.transport.abort()
-        await server.stop()
-
-    run(scenario())
+@on_both_loops
+async def test_unauthenticated_clients_cannot_use_up_the_sockets(authority: Authority) -> None:
+    limits = HttpLimits(connections_max=5)
+    server = HttpServer("127.0.0.1:0", limits=limits, security=own(authority, "a"))
+    await server.start()
+    host, port = server.address.split(":")
+    silent = [await asyncio.open_connection(host, int(port)) for _ in range(30)]
+    ended = [asyncio.create_task(reader.read()) for reader, _ in silent[:25]]
+    async with asyncio.timeout(15):
+        await asyncio.gather(*ended, return_exceptions=True)
+    security = own(authority, "b")
+    status, _ = await call(server.address, VERSIONS_PATH, b"", 30, security=security)
+    assert status == 200
+    for _, writer in silent:
+        writer.transport.abort()
+    await server.stop()
 
 
 def test_tls_sessions_are_never_resumed(authority: Authority) -> None:
@@ -270,15 +247,12 @@ def test_tls_sessions_are_never_resumed(authority: Authority) -> None:
         session = client_side.session
 
 
-def test_a_snapshot_goes_only_to_its_recipient(run: Run, authority: Authority) -> None:
-
-    async def scenario() -> None:
-        async with Pair(a=own(authority, "a"), b=own(authority, "x")) as pair:
-            message = snapshot_message("a", "b")
-            with pytest.raises(OSError, match="is for x, not for b"):
-                await pair.transports["a"].send_snapshot(
-                    message, MemorySource(message.boundary, b"secret")
-                )
-            assert pair.recorders["b"].messages == []
-
-    run(scenario())
+@on_both_loops
+async def test_a_snapshot_goes_only_to_its_recipient(authority: Authority) -> None:
+    async with Pair(a=own(authority, "a"), b=own(authority, "x")) as pair:
+        message = snapshot_message("a", "b")
+        with pytest.raises(OSError, match="is for x, not for b"):
+            await pair.transports["a"].send_snapshot(
+                message, MemorySource(message.boundary, b"secret")
+            )
+        assert pair.recorders["b"].messages == []

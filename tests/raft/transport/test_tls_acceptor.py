@@ -8,15 +8,11 @@ from raft.transport.limits import HttpLimits
 from raft.transport.tls_acceptor import TlsAcceptor
 
 
-def test_a_stop_closes_a_connection_that_has_just_arrived() -> None:
+async def test_a_stop_closes_a_connection_that_has_just_arrived() -> None:
     """The connection's task is canceled before it starts running."""
-
-    async def scenario() -> None:
-        gate = TlsAcceptor(Mock(), HttpLimits(), asyncio.Protocol)
-        ours, theirs = socket.socketpair()
-        with ours, theirs:
-            gate._adopt(ours)
-            await gate.stop()
-            assert ours.fileno() == -1
-
-    asyncio.run(scenario())
+    gate = TlsAcceptor(Mock(), HttpLimits(), asyncio.Protocol)
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        gate._adopt(ours)
+        await gate.stop()
+        assert ours.fileno() == -1

@@ -145,17 +145,13 @@ def token(**fields: Any) -> Token:
     return with_hash(Token(ACCESSOR, secret_hash("s"), "s", **fields))
 
 
-def test_nothing_is_written_while_the_acl_is_off(make_node: Callable[..., Node]) -> None:
+async def test_nothing_is_written_while_the_acl_is_off(make_node: Callable[..., Node]) -> None:
     node = make_node()
-
-    async def wait() -> None:
-        task = asyncio.create_task(node.maintenance.run())
-        for _ in range(20):
-            await asyncio.sleep(0)
-        assert not task.done()
-        task.cancel()
-
-    asyncio.run(wait())
+    task = asyncio.create_task(node.maintenance.run())
+    for _ in range(20):
+        await asyncio.sleep(0)
+    assert not task.done()
+    task.cancel()
     assert (node.proposed, node.acl().last_index, node.told) == ([], 0, [])
 
 

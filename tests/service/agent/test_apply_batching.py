@@ -17,7 +17,7 @@ from service.domain import codec, commands
 from service.domain.commands import Command, IfAclUnchanged, KvPut
 from service.ipc.protocol import Interest, Subscribe
 from service.store.changes import BYTES_MAX, ChangeLog
-from tests.support.agent.fake_workers import Node, run
+from tests.support.agent.fake_workers import Node
 
 NEVER = 1e9
 USUAL = 0.02
@@ -129,18 +129,15 @@ def gather(node: Node, batching: ApplyBatching, applied: list[Entry]) -> Backlog
 
 
 @pytest.mark.parametrize("message", [Subscribe(1, on=True), Interest(b"a/b", b"a/c", on=True)])
-def test_batched_entries_are_applied_as_soon_as_a_blocking_query_arrives(
+async def test_batched_entries_are_applied_as_soon_as_a_blocking_query_arrives(
     streaming: ApplyBatching, message: Any
 ) -> None:
     """A ``?stale`` blocking query has no barrier that would apply them."""
-
-    async def scenario(node: Node) -> None:
+    with Node() as node:
         applied: list[Entry] = []
         gather(node, streaming, applied)
         node.ask(message)
         assert applied == [PUT]
-
-    run(scenario)
 
 
 def test_large_batch_reports_its_changed_keys_up_to_a_byte_limit() -> None:

@@ -9,7 +9,7 @@ from raft.testing.servers import until
 from service.agent.background import BackgroundTasks
 from service.agent.report import create_report
 from service.features.ui.status_poller import node_status
-from tests.support.agent.agent_cluster import AgentCluster, run
+from tests.support.agent.agent_cluster import AgentCluster
 
 
 async def crash(*_: object) -> None:
@@ -26,7 +26,7 @@ async def crash(*_: object) -> None:
         (None, False),
     ],
 )
-def test_failure_is_reported_until_the_task_starts_again(
+async def test_failure_is_reported_until_the_task_starts_again(
     error: BaseException | None, is_failure: bool
 ) -> None:
     """Finishing, stopping along with Raft, and being canceled on purpose aren't failures."""
@@ -35,16 +35,13 @@ def test_failure_is_reported_until_the_task_starts_again(
         if error:
             raise error
 
-    async def scenario() -> None:
-        tasks = BackgroundTasks()
-        await asyncio.wait((tasks.start(work()),))
-        assert bool(tasks.warnings) == is_failure
-        restarted = tasks.start(work())
-        restarted.cancel()
-        await asyncio.wait((restarted,))
-        assert tasks.warnings == []
-
-    asyncio.run(scenario())
+    tasks = BackgroundTasks()
+    await asyncio.wait((tasks.start(work()),))
+    assert bool(tasks.warnings) == is_failure
+    restarted = tasks.start(work())
+    restarted.cancel()
+    await asyncio.wait((restarted,))
+    assert tasks.warnings == []
 
 
 @pytest.mark.slow
@@ -57,32 +54,26 @@ def test_failure_is_reported_until_the_task_starts_again(
         "service.features.ui.status_poller.StatusPoller.run_journal",
     ],
 )
-def test_node_reports_a_failed_task_and_stays_ready(
-    task: str, monkeypatch: pytest.MonkeyPatch
+async def test_node_reports_a_failed_task_and_stays_ready(
+    cluster: AgentCluster, task: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This holds for agent and feature tasks, whether or not they depend on Raft."""
     monkeypatch.setattr(task, crash)
-
-    async def scenario(cluster: AgentCluster) -> None:
-        [node] = await cluster.form("a")
-        report = create_report(node.context, {})
-        [warning] = report["warnings"]
-        assert "test_background.crash failed" in warning
-        assert "hunter2" not in warning
-        assert report["numbers"]["background_tasks_failed"] == 1
-        assert node_status(node.context, "").task_warnings == [warning]
-
-    run(scenario)
+    [node] = await cluster.form("a")
+    report = create_report(node.context, {})
+    [warning] = report["warnings"]
+    assert "test_background.crash failed" in warning
+    assert "hunter2" not in warning
+    assert report["numbers"]["background_tasks_failed"] == 1
+    assert node_status(node.context, "").task_warnings == [warning]
 
 
 @pytest.mark.slow
-def test_failed_removal_check_is_not_a_clean_exit(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failed_removal_check_is_not_a_clean_exit(
+    cluster: AgentCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A service manager might not restart a node that exits with 0."""
     monkeypatch.setattr("service.agent.raft_lifecycle.until_removed", crash)
-
-    async def scenario(cluster: AgentCluster) -> None:
-        node = cluster.start(cluster.certificate("a"), name="a")
-        await until(node.task.done, "the agent exits")
-        assert node.task.result() == 1
-
-    run(scenario)
+    node = cluster.start(cluster.certificate("a"), name="a")
+    await until(node.task.done, "the agent exits")
+    assert node.task.result() == 1

@@ -30,7 +30,6 @@ from tests.support.agent.agent_cluster import (
     AgentCluster,
     Node,
     free_address,
-    run,
     wait_until_settled,
 )
 
@@ -67,8 +66,8 @@ def corrupt_current(data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize("level", [BASELINE, FEATURE_LEVEL])
-def test_first_command_sets_the_level_of_the_founders(
-    monkeypatch: pytest.MonkeyPatch, level: int
+async def test_first_command_sets_the_level_of_the_founders(
+    cluster: AgentCluster, monkeypatch: pytest.MonkeyPatch, level: int
 ) -> None:
     """The leader doesn't need another response from them, so a paused founder has no effect."""
 
@@ -77,87 +76,69 @@ def test_first_command_sets_the_level_of_the_founders(
 
     monkeypatch.setattr(feature_level, "fetch_hellos", no_response)
     monkeypatch.setattr(bootstrap, "FEATURE_LEVEL", level)
-
-    async def scenario(cluster: AgentCluster) -> None:
-        for node in await cluster.form("a", "b"):
-            first = feature_level._first_command(node.context.levels._stored_entries())
-            assert decode(first.data)[1] == RaiseLevel(level)
-            assert node.context.machine.store.level == level
-
-    run(scenario)
+    for node in await cluster.form("a", "b"):
+        first = feature_level._first_command(node.context.levels._stored_entries())
+        assert decode(first.data)[1] == RaiseLevel(level)
+        assert node.context.machine.store.level == level
 
 
 @pytest.mark.parametrize("keeps_log", [False, True])
-def test_node_without_a_state_waits_until_the_old_log_is_compacted(keeps_log: bool) -> None:
+async def test_node_without_a_state_waits_until_the_old_log_is_compacted(
+    cluster: AgentCluster, keeps_log: bool
+) -> None:
     """It neither votes nor serves reads until a purge, and then recovers without a restart."""
+    with writing_an_old_log():
+        nodes = await cluster.form("a", "b", "c")
+    lost, _, other = sorted(nodes, key=lambda node: node.server.leads)
+    node = await (lose_state(cluster, lost) if keeps_log else cluster.wipe(lost))
+    await until(lambda: "catch up automatically" in node.waits_for, "the entries are declined")
+    assert node.context.conditions.is_missing_data
+    assert node.context.machine.store.is_blank
+    assert node.server.node_id not in other.server.status().configuration.voter_ids
 
-    async def scenario(cluster: AgentCluster) -> None:
-        with writing_an_old_log():
-            nodes = await cluster.form("a", "b", "c")
-        lost, _, other = sorted(nodes, key=lambda node: node.server.leads)
-        node = await (lose_state(cluster, lost) if keeps_log else cluster.wipe(lost))
-        await until(lambda: "catch up automatically" in node.waits_for, "the entries are declined")
-        assert node.context.conditions.is_missing_data
-        assert node.context.machine.store.is_blank
-        assert node.server.node_id not in other.server.status().configuration.voter_ids
-
-        await other.server.propose([encode(Purge(b"no-such-key", tree=False))])
-        await wait_until_settled(node)
-        assert not node.context.conditions.is_missing_data
-        assert node.context.machine.store.digest().keys == 1
-
-    run(scenario)
+    await other.server.propose([encode(Purge(b"no-such-key", tree=False))])
+    await wait_until_settled(node)
+    assert not node.context.conditions.is_missing_data
+    assert node.context.machine.store.digest().keys == 1
 
 
-def test_upgraded_node_compacts_its_old_log() -> None:
+async def test_upgraded_node_compacts_its_old_log(cluster: AgentCluster) -> None:
     """An empty node can then join without any help from the operator."""
-
-    async def scenario(cluster: AgentCluster) -> None:
-        with writing_an_old_log():
-            [node] = await cluster.form("a")
-        await node.stop()
-        node = await wait_until_settled(cluster.start(node.flags))
-        joined = await cluster.join("b", node)
-        assert joined.context.machine.store.digest().keys == 1
-
-    run(scenario)
+    with writing_an_old_log():
+        [node] = await cluster.form("a")
+    await node.stop()
+    node = await wait_until_settled(cluster.start(node.flags))
+    joined = await cluster.join("b", node)
+    assert joined.context.machine.store.digest().keys == 1
 
 
 @pytest.mark.parametrize("level", [BASELINE - 1, BASELINE])
-def test_current_log_is_only_compacted_to_discard_an_old_snapshot(
-    tmp_path: Path, level: int
+async def test_current_log_is_only_compacted_to_discard_an_old_snapshot(
+    cluster: AgentCluster, tmp_path: Path, level: int
 ) -> None:
     """A leader would otherwise keep sending its stored snapshot, which empty nodes reject."""
-
-    async def scenario(cluster: AgentCluster) -> None:
-        [node] = await cluster.form("a")
-        snapshots = FileSnapshots(tmp_path)
-        sink = snapshots.create(node.server.driver.node.boundary_at(1))
-        sink.write(
-            file_format.HEADER.pack(file_format.format_of(level), file_format.APPLICATION_ID)
-        )
-        sink.commit()
-        await old_log.compact(node.server, node.context.machine.store, snapshots)
-        assert (node.server.status().first_index > 1) == (level < BASELINE)
-
-    run(scenario)
+    [node] = await cluster.form("a")
+    snapshots = FileSnapshots(tmp_path)
+    sink = snapshots.create(node.server.driver.node.boundary_at(1))
+    sink.write(file_format.HEADER.pack(file_format.format_of(level), file_format.APPLICATION_ID))
+    sink.commit()
+    await old_log.compact(node.server, node.context.machine.store, snapshots)
+    assert (node.server.status().first_index > 1) == (level < BASELINE)
 
 
-def test_single_node_keeps_its_old_log_for_the_previous_release() -> None:
+async def test_single_node_keeps_its_old_log_for_the_previous_release(
+    cluster: AgentCluster,
+) -> None:
     """It stays up to explain the problem, and leaves no blank state behind when it stops."""
-
-    async def scenario(cluster: AgentCluster) -> None:
-        with writing_an_old_log():
-            [node] = await cluster.form("a")
-        node = await lose_state(cluster, node)
-        await until(lambda: "not repaired" in node.waits_for, "the repair is refused")
-        assert "start this node once with kvorum 1.3" in node.waits_for
-        assert node.context.conditions.is_missing_data
-        await node.stop()
-        assert node.task.result() == 0
-        assert files.generations(Path(node.flags["data_dir"])) == []
-
-    run(scenario)
+    with writing_an_old_log():
+        [node] = await cluster.form("a")
+    node = await lose_state(cluster, node)
+    await until(lambda: "not repaired" in node.waits_for, "the repair is refused")
+    assert "start this node once with kvorum 1.3" in node.waits_for
+    assert node.context.conditions.is_missing_data
+    await node.stop()
+    assert node.task.result() == 0
+    assert files.generations(Path(node.flags["data_dir"])) == []
 
 
 def test_founders_must_support_the_baseline() -> None:
@@ -173,7 +154,9 @@ def test_founders_must_support_the_baseline() -> None:
         asyncio.run(bootstrap.Bootstrap(Identity(1, "a", "id-a"), members, None, call).find())
 
 
-def test_invited_founder_is_accepted_after_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_invited_founder_is_accepted_after_a_pause(
+    cluster: AgentCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The others start the cluster before it can record its secret."""
     resumed = asyncio.Event()
     start_raft = RaftLifecycle.run
@@ -188,25 +171,21 @@ def test_invited_founder_is_accepted_after_a_pause(monkeypatch: pytest.MonkeyPat
         return await start_raft(lifecycle, store, catch_up)
 
     monkeypatch.setattr(RaftLifecycle, "run", start_c_late)
-
-    async def scenario(cluster: AgentCluster) -> None:
-        addresses = {name: free_address() for name in "abc"}
-        initial = ",".join(f"{name}=https://{address}" for name, address in addresses.items())
-        a, b, c = (
-            cluster.start(
-                cluster.unpack(cluster.invite(name, addresses["a"])),
-                join="",
-                initial_cluster=initial,
-                peer_bind=address,
-                peer_advertise=address,
-            )
-            for name, address in addresses.items()
+    addresses = {name: free_address() for name in "abc"}
+    initial = ",".join(f"{name}=https://{address}" for name, address in addresses.items())
+    a, b, c = (
+        cluster.start(
+            cluster.unpack(cluster.invite(name, addresses["a"])),
+            join="",
+            initial_cluster=initial,
+            peer_bind=address,
+            peer_advertise=address,
         )
-        try:
-            await wait_until_settled(a)
-            await wait_until_settled(b)
-        finally:
-            resumed.set()
-        await wait_until_settled(c)
-
-    run(scenario)
+        for name, address in addresses.items()
+    )
+    try:
+        await wait_until_settled(a)
+        await wait_until_settled(b)
+    finally:
+        resumed.set()
+    await wait_until_settled(c)

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import ssl
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import msgspec
@@ -75,10 +75,6 @@ def hello(name: str, **changes: Any) -> bytes:
     return msgspec.json.encode(msgspec.structs.replace(told, **changes))
 
 
-def run(scenario: Coroutine[Any, Any, Any], seconds: float = 60.0) -> Any:
-    return asyncio.run(asyncio.wait_for(scenario, seconds))
-
-
 async def join(node: Bootstrap) -> Cluster:
     """Find the cluster and advertise it to peers, as the agent does."""
     cluster = await node.find()
@@ -94,13 +90,13 @@ async def rounds(count: int = 50) -> None:
         await asyncio.sleep(0)
 
 
-def test_each_new_cluster_gets_a_random_id() -> None:
+async def test_each_new_cluster_gets_a_random_id() -> None:
     """Two clusters with the same node names must not be mistaken for each other."""
-    ids = {run(join(Network().start("n1", members=MEMBERS[:1]))).cluster_id for _ in range(5)}
+    ids = {(await join(Network().start("n1", members=MEMBERS[:1]))).cluster_id for _ in range(5)}
     assert len(ids) == 5
 
 
-def test_no_cluster_forms_while_a_member_is_missing(caplog: pytest.LogCaptureFixture) -> None:
+async def test_no_cluster_forms_while_a_member_is_missing(caplog: pytest.LogCaptureFixture) -> None:
     """Each node reports which member it's waiting for, without logging it on every attempt."""
     caplog.set_level(logging.INFO)
 
@@ -115,12 +111,12 @@ def test_no_cluster_forms_while_a_member_is_missing(caplog: pytest.LogCaptureFix
         await asyncio.gather(*tasks, return_exceptions=True)
         return [node.waiting_for for node in nodes]
 
-    assert run(scenario()) == ["waiting for n3 to form the cluster"] * 2
+    assert await scenario() == ["waiting for n3 to form the cluster"] * 2
     assert 2 <= caplog.text.count("waiting for n3") <= 10
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_wiped_member_neither_rejoins_nor_forms_a_new_cluster(
+async def test_wiped_member_neither_rejoins_nor_forms_a_new_cluster(
     name: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     cluster = Cluster("c1", [FormedMember(known, f"{known}-a", f"{known}:8300") for known in NAMES])
@@ -129,20 +125,20 @@ def test_wiped_member_neither_rejoins_nor_forms_a_new_cluster(
         network.start(other, cluster=cluster)
     wiped = network.start(name, incarnation="new")
     others = tuple(f"{other}:8300" for other in NAMES if other != name)
-    assert run(wiped.find()) == NotAMember("c1", others)
+    assert await wiped.find() == NotAMember("c1", others)
     assert (
         f"cluster c1 has no member {name} with the id new: this node lost its data" in caplog.text
     )
 
 
-def test_node_learns_that_it_is_not_a_member_if_the_cluster_formed_without_it() -> None:
+async def test_node_learns_that_it_is_not_a_member_if_the_cluster_formed_without_it() -> None:
     for members in ([FormedMember("n2", "n2-a", "n2:8300")], []):
         network = Network()
         network.start("n2", cluster=Cluster("c1", members))
-        assert run(network.start("n1").find()) == NotAMember("c1", ("n2:8300",))
+        assert await network.start("n1").find() == NotAMember("c1", ("n2:8300",))
 
 
-def test_node_that_finds_its_cluster_already_formed_can_be_added_to_it() -> None:
+async def test_node_that_finds_its_cluster_already_formed_can_be_added_to_it() -> None:
     """This must work even if all initial members have since changed their addresses."""
     moved = Cluster("c1", [FormedMember("n2", "n2-a", "10.0.0.2:8300")])
     network = Network()
@@ -152,7 +148,7 @@ def test_node_that_finds_its_cluster_already_formed_can_be_added_to_it() -> None
     with pytest.raises(MemberRequestRejected, match="is waiting to form a new cluster"):
         check_empty(node.hello(), by_operator, "c1", moved.configuration())
     check_empty(node.hello(), Add("n1", "n1:8300", id="n1-a"), "c1", moved.configuration())
-    run(node.find())
+    await node.find()
     check_empty(node.hello(), by_operator, "c1", moved.configuration())
 
 
@@ -169,13 +165,13 @@ def test_node_that_finds_its_cluster_already_formed_can_be_added_to_it() -> None
         (hello("n3"), r"n2:8300 was expected to be 'n2', but is node 'n3'"),
     ],
 )
-def test_conflicting_member_lists_fail_the_start(body: bytes, text: str) -> None:
+async def test_conflicting_member_lists_fail_the_start(body: bytes, text: str) -> None:
     network = Network()
     network.say("n2", 200, body)
     network.say("n3", 200, hello("n3"))
     node = network.start("n1")
     with pytest.raises(FormationFailed, match=text):
-        run(node.find())
+        await node.find()
     assert node.cluster is None
     assert FormationFailed.exit_code == 4
 
@@ -205,7 +201,7 @@ UNREADABLE = "n2:8300 sent a response that this version can't read"
         ),
     ],
 )
-def test_invalid_peer_response_is_logged_and_retried(
+async def test_invalid_peer_response_is_logged_and_retried(
     body: bytes, text: str, caplog: pytest.LogCaptureFixture
 ) -> None:
 
@@ -221,7 +217,7 @@ def test_invalid_peer_response_is_logged_and_retried(
         network.say("n2", 200, hello("n2"))
         return await task
 
-    assert [member.name for member in run(scenario()).members] == list(NAMES)
+    assert [member.name for member in (await scenario()).members] == list(NAMES)
     warnings = [
         record.getMessage() for record in caplog.records if record.levelno == logging.WARNING
     ]
@@ -229,7 +225,7 @@ def test_invalid_peer_response_is_logged_and_retried(
     assert text in warnings[0]
 
 
-def test_bootstrap_keeps_waiting_for_a_peer_that_returns_an_error_status() -> None:
+async def test_bootstrap_keeps_waiting_for_a_peer_that_returns_an_error_status() -> None:
 
     async def scenario() -> str:
         network = Network()
@@ -242,7 +238,7 @@ def test_bootstrap_keeps_waiting_for_a_peer_that_returns_an_error_status() -> No
         task.cancel()
         return node.waiting_for
 
-    assert run(scenario()) == "waiting for n2 to form the cluster"
+    assert await scenario() == "waiting for n2 to form the cluster"
 
 
 @pytest.mark.parametrize(
@@ -252,7 +248,7 @@ def test_bootstrap_keeps_waiting_for_a_peer_that_returns_an_error_status() -> No
         ("reason", "TLSV1_ALERT_UNKNOWN_CA", "TLS handshake failed: unknown ca"),
     ],
 )
-def test_node_waiting_for_a_peer_reports_the_tls_error(
+async def test_node_waiting_for_a_peer_reports_the_tls_error(
     attribute: str, value: str, text: str
 ) -> None:
 
@@ -269,13 +265,13 @@ def test_node_waiting_for_a_peer_reports_the_tls_error(
         task.cancel()
         return node.waiting_for
 
-    assert text in run(scenario()).partition("to form the cluster (n2: ")[2]
+    assert text in (await scenario()).partition("to form the cluster (n2: ")[2]
 
 
-def test_node_reports_its_identity_before_and_after_forming() -> None:
+async def test_node_reports_its_identity_before_and_after_forming() -> None:
     network = Network()
     node = network.start("n2", members=list(reversed(MEMBERS)))
-    status, body = asyncio.run(node.handle_peer(b"whatever"))
+    status, body = await node.handle_peer(b"whatever")
     assert (status, msgspec.json.decode(body, type=Hello)) == (
         200,
         Hello(VERSION, "n2", "n2-a", INITIAL, None, FEATURE_LEVEL),

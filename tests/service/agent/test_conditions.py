@@ -20,7 +20,7 @@ from service.domain.commands import KvPut
 from service.ipc.condition import Condition
 from service.ipc.report import NodeReport
 from service.store.reader import Reader
-from tests.support.agent.agent_cluster import AgentCluster, run, wait_until_settled
+from tests.support.agent.agent_cluster import AgentCluster, wait_until_settled
 
 
 def state_at(index: int) -> Any:
@@ -81,37 +81,33 @@ def test_serving_without_a_leader_after_catching_up(
 
 
 @pytest.mark.slow
-def test_new_member_catches_up_without_forwarding_and_remembers_it() -> None:
+async def test_new_member_catches_up_without_forwarding_and_remembers_it(
+    cluster: AgentCluster,
+) -> None:
     """After a restart, it has its data even though there's no quorum."""
-
-    async def scenario(cluster: AgentCluster) -> None:
-        (a,) = await cluster.form("a")
-        flags = {"name": "b", "join": a.address, "raft_forwarding": "false"}
-        b = await wait_until_settled(cluster.start(cluster.certificate("b") | flags))
-        await a.stop()
-        await b.stop()
-        b = cluster.start(b.flags)
-        await until(lambda: not b.waits_for, "b serves stale reads")
-
-    run(scenario)
+    (a,) = await cluster.form("a")
+    flags = {"name": "b", "join": a.address, "raft_forwarding": "false"}
+    b = await wait_until_settled(cluster.start(cluster.certificate("b") | flags))
+    await a.stop()
+    await b.stop()
+    b = cluster.start(b.flags)
+    await until(lambda: not b.waits_for, "b serves stale reads")
 
 
 @pytest.mark.slow
-def test_node_with_deleted_data_acknowledges_nothing_but_stays_readable() -> None:
+async def test_node_with_deleted_data_acknowledges_nothing_but_stays_readable(
+    cluster: AgentCluster,
+) -> None:
     """The reader has never run a transaction, like that of an idle worker."""
-
-    async def scenario(cluster: AgentCluster) -> None:
-        (node,) = await cluster.form("a")
-        data_dir = Path(node.flags["data_dir"])
-        await node.server.propose([encode(KvPut(b"old", b"1"))])
-        await node.catch_up()
-        with closing(Reader(data_dir)) as reader:
-            reader.reopen()
-            shutil.rmtree(data_dir)
-            with pytest.raises(RaftError):
-                await node.server.propose([encode(KvPut(b"new", b"1"))])
-            await until(lambda: "was deleted" in node.waits_for, "the node steps aside")
-            assert not node.task.done()
-            assert reader.keys(b"")[0] == [b"old"]
-
-    run(scenario)
+    (node,) = await cluster.form("a")
+    data_dir = Path(node.flags["data_dir"])
+    await node.server.propose([encode(KvPut(b"old", b"1"))])
+    await node.catch_up()
+    with closing(Reader(data_dir)) as reader:
+        reader.reopen()
+        shutil.rmtree(data_dir)
+        with pytest.raises(RaftError):
+            await node.server.propose([encode(KvPut(b"new", b"1"))])
+        await until(lambda: "was deleted" in node.waits_for, "the node steps aside")
+        assert not node.task.done()
+        assert reader.keys(b"")[0] == [b"old"]

@@ -124,21 +124,17 @@ def test_members_find_each_other_after_all_addresses_change(world: World, seed: 
     assert world.used["c"] == {"a": "new-a:1", "b": "new-b:1"}
 
 
-def test_hanging_requests_to_old_addresses_do_not_delay_peer_discovery(world: World) -> None:
+async def test_hanging_requests_to_old_addresses_do_not_delay_peer_discovery(world: World) -> None:
     world.hanging = set(world.at)
     world.at.clear()
     world.start("b", "new-b:1", leader=None)
     world.start("c", "new-c:1", leader=None, seed="new-b:1")
-
-    async def scenario() -> None:
-        tasks = [asyncio.create_task(discovery.run()) for discovery in world.at.values()]
-        async with asyncio.timeout(30):
-            while await world.called.get() != "new-c:1":
-                pass
-        for task in tasks:
-            task.cancel()
-
-    asyncio.run(scenario())
+    tasks = [asyncio.create_task(discovery.run()) for discovery in world.at.values()]
+    async with asyncio.timeout(30):
+        while await world.called.get() != "new-c:1":
+            pass
+    for task in tasks:
+        task.cancel()
 
 
 @pytest.mark.parametrize("name", ["a", "b"])

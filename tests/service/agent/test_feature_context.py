@@ -1,7 +1,8 @@
 """Scheduling of features' leader tasks, and routing of worker requests to features."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -64,18 +65,15 @@ class Leader:
             await asyncio.sleep(0)
         assert self.steps == steps
 
-    def run(self, scenario: Callable[[], Awaitable[None]], **options: Any) -> None:
-        """Run the task during a scenario. Afterwards, the task must have removed its listeners."""
+    @asynccontextmanager
+    async def running(self, **options: Any) -> AsyncIterator[None]:
+        """Run the task during the block. Afterward, the task must have removed its listeners."""
         options = {"interval_seconds": NEVER_SECONDS} | options
         self.context.add_leader_task(self.step, purpose="count", **options)
-
-        async def main() -> None:
-            task = asyncio.create_task(self.registered.tasks[0]())
-            await scenario()
-            task.cancel()
-            await asyncio.wait((task,))
-
-        asyncio.run(main())
+        task = asyncio.create_task(self.registered.tasks[0]())
+        yield
+        task.cancel()
+        await asyncio.wait((task,))
         assert self.observers == self.context.node.machine.listeners == []
 
 
@@ -89,35 +87,28 @@ def leader(tmp_path: Path, initial_level: int, monkeypatch: pytest.MonkeyPatch) 
     made.state.close()
 
 
-def test_a_task_starts_when_the_node_begins_to_lead(leader: Leader) -> None:
+async def test_a_task_starts_when_the_node_begins_to_lead(leader: Leader) -> None:
     """A new leader doesn't wait for the task's interval to elapse."""
-
-    async def scenario() -> None:
+    leader.leads = False
+    async with leader.running():
         await leader.has_made(0)
         leader.leads = True
         leader.observers[0](None)
         await leader.has_made(1)
 
-    leader.leads = False
-    leader.run(scenario)
-
 
 @pytest.mark.parametrize("initial_level", [6])
-def test_a_task_waits_for_its_feature_level(leader: Leader) -> None:
+async def test_a_task_waits_for_its_feature_level(leader: Leader) -> None:
     """The task's tables may not exist at a lower level."""
-
-    async def scenario() -> None:
+    async with leader.running(level=FEATURE_LEVEL, interval_seconds=0):
         await leader.has_made(0)
         await leader.context.propose(RaiseLevel(FEATURE_LEVEL))
         await until(lambda: leader.steps, "a step")
 
-    leader.run(scenario, level=FEATURE_LEVEL, interval_seconds=0)
 
-
-def test_a_task_wakes_when_its_table_changes(leader: Leader) -> None:
+async def test_a_task_wakes_when_its_table_changes(leader: Leader) -> None:
     """Other changes don't wake it."""
-
-    async def scenario() -> None:
+    async with leader.running(tables=[acl_rows.SWITCH]):
         await leader.has_made(1)
         await leader.context.propose(KvPut(b"k", b"v"))
         await leader.has_made(1)
@@ -125,22 +116,22 @@ def test_a_task_wakes_when_its_table_changes(leader: Leader) -> None:
         await leader.has_made(2)
         assert leader.context.read(acl_rows.read_mode) == (False, True)
 
-    leader.run(scenario, tables=[acl_rows.SWITCH])
 
-
-def test_background_task_can_ask_to_run_again_sooner(leader: Leader) -> None:
+async def test_background_task_can_ask_to_run_again_sooner(leader: Leader) -> None:
     """The task returns the time until its next deadline, which may already have passed."""
     leader.outcomes = [0.001, 0, -5]
-    leader.run(lambda: leader.has_made(4))
+    async with leader.running():
+        await leader.has_made(4)
 
 
-def test_background_task_is_retried_after_an_error(
+async def test_background_task_is_retried_after_an_error(
     leader: Leader, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A persistent error is logged once, and an unexpected one includes a traceback."""
     caplog.set_level("INFO", leader_loop.__name__)
     leader.outcomes = [NotLeader(), NotLeader(), KeyError("a bug")]
-    leader.run(lambda: until(lambda: leader.steps > 3, "four steps"), interval_seconds=0)
+    async with leader.running(interval_seconds=0):
+        await until(lambda: leader.steps > 3, "four steps")
     assert [record.levelname for record in caplog.records] == ["INFO", "ERROR"]
     assert "a bug" in caplog.text
 
@@ -151,7 +142,7 @@ class Divide(msgspec.Struct):
     by: int
 
 
-def test_feature_handler_answers_worker_requests_and_survives_a_failure() -> None:
+async def test_feature_handler_answers_worker_requests_and_survives_a_failure() -> None:
     """A request without an ID gets no response, and a failure doesn't affect other requests."""
     handled: list[int] = []
 
@@ -159,7 +150,7 @@ def test_feature_handler_answers_worker_requests_and_survives_a_failure() -> Non
         handled.append(request.by)
         return [6 // request.by]
 
-    async def scenario(node: fake_workers.Node) -> None:
+    with fake_workers.Node() as node:
         node.features.handlers.add(Divide, divide)
         for message in (wrap(Divide(1)), wrap(Divide(0), 1), wrap(Divide(2), 2)):
             node.ask(message)
@@ -171,5 +162,3 @@ def test_feature_handler_answers_worker_requests_and_survives_a_failure() -> Non
             protocol.FeatureResponse(2, msgspec.msgpack.encode([3])),
             protocol.Failed([3], "unknown", "internal error; see this node's log"),
         ]
-
-    fake_workers.run(scenario)

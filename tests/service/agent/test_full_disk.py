@@ -1,6 +1,5 @@
 """How the agent distinguishes a full disk from other I/O errors and waits for free space."""
 
-import asyncio
 import errno
 import os
 from collections.abc import Callable
@@ -166,7 +165,7 @@ def test_free_space_is_checked_by_a_trial_write(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_node_waits_for_free_space_with_growing_pauses(
+async def test_node_waits_for_free_space_with_growing_pauses(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     answers = iter([False, False, True, True, True, True, True, True, True])
@@ -177,11 +176,7 @@ def test_node_waits_for_free_space_with_growing_pauses(
 
     monkeypatch.setattr(full_disk, "has_free_space", lambda _directory: next(answers))
     monkeypatch.setattr(full_disk.asyncio, "sleep", sleep)
-
-    async def scenario() -> None:
-        room = DiskSpace(tmp_path)
-        for _ in range(7):
-            await room.wait()
-
-    asyncio.run(scenario())
+    room = DiskSpace(tmp_path)
+    for _ in range(7):
+        await room.wait()
     assert slept == [0.5, 0.5, 1.0, 2.0, 4.0, 8.0, 8.0, 8.0]

@@ -13,7 +13,6 @@ from tests.support.agent.membership_cluster import (
     MembershipCluster,
     kind,
     others,
-    run,
     servers_except,
     shorten_retry_intervals,
 )
@@ -25,195 +24,173 @@ def _impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     shorten_retry_intervals(monkeypatch)
 
 
-def test_transfer_to_an_unsuitable_member_is_refused() -> None:
+async def test_transfer_to_an_unsuitable_member_is_refused(membership: MembershipCluster) -> None:
     """Covers an unknown name, the leader itself, a learner, and an unreachable voter."""
+    [leader] = membership.servers.leaders()
+    term = membership.servers[leader].status().term
+    silent, asked = others(membership)
+    await membership.empty("d", "d:8300")
+    assert (await membership.ask(asked, ask.Add("d", "d:8300", voter=False)))[0] == 200
+    await membership.servers.stop(silent)
+    await until(
+        lambda: any(
+            peer.contact_ticks >= FAST_CONFIG.election_ticks
+            for peer in membership.servers[leader].status().peers
+        ),
+        f"{silent} counts as silent",
+    )
+    for name, expected, text in (
+        (
+            "z",
+            ask.NO_SUCH_MEMBER,
+            "no member has the name or id 'z'; the members are a, b, c, d",
+        ),
+        (leader, ask.ALREADY_LEADER, f"{leader} ({leader}) is already the leader"),
+        (
+            "d",
+            ask.REFUSED,
+            "d is not a voter (learner): only voters can become the leader",
+        ),
+        (silent, ask.MEMBER_SILENT, f"{silent} at {silent} hasn't responded for"),
+    ):
+        reply = await membership.ask(asked, ask.Transfer(name))
+        assert kind(reply) == expected
+        assert text in reply[1]["detail"]
+    assert membership.servers[leader].status().term == term
+    assert (await membership.ask(asked, ask.Transfer()))[1]["id"] == asked, (
+        "the silent one is not chosen"
+    )
 
-    async def scenario(cluster: MembershipCluster) -> None:
-        [leader] = cluster.servers.leaders()
-        term = cluster.servers[leader].status().term
-        silent, asked = others(cluster)
-        await cluster.empty("d", "d:8300")
-        assert (await cluster.ask(asked, ask.Add("d", "d:8300", voter=False)))[0] == 200
-        await cluster.servers.stop(silent)
-        await until(
-            lambda: any(
-                peer.contact_ticks >= FAST_CONFIG.election_ticks
-                for peer in cluster.servers[leader].status().peers
-            ),
-            f"{silent} counts as silent",
-        )
-        for name, expected, text in (
-            (
-                "z",
-                ask.NO_SUCH_MEMBER,
-                "no member has the name or id 'z'; the members are a, b, c, d",
-            ),
-            (leader, ask.ALREADY_LEADER, f"{leader} ({leader}) is already the leader"),
-            (
-                "d",
-                ask.REFUSED,
-                "d is not a voter (learner): only voters can become the leader",
-            ),
-            (silent, ask.MEMBER_SILENT, f"{silent} at {silent} hasn't responded for"),
+
+async def test_transfer_fails_if_all_followers_are_silent(membership: MembershipCluster) -> None:
+    [leader] = membership.servers.leaders()
+    mine = membership.members[leader]
+    peers = tuple(
+        replace(peer, contact_ticks=FAST_CONFIG.election_ticks)
+        for peer in membership.servers[leader].status().peers
+    )
+    frozen = replace(membership.servers[leader].status(), peers=peers)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(membership.servers[leader], "status", lambda: frozen)
+        with pytest.raises(
+            MemberRequestRejected, match="none has sent a message within the election timeout"
         ):
-            reply = await cluster.ask(asked, ask.Transfer(name))
-            assert kind(reply) == expected
-            assert text in reply[1]["detail"]
-        assert cluster.servers[leader].status().term == term
-        assert (await cluster.ask(asked, ask.Transfer()))[1]["id"] == asked, (
-            "the silent one is not chosen"
-        )
-
-    run(scenario)
+            mine._changes._successor("")
 
 
-def test_transfer_fails_if_all_followers_are_silent() -> None:
-
-    async def scenario(cluster: MembershipCluster) -> None:
-        [leader] = cluster.servers.leaders()
-        mine = cluster.members[leader]
-        peers = tuple(
-            replace(peer, contact_ticks=FAST_CONFIG.election_ticks)
-            for peer in cluster.servers[leader].status().peers
-        )
-        frozen = replace(cluster.servers[leader].status(), peers=peers)
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(cluster.servers[leader], "status", lambda: frozen)
-            with pytest.raises(
-                MemberRequestRejected, match="none has sent a message within the election timeout"
-            ):
-                mine._changes._successor("")
-
-    run(scenario)
-
-
-def test_transfer_without_a_name_picks_the_best_ranked_voter() -> None:
+async def test_transfer_without_a_name_picks_the_best_ranked_voter(
+    membership: MembershipCluster,
+) -> None:
     """The best-ranked reachable voter wins, even if another has a longer log."""
-
-    async def scenario(cluster: MembershipCluster) -> None:
-        [leader] = cluster.servers.leaders()
-        behind, ahead = others(cluster)
-        status = cluster.servers[leader].status()
-        found = {peer.peer: peer for peer in status.peers}
-        ranked = (
-            replace(found[behind], match_index=1, contact_ticks=0),
-            replace(found[ahead], match_index=9, contact_ticks=0),
+    [leader] = membership.servers.leaders()
+    behind, ahead = others(membership)
+    status = membership.servers[leader].status()
+    found = {peer.peer: peer for peer in status.peers}
+    ranked = (
+        replace(found[behind], match_index=1, contact_ticks=0),
+        replace(found[ahead], match_index=9, contact_ticks=0),
+    )
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(membership.servers[leader], "successors", lambda: ranked)
+        assert membership.members[leader]._changes._successor("").id == behind
+        patch.setattr(
+            membership.servers[leader],
+            "successors",
+            lambda: (replace(ranked[0], contact_ticks=FAST_CONFIG.election_ticks), ranked[1]),
         )
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(cluster.servers[leader], "successors", lambda: ranked)
-            assert cluster.members[leader]._changes._successor("").id == behind
-            patch.setattr(
-                cluster.servers[leader],
-                "successors",
-                lambda: (replace(ranked[0], contact_ticks=FAST_CONFIG.election_ticks), ranked[1]),
-            )
-            assert cluster.members[leader]._changes._successor("").id == ahead
-
-    run(scenario)
+        assert membership.members[leader]._changes._successor("").id == ahead
 
 
 @pytest.mark.parametrize("at_the_leader", [False, True])
 @pytest.mark.parametrize("operation", [ask.Remove, ask.Demote])
-def test_leader_transfers_leadership_before_it_stops_being_a_voter(
-    operation: Callable[[str], ask.Operation], at_the_leader: bool
+async def test_leader_transfers_leadership_before_it_stops_being_a_voter(
+    membership: MembershipCluster, operation: Callable[[str], ask.Operation], at_the_leader: bool
 ) -> None:
     """The new leader makes the membership change, which avoids an election timeout."""
+    [leader] = membership.servers.leaders()
+    asked = leader if at_the_leader else others(membership)[0]
+    term = membership.servers[leader].status().term
 
-    async def scenario(cluster: MembershipCluster) -> None:
-        [leader] = cluster.servers.leaders()
-        asked = leader if at_the_leader else others(cluster)[0]
-        term = cluster.servers[leader].status().term
+    async def refuse(_: object) -> None:
+        raise AssertionError("the leader changed its own membership")
 
-        async def refuse(_: object) -> None:
-            raise AssertionError("the leader changed its own membership")
-
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(cluster.servers[leader], "change", refuse)
-            status, answer = await cluster.ask(asked, operation(leader))
-        assert status == 200, answer
-        assert answer["id"] == leader
-        suffrages = {member["id"]: member["suffrage"] for member in answer["members"]}
-        assert suffrages.get(leader, "removed") != "voter"
-        [successor] = cluster.servers.leaders()
-        assert successor in servers_except(leader)
-        assert cluster.servers[successor].status().term == term + 1
-
-    run(scenario)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(membership.servers[leader], "change", refuse)
+        status, answer = await membership.ask(asked, operation(leader))
+    assert status == 200, answer
+    assert answer["id"] == leader
+    suffrages = {member["id"]: member["suffrage"] for member in answer["members"]}
+    assert suffrages.get(leader, "removed") != "voter"
+    [successor] = membership.servers.leaders()
+    assert successor in servers_except(leader)
+    assert membership.servers[successor].status().term == term + 1
 
 
 @pytest.mark.parametrize("at_the_leader", [False, True])
-def test_leader_transfers_leadership_before_it_is_replaced(at_the_leader: bool) -> None:
+async def test_leader_transfers_leadership_before_it_is_replaced(
+    membership: MembershipCluster, at_the_leader: bool
+) -> None:
     """The new leader adds the replacement, so the term changes only once."""
-
-    async def scenario(cluster: MembershipCluster) -> None:
-        [leader] = cluster.servers.leaders()
-        asked = leader if at_the_leader else others(cluster)[0]
-        term = cluster.servers[leader].status().term
-        await cluster.empty("d", "d:8300")
-        status, answer = await cluster.ask(asked, ask.Add("d", "d:8300", replaces=leader))
-        assert (status, answer["id"]) == (200, "d:8300")
-        [successor] = cluster.servers.leaders()
-        assert successor in servers_except(leader)
-        assert cluster.servers[successor].status().term == term + 1
-        await until(
-            lambda: leader not in cluster.servers[successor].status().configuration,
-            "the old one is out",
-        )
-        assert (cluster.servers[successor].leads, cluster.servers[successor].status().term) == (
-            True,
-            term + 1,
-        )
-
-    run(scenario)
+    [leader] = membership.servers.leaders()
+    asked = leader if at_the_leader else others(membership)[0]
+    term = membership.servers[leader].status().term
+    await membership.empty("d", "d:8300")
+    status, answer = await membership.ask(asked, ask.Add("d", "d:8300", replaces=leader))
+    assert (status, answer["id"]) == (200, "d:8300")
+    [successor] = membership.servers.leaders()
+    assert successor in servers_except(leader)
+    assert membership.servers[successor].status().term == term + 1
+    await until(
+        lambda: leader not in membership.servers[successor].status().configuration,
+        "the old one is out",
+    )
+    assert (membership.servers[successor].leads, membership.servers[successor].status().term) == (
+        True,
+        term + 1,
+    )
 
 
-def test_leader_keeps_leading_if_a_request_to_replace_it_is_refused() -> None:
-
-    async def scenario(cluster: MembershipCluster) -> None:
-        [leader] = cluster.servers.leaders()
-        term = cluster.servers[leader].status().term
-        taken = others(cluster)[0]
-        await cluster.empty(taken, "d:8300")
-        assert (
-            kind(await cluster.ask(leader, ask.Add(taken, "d:8300", replaces=leader)))
-            == ask.NAME_IN_USE
-        )
-        assert (cluster.servers[leader].leads, cluster.servers[leader].status().term) == (
-            True,
-            term,
-        )
-
-    run(scenario)
+async def test_leader_keeps_leading_if_a_request_to_replace_it_is_refused(
+    membership: MembershipCluster,
+) -> None:
+    [leader] = membership.servers.leaders()
+    term = membership.servers[leader].status().term
+    taken = others(membership)[0]
+    await membership.empty(taken, "d:8300")
+    assert (
+        kind(await membership.ask(leader, ask.Add(taken, "d:8300", replaces=leader)))
+        == ask.NAME_IN_USE
+    )
+    assert (membership.servers[leader].leads, membership.servers[leader].status().term) == (
+        True,
+        term,
+    )
 
 
-def test_leader_removes_itself_if_no_successor_takes_over() -> None:
-
-    async def scenario(cluster: MembershipCluster) -> None:
-        [leader] = cluster.servers.leaders()
-        cluster.servers.network.drop = lambda message: isinstance(message, TimeoutNow)
-        status, answer = await cluster.ask(leader, ask.Remove(leader))
-        assert status == 200, answer
-        assert leader not in [member["id"] for member in answer["members"]]
-        cluster.servers.network.drop = lambda _: False
-        await cluster.servers.wait_for_leader(*servers_except(leader))
-
-    run(scenario)
+async def test_leader_removes_itself_if_no_successor_takes_over(
+    membership: MembershipCluster,
+) -> None:
+    [leader] = membership.servers.leaders()
+    membership.servers.network.drop = lambda message: isinstance(message, TimeoutNow)
+    status, answer = await membership.ask(leader, ask.Remove(leader))
+    assert status == 200, answer
+    assert leader not in [member["id"] for member in answer["members"]]
+    membership.servers.network.drop = lambda _: False
+    await membership.servers.wait_for_leader(*servers_except(leader))
 
 
-def test_transfer_to_a_silent_voter_has_an_unknown_outcome() -> None:
+async def test_transfer_to_a_silent_voter_has_an_unknown_outcome(
+    membership: MembershipCluster,
+) -> None:
     """The target may have received the request before it became unreachable."""
-
-    async def scenario(cluster: MembershipCluster) -> None:
-        [leader] = cluster.servers.leaders()
-        target, _asked = others(cluster)
-        cluster.servers.network.cut(leader, target)
-        reply = await cluster.ask(leader, ask.Transfer(target))
-        assert kind(reply) == ask.OUTCOME_UNKNOWN
-        term = cluster.servers[leader].status().term
-        assert (
-            reply[1]["detail"]
-            == f"{target} did not become the leader in time, but may still do so; {leader} is still"
-            f" the leader, in term {term}"
-        )
-
-    run(scenario)
+    [leader] = membership.servers.leaders()
+    target, _asked = others(membership)
+    membership.servers.network.cut(leader, target)
+    reply = await membership.ask(leader, ask.Transfer(target))
+    assert kind(reply) == ask.OUTCOME_UNKNOWN
+    term = membership.servers[leader].status().term
+    assert (
+        reply[1]["detail"]
+        == f"{target} did not become the leader in time, but may still do so; {leader} is still"
+        f" the leader, in term {term}"
+    )

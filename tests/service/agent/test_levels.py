@@ -167,28 +167,26 @@ def test_joining_server_must_support_a_feature_level_as_soon_as_it_is_proposed(
     assert leader.levels.required() == BASELINE
 
 
-def test_command_above_the_clusters_feature_level_never_enters_the_log(tmp_path: Path) -> None:
+async def test_command_above_the_clusters_feature_level_never_enters_the_log(
+    tmp_path: Path,
+) -> None:
     """This includes commands forwarded by a follower."""
     machine = KvMachine(tmp_path, REGISTRY, initial_level=BASELINE)
     observed = ObservedMachine(machine, tmp_path)
     check = FeatureLevels(observed, None)  # type: ignore[arg-type]  # no peer is contacted
-
-    async def scenario() -> None:
-        async with Servers("abc") as servers:
-            leader = await servers.wait_for_leader()
-            follower = next(name for name in "abc" if name != leader)
-            for name in "abc":
-                servers[name].driver.requests.stamp = check.stamp
-            for name in (leader, follower):
-                for command in (FUTURE, encode(RaiseLevel(FEATURE_LEVEL))):
-                    with pytest.raises(Rejected, match="needs feature level"):
-                        await servers[name].propose([encode(KvPut(b"k", b"v")), command])
-            [result] = await servers[follower].propose([encode(KvPut(b"k", b"v"))])
-            assert result
-            for machine in servers.machines.values():
-                assert all(FUTURE not in command for command in machine.commands)
-
-    asyncio.run(asyncio.wait_for(scenario(), 60))
+    async with Servers("abc") as servers:
+        leader = await servers.wait_for_leader()
+        follower = next(name for name in "abc" if name != leader)
+        for name in "abc":
+            servers[name].driver.requests.stamp = check.stamp
+        for name in (leader, follower):
+            for command in (FUTURE, encode(RaiseLevel(FEATURE_LEVEL))):
+                with pytest.raises(Rejected, match="needs feature level"):
+                    await servers[name].propose([encode(KvPut(b"k", b"v")), command])
+        [result] = await servers[follower].propose([encode(KvPut(b"k", b"v"))])
+        assert result
+        for replica in servers.machines.values():
+            assert all(FUTURE not in command for command in replica.commands)
     with pytest.raises(
         LevelTooLow,
         match=f"needs feature level {FEATURE_LEVEL + 1}; the cluster uses level {BASELINE}",

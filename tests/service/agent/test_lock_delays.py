@@ -195,7 +195,7 @@ class Server:
         self.leader.apply(*(decode(stamp(data, 1))[1] for data in batch))
 
 
-def test_leader_clears_elapsed_delays_in_batches(
+async def test_leader_clears_elapsed_delays_in_batches(
     leader: Leader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = Server(leader)
@@ -211,29 +211,26 @@ def test_leader_clears_elapsed_delays_in_batches(
         rounds.put_nowait(None)
         await resting.get()
 
-    async def scenario() -> None:
-        task = asyncio.create_task(leader.delays.run(cast("RaftServer", server)))
-        await resting.get()
-        assert not leader.delays._updates, "a follower must empty its queue, too"
-        server.leads = True
-        await one_round()
-        assert server.batches == []
-        leader.now_ns += DELAY
-        server.leads = False
-        await one_round()
-        assert server.batches == []
-        server.leads = server.refusing = True
-        await one_round()
-        assert server.batches == [lock_delays.BATCH_SIZE]
-        server.refusing = False
-        await one_round()
-        await one_round()
-        assert server.batches[1:] == [lock_delays.BATCH_SIZE, 1]
-        assert leader.machine.timers() == []
-        task.cancel()
-
     monkeypatch.setattr(asyncio, "sleep", rest)
-    asyncio.run(scenario())
+    task = asyncio.create_task(leader.delays.run(cast("RaftServer", server)))
+    await resting.get()
+    assert not leader.delays._updates, "a follower must empty its queue, too"
+    server.leads = True
+    await one_round()
+    assert server.batches == []
+    leader.now_ns += DELAY
+    server.leads = False
+    await one_round()
+    assert server.batches == []
+    server.leads = server.refusing = True
+    await one_round()
+    assert server.batches == [lock_delays.BATCH_SIZE]
+    server.refusing = False
+    await one_round()
+    await one_round()
+    assert server.batches[1:] == [lock_delays.BATCH_SIZE, 1]
+    assert leader.machine.timers() == []
+    task.cancel()
 
 
 def test_lock_delay_is_capped_at_one_minute(leader: Leader) -> None:

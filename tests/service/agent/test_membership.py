@@ -25,7 +25,6 @@ from tests.support.agent.membership_cluster import (
     MembershipCluster,
     kind,
     others,
-    run,
     shorten_retry_intervals,
     wanted,
 )
@@ -97,89 +96,78 @@ def test_ambiguous_member_name_requires_an_id() -> None:
     assert find(twins, "new") is NEW
 
 
-def test_unreachable_or_foreign_server_is_not_added() -> None:
-
-    async def scenario(world: MembershipCluster) -> None:
-        empty = Hello(VERSION, "d", "d1", [], None, level=FEATURE_LEVEL)
-        for hello, expected, more in (
-            (None, ask.UNREACHABLE, {}),
-            (msgspec.structs.replace(empty, version=99), ask.UNREACHABLE, {}),
-            (msgspec.structs.replace(empty, name="e"), ask.REFUSED, {}),
-            (empty, ask.REFUSED, {"id": "d2"}),
-            (msgspec.structs.replace(empty, cluster=Cluster("c2", [])), ask.WRONG_CLUSTER, {}),
-            (msgspec.structs.replace(empty, cluster=Cluster(CLUSTER_ID, [])), ask.NOT_EMPTY, {}),
-            (msgspec.structs.replace(empty, initial=["d=d:1", "e=e:1"]), ask.WRONG_CLUSTER, {}),
-            (empty, ask.NO_SUCH_MEMBER, {"replaces": "z"}),
-            (empty, ask.REFUSED, {"replaces": "a", "voter": False}),
-        ):
-            if hello is not None:
-                world.introduce(hello, "d")
-            assert (
-                kind(await world.ask(others(world)[0], ask.Add("d", "d:8300", **more))) == expected
-            )
-        assert kind(await world.ask("a", ask.Remove("z"))) == ask.NO_SUCH_MEMBER
-        assert kind(await world.ask("a", ask.Promote("b"))) == ask.REFUSED
-        [leader] = world.servers.leaders()
-        assert world.servers[leader].status().configuration_index == 1
-
-    run(scenario)
-
-
-def test_a_server_of_an_earlier_version_is_not_added() -> None:
-
-    async def scenario(world: MembershipCluster) -> None:
-        await world.empty("d", "d:8300")
-        world.required_level = 3
-        old = Hello(VERSION, "d", "d:8300", [], None, level=2)
-        world.introduce(old, "d")
-        status, answer = await world.ask(others(world)[0], ask.Add("d", "d"))
-        assert (status, ask.kind_of(answer)) == (409, ask.SERVER_TOO_OLD)
+async def test_unreachable_or_foreign_server_is_not_added(membership: MembershipCluster) -> None:
+    empty = Hello(VERSION, "d", "d1", [], None, level=FEATURE_LEVEL)
+    for hello, expected, more in (
+        (None, ask.UNREACHABLE, {}),
+        (msgspec.structs.replace(empty, version=99), ask.UNREACHABLE, {}),
+        (msgspec.structs.replace(empty, name="e"), ask.REFUSED, {}),
+        (empty, ask.REFUSED, {"id": "d2"}),
+        (msgspec.structs.replace(empty, cluster=Cluster("c2", [])), ask.WRONG_CLUSTER, {}),
+        (msgspec.structs.replace(empty, cluster=Cluster(CLUSTER_ID, [])), ask.NOT_EMPTY, {}),
+        (msgspec.structs.replace(empty, initial=["d=d:1", "e=e:1"]), ask.WRONG_CLUSTER, {}),
+        (empty, ask.NO_SUCH_MEMBER, {"replaces": "z"}),
+        (empty, ask.REFUSED, {"replaces": "a", "voter": False}),
+    ):
+        if hello is not None:
+            membership.introduce(hello, "d")
         assert (
-            answer["detail"] == "d at d:8300 only supports feature level 2, but the cluster uses"
-            " level 3: upgrade d first"
+            kind(await membership.ask(others(membership)[0], ask.Add("d", "d:8300", **more)))
+            == expected
         )
-        [leader] = world.servers.leaders()
-        assert world.servers[leader].status().configuration_index == 1
-        world.introduce(msgspec.structs.replace(old, level=3), "d")
-        assert (await world.ask(leader, ask.Add("d", "d")))[0] == 200
-
-    run(scenario)
+    assert kind(await membership.ask("a", ask.Remove("z"))) == ask.NO_SUCH_MEMBER
+    assert kind(await membership.ask("a", ask.Promote("b"))) == ask.REFUSED
+    [leader] = membership.servers.leaders()
+    assert membership.servers[leader].status().configuration_index == 1
 
 
-def test_name_of_a_running_member_cannot_be_taken() -> None:
+async def test_a_server_of_an_earlier_version_is_not_added(membership: MembershipCluster) -> None:
+    await membership.empty("d", "d:8300")
+    membership.required_level = 3
+    old = Hello(VERSION, "d", "d:8300", [], None, level=2)
+    membership.introduce(old, "d")
+    status, answer = await membership.ask(others(membership)[0], ask.Add("d", "d"))
+    assert (status, ask.kind_of(answer)) == (409, ask.SERVER_TOO_OLD)
+    assert (
+        answer["detail"] == "d at d:8300 only supports feature level 2, but the cluster uses"
+        " level 3: upgrade d first"
+    )
+    [leader] = membership.servers.leaders()
+    assert membership.servers[leader].status().configuration_index == 1
+    membership.introduce(msgspec.structs.replace(old, level=3), "d")
+    assert (await membership.ask(leader, ask.Add("d", "d")))[0] == 200
+
+
+async def test_name_of_a_running_member_cannot_be_taken(membership: MembershipCluster) -> None:
     """A member can only be replaced after it has been unreachable for a while."""
+    old = others(membership)[0]
+    await membership.empty(old, "again:8300")
+    assert (
+        kind(await membership.ask(others(membership)[1], ask.Add(old, "again", replaces=old)))
+        == ask.SECOND_NODE
+    )
+    del membership.at[old, bootstrap.PATH]
+    assert (
+        kind(await membership.ask(others(membership)[1], ask.Add(old, "again", replaces=old)))
+        == ask.MEMBER_ALIVE
+    )
+    [leader] = membership.servers.leaders()
+    await membership.servers.stop(old)
+    replies = []
 
-    async def scenario(world: MembershipCluster) -> None:
-        old = others(world)[0]
-        await world.empty(old, "again:8300")
-        assert (
-            kind(await world.ask(others(world)[1], ask.Add(old, "again", replaces=old)))
-            == ask.SECOND_NODE
-        )
-        del world.at[old, bootstrap.PATH]
-        assert (
-            kind(await world.ask(others(world)[1], ask.Add(old, "again", replaces=old)))
-            == ask.MEMBER_ALIVE
-        )
-        [leader] = world.servers.leaders()
-        await world.servers.stop(old)
-        replies = []
+    async def replaced() -> bool:
+        replies.append(await membership.ask(leader, ask.Add(old, "again", replaces=old)))
+        return replies[-1][0] == 200
 
-        async def replaced() -> bool:
-            replies.append(await world.ask(leader, ask.Add(old, "again", replaces=old)))
-            return replies[-1][0] == 200
-
-        while not await replaced():
-            assert kind(replies[-1]) == ask.MEMBER_ALIVE
-        await until(
-            lambda: "again:8300" in world.servers[leader].status().configuration.voter_ids,
-            "the new one votes",
-        )
-        await until(
-            lambda: old not in world.servers[leader].status().configuration, "the old one is out"
-        )
-
-    run(scenario)
+    while not await replaced():
+        assert kind(replies[-1]) == ask.MEMBER_ALIVE
+    await until(
+        lambda: "again:8300" in membership.servers[leader].status().configuration.voter_ids,
+        "the new one votes",
+    )
+    await until(
+        lambda: old not in membership.servers[leader].status().configuration, "the old one is out"
+    )
 
 
 @pytest.mark.parametrize(
@@ -191,57 +179,51 @@ def test_name_of_a_running_member_cannot_be_taken() -> None:
         (TimeoutError("late"), ask.Members(), ask.NO_LEADER),
     ],
 )
-def test_change_has_an_unknown_outcome_if_the_leader_is_silent(
-    failure: OSError, operation: ask.Operation, expected: str, monkeypatch: pytest.MonkeyPatch
+async def test_change_has_an_unknown_outcome_if_the_leader_is_silent(
+    membership: MembershipCluster,
+    failure: OSError,
+    operation: ask.Operation,
+    expected: str,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A change that may have reached the leader isn't retried."""
+    [leader] = membership.servers.leaders()
+    asked = []
+    # Each attempt takes a second.
+    clock = SimpleNamespace(time=lambda: len(asked))
+    monkeypatch.setattr(
+        member_requests,
+        "asyncio",
+        SimpleNamespace(get_running_loop=lambda: clock, sleep=asyncio.sleep),
+    )
 
-    async def scenario(world: MembershipCluster) -> None:
-        [leader] = world.servers.leaders()
-        asked = []
-        # Each attempt takes a second.
-        clock = SimpleNamespace(time=lambda: len(asked))
-        monkeypatch.setattr(
-            member_requests,
-            "asyncio",
-            SimpleNamespace(get_running_loop=lambda: clock, sleep=asyncio.sleep),
-        )
+    async def broken(body: bytes) -> tuple[int, bytes]:
+        asked.append(body)
+        raise failure
 
-        async def broken(body: bytes) -> tuple[int, bytes]:
-            asked.append(body)
-            raise failure
-
-        world.at[leader, member_requests.PATH] = broken
-        assert kind(await world.ask(others(world)[0], operation)) == expected
-        assert (len(asked) == 1) is (expected == ask.OUTCOME_UNKNOWN)
-
-    run(scenario)
+    membership.at[leader, member_requests.PATH] = broken
+    assert kind(await membership.ask(others(membership)[0], operation)) == expected
+    assert (len(asked) == 1) is (expected == ask.OUTCOME_UNKNOWN)
 
 
-def test_malformed_peer_request_is_refused() -> None:
+async def test_malformed_peer_request_is_refused(membership: MembershipCluster) -> None:
     """A forwarded request is also never forwarded a second time."""
-
-    async def scenario(world: MembershipCluster) -> None:
-        follower = others(world)[0]
-        for body in (
-            b"",
-            b"[]",
-            b'{"operation":{"type":"add","name":"a/b","address":"x"}}',
-            b'{"operation":{"type":"explode"}}',
-            b'{"operation":{"type":"\xff"}}',
-            b'{"x":' + b"[" * 100_000,
-        ):
-            status, answer = await world.members[follower].handle_peer(body)
-            assert (status, ask.kind_of(msgspec.json.decode(answer))) == (400, ask.MALFORMED)
-        envelope = msgspec.json.encode(
-            Envelope(msgspec.Raw(ask.encode(ask.Members())), forwarded=True)
-        )
-        status, answer = await world.members[follower].handle_peer(envelope)
-        assert (status, ask.kind_of(msgspec.json.decode(answer))) == (503, ask.NO_LEADER)
-        status, local = await world.ask(follower, ask.Members(stale=True))
-        assert (status, {member["match_index"] for member in local["members"]}) == (200, {None})
-
-    run(scenario)
+    follower = others(membership)[0]
+    for body in (
+        b"",
+        b"[]",
+        b'{"operation":{"type":"add","name":"a/b","address":"x"}}',
+        b'{"operation":{"type":"explode"}}',
+        b'{"operation":{"type":"\xff"}}',
+        b'{"x":' + b"[" * 100_000,
+    ):
+        status, answer = await membership.members[follower].handle_peer(body)
+        assert (status, ask.kind_of(msgspec.json.decode(answer))) == (400, ask.MALFORMED)
+    envelope = msgspec.json.encode(Envelope(msgspec.Raw(ask.encode(ask.Members())), forwarded=True))
+    status, answer = await membership.members[follower].handle_peer(envelope)
+    assert (status, ask.kind_of(msgspec.json.decode(answer))) == (503, ask.NO_LEADER)
+    status, local = await membership.ask(follower, ask.Members(stale=True))
+    assert (status, {member["match_index"] for member in local["members"]}) == (200, {None})
 
 
 def joins(
@@ -257,139 +239,125 @@ def joins(
     return Joiner(Identity(FORMAT, name, id_), id_, targets, role, world.call, returning=returning)
 
 
-def test_joining_server_retries_until_it_is_a_member() -> None:
+async def test_joining_server_retries_until_it_is_a_member(membership: MembershipCluster) -> None:
     """It tries each seed in turn and replaces any old member with the same name."""
+    await membership.empty("d", "d:8300")
+    told: list[str] = []
+    joined = await joins(membership, "d", "d:8300").run(told.append)
+    assert joined == Joined(CLUSTER_ID, {name: name for name in "abc"} | {"d:8300": "d:8300"})
+    assert "nobody responded: it can't be reached" in told[0]
+    [leader] = membership.servers.leaders()
+    await until(
+        lambda: "d:8300" in membership.servers[leader].status().configuration.voter_ids, "it votes"
+    )
+    await membership.servers.stop("d:8300")
+    await membership.empty("d", "d2:8300")
+    membership.at.pop(("d", bootstrap.PATH))
+    for returning in (False, True):
+        joined = await joins(membership, "d", "d2:8300", returning=returning).run(told.append)
+        assert "d2:8300" in joined.addresses
+    await until(
+        lambda: "d:8300" not in membership.servers[leader].status().configuration,
+        "its former self is gone",
+    )
 
-    async def scenario(world: MembershipCluster) -> None:
-        await world.empty("d", "d:8300")
+
+async def test_server_that_must_be_added_manually_waits_and_says_why(
+    membership: MembershipCluster,
+) -> None:
+    await membership.empty("d", "d:8300")
+    for waiting, text in (
+        (joins(membership, "d", "d:8300", "by-hand"), "kvorum member add d d:8300"),
+        (joins(membership, "d", "d:8300", returning=True), "the cluster has no member d"),
+    ):
         told: list[str] = []
-        joined = await joins(world, "d", "d:8300").run(told.append)
-        assert joined == Joined(CLUSTER_ID, {name: name for name in "abc"} | {"d:8300": "d:8300"})
-        assert "nobody responded: it can't be reached" in told[0]
-        [leader] = world.servers.leaders()
-        await until(
-            lambda: "d:8300" in world.servers[leader].status().configuration.voter_ids, "it votes"
-        )
-        await world.servers.stop("d:8300")
-        await world.empty("d", "d2:8300")
-        world.at.pop(("d", bootstrap.PATH))
-        for returning in (False, True):
-            joined = await joins(world, "d", "d2:8300", returning=returning).run(told.append)
-            assert "d2:8300" in joined.addresses
-        await until(
-            lambda: "d:8300" not in world.servers[leader].status().configuration,
-            "its former self is gone",
-        )
-
-    run(scenario)
-
-
-def test_server_that_must_be_added_manually_waits_and_says_why() -> None:
-
-    async def scenario(world: MembershipCluster) -> None:
-        await world.empty("d", "d:8300")
-        for waiting, text in (
-            (joins(world, "d", "d:8300", "by-hand"), "kvorum member add d d:8300"),
-            (joins(world, "d", "d:8300", returning=True), "the cluster has no member d"),
-        ):
-            told: list[str] = []
-            task = asyncio.create_task(waiting.run(told.append))
-            await until(lambda told=told: len(told) > 3, "it has asked")  # type: ignore[misc]  # mypy cannot infer the lambda
-            task.cancel()
-            assert text in told[-1] + told[-2]
-        assert (await world.ask("a", ask.Add("d", "d:8300", voter=False)))[0] == 200
-        again: list[str] = []
-        task = asyncio.create_task(joins(world, "d", "d2:8300", "by-hand").run(again.append))
-        await until(
-            lambda: "kvorum member replace d d d2:8300" in "".join(again),
-            "it says how it comes back",
-        )
+        task = asyncio.create_task(waiting.run(told.append))
+        await until(lambda told=told: len(told) > 3, "it has asked")  # type: ignore[misc]  # mypy cannot infer the lambda
         task.cancel()
-        assert (
-            "d:8300" in (await joins(world, "d", "d:8300", "by-hand").run(lambda _: None)).addresses
+        assert text in told[-1] + told[-2]
+    assert (await membership.ask("a", ask.Add("d", "d:8300", voter=False)))[0] == 200
+    again: list[str] = []
+    task = asyncio.create_task(joins(membership, "d", "d2:8300", "by-hand").run(again.append))
+    await until(
+        lambda: "kvorum member replace d d d2:8300" in "".join(again),
+        "it says how it comes back",
+    )
+    task.cancel()
+    assert (
+        "d:8300"
+        in (await joins(membership, "d", "d:8300", "by-hand").run(lambda _: None)).addresses
+    )
+
+
+async def test_node_with_a_running_members_name_exits(membership: MembershipCluster) -> None:
+    name = others(membership)[0]
+    await membership.empty(name, "twin:8300")
+    with pytest.raises(
+        FormationFailed,
+        match=f"{name} is already running at {name}; give the server at twin:8300 a different name",
+    ):
+        await joins(membership, name, "twin:8300", targets=(others(membership)[1],)).run(
+            lambda _: None
         )
 
-    run(scenario)
 
-
-def test_node_with_a_running_members_name_exits() -> None:
-
-    async def scenario(world: MembershipCluster) -> None:
-        name = others(world)[0]
-        await world.empty(name, "twin:8300")
-        with pytest.raises(
-            FormationFailed,
-            match=f"{name} is already running at {name}; give the server at twin:8300"
-            " a different name",
-        ):
-            await joins(world, name, "twin:8300", targets=(others(world)[1],)).run(lambda _: None)
-
-    run(scenario)
-
-
-def test_removed_server_learns_of_its_removal_from_peers() -> None:
+async def test_removed_server_learns_of_its_removal_from_peers(
+    membership: MembershipCluster,
+) -> None:
     """A server without a leader queries its peers, but only their leader can confirm a removal."""
-
-    async def scenario(world: MembershipCluster) -> None:
-        gone = others(world)[0]
-        watch = asyncio.create_task(
-            until_removed(world.servers[gone], CLUSTER_ID, {"nobody": "nobody"}, world.call)
-        )
-        stranger = asyncio.create_task(until_removed(world.servers[gone], "c2", {}, world.call))
-        kept = asyncio.create_task(
-            until_removed(world.servers[others(world)[1]], CLUSTER_ID, {}, world.call)
-        )
-        assert (await world.ask(gone, ask.Remove(gone)))[0] == 200
-        assert {member.name for member in (await asyncio.wait_for(watch, 60)).members} == {
-            "a",
-            "b",
-            "c",
-        } - {gone}
-        assert not stranger.done()
-        assert not kept.done()
-        for task in (stranger, kept):
-            task.cancel()
-
-    run(scenario)
+    gone = others(membership)[0]
+    watch = asyncio.create_task(
+        until_removed(membership.servers[gone], CLUSTER_ID, {"nobody": "nobody"}, membership.call)
+    )
+    stranger = asyncio.create_task(
+        until_removed(membership.servers[gone], "c2", {}, membership.call)
+    )
+    kept = asyncio.create_task(
+        until_removed(membership.servers[others(membership)[1]], CLUSTER_ID, {}, membership.call)
+    )
+    assert (await membership.ask(gone, ask.Remove(gone)))[0] == 200
+    assert {member.name for member in (await asyncio.wait_for(watch, 60)).members} == {
+        "a",
+        "b",
+        "c",
+    } - {gone}
+    assert not stranger.done()
+    assert not kept.done()
+    for task in (stranger, kept):
+        task.cancel()
 
 
-def test_member_without_a_leader_does_not_assume_its_removal() -> None:
+async def test_member_without_a_leader_does_not_assume_its_removal() -> None:
     """Only a committed configuration without the member proves that it was removed."""
 
-    async def scenario() -> None:
+    def seen(name: str) -> dict[str, str]:
+        return {"id": name, "name": name, "address": f"{name}:1"}
 
-        def seen(name: str) -> dict[str, str]:
-            return {"id": name, "name": name, "address": f"{name}:1"}
+    known: dict[str, str] = {}
+    status = SimpleNamespace(configuration=Configuration(voters=(A, B)))
+    server = SimpleNamespace(
+        node_id="a", leader=None, status=lambda: status, add_addresses=known.update
+    )
+    views = [
+        (503, {}),
+        (200, {"cluster_id": CLUSTER_ID, "committed": True, "members": [seen("a"), seen("d")]}),
+        (200, {"cluster_id": CLUSTER_ID, "committed": False, "members": []}),
+        (200, {"nonsense": True}),
+    ]
+    asked: list[str] = []
 
-        known: dict[str, str] = {}
-        status = SimpleNamespace(configuration=Configuration(voters=(A, B)))
-        server = SimpleNamespace(
-            node_id="a", leader=None, status=lambda: status, add_addresses=known.update
-        )
-        views = [
-            (503, {}),
-            (200, {"cluster_id": CLUSTER_ID, "committed": True, "members": [seen("a"), seen("d")]}),
-            (200, {"cluster_id": CLUSTER_ID, "committed": False, "members": []}),
-            (200, {"nonsense": True}),
-        ]
-        asked: list[str] = []
+    async def call(address: str, _path: str, _body: bytes, _seconds: float) -> tuple[int, bytes]:
+        asked.append(address)
+        status, view = views[min(len(asked), len(views)) - 1]
+        return status, msgspec.json.encode(view)
 
-        async def call(
-            address: str, _path: str, _body: bytes, _seconds: float
-        ) -> tuple[int, bytes]:
-            asked.append(address)
-            status, view = views[min(len(asked), len(views)) - 1]
-            return status, msgspec.json.encode(view)
-
-        watch = asyncio.create_task(until_removed(server, CLUSTER_ID, {}, call))  # type: ignore[arg-type]  # partial fake
-        await until(lambda: len(asked) > 8, "it has asked")
-        assert not watch.done()
-        assert known == {"a": "a:1", "d": "d:1"}
-        assert set(asked) == {"b:1", "d:1"}
-        views[:] = [(200, {"cluster_id": CLUSTER_ID, "committed": True, "members": [seen("d")]})]
-        await asyncio.wait_for(watch, 60)
-
-    asyncio.run(asyncio.wait_for(scenario(), 30))
+    watch = asyncio.create_task(until_removed(server, CLUSTER_ID, {}, call))  # type: ignore[arg-type]  # partial fake
+    await until(lambda: len(asked) > 8, "it has asked")
+    assert not watch.done()
+    assert known == {"a": "a:1", "d": "d:1"}
+    assert set(asked) == {"b:1", "d:1"}
+    views[:] = [(200, {"cluster_id": CLUSTER_ID, "committed": True, "members": [seen("d")]})]
+    await asyncio.wait_for(watch, 60)
 
 
 def test_node_started_from_an_old_copy_of_its_disk_reports_it_as_outdated() -> None:
@@ -406,17 +374,13 @@ def test_node_started_from_an_old_copy_of_its_disk_reports_it_as_outdated() -> N
         check_disk(me, "a:1", [MemberView("b", "b", "b:1"), MemberView("second", "a", "a:1")])
 
 
-def test_a_stopped_server_rejects_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_stopped_server_rejects_requests(
+    membership: MembershipCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A request can arrive while the server is stopping for a repair."""
-
-    async def scenario(world: MembershipCluster) -> None:
-        monkeypatch.setattr(member_requests, "TIMEOUT_SECONDS", 0)
-        await world.servers["a"].stop()
-        members = world.members["a"]
-        status, body = await members.handle_peer(b'{"operation": {"type": "members"}}')
-        assert (status, ask.NO_LEADER.name.encode() in body) == (503, True)
-        assert (
-            kind(await members.handle(ask.encode(ask.Members()), forwarded=True)) == ask.NO_LEADER
-        )
-
-    run(scenario)
+    monkeypatch.setattr(member_requests, "TIMEOUT_SECONDS", 0)
+    await membership.servers["a"].stop()
+    members = membership.members["a"]
+    status, body = await members.handle_peer(b'{"operation": {"type": "members"}}')
+    assert (status, ask.NO_LEADER.name.encode() in body) == (503, True)
+    assert kind(await members.handle(ask.encode(ask.Members()), forwarded=True)) == ask.NO_LEADER

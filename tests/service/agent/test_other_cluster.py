@@ -6,31 +6,27 @@ import pytest
 
 from raft.testing.servers import until
 from service.agent.membership.other_cluster import REMEMBER_SECONDS, OtherCluster
-from tests.support.agent.agent_cluster import AgentCluster, run, wait_until_settled
+from tests.support.agent.agent_cluster import AgentCluster, wait_until_settled
 
 pytestmark = pytest.mark.slow
 
 
-def test_a_node_that_formed_a_second_cluster_says_what_to_do() -> None:
+async def test_a_node_that_formed_a_second_cluster_says_what_to_do(cluster: AgentCluster) -> None:
     """The node becomes unready, and following the advice in its message fixes it."""
-
-    async def scenario(cluster: AgentCluster) -> None:
-        a = await wait_until_settled(cluster.start(cluster.certificate("a"), name="a"))
-        b = await cluster.join("b", a)
-        await cluster.join("c", a)
-        a = await cluster.wipe(a)
-        await until(lambda: "formed a second cluster" in a.waits_for, "a is not ready")
-        assert "start it with --join 127.0.0.1:" in a.waits_for
-        assert not b.waits_for
-        await a.stop()
-        a = cluster.start(a.flags, join=b.address)
-        await until(
-            lambda: a.context and "join setting points to cluster" in "".join(a.context.warnings()),
-            "a warns",
-        )
-        await wait_until_settled(await cluster.wipe(a))
-
-    run(scenario)
+    a = await wait_until_settled(cluster.start(cluster.certificate("a"), name="a"))
+    b = await cluster.join("b", a)
+    await cluster.join("c", a)
+    a = await cluster.wipe(a)
+    await until(lambda: "formed a second cluster" in a.waits_for, "a is not ready")
+    assert "start it with --join 127.0.0.1:" in a.waits_for
+    assert not b.waits_for
+    await a.stop()
+    a = cluster.start(a.flags, join=b.address)
+    await until(
+        lambda: a.context and "join setting points to cluster" in "".join(a.context.warnings()),
+        "a warns",
+    )
+    await wait_until_settled(await cluster.wipe(a))
 
 
 def test_node_claimed_by_another_cluster_stops_serving_if_alone_and_warns_otherwise() -> None:
@@ -48,12 +44,10 @@ def test_node_claimed_by_another_cluster_stops_serving_if_alone_and_warns_otherw
     assert (alone.waits_for, member.warnings) == ("", [])
 
 
-def test_node_rejoins_after_all_members_changed_their_addresses() -> None:
+async def test_node_rejoins_after_all_members_changed_their_addresses(
+    cluster: AgentCluster,
+) -> None:
     """None of the node's initial member addresses is still in the Raft configuration."""
-
-    async def scenario(cluster: AgentCluster) -> None:
-        *_, c = await cluster.form("a", "b", "c")
-        initial = c.flags["initial_cluster"].replace("127.0.0.1", "localhost")
-        await wait_until_settled(await cluster.wipe(c, initial_cluster=initial))
-
-    run(scenario)
+    *_, c = await cluster.form("a", "b", "c")
+    initial = c.flags["initial_cluster"].replace("127.0.0.1", "localhost")
+    await wait_until_settled(await cluster.wipe(c, initial_cluster=initial))

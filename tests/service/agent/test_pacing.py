@@ -6,7 +6,7 @@ import pytest
 
 from service.agent.writes import pacing
 from service.ipc import protocol
-from tests.support.agent.fake_workers import Node, run
+from tests.support.agent.fake_workers import Node
 
 MIB = 1024 * 1024
 HALF = MIB // 2
@@ -19,12 +19,11 @@ def sizes(node: Node) -> list[int]:
 
 
 @pytest.mark.parametrize("patience", [60.0, -1.0])
-def test_large_command_waits_while_too_many_bytes_of_earlier_commands_are_pending(
+async def test_large_command_waits_while_too_many_bytes_of_earlier_commands_are_pending(
     patience: float,
 ) -> None:
     """Small commands skip the queue, and a large one is rejected if it waits too long."""
-
-    async def scenario(node: Node) -> None:
+    with Node() as node:
         node.serve()
         node.ask(protocol.Propose([1], [LONG]))
         node.ask(protocol.Propose([2], [LONG]))
@@ -39,15 +38,12 @@ def test_large_command_waits_while_too_many_bytes_of_earlier_commands_are_pendin
             assert sizes(node) == [HALF, HALF, 1]
             assert (node.worker.sent[-1].ids, node.worker.sent[-1].kind) == ([3], "rejected")
 
-    run(scenario)
 
-
-def test_large_commands_are_throttled_while_log_compaction_lags(
+async def test_large_commands_are_throttled_while_log_compaction_lags(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(pacing, "BYTES_PER_SECOND", 1)
-
-    async def scenario(node: Node) -> None:
+    with Node() as node:
         node.serve()
         node.server.node.log_bytes = 17 * MIB
         for number in range(3):
@@ -57,5 +53,3 @@ def test_large_commands_are_throttled_while_log_compaction_lags(
         async with asyncio.timeout(60):
             while len(sizes(node)) < 3:  # noqa: ASYNC110 - the server offers no event
                 await asyncio.sleep(0.001)
-
-    run(scenario)

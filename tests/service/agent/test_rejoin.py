@@ -11,7 +11,7 @@ from service.agent.integrity import quarantine
 from service.agent.integrity.repair import prepare_rejoin
 from service.agent.membership import changes, rejoin
 from service.ipc import membership as ask
-from tests.support.agent.agent_cluster import AgentCluster, Node, run, wait_until_settled
+from tests.support.agent.agent_cluster import AgentCluster, Node, wait_until_settled
 
 pytestmark = pytest.mark.slow
 
@@ -37,51 +37,48 @@ async def until_it_says(node: Node, text: str) -> None:
     await until(lambda: text in node.waits_for, text)
 
 
-def test_cluster_shrinks_to_one_node_and_grows_back_to_three() -> None:
+async def test_cluster_shrinks_to_one_node_and_grows_back_to_three(cluster: AgentCluster) -> None:
     """The resize drops the running leader and a stopped node.
 
     Both rejoin without an invitation despite ACLs, and only one copy of their old data is retained.
     """
 
-    async def scenario(cluster: AgentCluster) -> None:
-        def start(name: str, **more: str) -> Node:
-            settings = {"name": name, "acl_enabled": "true", "join_allowed": "x, [bc]"}
-            return cluster.start(cluster.certificate(name), **settings | more)
+    def start(name: str, **more: str) -> Node:
+        settings = {"name": name, "acl_enabled": "true", "join_allowed": "x, [bc]"}
+        return cluster.start(cluster.certificate(name), **settings | more)
 
-        a = await wait_until_settled(start("a"))
-        b, c = [await wait_until_settled(start(name, join=a.address)) for name in "bc"]
-        uninvited = start("d", join=a.address)
-        await until_it_says(uninvited, "d needs an invitation")
-        await uninvited.stop()
-        await a.stop()
-        a = await wait_until_settled(cluster.start(a.flags, join_allowed="x"))
-        old_ids = {b.server.node_id, c.server.node_id}
-        if not b.server.leads:
-            await a.operate(ask.Transfer("b"))
-        await c.stop()
+    a = await wait_until_settled(start("a"))
+    b, c = [await wait_until_settled(start(name, join=a.address)) for name in "bc"]
+    uninvited = start("d", join=a.address)
+    await until_it_says(uninvited, "d needs an invitation")
+    await uninvited.stop()
+    await a.stop()
+    a = await wait_until_settled(cluster.start(a.flags, join_allowed="x"))
+    old_ids = {b.server.node_id, c.server.node_id}
+    if not b.server.leads:
+        await a.operate(ask.Transfer("b"))
+    await c.stop()
 
-        await b.operate(ask.Keep(["a", "later"]))
-        assert names(a) == ["a"]
-        await until_it_says(b, "rejoin as a new member at its next start")
-        await a.operate(ask.Keep(["a"]))
-        assert not set_aside(b)
+    await b.operate(ask.Keep(["a", "later"]))
+    assert names(a) == ["a"]
+    await until_it_says(b, "rejoin as a new member at its next start")
+    await a.operate(ask.Keep(["a"]))
+    assert not set_aside(b)
 
-        # Only node a checks join requests, and its settings no longer list these names.
-        b, c = [await wait_until_settled(await restart(cluster, node)) for node in (b, c)]
-        assert names(a) == ["a", "b", "c"]
-        assert old_ids.isdisjoint({b.server.node_id, c.server.node_id})
-        [first] = set_aside(c)
-        await a.operate(ask.Keep(["a", "b"]))
-        c = await wait_until_settled(await restart(cluster, c))
-        [second] = set_aside(c)
-        assert second != first
-        assert rejoin.load(Path(c.flags["data_dir"])) is None
-
-    run(scenario)
+    # Only node a checks join requests, and its settings no longer list these names.
+    b, c = [await wait_until_settled(await restart(cluster, node)) for node in (b, c)]
+    assert names(a) == ["a", "b", "c"]
+    assert old_ids.isdisjoint({b.server.node_id, c.server.node_id})
+    [first] = set_aside(c)
+    await a.operate(ask.Keep(["a", "b"]))
+    c = await wait_until_settled(await restart(cluster, c))
+    [second] = set_aside(c)
+    assert second != first
+    assert rejoin.load(Path(c.flags["data_dir"])) is None
 
 
-def test_node_rejoins_without_an_invitation_after_a_failed_first_attempt(
-    monkeypatch: pytest.MonkeyPatch,
+async def test_node_rejoins_without_an_invitation_after_a_failed_first_attempt(
+    cluster: AgentCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On the first attempt, the leader accepts the node's key but fails to add the node."""
     submit = changes.MemberChanges._submit
@@ -90,76 +87,43 @@ def test_node_rejoins_without_an_invitation_after_a_failed_first_attempt(
         monkeypatch.setattr(changes.MemberChanges, "_submit", submit)
         raise OutcomeUnknown("the leader has changed")
 
-    async def scenario(cluster: AgentCluster) -> None:
-        flags = cluster.certificate("a") | {"name": "a", "acl_enabled": "true"}
-        a = await wait_until_settled(cluster.start(flags))
-        b = await wait_until_settled(cluster.start(cluster.unpack(cluster.invite("b", a.address))))
-        await a.operate(ask.Keep(["a"]))
-        await b.stop()
-        monkeypatch.setattr(changes.MemberChanges, "_submit", fail_once)
-        b = await wait_until_settled(cluster.start(b.flags))
-        assert changes.MemberChanges._submit is submit
-        assert names(a) == ["a", "b"]
-        assert set_aside(b)
-
-    run(scenario)
+    flags = cluster.certificate("a") | {"name": "a", "acl_enabled": "true"}
+    a = await wait_until_settled(cluster.start(flags))
+    b = await wait_until_settled(cluster.start(cluster.unpack(cluster.invite("b", a.address))))
+    await a.operate(ask.Keep(["a"]))
+    await b.stop()
+    monkeypatch.setattr(changes.MemberChanges, "_submit", fail_once)
+    b = await wait_until_settled(cluster.start(b.flags))
+    assert changes.MemberChanges._submit is submit
+    assert names(a) == ["a", "b"]
+    assert set_aside(b)
 
 
-def test_node_dropped_by_a_resize_cannot_rejoin_after_an_explicit_removal() -> None:
+async def test_node_dropped_by_a_resize_cannot_rejoin_after_an_explicit_removal(
+    cluster: AgentCluster,
+) -> None:
     """The node is rejected both with and without its old data."""
-
-    async def scenario(cluster: AgentCluster) -> None:
-        a = await wait_until_settled(cluster.start(cluster.certificate("a"), name="a"))
-        b = await cluster.join("b", a)
-        await a.operate(ask.Keep(["a"]))
-        await b.stop()
-        await a.operate(ask.Remove("b"))
-        _, problem = await a.requests._members_handler(ask.encode(ask.Remove("b")))
-        assert "no member has the name" in problem["detail"]
-        b = cluster.start(b.flags)
-        await until(lambda: "removed" in b.waits_for, "b learns of its removal")
-        assert not set_aside(b)
-        await b.stop()
-        quarantine.quarantine_data(Path(b.flags["data_dir"]), quarantine.Kind.BY_HAND)
-        await until_it_says(cluster.start(b.flags), "its key is revoked")
-        assert names(a) == ["a"]
-
-    run(scenario)
+    a = await wait_until_settled(cluster.start(cluster.certificate("a"), name="a"))
+    b = await cluster.join("b", a)
+    await a.operate(ask.Keep(["a"]))
+    await b.stop()
+    await a.operate(ask.Remove("b"))
+    _, problem = await a.requests._members_handler(ask.encode(ask.Remove("b")))
+    assert "no member has the name" in problem["detail"]
+    b = cluster.start(b.flags)
+    await until(lambda: "removed" in b.waits_for, "b learns of its removal")
+    assert not set_aside(b)
+    await b.stop()
+    quarantine.quarantine_data(Path(b.flags["data_dir"]), quarantine.Kind.BY_HAND)
+    await until_it_says(cluster.start(b.flags), "its key is revoked")
+    assert names(a) == ["a"]
 
 
-def test_prepared_cluster_resize_can_be_cancelled_and_never_undoes_an_explicit_removal(
-    monkeypatch: pytest.MonkeyPatch,
+async def test_prepared_cluster_resize_can_be_cancelled_and_never_undoes_an_explicit_removal(
+    cluster: AgentCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A removal by ``member remove`` stays final, even after an interrupted ``member keep``."""
     monkeypatch.setattr(changes, "CONTACT_SECONDS", 0.1)
-
-    async def scenario(cluster: AgentCluster) -> None:
-        shared = cluster.certificate("all") | {"peer_tls_shared": "true"}
-        a = await wait_until_settled(cluster.start(shared, name="a"))
-        b, c = [
-            await wait_until_settled(cluster.start(shared, name=name, join=a.address))
-            for name in "bc"
-        ]
-        await a.operate(ask.Keep(["a", "b"], prepare=True))
-        await until_it_says(c, "about to remove this node")
-        await c.catch_up()  # it still serves
-        await a.operate(ask.Keep(["a", "b", "c"], prepare=True))
-        await wait_until_settled(c)
-
-        await a.operate(ask.Keep(["a", "b"], prepare=True))
-        gone = c.server.node_id
-        await c.stop()
-        await until(lambda: misses(a, gone) or misses(b, gone), "the leader misses c")
-        for kept, reason in ((["a", "c"], "no response from c"), (["z"], "no voter would remain")):
-            _, problem = await a.requests._members_handler(ask.encode(ask.Keep(kept)))
-            assert reason in problem["detail"]
-        assert names(a) == ["a", "b", "c"]
-        assert not b.waits_for
-
-        await a.operate(ask.Remove("c"))
-        c = await restart(cluster, c)
-        await until_it_says(c, "it can only rejoin with an empty data directory")
-        assert not set_aside(c)
 
     def misses(node: Node, gone: str) -> bool:
         ticks = node.server.driver.node.config.election_ticks
@@ -168,33 +132,55 @@ def test_prepared_cluster_resize_can_be_cancelled_and_never_undoes_an_explicit_r
             peer.peer == gone and peer.contact_ticks >= ticks for peer in peers
         )
 
-    run(scenario)
+    shared = cluster.certificate("all") | {"peer_tls_shared": "true"}
+    a = await wait_until_settled(cluster.start(shared, name="a"))
+    b, c = [
+        await wait_until_settled(cluster.start(shared, name=name, join=a.address)) for name in "bc"
+    ]
+    await a.operate(ask.Keep(["a", "b"], prepare=True))
+    await until_it_says(c, "about to remove this node")
+    await c.catch_up()  # it still serves
+    await a.operate(ask.Keep(["a", "b", "c"], prepare=True))
+    await wait_until_settled(c)
+
+    await a.operate(ask.Keep(["a", "b"], prepare=True))
+    gone = c.server.node_id
+    await c.stop()
+    await until(lambda: misses(a, gone) or misses(b, gone), "the leader misses c")
+    for kept, reason in ((["a", "c"], "no response from c"), (["z"], "no voter would remain")):
+        _, problem = await a.requests._members_handler(ask.encode(ask.Keep(kept)))
+        assert reason in problem["detail"]
+    assert names(a) == ["a", "b", "c"]
+    assert not b.waits_for
+
+    await a.operate(ask.Remove("c"))
+    c = await restart(cluster, c)
+    await until_it_says(c, "it can only rejoin with an empty data directory")
+    assert not set_aside(c)
 
 
-def test_node_dropped_by_a_resize_does_not_rejoin_a_different_cluster() -> None:
+async def test_node_dropped_by_a_resize_does_not_rejoin_a_different_cluster(
+    cluster: AgentCluster,
+) -> None:
     """Its settings allow it to bootstrap, and another cluster now uses the old cluster's
     address.
     """
-
-    async def scenario(cluster: AgentCluster) -> None:
-        a = await wait_until_settled(cluster.start(cluster.certificate("a"), name="a"))
-        b = await cluster.join("b", a)
-        assert a.context is not None
-        way = rejoin.RejoinInfo(a.context.cluster_id, [b.address])
-        await b.operate(ask.Keep(["b"]))
-        await a.stop()
-        await b.stop()
-        other = await wait_until_settled(
-            cluster.start(cluster.certificate("b", "other"), name="b", peer_bind=b.address)
-        )
-        await asyncio.to_thread(prepare_rejoin, Path(a.flags["data_dir"]), way)
-        a = cluster.start(a.flags)
-        await until_it_says(a, f"waiting to rejoin cluster {way.cluster_id}")
-        assert names(other) == ["b"]
-        await other.stop()
-        b = cluster.start(b.flags)
-        await wait_until_settled(a)
-        assert a.context is not None
-        assert a.context.cluster_id == way.cluster_id
-
-    run(scenario)
+    a = await wait_until_settled(cluster.start(cluster.certificate("a"), name="a"))
+    b = await cluster.join("b", a)
+    assert a.context is not None
+    way = rejoin.RejoinInfo(a.context.cluster_id, [b.address])
+    await b.operate(ask.Keep(["b"]))
+    await a.stop()
+    await b.stop()
+    other = await wait_until_settled(
+        cluster.start(cluster.certificate("b", "other"), name="b", peer_bind=b.address)
+    )
+    await asyncio.to_thread(prepare_rejoin, Path(a.flags["data_dir"]), way)
+    a = cluster.start(a.flags)
+    await until_it_says(a, f"waiting to rejoin cluster {way.cluster_id}")
+    assert names(other) == ["b"]
+    await other.stop()
+    b = cluster.start(b.flags)
+    await wait_until_settled(a)
+    assert a.context is not None
+    assert a.context.cluster_id == way.cluster_id

@@ -3,10 +3,9 @@
 import asyncio
 import json
 import os
-from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -44,21 +43,25 @@ class Agent:
         self.file.write_text("".join(lines))
 
 
-def run(
-    file: Path,
-    scenario: Callable[[Agent, Servers], Coroutine[Any, Any, None]],
-    report: int | None = None,
-) -> None:
-    """Run a scenario on a single-node cluster."""
+@asynccontextmanager
+async def single_node(
+    file: Path, report: int | None = None
+) -> AsyncIterator[tuple[Agent, Servers]]:
+    """Run a single-node cluster during the block."""
+    agent = Agent(file, report)
+    async with Servers("a", config=agent.config) as servers:
+        await servers.wait_for_leader()
+        agent.reloading.attach(servers["a"])
+        yield agent, servers
 
-    async def main() -> None:
-        agent = Agent(file, report)
-        async with Servers("a", config=agent.config) as servers:
-            await servers.wait_for_leader()
-            agent.reloading.attach(servers["a"])
-            await scenario(agent, servers)
 
-    asyncio.run(asyncio.wait_for(main(), 30))
+@pytest.fixture
+def pipe() -> Iterator[tuple[int, int]]:
+    """The file descriptors for reading from and writing to a pipe."""
+    outlet, inlet = os.pipe()
+    yield outlet, inlet
+    os.close(outlet)
+    os.close(inlet)
 
 
 @pytest.mark.parametrize(
@@ -84,12 +87,11 @@ def run(
     ],
     ids=["unknown and unusable", "a rule", "needs a restart", "fits", "a limit of the library"],
 )
-def test_one_invalid_setting_rejects_the_whole_reload(
+async def test_one_invalid_setting_rejects_the_whole_reload(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, values: dict[str, object], named: list[str]
 ) -> None:
     """The error lists every problem and its file, without revealing secrets."""
-
-    async def scenario(agent: Agent, servers: Servers) -> None:
+    async with single_node(tmp_path / "k.toml") as (agent, servers):
         before = (
             agent.reloading.settings,
             agent.reloading.config,
@@ -112,13 +114,10 @@ def test_one_invalid_setting_rejects_the_whole_reload(
             assert all(beginning in caplog.text for beginning in named)
         assert "hunter2" not in caplog.text + "".join(problems)
 
-    run(tmp_path / "k.toml", scenario)
 
-
-def test_raft_error_names_the_refused_setting(tmp_path: Path) -> None:
+async def test_raft_error_names_the_refused_setting(tmp_path: Path) -> None:
     """Only the Raft library knows that the append size exceeds the transport's limit."""
-
-    async def scenario(agent: Agent, _servers: Servers) -> None:
+    async with single_node(tmp_path / "k.toml") as (agent, _servers):
         small = {"raft_uncommitted_bytes_max": 2_097_152}
         agent.write(**small)
         settings = agent.sources.read()
@@ -130,12 +129,9 @@ def test_raft_error_names_the_refused_setting(tmp_path: Path) -> None:
         )
         assert reloading.settings is settings
 
-    run(tmp_path / "k.toml", scenario)
 
-
-def test_reloads_at_the_same_time_happen_one_after_the_other(tmp_path: Path) -> None:
-
-    async def scenario(agent: Agent, _servers: Servers) -> None:
+async def test_reloads_at_the_same_time_happen_one_after_the_other(tmp_path: Path) -> None:
+    async with single_node(tmp_path / "k.toml") as (agent, _servers):
         agent.write(log_level="error", stop_deadline_ms=501)
         async with agent.reloading.paused():
             asked = [asyncio.create_task(agent.reloading.reload()) for _ in range(5)]
@@ -150,13 +146,10 @@ def test_reloads_at_the_same_time_happen_one_after_the_other(tmp_path: Path) -> 
             ("warning", 502)
         }
 
-    run(tmp_path / "k.toml", scenario)
 
-
-def test_readers_never_see_partly_reloaded_settings(tmp_path: Path) -> None:
+async def test_readers_never_see_partly_reloaded_settings(tmp_path: Path) -> None:
     pairs = {(30, 700), (20, 800)}
-
-    async def scenario(agent: Agent, servers: Servers) -> None:
+    async with single_node(tmp_path / "k.toml") as (agent, servers):
         agent.write(raft_heartbeat_ms=30, raft_disk_stall_ms=700)
         await agent.reloading.reload()
         done = False
@@ -182,12 +175,9 @@ def test_readers_never_see_partly_reloaded_settings(tmp_path: Path) -> None:
         await looking
         assert seen == pairs
 
-    run(tmp_path / "k.toml", scenario)
 
-
-def test_a_stopping_node_reloads_nothing(tmp_path: Path) -> None:
-
-    async def scenario(agent: Agent, servers: Servers) -> None:
+async def test_a_stopping_node_reloads_nothing(tmp_path: Path) -> None:
+    async with single_node(tmp_path / "k.toml") as (agent, servers):
         agent.write(log_level="error")
         agent.stopping = True
         assert await agent.reloading.reload() == ("the node is stopping",)
@@ -199,15 +189,12 @@ def test_a_stopping_node_reloads_nothing(tmp_path: Path) -> None:
         assert await agent.reloading.reload() == ()
         assert agent.told[-1].log_level == "error"
 
-    run(tmp_path / "k.toml", scenario)
 
-
-def test_raft_server_attached_after_a_reload_gets_the_reloaded_settings(
+async def test_raft_server_attached_after_a_reload_gets_the_reloaded_settings(
     tmp_path: Path,
 ) -> None:
     """This happens when the agent restarts its Raft server after a full disk."""
-
-    async def scenario(agent: Agent, servers: Servers) -> None:
+    async with single_node(tmp_path / "k.toml") as (agent, servers):
         agent.reloading.detach()
         agent.write(raft_heartbeat_ms=30)
         assert await agent.reloading.reload() == ()
@@ -215,15 +202,14 @@ def test_raft_server_attached_after_a_reload_gets_the_reloaded_settings(
         agent.reloading.attach(servers["a"])
         assert servers["a"].driver.node.state.config.heartbeat_ms == 30
 
-    run(tmp_path / "k.toml", scenario)
 
-
-def test_reload_sends_the_new_settings_to_the_supervisor(tmp_path: Path) -> None:
+async def test_reload_sends_the_new_settings_to_the_supervisor(
+    tmp_path: Path, pipe: tuple[int, int]
+) -> None:
     """The supervisor is notified first, and nothing changes if that fails."""
-    outlet, inlet = os.pipe()
+    outlet, inlet = pipe
     os.set_blocking(inlet, False)
-
-    async def scenario(agent: Agent, servers: Servers) -> None:
+    async with single_node(tmp_path / "k.toml", inlet) as (agent, servers):
         agent.write(raft_heartbeat_ms=30, stop_deadline_ms=500)
         assert await agent.reloading.reload() == ()
         told = json.loads(os.read(outlet, 65_536))
@@ -243,9 +229,3 @@ def test_reload_sends_the_new_settings_to_the_supervisor(tmp_path: Path) -> None
             servers["a"].driver.node.state.config.heartbeat_ms,
         ) == (500, 30)
         assert len(agent.told) == 1
-
-    try:
-        run(tmp_path / "k.toml", scenario, inlet)
-    finally:
-        os.close(outlet)
-        os.close(inlet)

@@ -49,51 +49,43 @@ def damage(machine: ObservedMachine, page: int) -> None:
 
 
 @pytest.mark.parametrize("rate", [100, 0])
-def test_scrubber_finds_a_damaged_page(machine: ObservedMachine, rate: int) -> None:
+async def test_scrubber_finds_a_damaged_page(machine: ObservedMachine, rate: int) -> None:
     """If background scrubbing is disabled, a corruption report triggers the scan."""
     damage(machine, 700)
-
-    async def scenario() -> None:
-        scrubber = Scrubber(machine, rate)
-        running = asyncio.create_task(scrubber.run())
-        if not rate:
-            await asyncio.sleep(0)
-            assert not running.done()
-            scrubber.suspect()
-        with pytest.raises(
-            StorageCorrupt,
-            match=(
-                r"verify the state checksums: .*page 700 of \d+ failed its"
-                r" checksum"
-            ),
-        ):
-            await asyncio.wait_for(running, SECONDS)
-
-    asyncio.run(scenario())
-
-
-def test_false_damage_report_does_not_stop_the_scrubber(machine: ObservedMachine) -> None:
-    check = machine.store.scrub_all
-
-    async def scenario() -> None:
-        loop = asyncio.get_running_loop()
-        done = asyncio.Event()
-
-        def checked() -> None:
-            check()
-            loop.call_soon_threadsafe(done.set)
-
-        machine.store.scrub_all = checked
-        scrubber = Scrubber(machine, 0)
-        running = asyncio.create_task(scrubber.run())
-        for _ in range(2):
-            scrubber.suspect()
-            await asyncio.wait_for(done.wait(), SECONDS)
-            done.clear()
+    scrubber = Scrubber(machine, rate)
+    running = asyncio.create_task(scrubber.run())
+    if not rate:
+        await asyncio.sleep(0)
         assert not running.done()
-        running.cancel()
+        scrubber.suspect()
+    with pytest.raises(
+        StorageCorrupt,
+        match=(
+            r"verify the state checksums: .*page 700 of \d+ failed its"
+            r" checksum"
+        ),
+    ):
+        await asyncio.wait_for(running, SECONDS)
 
-    asyncio.run(scenario())
+
+async def test_false_damage_report_does_not_stop_the_scrubber(machine: ObservedMachine) -> None:
+    check = machine.store.scrub_all
+    loop = asyncio.get_running_loop()
+    done = asyncio.Event()
+
+    def checked() -> None:
+        check()
+        loop.call_soon_threadsafe(done.set)
+
+    machine.store.scrub_all = checked
+    scrubber = Scrubber(machine, 0)
+    running = asyncio.create_task(scrubber.run())
+    for _ in range(2):
+        scrubber.suspect()
+        await asyncio.wait_for(done.wait(), SECONDS)
+        done.clear()
+    assert not running.done()
+    running.cancel()
 
 
 def test_state_damage_reaches_raft_as_storage_corrupt(machine: ObservedMachine) -> None:

@@ -12,7 +12,7 @@ from service.agent.staleness import Staleness
 from service.api.reads.consistency import evaluate
 from service.domain.codec import encode
 from service.domain.commands import KvPut
-from tests.support.agent.agent_cluster import AgentCluster, run
+from tests.support.agent.agent_cluster import AgentCluster
 
 
 def test_node_that_makes_slow_progress_is_as_old_as_what_it_has_applied() -> None:
@@ -42,26 +42,25 @@ def test_limit_also_applies_to_the_leader() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("thread", ["disk", "applier"])
-def test_heartbeats_do_not_refresh_a_follower_with_hung_storage(thread: str) -> None:
-    async def scenario(cluster: AgentCluster) -> None:
-        nodes = await cluster.form("a", "b", "c")
-        follower, _, leader = sorted(nodes, key=lambda node: node.server.leads)
-        driver = follower.server.driver
-        resumed = threading.Event()
-        getattr(driver, thread).call(resumed.wait, lambda *_: None)
-        try:
-            await leader.server.propose([encode(KvPut(b"key", b"new"))])
-            index = leader.server.status().commit_index
-            await until(lambda: driver.node.last_index >= index, "the entry arrives")
-            written_at = time.clock_gettime(time.CLOCK_BOOTTIME)
+async def test_heartbeats_do_not_refresh_a_follower_with_hung_storage(
+    cluster: AgentCluster, thread: str
+) -> None:
+    nodes = await cluster.form("a", "b", "c")
+    follower, _, leader = sorted(nodes, key=lambda node: node.server.leads)
+    driver = follower.server.driver
+    resumed = threading.Event()
+    getattr(driver, thread).call(resumed.wait, lambda *_: None)
+    try:
+        await leader.server.propose([encode(KvPut(b"key", b"new"))])
+        index = leader.server.status().commit_index
+        await until(lambda: driver.node.last_index >= index, "the entry arrives")
+        written_at = time.clock_gettime(time.CLOCK_BOOTTIME)
 
-            def heard_at() -> float:
-                return time.clock_gettime(time.CLOCK_BOOTTIME) - follower.server.silence_seconds
+        def heard_at() -> float:
+            return time.clock_gettime(time.CLOCK_BOOTTIME) - follower.server.silence_seconds
 
-            await until(lambda: heard_at() > written_at + 0.2, "later heartbeats arrive")
-            assert follower.requests._state().contact <= written_at
-        finally:
-            resumed.set()
-        await until(lambda: follower.requests._state().contact > written_at, "it catches up")
-
-    run(scenario)
+        await until(lambda: heard_at() > written_at + 0.2, "later heartbeats arrive")
+        assert follower.requests._state().contact <= written_at
+    finally:
+        resumed.set()
+    await until(lambda: follower.requests._state().contact > written_at, "it catches up")

@@ -1,6 +1,5 @@
 """Leadership moves only when applying has stopped and another voter can make progress."""
 
-import asyncio
 import time
 from dataclasses import replace
 
@@ -30,69 +29,57 @@ async def _block_apply(servers: Servers, leader: str, blocked: str) -> None:
     await until(lambda: servers.machines[leader].apply_gate.waiting, "the leader is applying")
 
 
-def test_a_stalled_leader_hands_over_only_once_another_voter_applies() -> None:
+async def test_a_stalled_leader_hands_over_only_once_another_voter_applies() -> None:
     """The successor is the voter that recovered, even though it's last in the usual order."""
+    async with Servers("abc", config=CONFIG) as servers:
+        leader = await servers.wait_for_leader()
+        server = servers[leader]
+        reasons: list[str] = []
+        monitor = _monitor(servers, leader, reasons)
+        await _block_apply(servers, leader, "abc")
+        await until(lambda: server.driver.is_apply_stalled, "the stall is detected")
+        await monitor.poll()
+        await monitor.poll()
+        assert (server.leads, reasons) == (True, [STATE_STALLED])
 
-    async def scenario() -> None:
-        async with Servers("abc", config=CONFIG) as servers:
-            leader = await servers.wait_for_leader()
-            server = servers[leader]
-            reasons: list[str] = []
-            monitor = _monitor(servers, leader, reasons)
-            await _block_apply(servers, leader, "abc")
-            await until(lambda: server.driver.is_apply_stalled, "the stall is detected")
-            await monitor.poll()
-            await monitor.poll()
-            assert (server.leads, reasons) == (True, [STATE_STALLED])
+        healthy = server.successors()[-1].peer
+        servers.machines[healthy].apply_gate.open()
+        await until(lambda: servers.machines[healthy].commands, "a follower recovers")
+        await monitor.poll()
+        assert await servers.wait_for_leader() == healthy
 
-            healthy = server.successors()[-1].peer
-            servers.machines[healthy].apply_gate.open()
-            await until(lambda: servers.machines[healthy].commands, "a follower recovers")
-            await monitor.poll()
-            assert await servers.wait_for_leader() == healthy
-
-            for machine in servers.machines.values():
-                machine.apply_gate.open()
-            await until(lambda: not server.driver.is_apply_stalled, "the stall ends")
-            await monitor.poll()
-            assert reasons == [STATE_STALLED, ""]
-
-    asyncio.run(scenario())
+        for machine in servers.machines.values():
+            machine.apply_gate.open()
+        await until(lambda: not server.driver.is_apply_stalled, "the stall ends")
+        await monitor.poll()
+        assert reasons == [STATE_STALLED, ""]
 
 
-def test_a_busy_leader_stays_even_if_its_followers_finish_first(
+async def test_a_busy_leader_stays_even_if_its_followers_finish_first(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The CPU clock is simulated, so the result doesn't depend on this machine's load."""
     monkeypatch.setattr(time, "clock_gettime", lambda _: time.monotonic())
-
-    async def scenario() -> None:
-        async with Servers("abc", config=CONFIG) as servers:
-            leader = await servers.wait_for_leader()
-            reasons: list[str] = []
-            monitor = _monitor(servers, leader, reasons)
-            await _block_apply(servers, leader, leader)
-            for _ in range(3):
-                await servers.ticks(leader, CONFIG.stall_ticks)
-                await monitor.poll()
-            servers.machines[leader].apply_gate.open()
-            assert (servers.leaders(), reasons) == ([leader], [])
-
-    asyncio.run(scenario())
+    async with Servers("abc", config=CONFIG) as servers:
+        leader = await servers.wait_for_leader()
+        reasons: list[str] = []
+        monitor = _monitor(servers, leader, reasons)
+        await _block_apply(servers, leader, leader)
+        for _ in range(3):
+            await servers.ticks(leader, CONFIG.stall_ticks)
+            await monitor.poll()
+        servers.machines[leader].apply_gate.open()
+        assert (servers.leaders(), reasons) == ([leader], [])
 
 
-def test_a_hung_log_is_reported() -> None:
+async def test_a_hung_log_is_reported() -> None:
     """A node reports the stall even when no other node can take over."""
-
-    async def scenario() -> None:
-        async with Servers("a", config=CONFIG) as servers:
-            await servers.wait_for_leader()
-            reasons: list[str] = []
-            servers.logs["a"].gate.shut()
-            servers["a"].driver.requests.propose([b"write"], lambda _: None, None)
-            await until(lambda: servers["a"].driver.is_log_stalled, "the stall is detected")
-            await _monitor(servers, "a", reasons).poll()
-            servers.logs["a"].gate.open()
-            assert reasons == [LOG_STALLED]
-
-    asyncio.run(scenario())
+    async with Servers("a", config=CONFIG) as servers:
+        await servers.wait_for_leader()
+        reasons: list[str] = []
+        servers.logs["a"].gate.shut()
+        servers["a"].driver.requests.propose([b"write"], lambda _: None, None)
+        await until(lambda: servers["a"].driver.is_log_stalled, "the stall is detected")
+        await _monitor(servers, "a", reasons).poll()
+        servers.logs["a"].gate.open()
+        assert reasons == [LOG_STALLED]

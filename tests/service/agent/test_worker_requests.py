@@ -26,12 +26,11 @@ from service.ipc.shared_memory import SharedMemoryReader
 from service.settings import load
 from service.settings.reloadable import reloadable_values
 from service.store.changes import Changes
-from tests.support.agent.fake_workers import Node, Worker, run
+from tests.support.agent.fake_workers import Node, Worker
 
 
-def test_failed_command_does_not_affect_others_in_its_frame() -> None:
-
-    async def scenario(node: Node) -> None:
+async def test_failed_command_does_not_affect_others_in_its_frame() -> None:
+    with Node() as node:
         node.serve()
         node.ask(protocol.Propose([4, 7], [b"a", b"b"]))
         [(_, settle)] = node.server.proposed
@@ -40,8 +39,6 @@ def test_failed_command_does_not_affect_others_in_its_frame() -> None:
         assert (failed.ids, failed.kind) == ([4], "failed")
         assert failed.reason == "the command at index 12 failed, nothing was changed: taken"
         assert others.results[1] == b"2"
-
-    run(scenario)
 
 
 @pytest.mark.parametrize(
@@ -54,11 +51,10 @@ def test_failed_command_does_not_affect_others_in_its_frame() -> None:
     ],
 )
 @pytest.mark.parametrize("at_once", [True, False])
-def test_worker_is_told_whether_a_failed_write_was_rejected_or_has_an_unknown_outcome(
+async def test_worker_is_told_whether_a_failed_write_was_rejected_or_has_an_unknown_outcome(
     error: RaftError, kind: str, at_once: bool
 ) -> None:
-
-    async def scenario(node: Node) -> None:
+    with Node() as node:
         node.serve()
         node.server.refuse = error if at_once else None
         node.ask(protocol.Propose([1, 2], [b"a", b"b"]))
@@ -66,12 +62,9 @@ def test_worker_is_told_whether_a_failed_write_was_rejected_or_has_an_unknown_ou
             settle(error)
         assert node.worker.sent == [protocol.Failed([1, 2], kind, str(error))]
 
-    run(scenario)
 
-
-def test_read_barrier_returns_the_read_index_and_the_state_file_generation() -> None:
-
-    async def scenario(node: Node) -> None:
+async def test_read_barrier_returns_the_read_index_and_the_state_file_generation() -> None:
+    with Node() as node:
         node.serve()
         node.ask(protocol.Barrier(3))
         node.server.reads[0](12)
@@ -84,25 +77,19 @@ def test_read_barrier_returns_the_read_index_and_the_state_file_generation() -> 
         node.ask(protocol.Barrier(5))
         assert node.worker.last() == protocol.Failed([5], "no-leader", str(NotLeader()))
 
-    run(scenario)
 
-
-def test_slow_apply_is_not_reported_as_a_missing_leader() -> None:
+async def test_slow_apply_is_not_reported_as_a_missing_leader() -> None:
     """A read can time out behind a large delete or a restore while the leader is healthy."""
-
-    async def scenario(node: Node) -> None:
+    with Node() as node:
         node.serve()
         node.ask(protocol.Barrier(3))
         node.server.reads[0](ApplyTimeout())
         assert node.worker.last() == protocol.Failed([3], "behind", str(ApplyTimeout()))
 
-    run(scenario)
 
-
-def test_read_barrier_begun_before_a_write_is_not_used_for_cached_reads() -> None:
+async def test_read_barrier_begun_before_a_write_is_not_used_for_cached_reads() -> None:
     """The earlier barrier may not cover the write."""
-
-    async def scenario(node: Node) -> None:
+    with Node() as node:
         node.serve()
         view = SharedMemoryReader(node.requests.lease.path)
         for message in (protocol.Barrier(1), protocol.Barrier(2), protocol.Propose([3], [b"a"])):
@@ -119,12 +106,9 @@ def test_read_barrier_begun_before_a_write_is_not_used_for_cached_reads() -> Non
         assert view.settled() == 0
         view.close()
 
-    run(scenario)
 
-
-def test_requests_wait_until_the_cluster_has_formed() -> None:
-
-    async def scenario(node: Node) -> None:
+async def test_requests_wait_until_the_cluster_has_formed() -> None:
+    with Node() as node:
         node.ask(protocol.Propose([1], [b"a"]))
         node.ask(protocol.Barrier(2))
         await asyncio.sleep(0.01)
@@ -135,12 +119,9 @@ def test_requests_wait_until_the_cluster_has_formed() -> None:
         node.server.reads[0](1)
         assert node.worker.sent == [protocol.BarrierPassed(2, 1, 4)]
 
-    run(scenario)
 
-
-def test_request_times_out_if_no_cluster_forms() -> None:
-
-    async def scenario(node: Node) -> None:
+async def test_request_times_out_if_no_cluster_forms() -> None:
+    with Node(patience=0.02) as node:
         reason = "waiting for n3 to form the cluster"
         node.conditions.report(Condition.JOINING, reason)
         node.ask(protocol.Propose([1, 2], [b"a", b"b"]))
@@ -155,12 +136,9 @@ def test_request_times_out_if_no_cluster_forms() -> None:
         await asyncio.sleep(0.01)
         assert node.server.proposed == []
 
-    run(scenario, patience=0.02)
 
-
-def test_closing_cancels_waiting_requests() -> None:
-
-    async def scenario(node: Node) -> None:
+async def test_closing_cancels_waiting_requests() -> None:
+    with Node() as node:
         before = asyncio.all_tasks()
         node.requests.open()
         node.ask(protocol.Barrier(3))
@@ -170,13 +148,10 @@ def test_closing_cancels_waiting_requests() -> None:
         await asyncio.sleep(0.01)
         assert asyncio.all_tasks() == before
 
-    run(scenario)
 
-
-def test_only_subscribed_workers_are_notified_of_changes() -> None:
+async def test_only_subscribed_workers_are_notified_of_changes() -> None:
     """The subscription response includes the current index, so no change is missed."""
-
-    async def scenario(node: Node) -> None:
+    with Node() as node:
         other = node.on_connect(Worker())
         node.on_connect()
         node.ask(protocol.Subscribe(6, on=True))
@@ -201,13 +176,10 @@ def test_only_subscribed_workers_are_notified_of_changes() -> None:
         node.requests.publish(13)
         assert node.worker.last() == protocol.BarrierPassed(7, 9, 4)
 
-    run(scenario)
 
-
-def test_replaced_state_is_announced_to_all_workers() -> None:
+async def test_replaced_state_is_announced_to_all_workers() -> None:
     """Even unsubscribed workers need the new state file generation."""
-
-    async def scenario(node: Node) -> None:
+    with Node() as node:
         node.on_connect()
         node.machine.changes.append(Changes(13, [], [], everything=True))
         before = len(node.worker.sent)
@@ -215,12 +187,9 @@ def test_replaced_state_is_announced_to_all_workers() -> None:
         [state] = node.worker.sent[before:]
         assert (type(state), state.generation) == (protocol.NodeState, 4)
 
-    run(scenario)
 
-
-def test_worker_gets_the_node_state_on_connect_and_change() -> None:
-
-    async def scenario(node: Node) -> None:
+async def test_worker_gets_the_node_state_on_connect_and_change() -> None:
+    with Node() as node:
         node.on_connect()
         assert node.worker.last() == protocol.NodeState(
             False,
@@ -252,40 +221,31 @@ def test_worker_gets_the_node_state_on_connect_and_change() -> None:
         node.requests.send_state()
         assert len(node.worker.sent) == gone
 
-    run(scenario)
 
-
-def test_node_state_is_sent_periodically(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_node_state_is_sent_periodically(monkeypatch: pytest.MonkeyPatch) -> None:
     """These heartbeats let a worker detect a hung agent."""
     monkeypatch.setattr(module, "STATE_SECONDS", 0.001)
-
-    async def scenario(node: Node) -> None:
+    with Node() as node:
         node.on_connect()
         node.requests.open()
         while len(node.worker.sent) < 5:  # noqa: ASYNC110 - the loop's timers run meanwhile
             await asyncio.sleep(0.001)
 
-    run(scenario)
 
-
-def test_node_state_is_still_sent_during_shutdown() -> None:
+async def test_node_state_is_still_sent_during_shutdown() -> None:
     """Once Raft has stopped, the agent reports that there's no leader."""
-
-    async def scenario() -> None:
-        async with Servers("a") as servers:
-            await servers.wait_for_leader()
-            node = Node()
-            node.serve(servers["a"])
-            node.on_connect()
-            assert node.worker.last().leader_known
-            await servers.stop("a")
-            node.requests.send_state()
-            assert (node.worker.last().leader_known, node.worker.last().leading) == (False, False)
-
-    asyncio.run(asyncio.wait_for(scenario(), 30))
+    async with Servers("a") as servers:
+        await servers.wait_for_leader()
+        node = Node()
+        node.serve(servers["a"])
+        node.on_connect()
+        assert node.worker.last().leader_known
+        await servers.stop("a")
+        node.requests.send_state()
+        assert (node.worker.last().leader_known, node.worker.last().leading) == (False, False)
 
 
-def test_membership_requests_are_forwarded_and_answered() -> None:
+async def test_membership_requests_are_forwarded_and_answered() -> None:
     """Requests are rejected before Raft starts and after it stops."""
 
     async def answer(operation: bytes) -> Reply:
@@ -302,7 +262,7 @@ def test_membership_requests_are_forwarded_and_answered() -> None:
         assert told.id == 5
         return told.status, msgspec.json.decode(told.body)
 
-    async def scenario(node: Node) -> None:
+    with Node() as node:
         status, refused = await answered(node)
         assert (status, refused["detail"], refused["outcome"]) == (
             503,
@@ -322,14 +282,11 @@ def test_membership_requests_are_forwarded_and_answered() -> None:
             "this node was removed",
         )
 
-    run(scenario)
 
-
-def test_settings_are_sent_first_and_after_each_change() -> None:
+async def test_settings_are_sent_first_and_after_each_change() -> None:
     first = load({"KVORUM_NAME": "n1"})
     second = load({"KVORUM_NAME": "n1", "KVORUM_LOG_LEVEL": "debug"})
-
-    async def scenario(node: Node) -> None:
+    with Node() as node:
         node.requests.configure(first)
         node.on_connect()
         told, lease, state = node.worker.sent
@@ -343,14 +300,14 @@ def test_settings_are_sent_first_and_after_each_change() -> None:
         assert node.worker.last().values["log_level"] == "debug"
         assert node.on_connect(Worker()).sent[0] == node.worker.last()
 
-    run(scenario)
-
 
 @pytest.mark.parametrize("problems", [(), ("workers: no", "log_level: no")])
-def test_worker_gets_the_new_settings_before_the_reload_response(problems: tuple[str, ...]) -> None:
+async def test_worker_gets_the_new_settings_before_the_reload_response(
+    problems: tuple[str, ...],
+) -> None:
     settings = load({"KVORUM_NAME": "n1"})
+    with Node() as node:
 
-    async def scenario(node: Node) -> None:
         async def reload() -> tuple[str, ...]:
             await asyncio.sleep(0)
             if not problems:
@@ -370,22 +327,16 @@ def test_worker_gets_the_new_settings_before_the_reload_response(problems: tuple
         assert len(configured) == (0 if problems else 1)
         assert not any(isinstance(message, protocol.Reloaded) for message in other.sent)
 
-    run(scenario)
 
-
-def test_agent_answers_a_status_request_and_ignores_a_repeated_handshake() -> None:
-
-    async def scenario(node: Node) -> None:
+async def test_agent_answers_a_status_request_and_ignores_a_repeated_handshake() -> None:
+    with Node() as node:
         node.ask(protocol.StatusRequest(8))
         node.ask(protocol.Hello(protocol.VERSION, 1))
         assert node.worker.sent == [protocol.Status(8, {"name": "n1"})]
 
-    run(scenario)
 
-
-def test_log_monitor_at_debug_level_receives_the_request_logs_of_all_workers() -> None:
-
-    async def scenario(node: Node) -> None:
+async def test_log_monitor_at_debug_level_receives_the_request_logs_of_all_workers() -> None:
+    with Node() as node:
         node.on_connect()
         other: Any = node.on_connect(Worker())
         for level, wanted in ((20, False), (1, True), (0, False), (10, True)):
@@ -394,5 +345,3 @@ def test_log_monitor_at_debug_level_receives_the_request_logs_of_all_workers() -
         line = protocol.Logged(10, 0, "http", "GET /")
         node.requests.handle(other, line)
         assert (node.worker.last(), line in other.sent) == (line, False)
-
-    run(scenario)

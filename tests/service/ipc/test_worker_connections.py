@@ -3,7 +3,8 @@
 import asyncio
 import os
 import socket
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -58,38 +59,34 @@ class Client:
         await self.writer.drain()
 
 
-Scenario = Callable[[Handler, Callable[[], Coroutine[Any, Any, Client]]], Coroutine[Any, Any, None]]
+Connect = Callable[[], Awaitable[Client]]
 
 
-def run(directory: Path, scenario: Scenario) -> None:
-    """Run a scenario against an agent. New clients have already read its greeting."""
+@asynccontextmanager
+async def listening(directory: Path) -> AsyncIterator[tuple[Handler, Connect]]:
+    """Accept workers during the block. New clients have already read the agent's greeting."""
+    handler = Handler()
+    path = directory / "agent.sock"
+    clients = []
+    listener = await listen(path, handler)
 
-    async def main() -> None:
-        handler = Handler()
-        path = directory / "agent.sock"
-        clients = []
-        listener = await listen(path, handler)
+    async def connect() -> Client:
+        client = Client(*await asyncio.open_unix_connection(str(path)))
+        clients.append(client)
+        assert await client.receive() == protocol.Hello(protocol.VERSION, os.getpid())
+        return client
 
-        async def connect() -> Client:
-            client = Client(*await asyncio.open_unix_connection(str(path)))
-            clients.append(client)
-            assert await client.receive() == protocol.Hello(protocol.VERSION, os.getpid())
-            return client
-
-        try:
-            await scenario(handler, connect)
-        finally:
-            listener.close()
-            for client in clients:
-                client.writer.transport.abort()
-            await until(lambda: len(handler.left) >= len(clients), "the workers disconnect")
-
-    asyncio.run(asyncio.wait_for(main(), 30))
+    try:
+        yield handler, connect
+    finally:
+        listener.close()
+        for client in clients:
+            client.writer.transport.abort()
+        await until(lambda: len(handler.left) >= len(clients), "the workers disconnect")
 
 
-def test_frames_are_exchanged_after_the_handshake(tmp_path: Path) -> None:
-
-    async def scenario(handler: Handler, connect: Any) -> None:
+async def test_frames_are_exchanged_after_the_handshake(tmp_path: Path) -> None:
+    async with listening(tmp_path) as (handler, connect):
         client = await connect()
         await client.send(
             HELLO
@@ -104,12 +101,9 @@ def test_frames_are_exchanged_after_the_handshake(tmp_path: Path) -> None:
         await until(lambda: handler.left == handler.greeted, "the worker disconnects")
         handler.greeted[0].send(protocol.BarrierPassed(9, 9, 9))
 
-    run(tmp_path, scenario)
 
-
-def test_split_and_joined_frames_are_decoded(tmp_path: Path) -> None:
-
-    async def scenario(handler: Handler, connect: Any) -> None:
+async def test_split_and_joined_frames_are_decoded(tmp_path: Path) -> None:
+    async with listening(tmp_path) as (handler, connect):
         client = await connect()
         proposals = [protocol.Propose([number], [b"%d" % number * number]) for number in range(30)]
         data = HELLO + b"".join(map(protocol.frame, proposals))
@@ -120,27 +114,10 @@ def test_split_and_joined_frames_are_decoded(tmp_path: Path) -> None:
         await until(lambda: len(handler.messages) == len(proposals), "the messages arrive")
         assert handler.messages == proposals
 
-    run(tmp_path, scenario)
 
-
-def test_responses_of_one_loop_turn_share_one_write(
+async def test_responses_of_one_loop_turn_share_one_write(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-
-    async def scenario(handler: Handler, connect: Any) -> None:
-        client = await connect()
-        await client.send(HELLO)
-        await until(lambda: handler.greeted, "the worker connects")
-        transport = handler.greeted[0]._transport
-        writes: list[bytes] = []
-        monkeypatch.setattr(handler.greeted[0], "_transport", Counting(transport, writes))
-        for number in range(50):
-            handler.greeted[0].send(protocol.Results([number], [b""]))
-        assert [(await client.receive()).ids for _ in range(50)] == [
-            [number] for number in range(50)
-        ]
-        assert len(writes) == 1
-
     class Counting:
         def __init__(self, transport: Any, writes: list[bytes]) -> None:
             self._transport = transport
@@ -154,7 +131,19 @@ def test_responses_of_one_loop_turn_share_one_write(
             size: int = self._transport.get_write_buffer_size()
             return size
 
-    run(tmp_path, scenario)
+    async with listening(tmp_path) as (handler, connect):
+        client = await connect()
+        await client.send(HELLO)
+        await until(lambda: handler.greeted, "the worker connects")
+        transport = handler.greeted[0]._transport
+        writes: list[bytes] = []
+        monkeypatch.setattr(handler.greeted[0], "_transport", Counting(transport, writes))
+        for number in range(50):
+            handler.greeted[0].send(protocol.Results([number], [b""]))
+        assert [(await client.receive()).ids for _ in range(50)] == [
+            [number] for number in range(50)
+        ]
+        assert len(writes) == 1
 
 
 @pytest.mark.parametrize(
@@ -176,11 +165,10 @@ def test_responses_of_one_loop_turn_share_one_write(
         (b"GET / HTTP/1.1\r\n\r\n", f"bytes; the limit is {protocol.FRAME_BYTES_MAX}"),
     ],
 )
-def test_bad_frames_end_the_connection(
+async def test_bad_frames_end_the_connection(
     tmp_path: Path, data: bytes, text: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-
-    async def scenario(handler: Handler, connect: Any) -> None:
+    async with listening(tmp_path) as (handler, connect):
         good = await connect()
         bad = await connect()
         await good.send(HELLO)
@@ -190,14 +178,11 @@ def test_bad_frames_end_the_connection(
         assert not handler.messages
         await good.send(protocol.frame(protocol.Barrier(3)))
         assert await good.receive() == protocol.BarrierPassed(3, 5, 1)
-
-    run(tmp_path, scenario)
     assert text in caplog.text
 
 
-def test_frames_after_a_bad_frame_are_ignored(tmp_path: Path) -> None:
-
-    async def scenario(handler: Handler, connect: Any) -> None:
+async def test_frames_after_a_bad_frame_are_ignored(tmp_path: Path) -> None:
+    async with listening(tmp_path) as (handler, connect):
         client = await connect()
         await client.send(
             HELLO + b"\x00\x00\x00\x01\xc1" + protocol.frame(protocol.Propose([1], [b"x"]))
@@ -206,16 +191,13 @@ def test_frames_after_a_bad_frame_are_ignored(tmp_path: Path) -> None:
         await until(lambda: handler.left, "the worker disconnects")
         assert handler.messages == []
 
-    run(tmp_path, scenario)
 
-
-def test_a_worker_that_does_not_read_is_cut_off(
+async def test_a_worker_that_does_not_read_is_cut_off(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Otherwise, unread responses would accumulate without limit."""
     monkeypatch.setattr(worker_connections, "WRITE_BUFFER_BYTES_MAX", 1_000_000)
-
-    async def scenario(handler: Handler, connect: Any) -> None:
+    async with listening(tmp_path) as (handler, connect):
         client = await connect()
         client.writer.transport.pause_reading()
         await client.send(HELLO)
@@ -226,21 +208,16 @@ def test_a_worker_that_does_not_read_is_cut_off(
             if handler.left:
                 break
         assert handler.left == handler.greeted
-
-    run(tmp_path, scenario)
     assert "isn't reading its responses" in caplog.text
 
 
-def test_stale_socket_file_is_replaced_by_a_private_one(tmp_path: Path) -> None:
+async def test_stale_socket_file_is_replaced_by_a_private_one(tmp_path: Path) -> None:
     path = tmp_path / "agent.sock"
     dead = socket.socket(socket.AF_UNIX)
     dead.bind(str(path))
     dead.close()
-
-    async def scenario(_: Handler, connect: Any) -> None:
+    async with listening(tmp_path) as (_, connect):
         await (await connect()).send(HELLO)
         assert path.stat().st_mode & 0o777 == 0o600
-
-    run(tmp_path, scenario)
     with pytest.raises(OSError, match="No such file or directory"):
-        asyncio.run(listen(tmp_path / "missing" / "agent.sock", Handler()))
+        await listen(tmp_path / "missing" / "agent.sock", Handler())

@@ -3,14 +3,11 @@
 import asyncio
 import shutil
 import tempfile
-from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import msgspec
-import pytest
-import uvloop
 
 from raft.config import RaftConfig
 from raft.runtime.server import RaftServer
@@ -18,7 +15,7 @@ from raft.testing.servers import until
 from raft.transport.http_client import call
 from raft.transport.security import Security, load_contexts
 from service.agent.agent import Agent
-from service.agent.membership import member_requests, node_keys, removal, trust
+from service.agent.membership import member_requests, node_keys
 from service.agent.node_context import NodeContext
 from service.agent.worker_requests import WorkerRequests
 from service.certificates import node_dir
@@ -198,22 +195,3 @@ async def wait_until_settled(node: Node) -> Node:
     """Wait until :meth:`Node.is_settled`."""
     await until(node.is_settled, f"{node.flags['name']} has settled")
     return node
-
-
-def run(scenario: Callable[[AgentCluster], Awaitable[None]]) -> None:
-    """Run a scenario in a temporary directory whose path is short enough for Unix sockets."""
-
-    async def main(cluster: AgentCluster) -> None:
-        try:
-            await scenario(cluster)
-        finally:
-            await asyncio.gather(*(node.stop() for node in cluster.nodes))
-            # Agents don't await the tasks they cancel, which may still be closing sockets.
-            if rest := asyncio.all_tasks() - {asyncio.current_task()}:
-                await asyncio.wait(rest, timeout=SECONDS)
-
-    with tempfile.TemporaryDirectory() as place, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(trust, "POLL_SECONDS", 0.05)
-        patch.setattr(removal, "INTERVAL_SECONDS", 0.1)
-        patch.setattr("service.agent.raft_lifecycle.DRAIN_TIMEOUT_SECONDS", 0.1)
-        uvloop.run(main(AgentCluster(Path(place))))

@@ -1,7 +1,6 @@
 """An in-memory Raft cluster for testing membership changes."""
 
-import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import msgspec
@@ -96,17 +95,6 @@ class MembershipCluster:
     async def ask(self, name: str, operation: ask.Operation) -> ask.Reply:
         """Send a membership request to the named server."""
         return await self.members[name].handle(ask.encode(operation))
-
-
-def run(scenario: Callable[[MembershipCluster], Coroutine[Any, Any, None]]) -> None:
-    """Run a scenario on three servers once they've elected a leader."""
-
-    async def main() -> None:
-        async with Servers("abc") as servers:
-            await servers.wait_for_leader()
-            await scenario(MembershipCluster(servers))
-
-    asyncio.run(asyncio.wait_for(main(), 60))
 
 
 def kind(reply: ask.Reply) -> ProblemType:

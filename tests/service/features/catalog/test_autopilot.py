@@ -149,7 +149,7 @@ def test_autopilot_records_members_only_when_they_change(cluster: Cluster) -> No
 
 
 @pytest.mark.parametrize("error", [NotLeader(), RuntimeError("nobody thought of this")])
-def test_autopilot_continues_after_a_failed_pass(
+async def test_autopilot_continues_after_a_failed_pass(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     """Only the leader runs passes."""
@@ -165,15 +165,11 @@ def test_autopilot_continues_after_a_failed_pass(
         return status()
 
     monkeypatch.setattr(cluster, "status", fail_first)
-
-    async def until_recorded() -> None:
-        register(cluster.context)
-        caring = asyncio.create_task(cluster.registered.tasks[0]())
-        while not cluster.alive():  # noqa: ASYNC110 - there is no event to await
-            await asyncio.sleep(0)
-        caring.cancel()
-
-    asyncio.run(asyncio.wait_for(until_recorded(), 60))
+    register(cluster.context)
+    caring = asyncio.create_task(cluster.registered.tasks[0]())
+    while not cluster.alive():  # noqa: ASYNC110 - there is no event to await
+        await asyncio.sleep(0)
+    caring.cancel()
     assert (cluster.alive(), passes) == ({"n1": True, "n2": True, "n3": True}, [])
 
 
