@@ -11,7 +11,7 @@ _RECOUNT = f"""
         UNION ALL SELECT actor, {rows.RECORD_BYTES}, length(old)
             FROM revisions LEFT JOIN changes USING (at)
         UNION ALL SELECT writer, record_bytes, value_bytes FROM attachments
-    ) GROUP BY actor ORDER BY actor
+    ) GROUP BY actor HAVING sum(record) + total(value) ORDER BY actor
 """
 _SHARES = """
     SELECT id, record_bytes, value_bytes FROM writers WHERE record_bytes OR value_bytes ORDER BY id

@@ -30,6 +30,12 @@ TRIGGERS = {
         " BEGIN DELETE FROM writers WHERE id = NEW.id; END",
         added_in=7,
     ),
+    # An attachment can be charged nothing.
+    "empty_writer_added": Trigger(
+        "AFTER INSERT ON writers WHEN NEW.record_bytes = 0 AND NEW.value_bytes = 0"
+        " BEGIN DELETE FROM writers WHERE id = NEW.id; END",
+        added_in=8,
+    ),
 }
 
 # Aggregate into one row, because the driver releases the GIL for every row it fetches.

@@ -1,0 +1,42 @@
+"""Keeps a change revertible while a rollout is confirming it, regardless of history trimming.
+
+*Pinning* a change copies its revisions to a table that's neither trimmed nor counted toward the
+history's size. Exempting the originals instead would let one large rollout evict everything else.
+"""
+
+from sqlite3 import Connection
+
+from service.domain.levels import ROLLOUT_RETENTION_LEVEL
+from service.store.disk import engine
+
+TABLE = "pinned_revisions"
+_COLUMNS = "at, key, previous, old_flags, old"
+
+
+def are_supported(connection: Connection) -> bool:
+    """Return whether the cluster's feature level supports pinning."""
+    return engine.level(connection) >= ROLLOUT_RETENTION_LEVEL
+
+
+def pin(connection: Connection, index: int) -> None:
+    """Pin the change at ``index``, which must still have all of its revisions."""
+    originals = f"SELECT {_COLUMNS} FROM revisions WHERE at = ? ORDER BY key"
+    connection.execute(f"INSERT INTO {TABLE} ({_COLUMNS}) {originals}", (index,))
+
+
+def unpin(connection: Connection, index: int) -> None:
+    """Delete the copy of the change at ``index``, if there is one."""
+    if are_supported(connection):
+        connection.execute(f"DELETE FROM {TABLE} WHERE at = ?", (index,))
+
+
+def is_pinned(connection: Connection, index: int) -> bool:
+    """Return whether the change at ``index`` is pinned."""
+    query = f"SELECT 1 FROM {TABLE} WHERE at = ? LIMIT 1"
+    return are_supported(connection) and bool(connection.execute(query, (index,)).fetchall())
+
+
+def drop_values(connection: Connection, condition: str, parameters: dict[str, object]) -> None:
+    """Clear the old values of the pinned revisions that match an SQL condition."""
+    if are_supported(connection):
+        connection.execute(f"UPDATE {TABLE} SET old = NULL WHERE {condition}", parameters)
