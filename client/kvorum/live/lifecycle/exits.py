@@ -14,11 +14,14 @@ class ExitReason:
         graceful shutdown.
     :ivar is_stopped: whether a signal triggered the shutdown.
     :ivar is_unexplained: whether the exit counts as a crash only because its cause is unknown.
+    :ivar is_worker_timeout: whether a server killed this worker for taking too long. Anyone can
+        cause that with an idle connection, so it only counts as a crash in a canary.
     """
 
     crash: str = ""
     is_stopped: bool = False
     is_unexplained: bool = False
+    is_worker_timeout: bool = False
 
 
 FINISHED = ExitReason()
