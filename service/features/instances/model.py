@@ -16,6 +16,10 @@ from service.domain.acl.authorizer import Range
 
 LOST_SECONDS = 30.0
 """A process is considered lost after this long without a report."""
+HISTORY_SECONDS = 120.0
+"""The time constant with which old requests fade from a process's traffic history."""
+INCREASE_MAX = 10_000_000
+"""No process serves more requests between two reports, so a larger increase is ignored."""
 BATCH_MAX = 500
 """The maximum entries per message, since the agent handles a message without yielding."""
 UNKNOWN_MAX = 20
@@ -59,11 +63,13 @@ class HealthCheck(msgspec.Struct, rename="pascal", frozen=True, gc=False):
     :param passed: seconds since the last passing check with the current settings started. None if
         no check has passed, or if one has failed since.
     :param problem: the error message. It must not include configuration values.
+    :param blocked: whether the check is hanging, but not for long enough to be ``failing``.
     """
 
     failing: bool = False
     passed: Annotated[float, msgspec.Meta(ge=0)] | None = None
     problem: str = ""
+    blocked: bool = False
 
 
 class Failure(msgspec.Struct, rename="pascal", frozen=True, gc=False):
@@ -112,13 +118,77 @@ class GateVerdict(msgspec.Struct, rename="pascal", frozen=True, gc=False):
 
 
 class Requests(msgspec.Struct, rename="pascal", omit_defaults=True, frozen=True, gc=False):
-    """How many requests or tasks a process has finished, and how many of those failed."""
+    """The requests or tasks that a process has handled.
+
+    :param total: how many have finished. Those that neither failed nor succeeded were *rejected*,
+        which includes redirects.
+    :param succeeded: None if the client doesn't distinguish successes from rejections.
+    :param stuck: how many are running now and have taken more than five seconds.
+    """
 
     total: Number = 0
     failed: Number = 0
+    succeeded: Number | None = None
+    stuck: Number = 0
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self.total or self.stuck)
+
+    def since(self, earlier: "Requests") -> "Requests | None":
+        """Return the requests that finished after ``earlier``, if any and if they're plausible."""
+        total = self.total - earlier.total
+        failed = min(self.failed - earlier.failed, total)
+        if failed < 0 or not 0 < total <= INCREASE_MAX:
+            return None
+        if self.succeeded is None or (earlier.total and earlier.succeeded is None):
+            return Requests(total, failed)
+        succeeded = self.succeeded - (earlier.succeeded or 0)
+        return Requests(total, failed, max(0, min(succeeded, total - failed)))
 
 
 NO_REQUESTS = Requests()
+
+
+class Traffic(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The requests that finished in a period. Counts are fractional because they can be weighted.
+
+    :param seconds: the length of the period, summed over the processes or instances observed.
+    """
+
+    seconds: float = 0.0
+    total: float = 0.0
+    failed: float = 0.0
+    succeeded: float = 0.0
+
+    @classmethod
+    def of(cls, requests: Requests, seconds: float = 0.0) -> "Traffic":
+        """Convert an increase in a process's counters."""
+        return cls(seconds, requests.total, requests.failed, requests.succeeded or 0)
+
+    @property
+    def rejected(self) -> float:
+        return max(0.0, self.total - self.failed - self.succeeded)
+
+    def scaled(self, factor: float) -> "Traffic":
+        """Return the traffic at the same rates over a period ``factor`` times as long."""
+        return Traffic(
+            self.seconds * factor,
+            self.total * factor,
+            self.failed * factor,
+            self.succeeded * factor,
+        )
+
+    def __add__(self, other: "Traffic") -> "Traffic":
+        return Traffic(
+            self.seconds + other.seconds,
+            self.total + other.total,
+            self.failed + other.failed,
+            self.succeeded + other.succeeded,
+        )
+
+
+NO_TRAFFIC = Traffic()
 
 
 class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
@@ -269,6 +339,7 @@ class Process(_Entry, tag=0):
     :param checkpoint: the request counters when this node first saw the process run its current
         values. It lets the leader count a worker that starts and exits between two evaluations.
     :param checkpoint_at: when the checkpoint was taken.
+    :param history: its recent traffic with the stored values, or None if this node has seen none.
     """
 
     report: Report
@@ -277,6 +348,18 @@ class Process(_Entry, tag=0):
     was_healthy: bool = False
     checkpoint: Requests = NO_REQUESTS
     checkpoint_at: float = -math.inf
+    history: Traffic | None = None
+
+    def update_history(self, previous: "Process") -> None:
+        """Add the requests since the ``previous`` report, unless the process was a canary."""
+        self.history = previous.history
+        report = self.report
+        if not report.requests.total or report.rollout_id or previous.report.rollout_id:
+            return
+        seconds = max(0.0, self.received_at - previous.received_at)
+        increase = report.requests.since(previous.report.requests) or NO_REQUESTS
+        faded = (self.history or NO_TRAFFIC).scaled(math.exp(-seconds / HISTORY_SECONDS))
+        self.history = faded + Traffic.of(increase, seconds)
 
     def update_checkpoint(self, previous: "Process | None") -> None:
         """Keep the previous checkpoint, unless the process joined or left a rollout's canaries.
@@ -285,7 +368,11 @@ class Process(_Entry, tag=0):
         """
         report = self.report
         # Until the first request, each report renews the checkpoint so that it stays recent.
-        if previous and previous.report.rollout_id == report.rollout_id and report.requests.total:
+        if (
+            previous
+            and previous.report.rollout_id == report.rollout_id
+            and not report.requests.is_empty
+        ):
             self.checkpoint, self.checkpoint_at = previous.checkpoint, previous.checkpoint_at
         else:
             self.checkpoint, self.checkpoint_at = report.requests, self.received_at

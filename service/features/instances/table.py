@@ -115,6 +115,8 @@ class Table:
         if isinstance(entry, Process):
             entry.record_failure(old if isinstance(old, Process) else None)
             entry.update_checkpoint(previous if isinstance(previous, Process) else None)
+            if isinstance(previous, Process):
+                entry.update_history(previous)
         growth = _size(entry) - (0 if old is None else _size(old))
         if growth > 0 and not self._fits_quota(entry, growth):
             # A shutdown still succeeds, because record_shutdown() has already noted it.
@@ -269,6 +271,6 @@ def _size(entry: Entry) -> int:
         report = replace(
             report, sequence=0, index=0, rejected=rejected, check=check, requests=NO_REQUESTS
         )
-        entry = replace(entry, report=report, checkpoint=NO_REQUESTS)
+        entry = replace(entry, report=report, checkpoint=NO_REQUESTS, history=None)
     width = 1 if msgspec.json.encode(entry).isascii() else 4  # one emoji widens a whole string
     return overhead + width * len(msgspec.msgpack.encode(entry))

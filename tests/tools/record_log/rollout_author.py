@@ -46,6 +46,7 @@ WAITS = [
     for kind, stage, failure in zip(rollouts.WaitKind, cycle(rollouts.Stage), cycle(FAILURES))
 ]
 REQUESTS = rollouts.RequestCounts(38, 12, 39, 0)
+COLLAPSE = replace(REQUESTS, uses_history=True, canary_rejected=26, expected_successes=40)
 CAUSES = [
     rollouts.Cause(
         kind,
@@ -106,7 +107,8 @@ class RolloutAuthor:
         end = rollouts.EndRollout(rollout.id, self._chance(0.5), reason, ["web-1"], origin=origin)
         expected = self._choose([None, (rollout.state, rollout.step)])
         end = replace(end, expected=expected, confirms=self._chance(0.5))
-        end = replace(end, requests=REQUESTS if end.aborts else None)
+        requests = COLLAPSE if end.confirms else REQUESTS
+        end = replace(end, requests=requests if end.aborts else None)
         end = replace(end, unregistered=[] if end.confirms else [RECENT])
         promote = rollouts.PromoteRollout(rollout.id, origin)
         update = self._update(rollout)

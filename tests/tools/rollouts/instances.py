@@ -1,9 +1,12 @@
 """Simulated instances, which follow docs/internals/client-protocol.md."""
 
 import math
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
+from kvorum.live.lifecycle.request_counts import STUCK_SECONDS
 from service.features.instances.model import (
     NO_REQUESTS,
     CanaryStatus,
@@ -16,6 +19,7 @@ from tests.tools.rollouts.cluster import Cluster
 
 CHECK_SECONDS = 2
 START_PERIOD_SECONDS = 30
+THREADS = 4
 JOB = -1, 0
 """The machine that runs short-lived jobs. Initially empty groups have negative numbers."""
 
@@ -34,6 +38,7 @@ class Process:
     sent_at: float = -math.inf
     requests: Requests = NO_REQUESTS
     served_until: float = 0.0
+    hung_at: list[float] = field(default_factory=list)
 
 
 class Instance:
@@ -139,6 +144,11 @@ class Instance:
             )
         self.muted_until = cluster.now + seconds
 
+    def scan(self, count: int) -> None:
+        """Respond to a burst of requests with 404s."""
+        for process in self.processes[:1]:
+            process.requests = replace(process.requests, total=process.requests.total + count)
+
     def _warm_up(self, process: Process) -> None:
         seconds = self.cluster.scenario.restart + self.cluster.random.random()
         process.ready_at = self.cluster.now + seconds
@@ -168,15 +178,31 @@ class Instance:
         random = self.cluster.random
         per_second = traffic.requests_per_second / max(1, scenario.workers)
         error_rate = traffic.error_rate_with_change if process.has_change else traffic.error_rate
+        denied_rate = traffic.denied_with_change if process.has_change else 0
         total, failed = process.requests.total, process.requests.failed
-        arrival = process.served_until + random.expovariate(per_second)
-        while arrival < until:
+        succeeded = process.requests.succeeded or 0
+        for arrival in self._arrivals(process, until, per_second * self.cluster.demand):
+            if process.has_change and traffic.hangs_with_change:
+                process.hung_at = [*process.hung_at, arrival][:THREADS]
+                continue
+            outcome = random.random()
             total += 1
-            if random.random() < error_rate:
-                failed += 1
-            arrival += random.expovariate(per_second)
-        process.requests = Requests(total, failed)
+            failed += outcome < error_rate
+            succeeded += outcome >= error_rate + denied_rate
+        if len(process.hung_at) < THREADS:
+            total += len(list(self._arrivals(process, until, per_second * traffic.bots)))
+        stuck = sum(until - hung_at >= STUCK_SECONDS for hung_at in process.hung_at)
+        process.requests = Requests(total, failed, succeeded, stuck)
         process.served_until = until
+
+    def _arrivals(self, process: Process, until: float, per_second: float) -> Iterator[float]:
+        """Yield random arrival times for the period that a process hasn't served yet."""
+        arrival = process.served_until
+        while (
+            per_second
+            and (arrival := arrival + self.cluster.random.expovariate(per_second)) < until
+        ):
+            yield arrival
 
     def _compose(self, process: Process, at: float) -> Report:
         self._serve(process, at)

@@ -7,9 +7,10 @@ from collections.abc import Callable
 from service.features.rollouts.evaluation.evaluator import Decision
 from tests.tools.rollouts.cluster import Cluster
 from tests.tools.rollouts.instances import JOB, Instance
-from tests.tools.rollouts.scenario import LOOPS, PROBES, Scenario
+from tests.tools.rollouts.scenario import LOOPS, PROBES, Scenario, Traffic
 
 DAY = 86_400
+WARM_UP_SECONDS = 200
 REFUSED = "refused"
 ENDLESS = "endless"
 QUIET_SHARE = 1.0
@@ -45,7 +46,9 @@ class World:
         for group, size in enumerate(scenario.groups):
             for place in range(size):
                 self.add((group, place))
-        self.cluster.advance(200)
+        if scenario.traffic:
+            self._start_traffic(scenario.traffic)
+        self.cluster.advance(WARM_UP_SECONDS)
         self._plan_events()
         self._plan_jobs()
         self._play_past()
@@ -110,6 +113,27 @@ class World:
             self.restarts |= Counter(
                 other.machine[0] for other in self.instances if other.restarting_until > now
             )
+
+    # --- traffic
+
+    def _start_traffic(self, traffic: Traffic) -> None:
+        for seconds in range(10, WARM_UP_SECONDS, 10):
+            self.after(seconds, self._report)
+        if traffic.is_bursty:
+            self._set_demand(self.random.choice([0, 2]))
+        if traffic.scans:
+            self._scan(traffic.scans / self.scenario.bake)
+
+    def _set_demand(self, demand: int) -> None:
+        self._report()
+        self.cluster.demand = demand
+        self.after(self.random.expovariate(1 / 300), self._set_demand, 2 - demand)
+
+    def _scan(self, scans_per_second: float) -> None:
+        for instance in self.instances:
+            if instance.id in self.cluster.chosen:
+                instance.scan(200)
+        self.after(self.random.expovariate(scans_per_second), self._scan, scans_per_second)
 
     # --- instances come and go
 

@@ -26,22 +26,31 @@ def over_threshold(fleet: Fleet) -> list[TrackedInstance]:
 
 
 def _over_threshold_in_group(fleet: Fleet, members: list[TrackedInstance]) -> list[TrackedInstance]:
-    """Return a group's failed instances if they reach a threshold.
-
-    The thresholds are 10% of the group, 10% of its canaries, or its first canary alone.
-    """
+    """Return a group's failed instances if they reach a threshold."""
     failing = [member for member in members if member.failure]
     crashed = [member for member in members if member.crashes]
     # Count current failures and past crashes separately, and use whichever is higher.
     if not (failed := max(failing, crashed, key=len)):
         return []
+    return _reaching_threshold(fleet, members, failed)
+
+
+def _reaching_threshold(
+    fleet: Fleet, members: list[TrackedInstance], failed: list[TrackedInstance]
+) -> list[TrackedInstance]:
+    """Return the ``failed`` members of a group that reach a threshold.
+
+    The thresholds are 10% of the group, 10% of its canaries, or its first canary alone.
+    """
     counted = [member for member in members if not member.is_exempt]
     if len(failed) >= percent_of(len(counted), FAILING_PERCENT):
         return failed
     exposed = list(filter(fleet.is_exposed, failed))
     if len(exposed) >= percent_of(sum(map(fleet.is_exposed, counted)), FAILING_PERCENT):
         return exposed
-    return [member for member in exposed if member.is_first and member.failure]
+    return [
+        member for member in exposed if member.is_first and (member.failure or member.is_blocked)
+    ]
 
 
 def unrepaired(fleet: Fleet) -> list[TrackedInstance]:
@@ -52,6 +61,15 @@ def unrepaired(fleet: Fleet) -> list[TrackedInstance]:
         blocking = [canary for canary in canaries if canary.is_unrepaired]
         if len(blocking) >= percent_of(len(canaries), FAILING_PERCENT):
             instances += blocking
+    return instances
+
+
+def blocked(fleet: Fleet) -> list[TrackedInstance]:
+    """Return the instances whose blocked health checks would reach a threshold if they failed."""
+    instances = []
+    for members in fleet.groups.values():
+        if hanging := [member for member in members if member.is_blocked and not member.is_exempt]:
+            instances += _reaching_threshold(fleet, members, hanging)
     return instances
 
 

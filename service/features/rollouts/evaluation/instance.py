@@ -169,6 +169,12 @@ class TrackedInstance:
         return all(process.latest for process in self.processes.values())
 
     @property
+    def is_blocked(self) -> bool:
+        """Whether a health check is hanging, so it's too early to tell if the instance is well."""
+        reports = (process.latest for process in self.processes.values() if process.latest)
+        return any((check := latest.process.report.check) and check.blocked for latest in reports)
+
+    @property
     def is_restarting(self) -> bool:
         """Whether it's restarting to load the change and is neither healthy nor failing yet."""
         if not (self.restarts and self.is_canary):

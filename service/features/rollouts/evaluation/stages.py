@@ -25,7 +25,7 @@ from service.domain.rollouts import (
     Wait,
     WaitKind,
 )
-from service.features.rollouts.evaluation.failures import unrepaired
+from service.features.rollouts.evaluation.failures import blocked, unrepaired
 from service.features.rollouts.evaluation.fleet import Fleet, FleetSnapshot
 from service.features.rollouts.evaluation.gates import Gate, first_pending
 from service.features.rollouts.evaluation.groups import Groups, percent_of
@@ -138,6 +138,8 @@ class Stages:
 
     def _run_canary_phase(self) -> Pending | None:
         """Run the stages before promotion. New groups get a first canary after each step."""
+        if hanging := blocked(self._fleet):
+            return _waiting(WaitKind.REPORT, hanging)
         steps = self._rollout.steps
         while True:
             self._stage = Stage.FIRST_INSTANCES

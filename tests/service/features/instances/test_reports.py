@@ -185,7 +185,7 @@ def test_one_client_cannot_evict_the_reports_of_others(
     agents.report("a")
     first = flood(agents, "greedy", "10.0.0.1", 500)
     total = first + sum(flood(agents, "greedy", f"10.0.1.{n}", 500) for n in range(9))
-    assert 60 < first < 70 < total < 105
+    assert 55 < first < 70 < total < 105
     agents.report("b")
     assert set(agents.states()) == {"a", "b"}
     assert flood(agents, "", "", 500) < 30

@@ -78,6 +78,8 @@ def test_failing_requests_abort_at_the_first_canary(busy: BusyFleet, is_repair: 
         "Status": "exceeded",
         "CanaryTotal": 40,
         "CanaryFailed": 24,
+        "CanaryRejected": 0,
+        "CanaryStuck": 0,
         "BaselineTotal": 150,
         "BaselineFailed": 0,
         "Summary": message,
@@ -101,22 +103,12 @@ def test_counts_are_replicated_once_per_step_and_survive_failover(busy: BusyFlee
     assert len({update.requests for update in updates if update.requests}) == 2
 
 
-@pytest.mark.parametrize("reason", ["no traffic", "one instance", "separate groups"])
-def test_nothing_to_compare_is_reported_as_not_evaluated(busy: BusyFleet, reason: str) -> None:
-    """Without a baseline in the same group, a failing canary passes, but its failures are shown."""
-    busy.traffic = Traffic(total=0) if reason == "no traffic" else Traffic(canary_failed=10)
-    for process in busy.processes[1:]:
-        if reason == "one instance":
-            busy.stop(process)
-        elif reason == "separate groups":
-            process.fields["Group"] = process.name
-    busy.advance(1)
+def test_no_traffic_is_reported_as_not_evaluated(busy: BusyFleet) -> None:
+    """An idle canary passes, but isn't presented as tested."""
+    busy.traffic = Traffic(total=0)
     found = busy.until(busy.begin())
     assert found["State"] == "done"
-    summary = found["ErrorRates"]["Summary"]
-    why = "no other instance" if reason == "one instance" else "too little traffic"
-    assert summary.startswith(f"not evaluated ({why} to compare")
-    assert ("requests failed with the change" in summary) == (reason != "no traffic")
+    assert found["ErrorRates"]["Summary"] == "not evaluated (too little traffic to compare)"
 
 
 def test_errors_have_no_effect_after_promotion(busy: BusyFleet) -> None:

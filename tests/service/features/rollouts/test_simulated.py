@@ -298,7 +298,19 @@ def test_a_gate_that_does_not_pass_ends_the_rollout(gate: str, is_late: bool) ->
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["good", "bad", "good-with-faults", "bad-with-faults"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "good",
+        "bad",
+        "good-with-faults",
+        "bad-with-faults",
+        "bursty-on-1",
+        "all-500-on-1",
+        "all-403-on-1",
+        "all-hang-on-1",
+    ],
+)
 def test_error_rates_abort_bad_changes_but_not_good_ones(name: str) -> None:
     """This is a sample of ``python -m tests.tools rollouts --count 1000 --error-rates``."""
     case = error_rates.CASES[name]
