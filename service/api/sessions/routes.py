@@ -193,9 +193,9 @@ def _authorize_write(name: str, error_prefix: str = "") -> tuple[Authorizer, int
         index is 0 if the session exists or ACLs are disabled.
     """
     permissions = services().permissions
-    if not permissions.enabled:
-        return ALLOW_ALL, 0
     authorizer = permissions.fresh(request.environ)
+    if authorizer is ALLOW_ALL:
+        return authorizer, 0
     try:
         id_ = canonical_id(name)
     except OperationFailed as rejection:

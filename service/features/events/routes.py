@@ -61,9 +61,8 @@ def fire(name: bytes) -> ResponseTuple:
     node, service, tag = (params.query.get(filter_, ("",))[0] for filter_ in _FILTERS)
     event = FireEvent(str(uuid.uuid4()), name, body, node, service, tag, request_origin(""))
     _check(event)
-    if services().permissions.enabled:
-        authorizer = _require_event_write(name)
-        event = msgspec.structs.replace(event, origin=request_origin(authorizer.accessor))
+    authorizer = _require_event_write(name)
+    event = msgspec.structs.replace(event, origin=request_origin(authorizer.accessor))
     _check_filters(event)
     decode(services().backend.propose(encode(event)))
     return json_response(

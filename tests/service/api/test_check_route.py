@@ -2,12 +2,13 @@
 
 import json
 from typing import Any
-from unittest.mock import MagicMock
+from unittest.mock import MagicMock, patch
 
 import pytest
 
 from service.api.app import create_app
 from service.api.cluster.check import PATH
+from service.api.reads.queries import StateReads
 from service.domain.codec import encode
 from service.domain.commands import CheckState
 from service.domain.results import WriteResult
@@ -47,7 +48,8 @@ class Backend:
 def answer(backend: Backend, method: str, query: str = "") -> tuple[int, dict[str, str], Any]:
     """Send a request and return the response."""
     app = create_app(backend, MagicMock(), load({}), ())  # type: ignore[arg-type]  # partial fake
-    response = app.test_client().open(f"{PATH}?{query}", method=method)
+    with patch.object(StateReads, "barrier"):
+        response = app.test_client().open(f"{PATH}?{query}", method=method)
     body = response.data
     found = json.loads(body) if body.startswith(b"{") else body
     return response.status_code, dict(response.headers), found

@@ -345,7 +345,8 @@ def test_request_id_and_reason_are_replicated(call: Any, worker: Any) -> None:
         X_Change_Reason="größer".encode().decode("latin-1"),
     )
     assert reply.headers["X-Request-Id"] == "r-1"
-    assert (seen[0].origin.request_id, seen[0].origin.reason) == ("r-1", "größer")
+    origin = seen[0].command.origin
+    assert (origin.request_id, origin.reason) == ("r-1", "größer")
     assert "X-Request-Id" not in call("PUT", "/v1/kv/a", b"v", X_Request_Id="\xff").headers
     reply = call("DELETE", "/v1/kv/a", X_Change_Reason="x" * 1025)
     assert (reply.status, reply.body) == (
