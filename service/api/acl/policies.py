@@ -62,7 +62,7 @@ def build_policy(id_: str, fields: dict[str, Any], acl: AclState) -> Policy:
                 links.ERROR_STATUS, f"Changing the Rules for {_BUILTIN} is not permitted"
             )
     try:
-        read_rules(rules, strict=True)
+        read_rules(rules, strict=old is None or rules != old.rules)
     except InvalidRules as rejection:
         reason = ((REASON, header_text(rejection.reason)),) if rejection.reason else ()
         raise ApiError(links.ERROR_STATUS, str(rejection), reason) from None

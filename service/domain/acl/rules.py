@@ -70,8 +70,9 @@ class Rule(NamedTuple):
 def read(text: str, *, strict: bool = False) -> tuple[Rule, ...]:
     """Parse a policy's rules from HCL or JSON.
 
-    :param strict: reject invalid rules for :data:`OPERATOR_RESOURCES` resources instead of ignoring
-        them. kvorum 1.0 stored such rules without validation, and those policies must keep working.
+    :param strict: also reject two mistakes that stored and restored policies may contain: invalid
+        rules for :data:`OPERATOR_RESOURCES`, which are otherwise ignored, and conflicting values
+        for one attribute, of which the last otherwise wins.
     :raises InvalidRules: if the syntax or any rule is invalid.
     """
     try:
@@ -79,13 +80,13 @@ def read(text: str, *, strict: bool = False) -> tuple[Rule, ...]:
         rules: list[Rule] = []
         for resource in SCALAR_RESOURCES:
             try:
-                rules += _parse_scalar(items, resource)
+                rules += _parse_scalar(items, resource, strict=strict)
             except (HclError, InvalidRules):
                 if strict or resource not in OPERATOR_RESOURCES:
                     raise
         for resource in NAMED_RESOURCES:
             for is_prefix in (False, True):
-                rules += _parse_named(items, resource, is_prefix=is_prefix)
+                rules += _parse_named(items, resource, is_prefix=is_prefix, strict=strict)
     except HclError as error:
         raise InvalidRules(f"Failed to parse ACL rules: {error}") from None
     for rule in rules:
@@ -130,21 +131,26 @@ def _go_repr(rule: Rule) -> str:
     )
 
 
-def _parse_scalar(items: list[Item], resource: str) -> list[Rule]:
+def _parse_scalar(items: list[Item], resource: str, *, strict: bool) -> list[Rule]:
     policy = ""
     for keys, value in _items_named(items, resource):
         if keys:
             raise HclError(
                 f"At {_position(value)}: root.{resource}: unknown type for string *ast.ObjectList"
             )
-        policy = _string_value(value, f"root.{resource}")
+        level = _string_value(value, f"root.{resource}")
+        if strict:
+            _reject_conflict(resource, policy, level)
+        policy = level
     rule = Rule(resource, "", is_prefix=False, policy=policy)
     if policy and resource in OPERATOR_RESOURCES:
         _check(rule)
     return [rule] if policy else []
 
 
-def _parse_named(items: list[Item], resource: str, *, is_prefix: bool) -> Iterator[Rule]:
+def _parse_named(
+    items: list[Item], resource: str, *, is_prefix: bool, strict: bool
+) -> Iterator[Rule]:
     block = resource + (_PREFIX if is_prefix else "")
     for number, (keys, value) in enumerate(_labeled_items(items, block)):
         fields = {"policy": "", "intentions": ""}
@@ -158,8 +164,19 @@ def _parse_named(items: list[Item], resource: str, *, is_prefix: bool) -> Iterat
                         f"At {item.value.position}: root.{block}[{number}].{name.title()}:"
                         " unknown type for string *ast.ObjectList"
                     )
-                fields[name] = _string_value(item.value, f"root.{block}[{number}].{name.title()}")
+                level = _string_value(item.value, f"root.{block}[{number}].{name.title()}")
+                if strict:
+                    _reject_conflict(f"{name} in {block} {quote(keys[0])}", fields[name], level)
+                fields[name] = level
         yield Rule(resource, keys[0], is_prefix, **fields)
+
+
+def _reject_conflict(attribute: str, earlier: str, later: str) -> None:
+    if earlier and earlier != later:
+        raise InvalidRules(
+            f"Failed to parse ACL rules: {attribute} is set to both {quote(earlier)} and"
+            f" {quote(later)}; remove one of them"
+        )
 
 
 def _labeled_items(items: list[Item], name: str) -> Iterator[tuple[list[str], Value]]:
