@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from kvorum import Binding, ClientError
+from kvorum import Binding, Client, ClientError
 from kvorum.cli.commands import Group
 from kvorum.cli.console import (
     ConnectionOptions,
@@ -23,6 +23,7 @@ from kvorum.cli.console import (
     printable,
     write_options,
 )
+from kvorum.formats.schema_secrets import dropped_secrets, with_secrets
 from kvorum.live.fixed import until_settings
 from kvorum.live.models.exported import export_schema
 
@@ -60,7 +61,7 @@ def set_schema(*, prefix: str, file: str, mode: str, output: str, nodes: Connect
     except (ValueError, RecursionError) as error:
         raise ClientError(f"{file} is not valid JSON: {error}") from None
     with nodes.writer() as client:
-        _print_binding(client.set_schema(prefix, content, mode=mode), output)
+        _print_binding(_bind(client, prefix, content, mode), output)
 
 
 @schema.command("from", examples=["myapp:App --prefix shop/prod/", "myapp:App --print"])
@@ -104,7 +105,7 @@ def from_model(
         print_json(content)
         return
     with nodes.writer() as client:
-        _print_binding(client.set_schema(prefix, content, mode=mode), output)
+        _print_binding(_bind(client, prefix, content, mode), output)
     if content == strict_schema:
         print_message(f"unknown keys {'are rejected' if mode == 'enforce' else 'cause a warning'}")
     else:
@@ -157,6 +158,23 @@ def delete_schema(*, prefix: str, output: str, nodes: ConnectionOptions) -> None
             raise _no_schema_error(prefix)
     print_result(output, {"Prefix": prefix.removesuffix("/") + "/"})
     print_message(f"removed the schema for {printable(prefix)}")
+
+
+def _bind(client: Client, prefix: str, content: Any, mode: str) -> Binding:
+    """Bind a schema, keeping the previous schema's secret keys masked.
+
+    After a field is renamed, its old key and the history still contain a secret that's in use.
+    """
+    is_well_formed = isinstance(content, dict) and isinstance(content.get("allOf", []), list)
+    previous = client.schema(prefix) if is_well_formed else None
+    dropped = dropped_secrets(previous.schema, content) if previous else []
+    if not dropped:
+        return client.set_schema(prefix, content, mode=mode)
+    binding = client.set_schema(prefix, with_secrets(content, dropped), mode=mode)
+    keys = [binding.prefix + "/".join(name or "*" for name in pattern) for pattern in dropped]
+    print_message(printable(f"secrets from the previous schema stay masked: {', '.join(keys)}"))
+    print_message("to unmask them, delete the schema and then set it again")
+    return binding
 
 
 def _import_model(name: str) -> Any:

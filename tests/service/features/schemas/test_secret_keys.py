@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
+from kvorum.formats.schema_secrets import secret_patterns
 from kvorum.formats.secrets import KeyPattern
-from service.features.schemas.secrets import secret_patterns
 
 SECRET = {"writeOnly": True}
 LONG_NAME = "a" * 30_000
