@@ -26,5 +26,5 @@ lock service/pyproject.toml --all-extras --group pyproject.toml:dev --constraint
 lock --group pyproject.toml:docs --constraint requirements/dev.lock --no-annotate --output-file requirements/docs.lock
 lock --group pyproject.toml:audit --constraint requirements/dev.lock --no-annotate --output-file requirements/audit.lock
 printf 'py-consul\n' | lock - --no-deps --constraint requirements/dev.lock --no-annotate --output-file requirements/outages.lock
-printf 'setuptools>=77\n' | lock - --no-annotate --output-file requirements/build.lock
+printf 'setuptools>=83\n' | lock - --no-annotate --output-file requirements/build.lock
 git --no-pager diff --stat -- requirements
