@@ -67,6 +67,35 @@ def test_cli_commands_accept_valid_values_and_refuse_schema_violations(
     assert (code, "shop/prod/pool_size must be an integer" in err) == (1, True)
 
 
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_renamed_secret_stays_masked_until_the_schema_is_deleted(
+    client: Client, kvorum: Run, tmp_path: Path, is_strict: bool
+) -> None:
+    """Masking the old key doesn't make it valid, and repeating the command changes nothing."""
+    prefix = f"renamed-{is_strict}/"
+
+    def bind(name: str) -> str:
+        fields = {name: {"writeOnly": True}, "size": {"type": "integer"}}
+        database = {"properties": fields, "additionalProperties": not is_strict}
+        (file := tmp_path / "schema.json").write_text(json.dumps({"properties": {"db": database}}))
+        return kvorum("schema", "set", prefix, file)[2]
+
+    bind("salt")
+    client.put(prefix + "db/salt", "hunter2")
+    assert f"stay masked: {prefix}db/salt\n" in bind("pepper")
+    binding = client.schema(prefix)
+    bind("pepper")
+    assert client.schema(prefix) == binding
+    edits = "--delete=db/salt", "--set=db/pepper=hunter2", "--set=db/size=7777"
+    plan = kvorum("apply", "--prefix", prefix, *edits, "--dry-run")[1]
+    assert "7777" in plan
+    assert "hunter2" not in plan + kvorum("log", prefix)[1]
+    assert kvorum("kv", "put", prefix + "db/salt", "other")[0] == int(is_strict)
+    kvorum("schema", "delete", prefix)
+    bind("pepper")
+    assert "hunter2" in kvorum("log", prefix)[1]
+
+
 def test_schema_commands_print_violations_and_warnings(
     client: Client, kvorum: Run, tmp_path: Path
 ) -> None:
@@ -171,32 +200,3 @@ def test_no_write_follows_a_protection_even_at_a_lagging_follower(shared: Cluste
     with Client(leader.url) as client:
         assert set(client.keys("guarded/")) >= acknowledged
         assert next(client.changes("guarded/")).kind == "protection"
-
-
-@pytest.mark.parametrize("is_strict", [False, True])
-def test_renamed_secret_stays_masked_until_the_schema_is_deleted(
-    client: Client, kvorum: Run, tmp_path: Path, is_strict: bool
-) -> None:
-    """Masking the old key doesn't make it valid, and repeating the command changes nothing."""
-    prefix = f"renamed-{is_strict}/"
-
-    def bind(name: str) -> str:
-        fields = {name: {"writeOnly": True}, "size": {"type": "integer"}}
-        database = {"properties": fields, "additionalProperties": not is_strict}
-        (file := tmp_path / "schema.json").write_text(json.dumps({"properties": {"db": database}}))
-        return kvorum("schema", "set", prefix, file)[2]
-
-    bind("salt")
-    client.put(prefix + "db/salt", "hunter2")
-    assert f"stay masked: {prefix}db/salt\n" in bind("pepper")
-    binding = client.schema(prefix)
-    bind("pepper")
-    assert client.schema(prefix) == binding
-    edits = "--delete=db/salt", "--set=db/pepper=hunter2", "--set=db/size=7777"
-    plan = kvorum("apply", "--prefix", prefix, *edits, "--dry-run")[1]
-    assert "7777" in plan
-    assert "hunter2" not in plan + kvorum("log", prefix)[1]
-    assert kvorum("kv", "put", prefix + "db/salt", "other")[0] == int(is_strict)
-    kvorum("schema", "delete", prefix)
-    bind("pepper")
-    assert "hunter2" in kvorum("log", prefix)[1]
