@@ -64,6 +64,9 @@ def test_the_tokens_of_a_team_permit_what_the_page_says(
     copy = "kvorum apply --token-file app.token --prefix copy/ --from shop/"
     for options in ("", "--change 1"):
         terminal.type(f"{copy} {options} 2>&1 | grep 'read every key'")
+    for name in ("ada", "deploy", "app"):
+        token = (tmp_path / f"{name}.token").read_text().strip()
+        assert can_report(client.url, token, "shop/prod/") == (name == "app")
     check_group_permissions(page, provider, client.url)
 
 
@@ -71,6 +74,12 @@ def send(url: str, token: str, method: str, path: str, body: object = None) -> r
     """Send an API request with a JSON body."""
     headers = {"X-Consul-Token": token}
     return requests.request(method, f"{url}/v1/{path}", json=body, headers=headers, timeout=60)
+
+
+def can_report(url: str, token: str, prefix: str) -> bool:
+    """Return whether a token can report as an instance."""
+    report = {"Name": "web", "Prefixes": [prefix], "Sequence": 1, "Goodbye": True}
+    return send(url, token, "PUT", "clients/process-1", report).ok
 
 
 def log_in_with(url: str, method: str, jwt: str) -> requests.Response:
@@ -94,6 +103,7 @@ def check_group_permissions(page: str, provider: IdentityProvider, url: str) -> 
         token = log_in_with(url, "staff", jwt).json()["SecretID"]
         statuses = [send(url, token, method, path).status_code for method, path in actions]
         assert statuses == [200 if cell == "Yes" else 403 for cell in cells.split(" | ")], groups
+        assert "admins" in groups or not can_report(url, token, "shop/prod/")
 
 
 def job_claims(
@@ -110,6 +120,7 @@ def check_only_merges_can_deploy(provider: IdentityProvider, url: str, method: s
     for event in ("pull_request_target", "workflow_dispatch", "web", "schedule"):
         token = log_in_with(url, method, provider.jwt(**job_claims(event=event))).json()["SecretID"]
         assert send(url, token, "PUT", "kv/piped/prod/pool_size").status_code == 403
+        assert not can_report(url, token, "piped/prod/")
     for claims in (job_claims(repository="4712"), job_claims() | {"aud": "kvorum-staging"}):
         assert log_in_with(url, method, provider.jwt(**claims)).status_code == 403
 

@@ -8,9 +8,9 @@ from flask import request
 from msgspec.structs import replace
 
 from service.api.acl.guard import checked_in_view, permission
-from service.api.acl.resolver import denied
+from service.api.acl.resolver import denied, permission_denied
 from service.api.http import cluster_id
-from service.api.http.errors import ApiError
+from service.api.http.errors import REASON, ApiError
 from service.api.http.types import Environ, ResponseTuple
 from service.api.native.problems import Problem, problem_response
 from service.api.native.requests import PREFIXES_MAX, Body
@@ -42,6 +42,10 @@ INTERVAL_SECONDS = 0.1
 
 _PATH = "/v1/clients/"
 _ID = re.compile(r"[A-Za-z0-9_-]{8,64}")
+_REPORTS_DENIED = (
+    "the token's service_prefix rule denies all services, so this process can read its settings"
+    " but doesn't take part in rollouts"
+)
 _BODY = Body(64 * 1024)
 
 blueprint = NativeBlueprint(__name__)
@@ -53,7 +57,12 @@ def _set_up(shared: Services) -> None:
 
 
 @blueprint.put(_PATH + "<text:process>")
-@permission(checked_in_view("Requires read permission on all Prefixes, or write for a gate."))
+@permission(
+    checked_in_view(
+        "Requires read permission on all Prefixes, and a token whose rules don't deny all services."
+        " A gate requires write permission instead."
+    )
+)
 def put_report(process: str, body: Annotated[Report, _BODY]) -> JsonResponse[Receipt]:
     """Report a process's health and the revision it's using.
 
@@ -123,28 +132,31 @@ def _resolve_owner(shared: Services, environ: Environ, report: Report) -> str:
 
 
 def _authorize(shared: Services, environ: Environ, report: Report) -> Authorizer:
-    """Require read permission on every prefix in the report, and return the authorizer.
-
-    Gates need write permission instead, because they approve changes.
-    """
+    """Check that the request's token may send the report, and return the authorizer."""
     authorizer = shared.permissions.local(environ)
-    access = WRITE if report.gate else READ
-    if _first_denied_prefix(authorizer, access, report.prefixes) is not None:
+    if _find_denial(authorizer, report) is not None:
         authorizer = shared.permissions.fresh(environ)  # the local ACL data may be stale
-        if (prefix := _first_denied_prefix(authorizer, access, report.prefixes)) is not None:
-            raise denied(access, "key_prefix", prefix)
+        if (denial := _find_denial(authorizer, report)) is not None:
+            raise denial
     return authorizer
 
 
-def _first_denied_prefix(
-    authorizer: Authorizer, access: str, prefixes: tuple[str, ...]
-) -> str | None:
-    """Return the first prefix that the token doesn't have full ``access`` to, or None."""
+def _find_denial(authorizer: Authorizer, report: Report) -> ApiError | None:
+    """Return the error for a report that these permissions don't cover, or None.
+
+    An instance needs read permission on every prefix. Its reports can pass, abort, or revert a
+    rollout, so a policy can forbid them by denying all services. Gates need write permission
+    instead, because they approve changes.
+    """
     if authorizer is ALLOW_ALL:
         return None
-    return next(
-        (prefix for prefix in prefixes if not authorizer.allows_all(access, prefix.encode())), None
-    )
+    access = WRITE if report.gate else READ
+    for prefix in report.prefixes:
+        if not authorizer.allows_all(access, prefix.encode()):
+            return denied(access, "key_prefix", prefix)
+    if not report.gate and authorizer.denies_all("service"):
+        return permission_denied(((REASON, _REPORTS_DENIED),))
+    return None
 
 
 def _validate_and_sanitize(report: Report) -> None:

@@ -37,12 +37,14 @@ class Decision(NamedTuple):
     :param cause: why the rollout is ending, or None for ``confirming``.
     :param failed: the names of the instances that caused the outcome.
     :param requests: the requests whose error rates were evaluated, if any.
+    :param reporters: the accessor IDs of the tokens that reported the instances' failures.
     """
 
     state: str
     cause: Cause | None = None
     failed: Sequence[str] = ()
     requests: RequestCounts | None = None
+    reporters: Sequence[str] = ()
 
 
 class Evaluator:
@@ -128,7 +130,9 @@ class Evaluator:
             failing, self.fleet, self._groups, recovery_cutoff
         ):
             cause = failures.cause(failing, self.fleet, is_written=bool(rollout.written))
-            return Decision(WITHDRAWN, cause, [instance.name for instance in failing])
+            names = [instance.name for instance in failing]
+            reporters = [instance.reporter for instance in failing]
+            return Decision(WITHDRAWN, cause, names, reporters=reporters)
         if rollout.promoted and not rollout.written:
             return Decision(CONFIRMING)
         if excess := self.error_rates.excess():

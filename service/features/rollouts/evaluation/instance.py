@@ -78,6 +78,8 @@ class TrackedInstance:
     :ivar died_while_exempt: whether it died while its failures were ignored. Such an instance is
         retained so that the outcome can name it, and so that a repair doesn't replace a canary that
         it killed.
+    :ivar reporter: the accessor ID of the token that reported its latest failure. This is kept
+        after it recovers, since past crashes still count.
     :ivar has_checked_workers: whether any of its worker processes has reported a health check.
     """
 
@@ -101,6 +103,7 @@ class TrackedInstance:
     in_other_rollout_until: float = NEVER
     is_present: bool = True
     died_while_exempt: bool = False
+    reporter: str = ""
     has_health_check: bool = False
     has_checked_workers: bool = False
     restarts: bool = False
@@ -115,6 +118,7 @@ class TrackedInstance:
         instance.chosen_at = instance.failed_at = now
         if isinstance(record.failure, Failure):
             instance.failure = record.failure
+            instance.reporter = record.failure.accessor
         elif record.failure:
             instance.failure = Failure(FailureKind.UNKNOWN, record.failure)
         if record.process:
@@ -348,6 +352,7 @@ class TrackedInstance:
         """Take over the failure counts of the dead instance that this one replaces."""
         self.failures = replaced.failures
         self.crashes = replaced.crashes
+        self.reporter = replaced.reporter
         self.failed_at = replaced.failed_at
 
     def choose(self, role: CanaryRole, now: float) -> None:
@@ -376,6 +381,7 @@ class TrackedInstance:
                 self.failures + 1 if now - self.failed_at < FAILURE_WINDOW_SECONDS else 1
             )
             self.failure = failure
+            self.reporter = failure.accessor
             self.failed_at = now
         return True
 

@@ -8,3 +8,7 @@ def test_authors_and_reasons_in_the_history_are_frozen() -> None:
     assert texts.LEADER == "the leader"
     assert texts.INSTANCES_FAILED == "too many instances have failed"
     assert texts.GATE_FAILED == "a gate has failed"
+    assert (
+        texts.reported_by("x", ["a", "b", "c"], 2)
+        == "x, as reported by token a, token b, and 1 more"
+    )
