@@ -218,7 +218,7 @@ def test_condition_is_checked_when_the_write_is_applied(call: Any, worker: Any) 
     worker.agent.on_command = meanwhile
     assert call("DELETE", "/v1/kv/a", If_Match='"4"').status == 412
     assert call("DELETE", "/v1/kv/a").body == b"true"
-    assert [type(command) for command in seen] == [KvConditional, KvDelete]
+    assert [type(wrapper.command) for wrapper in seen] == [KvConditional, KvDelete]
 
 
 def _entry(command: Any) -> bytes:
