@@ -3,6 +3,8 @@
 import itertools
 import runpy
 import shlex
+import shutil
+import subprocess
 import sys
 from pathlib import Path
 
@@ -26,6 +28,29 @@ def test_every_command_has_help(
         sys.exit(main())
     assert caught.value.code == 0
     assert capsys.readouterr().out.startswith("usage: ")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("arguments", "summary"),
+    [
+        ([], "1 passed, 1 deselected"),
+        (["tests/test_sample.py"], "2 passed"),
+        (["-k", "sample"], "2 passed"),
+        (["-m", "not docker"], "2 passed"),
+    ],
+)
+def test_pytest_runs_slow_tests_only_if_they_are_selected(
+    arguments: list[str], summary: str, tmp_path: Path
+) -> None:
+    (tmp_path / "tests").mkdir()
+    for name in ("pyproject.toml", "tests/conftest.py"):
+        shutil.copy(suite.TOP / name, tmp_path / name)
+    (tmp_path / "tests/test_sample.py").write_text(
+        "import pytest\ndef test_quick(): pass\n@pytest.mark.slow\ndef test_long(): pass\n"
+    )
+    command = [sys.executable, "-m", "pytest", *arguments]
+    assert summary in subprocess.check_output(command, cwd=tmp_path, text=True)
 
 
 def selects(stage: Stage, folder: str, markers: set[str]) -> bool:

@@ -12,7 +12,7 @@ project = html_title = "kvorum"
 extensions = ["myst_parser", "sphinx.ext.autodoc", "tests.tools.pages.site"]
 root_doc = "docs/README"
 include_patterns = ["*.md", "*/*.md", "docs/**.md", "docker/**.md"]
-exclude_patterns = [".*", "build", "dist", "secrets", "tests"]
+exclude_patterns = [".*", "build", "dist", "secrets"]
 
 myst_heading_anchors = 4
 smartquotes = False  # they would turn the two hyphens of an option into a dash
