@@ -8,9 +8,11 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
+from kvorum.durations import parse_duration
+
 # The lookahead rejects "." and ".." path segments.
 _BUCKET = re.compile(r"s3://[A-Za-z0-9][A-Za-z0-9._-]{1,254}(/(?!\.\.?(/|$))[A-Za-z0-9._=-]+)*/?")
-_UNIT_SECONDS = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
+_INTERVAL_SECONDS_MAX = 99_999 * 86_400
 
 
 class Retention(NamedTuple):
@@ -29,9 +31,10 @@ def check_destination(text: str) -> None:
 
 def parse_interval(text: str) -> int:
     """Convert a duration such as ``15m`` to seconds, raising ValueError if it's malformed."""
-    if not re.fullmatch("[1-9][0-9]{0,4}[smhd]", text):
+    seconds = parse_duration(text)
+    if seconds is None or not 1 <= seconds <= _INTERVAL_SECONDS_MAX:
         raise ValueError("")
-    return int(text[:-1]) * _UNIT_SECONDS[text[-1]]
+    return round(seconds)
 
 
 def parse_retention(text: str) -> Retention | None:

@@ -84,7 +84,7 @@ _FORMS = {
     "origins": "comma-separated origins (https://host or http://host:port)",
     "networks": "comma-separated IP addresses or networks, such as 10.0.0.0/8",
     "place": "an absolute path, or s3://bucket/prefix",
-    "interval": "a duration in s, m, h, or d, such as 15m",
+    "interval": "a duration from 1s to 99999d, such as 15m or 1h30m",
     "keep": "all, or a comma-separated combination of last=N, daily=N, and weekly=N",
 }
 _PARSERS: dict[str, Callable[[str], object]] = {

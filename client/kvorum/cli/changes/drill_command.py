@@ -13,6 +13,7 @@ from kvorum.cli.changes.apply_command import (
 )
 from kvorum.cli.commands import Command
 from kvorum.cli.console import ConnectionOptions, output_option, write_options, yes_option
+from kvorum.cli.durations import Duration
 from kvorum.cli.history.secrets import secrets_option
 
 
@@ -25,7 +26,7 @@ from kvorum.cli.history.secrets import secrets_option
 )
 @input_options
 @click.option("--group", metavar="NAME", help="The group to test. Required if there are several.")
-@click.option("--bake", metavar="DURATION", help="How long to wait for a failure. Default: 2m.")
+@click.option("--bake", type=Duration(), help="How long to wait for a failure. Default: 2m.")
 @click.option("--gate", "gates", multiple=True, metavar="NAME", help="Also test this gate.")
 @click.option(
     "--ignore-error-rates",

@@ -7,7 +7,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from kvorum import Rollout
-from kvorum.cli.durations import parse_duration
+from kvorum.durations import parse_duration
 
 if TYPE_CHECKING:
     from rich.progress import Progress

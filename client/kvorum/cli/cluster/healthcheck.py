@@ -11,6 +11,7 @@ import click
 from kvorum.addresses import API_PORT, WILDCARDS, Address, parse_address
 from kvorum.cli.commands import Command
 from kvorum.cli.console import FAILED, exit_if_nonzero, output_option, print_message, print_result
+from kvorum.cli.durations import Seconds
 from kvorum.transport.variables import NO
 
 _REASON_CHARACTERS_MAX = 500
@@ -39,11 +40,10 @@ _REASON_CHARACTERS_MAX = 500
 @click.option(
     "--timeout",
     "seconds",
-    type=click.FloatRange(0.1, 60),
-    metavar="SECONDS",
-    default=2.0,
+    type=Seconds(0.1, 60),
+    default="2s",
     show_default=True,
-    help="Seconds to wait for the response.",
+    help="How long to wait for the response.",
 )
 @output_option
 def healthcheck(

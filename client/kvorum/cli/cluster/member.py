@@ -24,6 +24,7 @@ from kvorum.cli.console import (
     write_options,
     yes_option,
 )
+from kvorum.cli.durations import Seconds
 from kvorum.cli.plugins import MEMBER_GROUP, PluginGroup
 from kvorum.errors import UNKNOWN, Unreachable
 
@@ -169,15 +170,14 @@ def remove(*, name: str, yes: bool, output: str, nodes: ConnectionOptions) -> No
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 @click.option(
     "--drain",
-    metavar="SECONDS",
-    type=click.IntRange(0, 3600),
-    default=10,
+    type=Seconds(0, 3600),
+    default="10s",
     show_default=True,
     help="How long departing members keep serving, marked not ready, before removal.",
 )
 @output_option
 @write_options
-def keep(*, names: tuple[str, ...], drain: int, output: str, nodes: ConnectionOptions) -> None:
+def keep(*, names: tuple[str, ...], drain: float, output: str, nodes: ConnectionOptions) -> None:
     """Remove all members except those listed.
 
     A removed node won't rejoin while it's running, but joins as a new member if you restart it.
@@ -187,7 +187,7 @@ def keep(*, names: tuple[str, ...], drain: int, output: str, nodes: ConnectionOp
     result = _keep_with_retries(names, nodes, prepare=True)
     departing = ", ".join(sorted({member["name"] for member in result["members"]} - set(names)))
     if departing:
-        print_message(f"marked not ready, removing in {drain} seconds: {printable(departing)}")
+        print_message(f"marked not ready, removing in {drain:g} seconds: {printable(departing)}")
         time.sleep(drain)
         result = _keep_with_retries(names, nodes, prepare=False)
     _print_result(

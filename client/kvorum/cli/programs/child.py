@@ -21,6 +21,7 @@ from typing import Any, Self
 import click
 
 from kvorum.cli.console import INHERITED_UMASK, print_message, printable
+from kvorum.cli.durations import Seconds
 from kvorum.errors import KvorumError
 
 _GROUP_SIGNALS = ("SIGINT", "SIGQUIT", "SIGTSTP", "SIGCONT", "SIGWINCH")
@@ -57,20 +58,12 @@ class SpawnFailed(KvorumError):
 def seconds_option(
     name: str, limits: tuple[float, float], *, default: float | None, help_text: str
 ) -> _Decorator:
-    """Build an option that takes a number of seconds within the inclusive ``limits``."""
-
-    def check(_context: object, _option: object, seconds: float | None) -> float | None:
-        if seconds is not None and not limits[0] <= seconds <= limits[1]:
-            raise click.BadParameter(f"{seconds:g} is not between {limits[0]:g} and {limits[1]:g}")
-        return seconds
-
+    """Build a duration option. Its value, ``default``, and inclusive ``limits`` are in seconds."""
     return click.option(
         name,
-        metavar="SECONDS",
-        type=float,
-        default=default,
+        type=Seconds(*limits),
+        default=None if default is None else f"{default:g}s",
         show_default=True,
-        callback=check,
         help=help_text,
     )
 

@@ -120,7 +120,7 @@ def _parse_loopback_address(text: str) -> Address:
     default=None,
     help_text=(
         "How long the application has to become healthy after a change. Default:"
-        f" {START_SECONDS:g} with --restart, otherwise {RELOAD_SECONDS:g}."
+        f" {START_SECONDS:g}s with --restart, otherwise {RELOAD_SECONDS:g}s."
     ),
 )
 @node_options

@@ -17,9 +17,9 @@ from urllib.parse import quote, unquote, unquote_to_bytes
 import requests
 
 from kvorum.addresses import Address
-from kvorum.cli.durations import parse_duration
 from kvorum.cli.sidecar.http_handler import HttpHandler
 from kvorum.cli.sidecar.served_keys import ServedKeys
+from kvorum.durations import parse_duration
 from kvorum.errors import ClientError, KvorumError, Unreachable
 from kvorum.formats.values import get_flags
 from kvorum.responses import OUTCOME_HEADER
@@ -201,7 +201,7 @@ def _end_to_end_headers(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 def _wait_seconds(text: str) -> float:
-    if (seconds := parse_duration(text)) is None:
+    if (seconds := parse_duration(text or "0")) is None:
         raise ValueError(f"wait is {text!r}; expected a duration such as 30s or 5m")
     return min(seconds or WAIT_SECONDS, WAIT_SECONDS_MAX)
 
