@@ -157,4 +157,6 @@ def test_the_help_lists_each_command_under_a_task(kvorum: Run) -> None:
     text = kvorum("--help").out.decode()
     assert "Common commands:\n  kv " in text
     assert "Other commands" not in text
-    assert all(text.count(f"\n  {name}  ") == 1 for name in cli.list_commands(click.Context(cli)))
+    for name in cli.list_commands(click.Context(cli)):
+        is_internal = name in {"healthcheck", "kubernetes"}
+        assert text.count(f"\n  {name}  ") == (0 if is_internal else 1), name

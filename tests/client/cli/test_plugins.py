@@ -55,7 +55,7 @@ def test_command_of_another_package_is_listed_and_runs(
 ) -> None:
     """It's listed after the built-in commands."""
     add(monkeypatch, "greet")
-    assert "  greet        Say hello." in kvorum("--help").out.decode()
+    assert "  greet      Say hello." in kvorum("--help").out.decode()
     assert kvorum("greet").out == b"hello\n"
     assert kvorum("meet").code == 2
 
