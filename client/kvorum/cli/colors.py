@@ -8,7 +8,7 @@ _STATE_COLORS = {
     **dict.fromkeys(("done", "current", "healthy"), "green"),
     **dict.fromkeys(("trying", "confirming"), "cyan"),
     **dict.fromkeys(("unconfirmed", "behind", "degraded", "electing", "starting"), "yellow"),
-    **dict.fromkeys(("aborted", "rejected", "unhealthy", "lost", "no-quorum"), "red"),
+    **dict.fromkeys(("aborted", "rejected", "unhealthy", "lost", "down", "no-quorum"), "red"),
     "drill running": "cyan",
     "drill caught": "green",
     "drill inconclusive": "yellow",
