@@ -53,3 +53,13 @@ def find_urls(address: str | Sequence[str] | None, variables: Variables) -> list
             f"only some of the addresses {text!r} use TLS; use https:// for all of them"
         )
     return urls
+
+
+def address_hint(address: str | Sequence[str] | None, variables: Variables) -> str:
+    """Explain how to choose another address in Python. The arguments match :func:`find_urls`."""
+    if address or variables.get("HTTP_ADDR"):
+        return 'set the address with kvorum.Client("HOST:PORT") or KVORUM_HTTP_ADDR'
+    return (
+        'for the quickstart cluster, use kvorum.Client("127.0.0.1:8501") or set'
+        " KVORUM_HTTP_ADDR=127.0.0.1:8501"
+    )
