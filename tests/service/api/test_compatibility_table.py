@@ -22,12 +22,11 @@ def test_each_endpoint_is_supported_or_refused_as_the_compatibility_table_says(
         path += "?loglevel=bogus"  # it would never end
     for method in endpoint.methods.split(", "):
         reply = worker.call(method, path, b"")
+        missing = reply.status == 404 and reply.body.startswith(b"Unknown path.")
         if endpoint.verdict in STATUS:
             assert reply.status == STATUS[endpoint.verdict]
-            assert bool(reply.body) == (endpoint.verdict == "refused")
+            assert reply.body
+            assert missing == (endpoint.verdict == "absent")
         else:
-            missing = (
-                reply.status == 404 and not reply.headers.get("X-Consul-Index") and not reply.body
-            )
             assert reply.status not in NOT_HERE - {404}
             assert not missing

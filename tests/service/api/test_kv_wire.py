@@ -83,9 +83,9 @@ REFUSED_READS = [
     ("a?index=-1", 400, "Invalid index"),
     ("a?index=%2B5", 400, "Invalid index"),
     ("?keys&wait=10", 400, "Invalid wait time"),
-    ("?raw", 400, "Missing key name"),
-    ("?dc=nope", 400, "Missing key name"),
-    ("?ns=a", 400, "Missing key name"),
+    ("?raw", 400, "Missing key name; to list keys, use /v1/kv/?keys"),
+    ("?dc=nope", 400, "Missing key name; to list keys, use /v1/kv/?keys"),
+    ("?ns=a", 400, "Missing key name; to list keys, use /v1/kv/?keys"),
     ("a?dc=nope", 500, "No path to datacenter"),
     ("a?ns=default", 400, f'Bad request: Invalid query parameter: "ns" - {NO_NAMESPACES}'),
 ]
@@ -302,7 +302,12 @@ def test_key_is_the_decoded_path_byte_for_byte(
     assert call("GET", f"/v1/kv/{path}?raw").body == b"v"
 
 
-@pytest.mark.parametrize("method", ["POST", "PATCH", "FOO", "get", "HEAD"])
+def test_posting_a_key_suggests_put(call: Any) -> None:
+    reply = call("POST", "/v1/kv/a", b"v")
+    assert reply[::2] == (405, b"method POST not allowed; to write a key, use PUT (curl -X PUT)")
+
+
+@pytest.mark.parametrize("method", ["PATCH", "FOO", "get", "HEAD"])
 def test_other_methods_get_405(call: Any, method: str) -> None:
     reply = call(method, "/v1/kv/?stale&consistent", b"")
     text = b"" if method == "HEAD" else f"method {method} not allowed".encode()

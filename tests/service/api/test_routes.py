@@ -79,9 +79,15 @@ def test_agent_self_has_the_fields_that_clients_read(worker: Any) -> None:
     assert worker.call("GET", "/v1/status/leader")[::2] == (500, b"No cluster leader")
 
 
-def test_unknown_path_is_an_empty_404(worker: Any) -> None:
+@pytest.mark.parametrize("method", ["GET", "PUT"])
+def test_unknown_path_points_to_the_right_ones(worker: Any, method: str) -> None:
+    """An empty 404 would look like a missing key."""
     for path in (
-        "/foo",
+        "/kv/foo",
+        "/health",
+        "/v1/session/",
+        "/v1/session/create/",
+        "/v1/session/list/",
         "/v1",
         "/v1/",
         "/v1/KV/a",
@@ -90,7 +96,9 @@ def test_unknown_path_is_an_empty_404(worker: Any) -> None:
         "/v1/status/leader/",
         "/v1/txn/",
     ):
-        assert worker.call("PUT", path, b"") == (404, {"Content-Length": "0"}, b"")
+        reply = worker.call(method, path, b"")
+        assert reply.status == 404
+        assert b"/v1/kv/KEY, health at /readyz" in reply.body
     assert worker.call("GET", "/foo", X_Request_Id="r").headers["X-Request-Id"] == "r"
 
 

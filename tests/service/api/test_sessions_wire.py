@@ -287,8 +287,6 @@ WRITES = [
         500,
         "failed session lookup: index error: Invalid UUID: encoding/hex: invalid byte: U+007A 'z'",
     ),
-    ("create/", None, 404, ""),
-    ("", None, 404, ""),
 ]
 
 
@@ -324,7 +322,6 @@ READS = [
         "Cannot specify ?stale with ?consistent, conflicting semantics.",
         None,
     ),
-    ("list/", 404, "", None),
     ("list", 200, "[]", "1"),
     (f"info/{UNKNOWN}", 200, "[]", "1"),
     ("info/" + "1" * 36, 200, "[]", "1"),

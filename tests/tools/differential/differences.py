@@ -35,6 +35,7 @@ class Difference:
 
 
 PANIC = "Consul panic"
+UNKNOWN_PATH = b"Unknown path."
 _CLIENT_PARAMETERS = {"dc", "ns", "partition", "token", "stale", "consistent", "wait", "cas"}
 
 
@@ -68,6 +69,19 @@ def _with_reason(_operation: Operation, replies: Replies, _messages: Messages) -
     is_bare = (consul.status, consul.body) in {(400, b"400 Bad Request"), (500, b"")}
     reasons = b"400 Bad Request: ", b"The query has a %"
     return is_bare and kvorum.status == consul.status and kvorum.body.startswith(reasons)
+
+
+def _with_hint(operation: Operation, replies: Replies, messages: Messages) -> bool:
+    consul, kvorum = replies
+    if not all(message.startswith(("body", "header content-")) for message in messages):
+        return False
+    if consul.status == 404:
+        # Unlike a missing key, an unknown path has no index.
+        is_unknown_path = not consul.body and "x-consul-index" not in consul.headers
+        has_hint = operation.method == "HEAD" or kvorum.body.startswith(UNKNOWN_PATH)
+        return is_unknown_path and has_hint
+    gets_hint = consul.body in {b"Missing key name", b"method POST not allowed"}
+    return gets_hint and kvorum.body.startswith(consul.body + b"; ")
 
 
 def _null_operation(operation: Operation, replies: Replies, _messages: Messages) -> bool:
@@ -158,6 +172,13 @@ DIFFERENCES: tuple[Difference, ...] = (
         "The same status, with the reason in the body",
         "An explanation makes the request easier to fix.",
         _with_reason,
+    ),
+    Difference(
+        "unknown path, read without a key, or POST to a key",
+        "404 without a body, `Missing key name`, or `method POST not allowed`",
+        "The same status and text, followed by a hint",
+        "These are common mistakes, and an empty 404 looks like a missing key.",
+        _with_hint,
     ),
 )
 

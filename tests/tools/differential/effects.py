@@ -21,7 +21,7 @@ from urllib.parse import unquote
 
 from tests.support.cluster import free_ports
 from tests.support.programs import started
-from tests.tools.differential.differences import rejects_made_up_parameter
+from tests.tools.differential.differences import UNKNOWN_PATH, rejects_made_up_parameter
 from tests.tools.differential.oddities import MANAGEMENT, ODDITIES, READER, WRITER, Draft, headers
 from tests.tools.differential.refusals import REFUSALS
 from tests.tools.differential.servers import Pair
@@ -127,6 +127,8 @@ def _content(reply: Reply) -> Any:
         return unquote(reply.headers["location"])
     is_compressed = reply.headers.get("content-encoding") == "gzip"
     body = gzip.decompress(reply.body) if is_compressed else reply.body
+    if reply.status == 404 and body.startswith(UNKNOWN_PATH):
+        return b""  # Consul gives no hint
     with suppress(ValueError):
         return json.loads(body, object_hook=lambda fields: fields | dict.fromkeys(_OWN_FIELDS))
     return body or reply.headers.get("x-kvorum-reason", "").encode()
