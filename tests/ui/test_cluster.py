@@ -273,3 +273,34 @@ def test_a_former_leaders_conflicting_entry_is_not_shown_as_committed(tab: Tab) 
     }"""
     tab.open("live")
     assert tab.page.evaluate(uncommitted) == ["Index 9, term 2"]
+
+
+def test_the_quickstart_on_a_phone_from_the_first_key_to_a_lost_quorum(
+    new_tab: Callable[..., Tab], cluster: Cluster
+) -> None:
+    """Nothing nags about applications or rollouts, and no request on a key page needs a leader."""
+    survivor, *others = cluster.nodes
+    Api(survivor).wait_for_history()
+    survivor.store("greeting", b"hello")
+    tab = new_tab(survivor.url, viewport={"width": 390, "height": 800})
+    tab.open("")
+    tab.expect_text("Raft live", ".shortcuts")
+    expect(tab.page.locator(".first-steps")).to_be_hidden()
+    tab.follow("Browse keys")
+    tab.follow("greeting")
+    tab.follow("Edit")
+    tab.type("Value", "hi")
+    tab.press("Review change")
+    tab.expect_text("Save greeting")
+    expect(tab.page.locator(".release")).not_to_contain_text("Rollout")
+
+    for node in others:
+        node.kill()
+    tab.expect_text("2 down", "#marks")
+    logo, search = (tab.page.locator(part).bounding_box() for part in (".brand", "#search"))
+    assert search["y"] < logo["y"] + logo["height"]
+    responses = []
+    tab.page.on("response", lambda response: responses.append((response.status, response.url)))
+    tab.open("keys/greeting")
+    tab.expect_text("hello", ".value")
+    assert [url for status, url in responses if status >= 500] == []

@@ -15,7 +15,8 @@ const VIOLATIONS_MAX = 10;
 async function validate(path, value = new Uint8Array()) {
   const json = { Key: decodeKey(path), Value: toBase64(value) };
   if (!json.Key) return null;
-  const verdict = await send("POST", "schemas/check", { json, changes: false }).catch(() => null);
+  const verdict = await send("POST", "schemas/check?consistency=available", { json, changes: false })
+    .catch(() => null);
   return verdict?.Prefix ? verdict : null;
 }
 

@@ -17,12 +17,20 @@ print(settings.current)
 while True:
     time.sleep(1)`;
 
-export function firstSteps({ acl }) {
+/** Render the instructions. They start out collapsed if the cluster is already in use. */
+export function firstSteps(context, hasKeys) {
+  const title = "Connect your first application";
+  return hasKeys
+    ? h("details.getting-started", h("summary", title), steps(context))
+    : section(title, null, steps(context));
+}
+
+function steps({ acl }) {
   const node = apiUrl("").replace(/\/v1\/$/, "");
   const token = acl.enabled ? ' -H "Authorization: Bearer $KVORUM_HTTP_TOKEN"' : "";
-  return section("Connect your first application", null, h("ol.first-steps",
+  return h("ol.first-steps",
     h("li",
-      h("h3", "1. Write a key"),
+      h("h3", "1. Store a setting"),
       h("p", h("a", { href: "keys/?do=new" }, "Create it here"), ", or use curl.",
         acl.enabled && [" First, set ", h("code", "KVORUM_HTTP_TOKEN"), " to your token's secret."]),
       command(`curl -X PUT -d 20${token} ${shellQuote(`${node}/v1/kv/myapp/pool_size`)}`),
@@ -36,5 +44,5 @@ export function firstSteps({ acl }) {
       h("p", "It will appear on this page. Any application can read keys as environment variables:"),
       command("kvorum exec --prefix myapp/ --env-prefix APP_ -- sleep 600"),
       h("p", "Python applications can also load them directly:"),
-      codeBlock(PROGRAM))));
+      codeBlock(PROGRAM)));
 }

@@ -6,6 +6,7 @@ import { changesHref } from "../history/list.js";
 import { untrusted } from "../history/parts.js";
 import { formatSince, incidentDetails } from "../instances/incident.js";
 import { encodeExactKey } from "../keys/paths.js";
+import { listFolder } from "../keys/store.js";
 import { get, nullIf } from "../lib/api.js";
 import { h, patch } from "../lib/dom.js";
 import { formatList, formatNumber, pluralize } from "../lib/format.js";
@@ -78,10 +79,14 @@ export async function homePage(route) {
   return [signInHint(context), h("div.home", head, state, notices, filter, body)];
 }
 
-function withoutApplications(route, isKnown) {
+async function withoutApplications(route, isKnown) {
   if (route.context.may.operator_read) {
+    const root = isKnown && await listFolder("", "", 1).catch(console.warn);
+    const hasKeys = Boolean(root) && root.count > 0;
     const [state, ...rest] = overviewPage(route);
-    return [state, isKnown && firstSteps(route.context), rest];
+    const links = h("div.actions.shortcuts",
+      hasKeys && linkButton("Browse keys", "keys/"), linkButton("Raft live", "live"));
+    return [state, isKnown && [links, firstSteps(route.context, hasKeys)], rest];
   }
   if (isAnonymous(route.context)) return signInPage();
   return pageHeader("No applications are visible to your token",
@@ -123,7 +128,8 @@ function clusterState({ overview, lost }) {
   const tone = { healthy: "good", "no-quorum": "bad" }[overview?.state] ?? "warning";
   return [
     h("p.with-icon", statusIcon(isKnown ? tone : "unknown"),
-      h("span", h("a", { href: "cluster" }, "Cluster"), isKnown && `: ${overview.summary}`)),
+      h("span", h("a", { href: "cluster" }, "Cluster"), isKnown && `: ${overview.summary}`,
+        " ", h("a", { href: "live" }, "Raft live"))),
     isKnown && overview.problems.map(problemNotice),
   ];
 }

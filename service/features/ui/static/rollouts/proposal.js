@@ -53,12 +53,12 @@ function hasInstances(diffs) {
  * - `blocker`: why a rollout can't start, if it can't.
  * - `prefersRollout`: whether a rollout should be the default action. This remains true for a blocked
  *   rollout if the error is transient or the keys have instances.
- * - `isUnused`: whether the rollout is blocked because the keys have no instances.
+ * - `isUnused`: whether the rollout is blocked and the keys have no instances.
  * - `unregistered`: process names, if only unregistered processes read the keys.
  */
 export async function planRelease(diffs) {
   const blocker = findBlocker(diffs);
-  if (blocker) return { blocker };
+  if (blocker) return { blocker, isUnused: diffs.length > 0 && !await hasInstances(diffs) };
   const dryRun = (Steps) => propose(diffs, { Steps, DryRun: true });
   const rule = (await readProtections(commonFolder(diffs)).catch(() => []))
     .find(({ Prefix }) => diffs.some(({ path }) => path.startsWith(encodeExactKey(Prefix))));
@@ -78,8 +78,8 @@ export async function planRelease(diffs) {
     // Rethrow, or the form would only offer a direct write after the user signs in again.
     if (error.denied === "unknown-token") throw error;
     const hasNoCanaries = isProblem(error, "no-instances");
-    const isPermanent = hasNoCanaries || isProblem(error, "values-not-kept")
-      || PERMANENT_STATUSES.includes(error.status);
+    const isNotSetUp = hasNoCanaries || isProblem(error, "values-not-kept");
+    const isPermanent = isNotSetUp || PERMANENT_STATUSES.includes(error.status);
     const prefersRollout = !isPermanent || await hasInstances(diffs);
     return {
       plan: error.status === 409 && !isProtected ? await dryRun([]).catch(() => null) : null,
@@ -90,7 +90,7 @@ export async function planRelease(diffs) {
       needsEmergency: isProtected,
       blocker: hasNoCanaries ? NO_INSTANCES : error.message,
       prefersRollout,
-      isUnused: hasNoCanaries && !prefersRollout,
+      isUnused: isNotSetUp && !prefersRollout,
     };
   }
 }
