@@ -13,8 +13,9 @@ import pytest
 
 from service.api.app import CORE
 from service.api.http.routing import Application
-from tests.support.cluster import RELAXED_TIMEOUTS, Cluster
+from tests.support.cluster import RELAXED_TIMEOUTS, Cluster, running
 from tests.support.doc_examples import ExampleRunner, normalize
+from tests.support.ui.shop import MANAGEMENT, WITH_ACL, Api
 
 DOCS = Path(__file__).parents[2] / "docs"
 PAGES = [
@@ -22,6 +23,7 @@ PAGES = [
     "reference/transaction-api.md",
     "reference/session-api.md",
     "reference/acl-api.md",
+    "reference/python-client.md",
     "design/consistency.md",  # stops two nodes, so running it last saves a restart
 ]
 
@@ -39,8 +41,21 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 def test_examples_print_the_documented_output(page: str, cluster: Cluster, tmp_path: Path) -> None:
     """Every example succeeds and prints what the page shows, apart from indexes, IDs, and times."""
     cluster.start_all()
+    check_examples(page, ExampleRunner(cluster, tmp_path))
+
+
+@pytest.mark.processes
+def test_login_examples_print_the_documented_output(tmp_path: Path) -> None:
+    """This page expects ACLs to be enabled already, so it gets its own node."""
+    with running(tmp_path, 1, WITH_ACL) as single:
+        Api(single.nodes[0], MANAGEMENT).wait_for_token()
+        runner = ExampleRunner(single, tmp_path, ADMIN_TOKEN=MANAGEMENT)
+        check_examples("reference/login-api.md", runner)
+
+
+def check_examples(page: str, runner: ExampleRunner) -> None:
     documented = (DOCS / page).read_text(encoding="utf-8")
-    actual = ExampleRunner(cluster, tmp_path).render(documented)
+    actual = runner.render(documented)
     if os.environ.get("UPDATE_EXAMPLES") and normalize(actual) != normalize(documented):
         (DOCS / page).write_text(actual, encoding="utf-8")
     else:

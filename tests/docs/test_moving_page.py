@@ -199,6 +199,12 @@ def index_of_pool(store: Api) -> int:
     return int(store.call("GET", "kv/shop/pool")[0]["ModifyIndex"])
 
 
+def test_export_and_import_copies_every_key(company: Company) -> None:
+    company.guide.type("CONSUL_HTTP_TOKEN=$(cat consul.token)")
+    assert company.guide.follow("Export and import the keys").endswith("equal\n")
+    assert company.kvorum.send("GET", "kv/shop/pool?raw").text == "8"
+
+
 @pytest.mark.parametrize(
     "way", [pytest.param("All at once", marks=pytest.mark.full_form), "One application at a time"]
 )

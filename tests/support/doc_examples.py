@@ -85,12 +85,13 @@ class ExampleRunner:
     """Runs examples against a cluster that stands in for the one in the quickstart.
 
     :param directory: the working directory for the examples.
+    :param variables: environment variables that the page asks the reader to set.
     """
 
-    def __init__(self, cluster: Cluster, directory: Path) -> None:
+    def __init__(self, cluster: Cluster, directory: Path, **variables: str) -> None:
         self._cluster = cluster
         self._directory = directory
-        self._environ = {"PATH": os.environ["PATH"], "CURL_HOME": str(directory)}
+        self._environ = {"PATH": os.environ["PATH"], "CURL_HOME": str(directory), **variables}
         # curl only hides its progress meter by default when it writes to a terminal.
         (directory / ".curlrc").write_text("no-progress-meter\n")
 

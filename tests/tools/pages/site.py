@@ -18,8 +18,26 @@ PYTHON_CLIENT = """
 ```{eval-rst}
 .. highlight:: python
 
+.. automethod:: kvorum::Client.get
+
+.. automethod:: kvorum::Client.put
+```
+
+## Client
+
+```{eval-rst}
+.. autoclass:: kvorum.Client
+   :members:
+   :inherited-members:
+   :exclude-members: get, put
+```
+
+## Other classes and functions
+
+```{eval-rst}
 .. automodule:: kvorum
    :members:
+   :exclude-members: Client
    :inherited-members: tuple, BaseException
 
 .. automodule:: kvorum.gunicorn
@@ -37,6 +55,7 @@ PYTHON_CLIENT = """
 def setup(app: Any) -> None:
     """Register the extension with Sphinx."""
     app.connect("source-read", _complete_page)
+    app.connect("autodoc-process-docstring", _omit_package_introduction)
     app.connect("autodoc-skip-member", _is_undocumented_field)
 
 
@@ -52,6 +71,14 @@ def _complete_page(app: Any, page: str, source: list[str]) -> None:
     elif page == "docs/reference/cli":
         top = click.Context(cli, info_name="kvorum", terminal_width=84, **cli.context_settings)
         source[0] += command_help(top)
+
+
+def _omit_package_introduction(
+    _app: Any, _kind: str, name: str, _member: Any, _options: Any, lines: list[str]
+) -> None:
+    """Drop the package's docstring, since the reference page has its own introduction."""
+    if name == "kvorum":
+        lines.clear()
 
 
 def _is_undocumented_field(_app: Any, _kind: str, _name: str, member: Any, *_: Any) -> bool | None:
