@@ -9,8 +9,6 @@ from raft import EntryUnknown, MachineFailed, RaftConfig, RaftError
 from raft.storage.machine import MemoryMachine
 from raft.testing.local import LocalCluster
 
-pytestmark = pytest.mark.anyio
-
 
 class Numbers(MemoryMachine):
     """A first attempt, which neither calls ``super().__init__()`` nor implements ``dump``."""
