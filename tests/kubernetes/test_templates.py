@@ -48,6 +48,22 @@ def test_rendering_is_repeatable(values: tuple[str, ...]) -> None:
     assert [path for path in CHART.glob("templates/*") if "lookup" in path.read_text()] == []
 
 
+def test_every_pod_gets_the_custom_labels_and_annotations() -> None:
+    """Admission policies often require them. The Services must still select only the nodes."""
+    objects = render(*EVERYTHING, r"podLabels.app\.kubernetes\.io/component=node")
+    node = objects["StatefulSet/kvorum"]["spec"]["template"]
+    for pod in (
+        node,
+        objects["Job/kvorum-prepare"]["spec"]["template"],
+        objects["CronJob/kvorum-renew"]["spec"]["jobTemplate"]["spec"]["template"],
+        objects["Pod/kvorum-test"],
+    ):
+        labels = pod["metadata"]["labels"]
+        assert (labels["team"], labels["app.kubernetes.io/name"]) == ("a", "kvorum")
+        assert pod["metadata"]["annotations"]["note"] == "b"
+        assert ("app.kubernetes.io/component" in labels) == (pod is node)
+
+
 def test_the_chart_has_the_version_of_the_server() -> None:
     """The chart's Jobs depend on this version's CLI, so it must be the default image."""
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())

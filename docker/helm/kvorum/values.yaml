@@ -67,10 +67,10 @@ podSecurityContext:
   seccompProfile: {type: RuntimeDefault}
 nodeSelector: {}
 tolerations: []
-
-# These apply only to server pods.
 podLabels: {}
 podAnnotations: {}
+
+# These apply only to server pods.
 serviceAccountAnnotations: {} # for keyless bucket access through workload identity
 priorityClassName: ""
 affinity: {} # overrides the default pod anti-affinity

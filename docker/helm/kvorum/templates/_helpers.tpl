@@ -56,6 +56,11 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: node
 {{- end -}}
 
+{{/* Labels for Job and test pods, as JSON. Without a component label, they never receive a node's traffic. */}}
+{{- define "kvorum.jobLabels" -}}
+{{ merge (include "kvorum.labels" . | fromYaml) (omit (.Values.podLabels | default dict) "app.kubernetes.io/component") | toJson }}
+{{- end -}}
+
 {{/* Resource metadata. Takes a list of the root context and a name suffix. */}}
 {{- define "kvorum.metadata" -}}
 {{- $ := first . -}}

@@ -64,8 +64,10 @@ spec:
   activeDeadlineSeconds: 280 # don't scale the cluster down after Helm's 300-second timeout has passed
   template:
     metadata:
-      labels:
-        {{- include "kvorum.labels" . | nindent 8 }}
+      labels: {{ include "kvorum.jobLabels" . }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
       {{- include "kvorum.pod" . | nindent 6 }}
       serviceAccountName: {{ $name }}-hooks

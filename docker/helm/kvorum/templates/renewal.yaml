@@ -34,8 +34,10 @@ spec:
       activeDeadlineSeconds: 600 # a Job that hangs would block all later ones
       template:
         metadata:
-          labels:
-            {{- include "kvorum.labels" . | nindent 12 }}
+          labels: {{ include "kvorum.jobLabels" . }}
+          {{- with .Values.podAnnotations }}
+          annotations: {{ toJson . }}
+          {{- end }}
         spec:
           {{- include "kvorum.pod" . | nindent 10 }}
           serviceAccountName: {{ $name }}-renew

@@ -2,8 +2,13 @@
 apiVersion: v1
 kind: Pod
 metadata:
-  {{- include "kvorum.metadata" (list . "-test") | nindent 2 }}
+  name: {{ include "kvorum.name" . }}-test
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{ include "kvorum.jobLabels" . }}
   annotations:
+    {{- with .Values.podAnnotations }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
