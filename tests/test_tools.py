@@ -1,6 +1,7 @@
 """Tests for the ``tests.tools`` CLI and the ``make test-all`` stages."""
 
 import itertools
+import os
 import runpy
 import shlex
 import shutil
@@ -137,3 +138,22 @@ def test_the_upgrade_test_starts_from_a_release_older_than_the_current_code(
     """The latest release is only used as the starting point if there are unreleased changes."""
     releases = "## 2\n\nCommit `newer`.\n\n* Two.\n\n## 1\n\nCommit `older`.\n\n* One.\n"
     assert previous_release(f"## Unreleased\n\n{unreleased}\n{releases}") == expected
+
+
+@pytest.mark.parametrize("failing_step", ["update", "download"])
+def test_consul_download_falls_back_to_the_debian_archive(
+    failing_step: str, tmp_path: Path
+) -> None:
+    stubs = {
+        "apt-get": f"""
+            if [[ $1 == indextargets ]]; then echo http://mirror.example; exit; fi
+            [[ $* != *" {failing_step}"* ]] || grep //archive "$TMPDIR"/*/debian.sources""",
+        "dpkg-deb": 'install -D /bin/true "$3/usr/bin/consul"',
+    }
+    for name, script in stubs.items():
+        (tmp_path / name).write_text(f"#!/bin/bash\n{script}\n")
+        (tmp_path / name).chmod(0o700)
+    environ = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "TMPDIR": str(tmp_path)}
+    argv = ["bash", str(Path(__file__).parent / "tools/get-consul.sh"), str(tmp_path)]
+    done = subprocess.run(argv, env=environ, capture_output=True, text=True, check=True)
+    assert "URIs: http://archive." in done.stderr
