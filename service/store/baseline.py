@@ -12,7 +12,7 @@ from pathlib import Path
 
 from service.domain.codec import decode
 from service.domain.commands import RaiseLevel
-from service.domain.levels import BASELINE
+from service.domain.levels import BASELINE, BASELINE_COMMIT
 from service.errors import CommandInvalid, CommandUnknown, DataTooOld, StateUnreadable
 from service.store import file_format
 from service.store.disk import files, page_checksums
@@ -58,6 +58,7 @@ def check_directory(data_dir: Path) -> None:
     if level is not None and level < BASELINE:
         raise DataTooOld(
             f"the data in {data_dir} is at feature level {level}, but this version needs at least"
-            f" level {BASELINE}. Nothing was changed. First upgrade every node to kvorum 1.3 and"
-            f" wait until all of them reach level {BASELINE}; see docs/operations/upgrades.md"
+            f" level {BASELINE}. Nothing was changed. First upgrade every node to kvorum 1.3"
+            f" (git checkout {BASELINE_COMMIT}) and wait until all of them reach level {BASELINE};"
+            " see docs/operations/upgrades.md"
         )

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from kvorum.snapshots.errors import SnapshotInvalid, unreadable
 from kvorum.snapshots.state_bin import Header, TableChunk
 from service import features
-from service.domain.levels import BASELINE, FEATURE_LEVEL
+from service.domain.levels import BASELINE, BASELINE_COMMIT, FEATURE_LEVEL
 from service.features.backup import table_rows
 from service.store.dbapi import dbapi2
 from service.store.disk import engine
@@ -156,8 +156,9 @@ def _check_level(level: int) -> None:
     if 0 < level < BASELINE:
         raise SnapshotInvalid(
             f"this snapshot was saved at feature level {level}, but this version needs level"
-            f" {BASELINE} or later. Restore it on a temporary kvorum 1.3 node, save a new snapshot"
-            f" there, and restore that one. Or, {_CONSUL_FORMAT_HINT}"
+            f" {BASELINE} or later. Restore it on a temporary kvorum 1.3 node (git checkout"
+            f" {BASELINE_COMMIT}), save a new snapshot there, and restore that one. Or,"
+            f" {_CONSUL_FORMAT_HINT}"
         )
 
 

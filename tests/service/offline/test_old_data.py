@@ -55,7 +55,9 @@ def test_old_directory_is_rejected_without_changes(
     async def start() -> None:
         await Node({"name": "n1", "data_dir": str(directory), "peer_tls": "off"}).task
 
-    message = f"feature level {OLD}, .* upgrade every node to kvorum 1.3"
+    changelog = (Path(__file__).parents[3] / "CHANGELOG.md").read_text(encoding="utf-8")
+    commit = changelog.split("\n## 1.3.0 ")[1].split("`")[1][:12]
+    message = rf"feature level {OLD}, .* every node to kvorum 1.3 \(git checkout {commit}\)"
     with pytest.raises(DataTooOld, match=message):
         asyncio.run(start())
     for command in data.commands.values():
