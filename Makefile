@@ -15,6 +15,10 @@ BENCH = compare
 MINUTES = 3
 SEED = $$$$
 TOOLS = $(BIN)/python -m tests.tools
+# The demo, run, and test targets fall back to Docker if this machine can't run kvorum.
+CHECK_HOST = bash tests/tools/setup-venv.sh --check $(VENV)
+IN_DOCKER = exec bash docker/run-target.sh
+INSTALL = $(MAKE) -s
 
 .POSIX:
 .SUFFIXES:
@@ -41,14 +45,17 @@ $(DOCS_STAMP): $(STAMP) requirements/docs.lock
 consul: ## Download Consul from Debian into .consul for the compatibility tests
 	@bash tests/tools/get-consul.sh .consul
 
-demo: $(RUN_STAMP) ## Demo a good and a bad rollout on a temporary cluster (options: PORT)
-	@$(BIN)/python -u examples/demo.py --port $(PORT)
+demo: ## Demo a good and a bad rollout on a temporary cluster (options: PORT)
+	@$(CHECK_HOST) || $(IN_DOCKER) demo "$(PORT)"; \
+	$(INSTALL) $(RUN_STAMP) && exec $(BIN)/python -u examples/demo.py --port $(PORT)
 
-run: $(RUN_STAMP) ## Run three nodes without Docker on ports 8501-8503 (options: NODES, PORT, DATA)
-	@$(BIN)/kvorum dev --nodes $(NODES) --data-dir $(DATA) --port $(PORT)
+run: ## Run three nodes on ports 8501-8503 until you press Ctrl-C (options: NODES, PORT, DATA)
+	@$(CHECK_HOST) || $(IN_DOCKER) run "$(PORT)" "$(NODES)" "$(DATA)"; \
+	$(INSTALL) $(RUN_STAMP) && exec $(BIN)/kvorum dev --nodes $(NODES) --data-dir $(DATA) --port $(PORT)
 
-test: $(STAMP) ## Run the unit tests and cluster smoke tests (a few minutes)
-	@$(TOOLS) test
+test: ## Run the unit tests and cluster smoke tests (a few minutes)
+	@$(CHECK_HOST) || $(IN_DOCKER) test; \
+	$(INSTALL) $(STAMP) && exec $(TOOLS) test
 
 test-all: $(STAMP) ## Run the full test suite (over an hour on two cores)
 	@$(TOOLS) test --all
@@ -105,4 +112,5 @@ clean: ## Delete build output and caches, keeping data and .venv
 
 clean-data: ## Permanently delete all cluster data from `make run` and `make up`
 	@bash docker/compose.sh --profile cache --profile five down --volumes --remove-orphans
+	@docker volume rm --force kvorum-run-data >/dev/null
 	@rm -rf $(DATA)

@@ -28,6 +28,11 @@ present() { docker image inspect "$1" >/dev/null 2>&1; }
 
 # Print "NAME=IMAGE" for both images. Let Compose resolve them so that we don't have to parse .env.
 configured() {
+  # `make run` only requires Docker, so Compose may be missing.
+  if ! { command -v docker-compose || bash docker/compose.sh version; } >/dev/null 2>&1; then
+    printf '%s\n' "python=${BASE_IMAGE:-$(official python)}" "redis=${REDIS_IMAGE:-$(official redis)}"
+    return
+  fi
   bash docker/compose.sh --file - --project-directory . config <<END | sed -n 's/^ *image: //p'
 services:
   python:

@@ -1,7 +1,8 @@
-"""Checks that kvorum installs without a compiler on every supported architecture and Python."""
+"""kvorum installs without a compiler on supported platforms, and uses Docker elsewhere."""
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -11,6 +12,8 @@ import pytest
 TOP = Path(__file__).parents[1]
 SETUP = TOP / "tests/tools/setup-venv.sh"
 PYTHONS = re.findall(r"supported=\((.+)\)", SETUP.read_text(encoding="utf-8"))[0].split()
+
+needs_make = pytest.mark.skipif(not shutil.which("make"), reason="make is not installed")
 
 
 @pytest.mark.slow
@@ -46,3 +49,45 @@ def test_setup_with_an_unsupported_python_installs_nothing(change: str, tmp_path
     assert done.returncode == 1
     assert re.fullmatch(r"setup: kvorum needs CPython 3.11 to 3.14 .*PYTHON=.*\n", done.stderr)
     assert not (tmp_path / "venv").exists()
+
+
+def make_on_macos(directory: Path, *arguments: str) -> tuple[int, str, str]:
+    """Run make with a fake ``uname`` and Docker, and return its exit code, stdout, and stderr."""
+    stubs = {
+        "uname": "echo Darwin arm64",
+        "docker": 'case $1 in run) echo "$@" ;; compose) echo "image: python=base" ;; esac',
+    }
+    for name, script in stubs.items():
+        (directory / name).write_text(f"#!/bin/sh\n{script}\n")
+        (directory / name).chmod(0o700)
+    environ = {"PATH": f"{directory}:{os.environ['PATH']}", "KVORUM_ACL_ENABLED": "true"}
+    argv = ["make", f"VENV={directory}/venv", *arguments]
+    done = subprocess.run(argv, cwd=TOP, env=environ, capture_output=True, text=True, check=False)
+    assert not (directory / "venv").exists()
+    return done.returncode, done.stdout, done.stderr
+
+
+@needs_make
+@pytest.mark.parametrize(
+    ("target", "expected"),
+    [
+        ("run", r"127.0.0.1:1301-1305:1301-1305 --env KVORUM_ACL_ENABLED .* --nodes 5 --port 1301"),
+        ("demo", r"127.0.0.1:1301-1304:1301-1304 .*demo.py .* --port 1301"),
+        ("test", r"tests.tools test$"),
+    ],
+)
+def test_make_falls_back_to_docker_on_macos(target: str, expected: str, tmp_path: Path) -> None:
+    """The options reach the container, which can't write to the checkout."""
+    code, command, log = make_on_macos(tmp_path, target, "PORT=1301", "NODES=5")
+    assert code == 0, log
+    assert "running in Docker instead" in log
+    assert re.search(expected, command)
+    assert command.count("--volume /") == command.count(":ro ")
+
+
+@needs_make
+@pytest.mark.parametrize("option", ["DATA=other", "PYTHON=python3", "PORT=80", "NODES=x"])
+def test_make_rejects_options_that_cannot_work_in_docker(option: str, tmp_path: Path) -> None:
+    code, command, log = make_on_macos(tmp_path, "run", option)
+    assert (code, command) == (2, "")
+    assert option in log

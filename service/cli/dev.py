@@ -2,8 +2,10 @@
 
 import json
 import os
+import shlex
 import sys
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from shutil import which
 from typing import Any
@@ -14,7 +16,13 @@ from kvorum import Client, ClientError
 from kvorum.cli.commands import Command
 from kvorum.cli.console import exit_if_nonzero, output_option, print_message
 from service.settings import Settings
-from service.supervisor.dev_cluster import LoopbackCluster, api_url, plan_cluster, restart_command
+from service.supervisor.dev_cluster import (
+    LoopbackCluster,
+    api_url,
+    kill_command,
+    plan_cluster,
+    restart_command,
+)
 
 _READY_TIMEOUT_SECONDS = 2.0
 
@@ -49,19 +57,31 @@ _READY_TIMEOUT_SECONDS = 2.0
     is_flag=True,
     help="Print a JSON object for each node once the cluster is ready. Same as -o json.",
 )
+# docker/run-target.sh passes the name of the container that it runs this command in.
+@click.option("--container", default="", hidden=True)
 @output_option
 def dev(
-    *, nodes: int, data_dir: Path, port: int, https_port: int | None, as_json: bool, output: str
+    *,
+    nodes: int,
+    data_dir: Path,
+    port: int,
+    https_port: int | None,
+    as_json: bool,
+    container: str,
+    output: str,
 ) -> None:
     """Run a local development cluster in the foreground.
 
     Press Ctrl-C to stop the cluster. Its data is preserved. If you kill a node, it stays down until
     you send SIGUSR1 to this process. KVORUM_* environment variables apply to all nodes.
     """
-    plan = plan_cluster(nodes, data_dir, port, os.environ, https_port=https_port)
+    plan = plan_cluster(
+        nodes, data_dir, port, os.environ, https_port=https_port, container=container
+    )
     print_message(f"starting the cluster in {plan.data_dir}")
     cluster = LoopbackCluster(plan, _check_ready, print_message)
-    exit_if_nonzero(cluster.run(_print_json if as_json or output == "json" else _print_text))
+    print_text = partial(_print_text, container=container)
+    exit_if_nonzero(cluster.run(_print_json if as_json or output == "json" else print_text))
 
 
 def _check_ready(settings: Settings) -> tuple[bool, str]:
@@ -92,11 +112,20 @@ def _print_json(nodes: Sequence[dict[str, Any]]) -> None:
         click.echo(json.dumps(node))
 
 
-def _print_text(nodes: Sequence[dict[str, Any]]) -> None:
+def _cli_command(container: str) -> str:
+    """Return the command that runs the CLI from the user's shell."""
+    if container:
+        return shlex.join(["docker", "exec", "-e", "KVORUM_HTTP_ADDR", container, "kvorum"])
+    if which("kvorum"):
+        return "kvorum"
+    # The virtual environment is not activated, so show the command with its path.
+    return shlex.quote(str(Path(sys.executable).with_name("kvorum")))
+
+
+def _print_text(nodes: Sequence[dict[str, Any]], container: str) -> None:
     first_url = nodes[0]["api"]
     addresses = ",".join(node["api"] for node in nodes)
-    # If the virtual environment is not activated, show the command with its path.
-    command = "kvorum" if which("kvorum") else str(Path(sys.executable).with_name("kvorum"))
+    command = _cli_command(container)
     click.echo("The cluster is ready.\n")
     for node in nodes:
         click.echo(
@@ -104,10 +133,12 @@ def _print_text(nodes: Sequence[dict[str, Any]]) -> None:
             f" {node['pids']['supervisor']}   {node['data_dir']}/node.log"
         )
     click.echo(f"\nThe web UI is at {first_url}/ui/")
-    click.echo(f"\nIf you kill a node, restart it with: {restart_command()}")
+    kill = kill_command(f"-KILL {nodes[0]['pids']['supervisor']}", container)
+    click.echo(f"\nTo simulate a crash of {nodes[0]['name']}, run: {kill}")
+    click.echo(f"If you kill a node, restart it with: {restart_command(container)}")
     click.echo(
         f"\nTry this in another terminal:\n\n  export KVORUM_HTTP_ADDR={addresses}\n  {command} kv"
         f" put greeting hello\n  {command} kv get greeting\n  {command} status\n  curl"
-        f" {first_url}/v1/kv/greeting?raw\n\nConsul clients work too"
+        f" '{first_url}/v1/kv/greeting?raw'\n\nConsul clients work too"
         f" (CONSUL_HTTP_ADDR={first_url}). Press Ctrl-C to stop. Your data is preserved."
     )

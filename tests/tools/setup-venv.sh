@@ -1,13 +1,20 @@
 #!/usr/bin/env bash
 # Create a virtual environment with the locked dependencies.
 #
-# usage: tests/tools/setup-venv.sh DIRECTORY [LOCK_FILE]
+# usage: tests/tools/setup-venv.sh [--check] DIRECTORY [LOCK_FILE]
+#
+# With --check, only verify that this machine can run kvorum. That part must work with Bash 3.2.
 #
 # Set PYTHON to choose the interpreter. By default, we prefer the distribution's python3 to the one
 # on PATH, because builds without profile-guided optimization (pyenv's default) take 50% longer.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-readonly directory=${1:?usage: tests/tools/setup-venv.sh DIRECTORY [LOCK_FILE]}
+check_only=
+if [[ ${1:-} == --check ]]; then
+  check_only=yes
+  shift
+fi
+readonly directory=${1:?usage: tests/tools/setup-venv.sh [--check] DIRECTORY [LOCK_FILE]}
 readonly lock_file=${2:-requirements/dev.lock}
 
 # The locked packages have wheels for these versions; tests/test_platforms.py checks this.
@@ -31,7 +38,7 @@ choose_python() {
     fi
   done
   [[ -z $incomplete ]] || fail "$incomplete can't create a virtual environment; on Debian and Ubuntu, run: apt-get install python3-venv"
-  fail "kvorum needs CPython ${supported[-1]} to ${supported[0]} (${found:-found no ${PYTHON:-python3}}); install one, or add PYTHON=/path/to/python${supported[0]} to your make command."
+  fail "kvorum needs CPython ${supported[${#supported[@]} - 1]} to ${supported[0]} (${found:-found no ${PYTHON:-python3}}); install one, or add PYTHON=/path/to/python${supported[0]} to your make command."
 }
 
 # step TITLE COMMAND...: run a command, printing progress every few seconds if it has no output.
@@ -52,11 +59,14 @@ step() {
 }
 
 if [[ ! $(uname -sm) =~ ^Linux\ (x86_64|aarch64)$ ]] || ! getconf GNU_LIBC_VERSION >/dev/null 2>&1; then
-  fail "kvorum needs Linux with glibc on x86-64 or arm64 (this is $(uname -sm)); 'docker compose up' runs it in containers."
+  fail "kvorum needs Linux with glibc on x86-64 or arm64 (this is $(uname -sm))"
 fi
 
-if [[ ! -x $directory/bin/python ]]; then
-  found=$(choose_python)
+found=
+if [[ ! -x $directory/bin/python ]]; then found=$(choose_python); fi
+if [[ -n $check_only ]]; then exit 0; fi
+
+if [[ -n $found ]]; then
   step "creating $directory with $("$found" --version)" "$found" -m venv "$directory"
 fi
 

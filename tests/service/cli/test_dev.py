@@ -38,6 +38,21 @@ def test_dev_readiness_check_ignores_client_environment_variables(
     assert dev._check_ready(settings) == (True, "http://127.0.0.1:9")
 
 
+def test_printed_commands_are_quoted_for_the_shell(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """They work in a path with spaces, and if an unmatched glob is an error, as it is in zsh."""
+    directory = tmp_path / "Ada's projects"
+    directory.mkdir()
+    (directory / "kvorum").symlink_to("/bin/true")
+    monkeypatch.setattr(sys, "executable", str(directory / "python"))
+    monkeypatch.setattr(dev, "which", lambda _name: None)
+    node = {"name": "n1", "api": "http://127.0.0.1:9", "peer": "", "data_dir": ""}
+    dev._print_text([{**node, "pids": {"supervisor": 7}}], container="")
+    commands = capsys.readouterr().out.split("terminal:\n\n")[1].split("\n\n")[0]
+    subprocess.run(["bash", "-O", "failglob", "-ec", f"curl() {{ :; }}\n{commands}"], check=True)
+
+
 @pytest.mark.processes
 def test_ctrl_c_stops_a_cluster_cleanly(tmp_path: Path) -> None:
     """Ctrl-C sends SIGINT to the whole foreground process group."""

@@ -166,7 +166,14 @@ def test_a_node_that_can_not_start_fails_the_cluster(start_cluster: Callable[...
 def test_the_nodes_know_the_command_that_restarts_them(tmp_path: Path, port: int) -> None:
     """The web UI and ``kvorum status`` can suggest the signal that restarts a killed node."""
     (settings,) = plan_cluster(1, tmp_path, port, {}).settings
-    assert settings.start_command.startswith(f"kill -USR1 {os.getpid()} ")
+    assert settings.start_command == f"kill -USR1 {os.getpid()}"
+
+
+def test_a_cluster_in_a_container_is_usable_from_the_host(tmp_path: Path, port: int) -> None:
+    (settings,) = plan_cluster(1, tmp_path, port, {}, container="box").settings
+    assert (settings.api_bind, settings.api_advertise) == (f"0.0.0.0:{port}", f"127.0.0.1:{port}")
+    assert settings.peer_bind.startswith("127.0.0.1:")
+    assert settings.start_command == f"docker exec box sh -c 'kill -USR1 {os.getpid()}'"
 
 
 def test_port_in_use_fails_before_anything_is_created(tmp_path: Path, port: int) -> None:
