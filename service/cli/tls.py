@@ -236,6 +236,7 @@ def keep(targets: tuple[str, ...], directory: Path, days: float, output: str) ->
     if not (directory / KEY).exists():
         Authority.create(directory)
     last_warning = ""
+    is_first_pass = True
     while True:
         authority = Authority.load(directory)
         warning = authority.period.warning()
@@ -248,7 +249,11 @@ def keep(targets: tuple[str, ...], directory: Path, days: float, output: str) ->
             for name, cert_dir in nodes.items():
                 if node_dir.ensure_certificate(authority, name, cert_dir, _lifetime(days)):
                     print_result(output, {"name": name, "directory": str(cert_dir)})
-                    print_message(f"{name}: created a certificate in {cert_dir}")
+                    if not is_first_pass:
+                        print_message(f"{name}: renewed the certificate in {cert_dir}")
+            if is_first_pass:
+                print_message("node certificates are in place and will be renewed automatically")
+            is_first_pass = False
         time.sleep(min(RENEW_SECONDS, _lifetime(days).total_seconds() / 10))
 
 

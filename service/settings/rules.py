@@ -76,6 +76,17 @@ def derive(settings: Settings) -> Settings:
     )
 
 
+def browser_url(settings: Settings) -> str:
+    """Return this node's browser-facing URL, without a trailing slash."""
+    if settings.browser_url:
+        return settings.browser_url.rstrip("/")
+    if not settings.api_tls_bind:
+        return f"http://{settings.api_advertise}"
+    host = parse_address(settings.api_advertise).host
+    port = parse_address(settings.api_tls_bind).port
+    return f"https://{Address(host, port)}"
+
+
 def seeds(settings: Settings) -> tuple[str, ...]:
     """Return other nodes' addresses from ``discover``, ``join``, or ``initial_cluster``.
 

@@ -53,6 +53,10 @@ class NoAccessLog(gunicorn.glogging.Logger):  # type: ignore[misc]  # gunicorn h
         """Always False, so that gunicorn creates no log records for requests."""
         return False
 
+    def info(self, msg: str, *args: Any, **kwargs: Any) -> None:
+        """Log routine events at debug level, since the name ``gunicorn.error`` looks alarming."""
+        self.debug(msg, *args, **kwargs)
+
     def error(self, msg: str, *args: Any, **kwargs: Any) -> None:
         """Log an error. If it reports a killed worker, append a hint about memory limits."""
         message = f"{msg} {memory_hint()}" if "out of memory" in str(msg) else msg

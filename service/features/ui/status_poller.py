@@ -13,7 +13,6 @@ from itertools import chain
 
 import msgspec
 
-from kvorum.addresses import Address, parse_address
 from raft.core.model import Member, NodeId
 from raft.transport.http_client import HttpClient
 from raft.transport.http_response import Origin
@@ -36,7 +35,6 @@ from service.features.ui.model import (
 from service.features.ui.raft_events import EventLog, Recorder
 from service.ipc.traffic import Traffic
 from service.process.polling import until_next
-from service.settings import Settings
 
 log = logging.getLogger(__name__)
 
@@ -326,17 +324,6 @@ def node_status(node: NodeContext, url: str) -> NodeStatus:
         matched={peer.peer: peer.match_index for peer in status.peers},
         log_terms={index: term for index in tail if (term := server.driver.node.term_at(index))},
     )
-
-
-def browser_url(settings: Settings) -> str:
-    """Return this node's browser-facing URL, without a trailing slash."""
-    if settings.browser_url:
-        return settings.browser_url.rstrip("/")
-    if not settings.api_tls_bind:
-        return f"http://{settings.api_advertise}"
-    host = parse_address(settings.api_advertise).host
-    port = parse_address(settings.api_tls_bind).port
-    return f"https://{Address(host, port)}"
 
 
 def _correct_skew(event: Event, skew_ms: int) -> Event:

@@ -87,6 +87,7 @@ def test_tls_keep_subcommand_creates_and_renews_certificates(
     )
     assert ran.code == 130
     assert len(set(seen)) == 3
+    assert (ran.err.count("are in place"), ran.err.count("n1: renewed")) == (1, 2)
 
 
 @pytest.mark.parametrize(("days", "reason"), [(-3660, "expired on"), (1, "is not valid before")])

@@ -68,6 +68,7 @@ class Node:
             "PATH": os.environ["PATH"],
             "STAND_IN_EVENTS": str(self.events_path),
             "KVORUM_NAME": "n1",
+            "KVORUM_LOG_LEVEL": "debug",
             "KVORUM_DATA_DIR": str(directory / "data"),
             "KVORUM_API_BIND": f"127.0.0.1:{port}",
             "KVORUM_PEER_BIND": f"127.0.0.1:{port - 200}",

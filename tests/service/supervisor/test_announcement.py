@@ -16,4 +16,4 @@ def test_a_start_claims_neither_members_nor_a_cache_that_it_has_not_seen(
         _announce(Settings(name="node2", discover="kvorum-nodes", redis_url="redis://redis"))
     assert "discover the cluster via DNS name kvorum-nodes" in caplog.text
     assert "bootstrap a cluster" not in caplog.text
-    assert "cache: waiting for Redis" in caplog.text
+    assert "Redis" not in caplog.text

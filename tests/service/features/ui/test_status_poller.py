@@ -15,6 +15,7 @@ from service.features.ui.model import STEPS_MAX, Event, NodeStatus, TrafficRepor
 from service.features.ui.raft_events import EventLog, Recorder
 from service.ipc.traffic import Traffic
 from service.settings import load
+from service.settings.rules import browser_url
 
 
 @pytest.fixture
@@ -124,6 +125,6 @@ def test_cluster_event_journal_drops_events_beyond_its_count_and_age_limits() ->
 def test_configured_browser_address_wins_over_the_api_address() -> None:
     """The API address may not be reachable from a browser."""
     given = {"KVORUM_API_ADVERTISE": "node1:8500"}
-    assert status_poller.browser_url(load(given)) == "http://node1:8500"
+    assert browser_url(load(given)) == "http://node1:8500"
     given["KVORUM_BROWSER_URL"] = "https://proxy/one/"
-    assert status_poller.browser_url(load(given)) == "https://proxy/one"
+    assert browser_url(load(given)) == "https://proxy/one"
