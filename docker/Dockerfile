@@ -17,9 +17,11 @@ COPY LICENSE ./
 COPY client client
 COPY raft raft
 COPY service service
-COPY docker/contents.py docker/healthcheck.sh docker/
+COPY docker/await-certificate.sh docker/contents.py docker/healthcheck.sh docker/
 # Fix up Windows checkouts: CRLF line endings, lost file modes, and symlinks stored as text files.
-RUN tr -d '\r' < docker/healthcheck.sh > /opt/kvorum/healthcheck.sh && chmod 755 /opt/kvorum/healthcheck.sh \
+RUN tr -d '\r' < docker/healthcheck.sh > /opt/kvorum/healthcheck.sh \
+ && tr -d '\r' < docker/await-certificate.sh > /opt/kvorum/await-certificate.sh \
+ && chmod 755 /opt/kvorum/*.sh \
  && ln -sf ../LICENSE client/ && ln -sf ../LICENSE raft/ && ln -sf ../LICENSE service/
 # Build wheels with the locked build tools and verify their dependencies. Then remove pip and
 # precompile bytecode, so that nothing is installed or compiled at run time.

@@ -100,7 +100,7 @@ class CacheReport(msgspec.Struct, frozen=True):
     """The status of this node's Redis cache connection.
 
     :param state: ``working``, ``failing``, ``not checked yet``, or ``not found`` if the host name
-        has never resolved.
+        or Unix socket has never existed.
     :param cause: why the last check failed; empty if it did not.
     """
 

@@ -91,6 +91,13 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
             remove_all(f"{PROJECT_LABEL}={os.environ['COMPOSE_PROJECT_NAME']}")
 
 
+def test_each_node_logs_that_it_is_ready_and_where_to_connect(cluster: Cluster) -> None:
+    wanted = {(node.name, node.url) for node in cluster.nodes.values()}
+    ready = re.compile(r"(\w+) is ready at (\S+)")
+    wait_for(lambda: set(ready.findall(compose("logs"))) == wanted, "each node logs its URL", 60)
+    assert re.findall(r"INFO .* gunicorn\.error|node[45]", compose("logs")) == []
+
+
 def test_containers_run_unprivileged_on_a_read_only_root_file_system(cluster: Cluster) -> None:
     for node in cluster.nodes.values():
         status = run(["docker", "exec", node.container, "cat", "/proc/1/status"])
@@ -255,16 +262,15 @@ def test_quickstart_failover_examples_print_the_documented_output(cluster: Clust
 
 
 def test_readme_commands_print_the_documented_output(cluster: Cluster) -> None:
-    """Each comment is the command's response, and the nodes use a Redis that starts after them."""
+    """The nodes also use a Redis that starts after them."""
     section = (TOP / "README.md").read_text().split("\n## Quickstart\n")[1].split("\n## ")[0]
-    lines = "".join(re.findall(r"(?s)```sh\n(.*?)```", section)).splitlines()
-    assert lines.pop(0) == "docker compose up --detach --wait"  # The fixture has done this.
+    examples = COMMAND.findall(section)
+    assert len(examples) > 10
     make_node1_leader(cluster)
     with cluster.restarting_on_exit():
-        for line in lines:
-            command, _, comment = line.partition("  # ")
+        for command, expected in examples:
             printed = run_example(command, cluster)
-            assert not comment or printed == comment.removeprefix("for example, "), line
+            assert not expected or printed == expected.strip(), command
         cluster.nodes = Cluster().nodes
     url = f"{cluster.nodes['node2'].url}/v1/kv/greeting?raw&cached"
     wait_for(lambda: requests.get(url, timeout=60).headers.get("X-Cache") == "HIT", "a hit", 60)
@@ -272,14 +278,12 @@ def test_readme_commands_print_the_documented_output(cluster: Cluster) -> None:
 
 
 def test_settings_reach_the_nodes(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Overriding a setting that Compose controls is an error instead of being silently ignored."""
+    """The data directory is an exception, because it has to stay on the volume."""
     monkeypatch.setenv("KVORUM_DATA_DIR", "/elsewhere")
-    argv = ["run", "--rm", "--no-deps", "node1", "server", "--print-config"]
-    with pytest.raises(ClusterError, match="SETTING_THAT_COMPOSE_SETS_ITSELF: no such setting"):
-        compose(*argv)
-    monkeypatch.delenv("KVORUM_DATA_DIR")
     monkeypatch.setenv("KVORUM_WORKERS", "3")
-    assert "workers = 3 " in compose(*argv)
+    printed = compose("run", "--rm", "--no-deps", "node1", "server", "--print-config")
+    assert "workers = 3 " in printed
+    assert 'data_dir = "/data" ' in printed
     assert len(cluster.nodes) == 3
 
 

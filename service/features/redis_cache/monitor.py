@@ -58,7 +58,7 @@ class Monitor:
         except Exception as error:  # noqa: BLE001 - keep monitoring after any error
             if not isinstance(error, redis.ResponseError):
                 self._handled_purge = None  # Redis may restart with a dump from before the purge
-            state = "not found" if self._has_never_resolved(error) else "failing"
+            state = "not found" if self._was_never_found(error) else "failing"
             report = CacheReport(state, self._entries.explain(error))
         if report == self.report:
             return
@@ -66,7 +66,7 @@ class Monitor:
         if report.state == "working":
             log.info("Redis cache connected")
         elif report.state == "not found":
-            log.info("running without the optional Redis cache until its hostname resolves")
+            log.info("running without the optional Redis cache, which wasn't found")
         else:
             log.warning("Redis cache unavailable: %s", report.cause)
 
@@ -82,10 +82,10 @@ class Monitor:
         cause = f"Redis takes more than {self._timeout_ms} ms to respond (KVORUM_CACHE_TIMEOUT_MS)"
         return CacheReport("failing", cause)
 
-    def _has_never_resolved(self, error: Exception) -> bool:
-        """Return whether the Redis hostname has failed to resolve ever since startup.
+    def _was_never_found(self, error: Exception) -> bool:
+        """Return whether the Redis hostname or Unix socket has been missing ever since startup.
 
         This is expected with Docker Compose, which sets the URL even if Redis isn't enabled.
         """
-        never_resolved = self.report is None or self.report.state == "not found"
-        return never_resolved and isinstance(error.__context__, socket.gaierror)
+        never_found = self.report is None or self.report.state == "not found"
+        return never_found and isinstance(error.__context__, socket.gaierror | FileNotFoundError)

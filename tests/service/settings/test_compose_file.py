@@ -1,29 +1,47 @@
-"""The Compose file either passes each node setting to the containers or rejects it."""
+"""Checks of the Compose files that don't need Docker."""
 
 import re
+import tomllib
 from pathlib import Path
 
 import yaml
 
 from service.settings import SETTINGS
-from tests.tools.pages.settings import variables
+from tests.tools.pages.settings import FIXED_IN_COMPOSE, variables
 
 COMPOSE_FILE = Path(__file__).parents[3] / "docker-compose.yml"
-REFUSED = "KVORUM_SETTING_THAT_COMPOSE_SETS_ITSELF"
 
 
 def test_compose_file_passes_the_settings_variables_to_every_node() -> None:
     """Silently ignoring a variable such as KVORUM_ACL_ENABLED would be a security hole."""
     services = yaml.safe_load(COMPOSE_FILE.read_text())["services"]
     for node in (services[name] for name in services if name.startswith("node")):
-        listed = (COMPOSE_FILE.parent / node["env_file"]).read_text()
-        assert listed == variables(), "run `make docs`"
-        assert {row.variable for row in SETTINGS} <= set(listed.splitlines())
-        assert {f"{row.variable}_FILE" for row in SETTINGS if row.secret} <= set(listed.split())
-        assert {"HTTPS_PROXY", "NO_PROXY"} <= set(listed.splitlines())
-        environment = node["environment"]
-        refused = set(re.findall(r"\$\{(\w+):-\}", environment.pop(REFUSED)))
-        assert refused == {name for name, value in environment.items() if name not in value}
+        text = (COMPOSE_FILE.parent / node["extends"]["file"]).read_text()
+        assert text == variables(), "run `make docs`"
+        listed = set(yaml.safe_load(text)["services"][node["extends"]["service"]]["environment"])
+        assert {row.name for row in SETTINGS if row.variable not in listed} == set(FIXED_IN_COMPOSE)
+        assert {f"{row.variable}_FILE" for row in SETTINGS if row.secret} <= listed
+        assert {"HTTPS_PROXY", "NO_PROXY"} <= listed
+        # Listing a variable without a value would remove the image's default.
+        dockerfile = (COMPOSE_FILE.parent / "docker/Dockerfile").read_text()
+        assert listed.isdisjoint(re.findall(r"KVORUM_\w+", dockerfile))
+
+
+def test_the_image_tag_changes_with_every_release() -> None:
+    """Compose only builds a missing image, so a reused tag would keep the old release running."""
+    top = COMPOSE_FILE.parent
+    version = tomllib.loads((top / "service/pyproject.toml").read_text())["project"]["version"]
+    for file in (COMPOSE_FILE, top / ".env.example", *top.glob("examples/**/compose.yml")):
+        tags = re.findall(r"NODE_IMAGE(?::-|=)([\w:.-]+)", file.read_text())
+        assert tags == [f"kvorum:{version}-local"], file
+
+
+def test_only_the_nodes_can_reach_redis() -> None:
+    """Any local user can connect to a container's IP address, even without a published port."""
+    services = yaml.safe_load(COMPOSE_FILE.read_text())["services"]
+    assert services["redis"]["network_mode"] == "none"
+    mounting = {name for name in services if "redis-socket:" in str(services[name]["volumes"])}
+    assert mounting == {"redis", *(name for name in services if name.startswith("node"))}
 
 
 def test_compose_services_start_without_waiting_for_health_checks() -> None:
@@ -45,8 +63,8 @@ def test_secrets_come_from_files() -> None:
     for name in (name for name in services if name.startswith("node")):
         node = added["services"][name]
         environment = services[name]["environment"] | node["environment"]
-        for setting in ("acl_initial_management", "redis_url"):
-            assert environment[f"KVORUM_{setting.upper()}"] == ""
-            assert environment[f"KVORUM_{setting.upper()}_FILE"] == f"/run/secrets/{setting}"
-            assert setting in node["secrets"]
-            assert setting in added["secrets"]
+        secret = "acl_initial_management"
+        assert environment["KVORUM_ACL_INITIAL_MANAGEMENT"] == ""
+        assert environment["KVORUM_ACL_INITIAL_MANAGEMENT_FILE"] == f"/run/secrets/{secret}"
+        assert secret in node["secrets"]
+        assert secret in added["secrets"]

@@ -14,7 +14,7 @@ def main() -> None:
     for path, text in {
         TOP / "docs/reference/configuration.md": settings.reference(),
         TOP / "docs/reference/metrics.md": metrics.page(),
-        TOP / "docker/settings.env": settings.variables(),
+        TOP / "docker/settings.yml": settings.variables(),
         library.PAGE: library.render(),
     }.items():
         path.write_text(text, encoding="utf-8")
