@@ -68,7 +68,7 @@ def test_supervisor_uses_the_settings_that_the_agent_reloaded(start_node: Start)
     node.send(signal.SIGTERM)
     assert node.wait_code() == 1
     after = [json.loads(line) for line in node.log.splitlines()]
-    assert [line["msg"] for line in after if line["level"] != "info"] == [
+    assert [line["msg"] for line in after if line["level"] not in ("debug", "info")] == [
         ("web server did not exit within 700 ms; killed web server and all remaining processes")
     ]
     assert not any("shutting down" in line["msg"] for line in after)
