@@ -24,6 +24,7 @@ tune_gc()
 settings = load(os.environ)
 client = AgentClient(settings.socket_path)
 app = create_app(client, Reader(settings.data_dir), settings, BLUEPRINTS)
+# Add your own Flask extensions, hooks, and app.wsgi_app middleware here.
 application = FastPath(app)
 client.start()
 for loop in services(app).loops:

@@ -90,14 +90,18 @@ class ReloadableSettings:
     """Holder for this process's current settings. Not thread-safe.
 
     :ivar current: the current settings. Read this only once per operation.
+    :ivar version: the number of times that the settings have changed.
     """
 
     def __init__(self, settings: Settings) -> None:
         self.current = settings
+        self.version = 0
 
     def swap(self, settings: Settings) -> None:
         """Replace the current settings and apply the new log level."""
         previous, self.current = self.current, settings
+        if previous != settings:
+            self.version += 1
         if previous.log_level != settings.log_level:
             logs.set_level(settings.log_level)
 

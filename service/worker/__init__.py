@@ -1,5 +1,6 @@
-"""An HTTP/1.1 server that runs as a Gunicorn worker and can serve any WSGI application.
+"""An HTTP/1.1 server that runs as a Gunicorn worker.
 
+* :mod:`~service.worker.application` defines what the server needs from the WSGI application.
 * :mod:`~service.worker.gunicorn_worker` defines the worker class, and :mod:`~service.worker.drain`
   shuts it down gracefully.
 * :mod:`~service.worker.connection` serves one client, building on :mod:`~service.worker.channel`

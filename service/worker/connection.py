@@ -6,16 +6,6 @@ connection's greenlet. A request's *head* is its request line and headers.
 
 After rejecting an invalid request, the server briefly discards input before closing the connection.
 Otherwise, the client could hit a write error before it reads the response.
-
-An application can bypass WSGI by defining two optional methods:
-
-* ``lookup_cached(head)`` receives the raw head before parsing. If it returns an
-  :class:`~service.worker.response.EncodedResponse`, that response is sent. Any other result is
-  passed to ``fast`` as ``cache_lookup``.
-* ``fast(method, target, variables, body, cache_lookup)`` receives WSGI-style headers and the
-  complete body. It returns an ``EncodedResponse``, or None to fall back to WSGI, and can use
-  ``cache_lookup`` to cache the response. ``cache_lookup`` is None if the response mustn't be cached
-  because the request has a body or closes the connection.
 """
 
 import io
@@ -111,8 +101,8 @@ class Connection(FastPathChannel):
         """
         if self.state is not HANDLING:
             super().drop()
-        elif on_disconnect := getattr(self._context.application, "on_disconnect", None):
-            on_disconnect(self.greenlet)
+        else:
+            self._context.application.on_disconnect(self.greenlet)
 
     def close_after_response(self, *, reject: bool) -> None:
         """Close the connection after its next response.
@@ -122,7 +112,7 @@ class Connection(FastPathChannel):
         """
 
         def admit(head: bytes) -> None:
-            if reject and not self._context.is_essential(head):
+            if reject and not self._context.application.is_essential(head):
                 raise HttpParseError(
                     HTTPStatus.TOO_MANY_REQUESTS, "the client has too many connections"
                 )
@@ -202,9 +192,9 @@ class Connection(FastPathChannel):
         cache_lookup, self._cache_lookup = self._cache_lookup, None
         if context.admit is not None:
             context.admit(raw_head)
-        if cache_lookup is None and context.lookup_cached is not None:
+        if cache_lookup is None:
             try:
-                cache_lookup = context.lookup_cached(raw_head)
+                cache_lookup = context.application.lookup_cached(raw_head)
             except Exception:
                 log.exception("a request failed")
                 return self._send_last(FAILED)
@@ -220,7 +210,7 @@ class Connection(FastPathChannel):
         if log.isEnabledFor(logging.DEBUG):
             _log_request(head.method, head.target)
         body = self._request_body(head)
-        if isinstance(body, bytes) and context.fast is not None and head.method != "HEAD":
+        if isinstance(body, bytes) and head.method != "HEAD":
             handled = self._handle_fast(
                 head, body, cache_lookup if head.is_bodyless_keep_alive else None
             )
@@ -235,9 +225,9 @@ class Connection(FastPathChannel):
         """
         context = self._context
         try:
-            response = context.fast(
+            response = context.application.fast(
                 head.method, head.target, head.fields.variables, body, cache_lookup
-            )  # type: ignore[misc]  # the caller has checked that fast exists
+            )
             if response is None:
                 return None
             keep_alive = head.keep_alive and not self._context.is_last()

@@ -37,6 +37,7 @@ from gevent.server import StreamServer
 from gunicorn.workers.ggevent import GeventWorker
 
 from service.certificates.files import TlsFiles
+from service.worker.application import WorkerApplication
 from service.worker.certificate import Certificate
 
 log = logging.getLogger(__name__)
@@ -181,18 +182,12 @@ class Listener(StreamServer):
 class DrainingWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no types
     """A Gunicorn worker that drains its connections before exiting.
 
-    The application can define these optional hooks:
-
-    * ``release()`` makes current and future blocking queries return immediately.
-    * ``abandon()`` responds to all remaining requests.
-    * ``stopping`` is true if the whole node is shutting down, rather than just this worker.
-    * ``leaving`` is true if the node is about to be removed from the cluster.
-
     :ivar open: the number of open connections.
     :ivar https_files: the TLS files. If set, the last listening socket serves HTTPS.
     :ivar https: the loaded certificate, or None before :meth:`run` or without HTTPS.
     """
 
+    wsgi: WorkerApplication
     https_files: TlsFiles | None = None
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -214,7 +209,7 @@ class DrainingWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no typ
                 sock, handle=partial(self.handle, sock), spawn=Pool(self.connection_limit())
             )
             listener.exhausted = self.free_descriptors
-            listener.is_shared = lambda: not getattr(self.wsgi, "stopping", False)
+            listener.is_shared = lambda: not self.wsgi.stopping
             # Accepting one connection at a time spreads them evenly across workers.
             listener.max_accept = 1 if self.cfg.workers > 1 else listener.max_accept
             listener.start()
@@ -248,7 +243,7 @@ class DrainingWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no typ
         This applies during shutdown, once the listeners have closed. It also applies before the
         node is removed, because load balancers only reroute new connections.
         """
-        return self._has_closed_listeners or getattr(self.wsgi, "leaving", False)
+        return self._has_closed_listeners or self.wsgi.leaving
 
     def close_idle(self) -> None:
         """Stop reading from idle connections, but serve requests that have already arrived."""
@@ -266,13 +261,13 @@ class DrainingWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no typ
         for listener in listeners:
             listener.close()
         self._has_closed_listeners = True
-        getattr(self.wsgi, "release", _noop)()
+        self.wsgi.release()
         while self.open and time.monotonic() < started_at + DRAIN_TIMEOUT_SECONDS:
             if time.monotonic() >= started_at + IDLE_SECONDS:
                 self.close_idle()
             self._pause()
         if self.open:
-            getattr(self.wsgi, "abandon", _noop)()
+            self.wsgi.abandon()
         while self.open and time.monotonic() < started_at + DRAIN_TIMEOUT_SECONDS + FLUSH_SECONDS:
             self._pause()
         if self.open:
@@ -281,7 +276,3 @@ class DrainingWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no typ
     def _pause(self) -> None:
         self.notify()
         gevent.sleep(_POLL_SECONDS)
-
-
-def _noop() -> None:
-    """Do nothing. This is the default for the optional ``release`` and ``abandon`` hooks."""

@@ -3,14 +3,9 @@
 This is purely an optimization, which saves two to four greenlet switches per request (see
 docs/internals/processes.md).
 
-When data arrives on an idle connection, it's passed to the application's optional
-``handle_raw(data, caller)`` method. That method must not block, and only accepts data that is
-exactly one HTTP/1.1 keep-alive request. It returns one of the following:
-
-* An :class:`~service.worker.response.EncodedResponse`, which is sent immediately.
-* :data:`PENDING`, if it will respond through :meth:`Caller.defer`.
-* Anything else to decline, in which case the connection's greenlet serves the request. A value
-  other than None is used as the result of ``lookup_cached`` (see :mod:`service.worker.connection`).
+When data arrives on an idle connection, it's passed to
+:meth:`~service.worker.application.WorkerApplication.handle_raw`. If that method declines, the
+connection's greenlet serves the request.
 
 The greenlet also handles anything that can block, such as flushing to a slow client or closing the
 connection. The fast path is disabled under overload and with debug logging.
@@ -20,11 +15,12 @@ import logging
 from collections.abc import Callable
 from functools import partial
 from time import monotonic
-from typing import Any, Protocol
+from typing import Any
 
 from gevent import getcurrent
 
 from service.process.logs import LOG_RATE_LIMIT
+from service.worker.application import PENDING
 from service.worker.buffers import COPIES, SMALL_BYTES
 from service.worker.channel import HANDLING, HEAD_BYTES, IDLE, Channel
 from service.worker.response import FAILED, EncodedResponse
@@ -33,7 +29,6 @@ from service.worker.shared import WorkerContext
 log = logging.getLogger(__name__)
 log.addFilter(LOG_RATE_LIMIT)
 
-PENDING = object()
 SHORT_BYTES = SMALL_BYTES // COPIES
 """Requests up to this size don't count against the worker's buffer limit."""
 
@@ -42,28 +37,6 @@ Step = Callable[[], bytes | None]
 
 It returns request data, None to wait for the next request, or ``b""`` to close the connection.
 """
-
-
-class Caller(Protocol):
-    """The connection interface passed to the application's ``handle_raw`` method.
-
-    :ivar since: the monotonic time when the request arrived.
-    """
-
-    since: float
-
-    @property
-    def client(self) -> str:
-        """The client's IP address."""
-
-    def defer(self, make_response: Callable[[Any], Any]) -> Callable[[Any], None]:
-        """Return a non-blocking callback that completes a pending request.
-
-        Call it exactly once, after ``handle_raw`` has returned.
-
-        :param make_response: converts the callback's argument to a response. If it returns anything
-            else, the request is retried on the normal path, so it must not have had side effects.
-        """
 
 
 class FastPathChannel(Channel):
@@ -79,7 +52,7 @@ class FastPathChannel(Channel):
         self._step: Step | None = None
 
     def defer(self, make_response: Callable[[Any], Any]) -> Callable[[Any], None]:
-        """Implement :meth:`Caller.defer`."""
+        """Implement :meth:`service.worker.application.Caller.defer`."""
         return partial(self._run_handler, make_response)
 
     # -- in the greenlet --
@@ -110,7 +83,6 @@ class FastPathChannel(Channel):
         if (
             self.state is not IDLE
             or self._abort_status
-            or context.handle_raw is None
             or context.admit is not None
             or log.isEnabledFor(logging.DEBUG)
         ):
@@ -127,7 +99,7 @@ class FastPathChannel(Channel):
             self._request = data
             self.state, self.since = HANDLING, monotonic()
             if len(data) <= SHORT_BYTES or self._hold(COPIES * len(data)):
-                self._run_handler(context.handle_raw, data, self)
+                self._run_handler(context.application.handle_raw, data, self)
             else:
                 self._run_handler(lambda: None)  # the greenlet rejects the request
 

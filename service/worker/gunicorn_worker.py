@@ -10,6 +10,7 @@ from typing import Any
 import gevent
 from gunicorn.http.wsgi import base_environ
 
+from service.worker.application import WorkerApplication
 from service.worker.buffers import Buffers
 from service.worker.channel import State
 from service.worker.connection import Connection
@@ -32,6 +33,16 @@ _TCP_NOTSENT_LOWAT = 25  # from linux/tcp.h; some builds of Python, such as cond
 class Worker(DrainingWorker):
     """A Gunicorn worker that uses this package's HTTP server."""
 
+    def load_wsgi(self) -> None:
+        """Import the application, and check that no middleware hides its shutdown hooks."""
+        super().load_wsgi()
+        application: object = self.wsgi
+        if not isinstance(application, WorkerApplication):
+            raise TypeError(
+                f"expected a WorkerApplication, got {application!r}; to add middleware, wrap the"
+                " Flask application's wsgi_app instead"
+            )
+
     def run(self) -> None:
         """Serve clients until SIGTERM."""
         self._timeouts = ConnectionTimeouts(self.wsgi, int(self.worker_connections))
@@ -42,7 +53,7 @@ class Worker(DrainingWorker):
             environ=environ,
             is_last=self.is_last,
             finished=self._timeouts.finished,
-            buffers=Buffers(getattr(self.wsgi, "directory", None)),
+            buffers=Buffers(self.wsgi.directory),
         )
         for sock in self.sockets:  # the connections inherit the option
             sock.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)

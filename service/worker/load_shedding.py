@@ -87,7 +87,7 @@ class LoadShedder:
         return None
 
     def _record_activity(self, head: bytes) -> None:
-        if not self._context.is_essential(head):
+        if not self._context.application.is_essential(head):
             self._last_request_at[greenlet_client(gevent.getcurrent())] = time.monotonic()
 
     def _has_other_active_clients(self, client: str) -> bool:
@@ -108,7 +108,7 @@ class LoadShedder:
         bytes_by_method: Counter[bytes] = Counter()
 
         def is_exempt(head: bytes) -> bool:
-            if not self._context.is_essential(head):
+            if not self._context.application.is_essential(head):
                 return False
             method = head[: head.find(b" ")]
             size = max(len(head), ESSENTIAL_BYTES_MIN)

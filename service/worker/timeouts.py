@@ -2,7 +2,7 @@
 
 Instead of setting a timer per request, the worker scans all connections once per second. When a
 request has been running for over a second, its socket is registered with epoll, and a disconnect
-triggers the application's optional ``on_disconnect(greenlet)`` method. The socket stays registered
+triggers the application's ``on_disconnect(greenlet)`` method. The socket stays registered
 after the response, because a write that wakes thousands of blocking queries would otherwise cost an
 extra system call for each.
 
@@ -24,6 +24,7 @@ from typing import Any
 import gevent
 
 from service.process.gc_tuning import return_free_memory
+from service.worker.application import WorkerApplication
 from service.worker.channel import State
 from service.worker.connection import Connection
 from service.worker.shared import greenlet_client
@@ -57,12 +58,12 @@ class ConnectionTimeouts:
     :param limit: the maximum number of connections.
     """
 
-    def __init__(self, application: Any, limit: float = math.inf) -> None:
+    def __init__(self, application: WorkerApplication, limit: float = math.inf) -> None:
         self._limit = limit
         self.connections: set[Connection] = set()
         self._evicted: dict[Connection, float] = {}  # when each was chosen for eviction
         self._warned_at = -math.inf
-        self._on_disconnect = getattr(application, "on_disconnect", None)
+        self._on_disconnect = application.on_disconnect
         self._watched: dict[int, Connection] = {}
         self._epoll = epoll()
         self._epoll_watcher: Any = gevent.get_hub().loop.io(self._epoll.fileno(), _READ)
@@ -90,11 +91,7 @@ class ConnectionTimeouts:
                 continue
             inactive_seconds = now - connection.since
             if connection.state is State.HANDLING:
-                if (
-                    inactive_seconds >= CHECK_INTERVAL_SECONDS
-                    and not connection.watched
-                    and self._on_disconnect is not None
-                ):
+                if inactive_seconds >= CHECK_INTERVAL_SECONDS and not connection.watched:
                     self._watch_disconnect(connection)
                 if connection in self._evicted:
                     self._interrupt_request(connection)
@@ -169,7 +166,7 @@ class ConnectionTimeouts:
 
     def _interrupt_request(self, connection: Connection) -> None:
         """Make the application respond immediately if the connection's request is blocked."""
-        if connection.state is State.HANDLING and self._on_disconnect is not None:
+        if connection.state is State.HANDLING:
             self._on_disconnect(connection.greenlet)
 
     def _watch_disconnect(self, connection: Connection) -> None:

@@ -86,7 +86,7 @@ class NativeView:
 
     def __init__(self, view: Callable[..., Any], any_datacenter: bool) -> None:
         update_wrapper(self, view)
-        self._view = view
+        self.view = view
         self._any_datacenter = any_datacenter
         self.signature = inspect.signature(view)
         # Probes and scrapers may send any parameters, so Consul's rules don't apply to them.
@@ -106,7 +106,7 @@ class NativeView:
         if not self._any_datacenter:
             services().access.check_datacenter(params)
         with ExitStack() as stack:
-            result = self._view(**variables, **self._arguments(params, stack))
+            result = self.view(**variables, **self._arguments(params, stack))
         if isinstance(result, tuple):
             return result
         encoded = result if isinstance(result, JsonResponse) else JsonResponse(result)
@@ -141,7 +141,7 @@ class NativeBlueprint(Blueprint):
         super().__init__(module.replace(".", "_"), module)
         self._any_datacenter = any_datacenter
         for kind in (ApiError, BackendError):
-            self.register_error_handler(kind, _handle_error)
+            self.register_error_handler(kind, handle_problem)
 
     def route(self, rule: str, **options: Any) -> Callable[[Any], Any]:
         """Decorate a view. Flask's ``get``, ``put``, ``post`` and ``delete`` call this method."""
@@ -149,5 +149,6 @@ class NativeBlueprint(Blueprint):
         return lambda view: add(NativeView(view, self._any_datacenter))
 
 
-def _handle_error(error: ApiError | BackendError) -> ResponseTuple:
+def handle_problem(error: ApiError | BackendError) -> ResponseTuple:
+    """Convert a native view's error to an RFC 9457 response."""
     return problem_response(error, request.method, request.environ)

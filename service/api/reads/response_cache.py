@@ -27,7 +27,7 @@ from service.ipc.client import AgentClient
 from service.ipc.protocol import BarrierPassed
 from service.ipc.shared_memory import slot_for_key
 from service.ipc.watermarks import Watermarks, for_key
-from service.worker.fast_path import PENDING, Caller
+from service.worker.application import PENDING, Caller
 from service.worker.response import EncodedResponse
 
 BYTES_MAX = 16 * 1024 * 1024
@@ -35,7 +35,7 @@ BYTES_MAX = 16 * 1024 * 1024
 RESPONSE_BYTES_MAX = 1024 * 1024
 ENTRY_BYTES = 512
 """The estimated memory overhead of each entry."""
-CLIENTS_MAX = 64
+CLIENTS_MAX = 16_384
 """How many distinct sets of request headers to remember.
 
 A response is only cached once its request headers have been seen twice, since requests with unique
@@ -130,7 +130,7 @@ class Filler(Protocol):
 class ResponseCache:
     """A worker's response cache. Not thread-safe.
 
-    The cache is cleared whenever the *epoch* changes. That happens when the ACL settings change,
+    The cache is cleared whenever the *epoch* changes. That happens when any setting changes,
     and when the agent connection drops, since a restarted agent may have replaced a corrupt
     database.
     """
@@ -148,7 +148,7 @@ class ResponseCache:
         self._requests = requests
         self._epoch = 0
         self._by_head: dict[bytes, Entry] = {}
-        self._clients: dict[int, Mapping[str, str]] = {}
+        self._clients: set[int] = set()
         self._bytes = 0
 
     def find(self, head: bytes, epoch: int) -> EncodedResponse | CacheDependencies:
@@ -179,7 +179,7 @@ class ResponseCache:
     def handle_raw(self, data: bytes, epoch: int, caller: Caller) -> object:
         """Try to serve a raw GET request directly on the event loop, without blocking.
 
-        :mod:`service.worker.fast_path` lists the possible results.
+        See ``WorkerApplication.handle_raw`` for the possible results.
         """
         # The cache key omits the blank line that ends the headers.
         head = data[:-4]
@@ -297,8 +297,7 @@ class ResponseCache:
         It must be small enough, depend only on the state, belong to the current epoch, and have
         request headers that were seen before.
 
-        :param variables: the request headers. The web server reuses one object for identical
-            headers, so they're compared by identity.
+        :param variables: the request headers.
         """
         if (
             not dependencies.as_of
@@ -306,10 +305,11 @@ class ResponseCache:
             or response.spool is not None
         ):
             return
-        if self._clients.get(id(variables)) is not variables:
+        client = hash(dependencies.head.partition(b"\r\n")[2])
+        if client not in self._clients:
             if len(self._clients) >= CLIENTS_MAX:
                 self._clients.clear()
-            self._clients[id(variables)] = variables
+            self._clients.add(client)
             return
         match = None if dependencies.freshness.fresh else _ANY_CONTACT.search(response.lines)
         entry = Entry(

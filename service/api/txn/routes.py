@@ -15,5 +15,8 @@ blueprint = Blueprint("txn", __name__)
 @permission(checked_in_view("Each operation requires permission on its key."))
 @documented(openapi.RUN_TRANSACTION)
 def transaction() -> LongResponse:
-    """Run several key operations atomically."""
+    """Run several key operations atomically.
+
+    The fast path bypasses this view, so add new checks to ``Transactions.put``.
+    """
     return services().txn.put(request.environ)

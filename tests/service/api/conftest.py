@@ -1,13 +1,13 @@
 """Fixtures for the HTTP API tests."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
 
 
-@pytest.fixture(params=["fast", "flask"])
+@pytest.fixture(params=["server", "flask"])
 def call(request: pytest.FixtureRequest, worker: Any) -> Callable[..., Any]:
-    """Return a request function, parametrized over the fast path and plain Flask."""
-    app = worker.fast if request.param == "fast" else worker.app
-    return lambda *arguments, **headers: worker.call(*arguments, app=app, **headers)
+    """Return a request function, parametrized over the real HTTP server and plain Flask."""
+    return partial(worker.call, app=worker.app if request.param == "flask" else None)

@@ -7,6 +7,7 @@ import socket
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from copy import copy
 from random import Random
 from typing import Any
 
@@ -44,10 +45,10 @@ class Client:
     """
 
     def __init__(self, worker: Any, stack: ExitStack) -> None:
-        self.server = KvorumServer(worker.fast)
+        self.server = KvorumServer(copy(worker.fast))
         self.normal = 0
-        self.server.service.fast = self._counting(worker.fast.fast)
-        self.server.service.lookup_cached = self._counting(worker.fast.lookup_cached)
+        self.server.service.application.fast = self._counting(worker.fast.fast)
+        self.server.service.application.lookup_cached = self._counting(worker.fast.lookup_cached)
         self.sock = stack.enter_context(connected(self.server.serve))
         self._stream = stack.enter_context(self.sock.makefile("rb"))
 
@@ -115,10 +116,10 @@ def release(worker: Any, number: int) -> None:
 def both_paths(worker: Any, request: bytes) -> list[tuple[bytes, list[Any]]]:
     """Return the responses and the commands, with the fast path and without it."""
     found = []
-    for take in (worker.fast.handle_raw, None):
-        server = KvorumServer(worker.fast)
+    for take in (worker.fast.handle_raw, lambda *_: None):
+        server = KvorumServer(copy(worker.fast))
         commands = []
-        server.service.handle_raw = take
+        server.service.application.handle_raw = take
         worker.agent.on_command = commands.append
         found.append((NUMBERS.sub(b"", exchange(server, [request])), commands))
     return found
@@ -195,7 +196,7 @@ def test_a_write_is_answered_with_the_agents_result(worker: Any, client: Client)
     release(worker, number)
     short = client.response()
     assert client.normal == 0
-    client.server.service.handle_raw = None
+    client.server.service.application.handle_raw = lambda *_: None
     release(worker, held(worker, client))
     assert client.response() == short
     assert worker.app.extensions["kvorum"].requests.counts == {("PUT", 200): 2}

@@ -323,3 +323,24 @@ def test_memory_limit_counts_request_headers_too(monkeypatch: pytest.MonkeyPatch
         tracemalloc.stop()
     assert len(cache._by_head) == 500
     assert size < 1.5 * cache._bytes
+
+
+def test_raw_reads_are_cached_when_many_clients_take_turns(worker: Any, reads: list[bytes]) -> None:
+    worker.put("a")
+    for _ in range(3):
+        reads.clear()
+        for number in range(100):
+            worker.call("GET", "/v1/kv/a?raw", X_Consul_Token=str(number))
+    assert not reads
+
+
+def test_reloading_a_setting_clears_the_cache(worker: Any, reads: list[bytes]) -> None:
+    """A check in ``KeyValue.check_read`` may depend on the setting."""
+    worker.put("a")
+    for _ in range(3):
+        get(worker)
+    reads.clear()
+    worker.agent.configure(kv_value_bytes_max=2000)
+    worker.client.barrier()
+    get(worker)
+    assert reads == [b"a"]

@@ -10,6 +10,8 @@ import pytest
 from gunicorn.config import Config
 
 from service.supervisor.web_startup import NodeWorker, bind_ports
+from service.worker.application import WorkerApplication
+from service.worker.gunicorn_worker import Worker
 
 
 @pytest.fixture
@@ -20,6 +22,7 @@ def starting(tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch) -> Iter
     server = Mock(cfg=config)
     bind_ports(server)
     worker = NodeWorker(1, 1, server.LISTENERS, Mock(), 15, config, server.log)
+    worker.app.wsgi.return_value = WorkerApplication(Mock())
     monkeypatch.chdir(tmp_path)  # the absolute path may be too long for a Unix socket
     worker.agent_socket = Path("agent.sock")
     yield worker
@@ -60,3 +63,9 @@ def test_replacement_worker_does_not_wait_for_the_agent(starting: Any) -> None:
     starting.notify = Mock(side_effect=AssertionError("the worker is waiting"))
     starting.load_wsgi()
     starting.app.wsgi.assert_called_once()
+
+
+def test_middleware_that_hides_the_shutdown_hooks_is_rejected(starting: Any) -> None:
+    starting.app.wsgi.return_value = lambda _environ, _start_response: []
+    with pytest.raises(TypeError, match="wrap the Flask application's wsgi_app"):
+        Worker.load_wsgi(starting)

@@ -14,6 +14,7 @@ from service.api.access import read_body
 from service.api.http.errors import ApiError
 from service.api.http.responses import respond
 from service.worker import buffers, spool
+from service.worker.application import WorkerApplication
 from service.worker.connection import Connection
 from service.worker.response import EncodedResponse
 from service.worker.shared import WorkerContext
@@ -29,10 +30,11 @@ GET = b"GET %b HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
 COOKIE = b"GET /wait HTTP/1.1\r\nHost: x\r\nConnection: close\r\nCookie: " + b"c" * 60 * KIB
 
 
-class Application:
+class Application(WorkerApplication):
     """Reads a body, returns a long response, or waits like a blocking query."""
 
     def __init__(self, directory: Path) -> None:
+        super().__init__(self._serve)
         self.waiting: dict[Any, gevent.event.Event] = {}
         self.shared = Spool(directory)
         self.shared.write(LONG)
@@ -49,7 +51,7 @@ class Application:
         if greenlet in self.waiting:
             self.waiting.pop(greenlet).set()
 
-    def __call__(self, environ: dict[str, Any], start_response: Any) -> Any:
+    def _serve(self, environ: dict[str, Any], start_response: Any) -> Any:
         """Return the length of the body, or a stream."""
         if environ["PATH_INFO"] == "/stream":
             start_response("200 OK", [])

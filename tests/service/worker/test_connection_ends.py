@@ -157,9 +157,12 @@ def test_connection_is_reused_after_a_long_request() -> None:
     """The connection stays registered, which saves a system call per response."""
     watched = Watched(Application())
     gate = gevent.event.Event()
-    plain = watched.service.fast
+    plain = watched.service.application.fast
     assert plain is not None
-    watched.service.fast = lambda *given: (gate.wait(WAIT_TIMEOUT_SECONDS), plain(*given))[1]
+    watched.service.application.fast = lambda *given: (
+        gate.wait(WAIT_TIMEOUT_SECONDS),
+        plain(*given),
+    )[1]
     watched.watch.start()
     with closing(watched.watch), connected(watched.serve) as client:
         client.sendall(GET)
@@ -182,9 +185,12 @@ def test_pipelined_request_is_not_read_before_its_turn(monkeypatch: pytest.Monke
     )
     watched = Watched(Application())
     gate = gevent.event.Event()
-    plain = watched.service.fast
+    plain = watched.service.application.fast
     assert plain is not None
-    watched.service.fast = lambda *given: (gate.wait(WAIT_TIMEOUT_SECONDS), plain(*given))[1]
+    watched.service.application.fast = lambda *given: (
+        gate.wait(WAIT_TIMEOUT_SECONDS),
+        plain(*given),
+    )[1]
     with connected(watched.serve) as client:
         client.sendall(GET)
         watched.until(State.HANDLING)
@@ -245,9 +251,9 @@ def test_active_request_is_not_closed_as_idle() -> None:
     for sent in (b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\na", GET):
         own = KvorumServer(Application())
         gate = gevent.event.Event()
-        plain = own.service.fast
+        plain = own.service.application.fast
         assert plain is not None
-        own.service.fast = lambda *given, gate=gate, plain=plain: (
+        own.service.application.fast = lambda *given, gate=gate, plain=plain: (
             gate.wait(WAIT_TIMEOUT_SECONDS),
             plain(*given),
         )[1]

@@ -85,7 +85,7 @@ def test_fast_path_works_over_tls(
     caplog.set_level("INFO", "service.worker")
     response = EncodedResponse("200 OK", [("Content-Length", str(size))], b"v" * size)
     own = KvorumServer(Application())
-    own.service.handle_raw = lambda data, _: response if data == GET else None
+    own.service.application.handle_raw = lambda data, _: response if data == GET else None
     length = len(response.to_bytes(own.service.date, 1, keep_alive=True))
     certificate = Certificate(files, gevent.ssl.SSLContext)
     with (
@@ -104,7 +104,7 @@ def test_a_request_without_tls_gets_a_response(files: TlsFiles, take: Any) -> No
     """The client gets an HTTP error instead of a dropped connection."""
     certificate = Certificate(files, gevent.ssl.SSLContext)
     own = KvorumServer(Application())
-    own.service.handle_raw = take
+    own.service.application.handle_raw = take
     with connected(lambda sock: own.serve(TlsSocket(certificate.wrap_socket(sock)))) as client:
         client.sendall(GET)
         assert receive_all(client).startswith(b"HTTP/1.1 400 Bad Request")

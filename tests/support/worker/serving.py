@@ -15,6 +15,7 @@ import gevent.socket
 from gunicorn.config import Config
 
 from kvorum.serving.parser import FIELDS_BYTES_MAX
+from service.worker.application import WorkerApplication
 from service.worker.connection import Connection
 from service.worker.response import EncodedResponse
 from service.worker.shared import WorkerContext
@@ -36,7 +37,7 @@ class RecordedRequest(NamedTuple):
     body: bytes | None
 
 
-class Application:
+class Application(WorkerApplication):
     """A WSGI and fast-path application that records each request and echoes a summary.
 
     The path selects the type of response.
@@ -45,6 +46,7 @@ class Application:
     """
 
     def __init__(self) -> None:
+        super().__init__(self._echo)
         self.seen: list[RecordedRequest] = []
         self.connections: list[str] = []
         self.environs: list[dict[str, Any]] = []
@@ -68,7 +70,7 @@ class Application:
             payload,
         )
 
-    def __call__(self, environ: dict[str, Any], start_response: Any) -> Iterable[bytes]:
+    def _echo(self, environ: dict[str, Any], start_response: Any) -> Iterable[bytes]:
         """Handle a WSGI request."""
         self.environs.append(environ)
         path = environ["PATH_INFO"]
@@ -156,7 +158,9 @@ class KvorumServer:
     def __init__(self, application: Any) -> None:
         self.last = False
         self.connections: list[Connection] = []
-        environ = {"wsgi.multithread": True, "wsgi.errors": None}
+        environ = {"wsgi.multithread": True, "wsgi.errors": None, "wsgi.input_terminated": True}
+        if not isinstance(application, WorkerApplication):
+            application = WorkerApplication(application)
         self.service = WorkerContext(
             application=application, environ=environ, is_last=lambda: self.last
         )

@@ -68,6 +68,7 @@ def put_report(process: str, body: Annotated[Report, _BODY]) -> JsonResponse[Rec
 
     :param process: a random ID that the process generates at startup.
     """
+    # The fast path bypasses this view, so add new checks to _ReportHandler.store.
     return services().instance(_ReportHandler).store(process, body, request.environ)
 
 

@@ -59,6 +59,7 @@ def read_settings(
 
     :param at: read the keys as of this index or time.
     """
+    # The fast path bypasses this view, so add new checks to _read.
     return _read(services(), request.environ, params, prefix, at)
 
 
