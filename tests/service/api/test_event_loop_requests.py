@@ -303,6 +303,7 @@ def test_an_exception_ends_only_one_connection(
     """The connection to the agent survives."""
     monkeypatch.setattr(plain_writes, "write_result", None)
     assert b" 500 " in client.ask(put())
+    monkeypatch.undo()
     worker.put("b")
     assert worker.client.connection == 1
 

@@ -152,7 +152,7 @@ def test_second_concurrent_read_write_transaction_of_a_client_gets_429(
     for greenlet, client in zip(calls, "aab", strict=True):
         greenlet.client = client
         greenlet.start()
-    refused = calls[1].get()
+    refused = gevent.wait(calls[:2], count=1)[0].get()
     assert (refused.status, refused.headers["X-Kvorum-Outcome"]) == (429, "rejected")
     worker.until(lambda: sum(len(proposal.ids) for proposal in worker.agent.received(Propose)) == 2)
     gevent.killall(calls)

@@ -10,6 +10,7 @@ import gevent
 import gevent.socket
 import pytest
 
+from service.worker.application import WorkerApplication
 from service.worker.connection import Connection
 from service.worker.response import Date, EncodedResponse
 from tests.support.worker.serving import (
@@ -152,7 +153,9 @@ def test_application_error_gives_500_or_closes_the_connection(
     assert answer(early, GET + GET).endswith(
         b"\r\nConnection: close\r\nContent-Length: 57\r\n\r\n" + text
     )
-    assert answer(SimpleNamespace(fast=early), GET + GET).endswith(b"\r\n\r\n" + text)
+    broken_fast_path = WorkerApplication(wsgi("200 OK", [], []))
+    broken_fast_path.fast = early
+    assert answer(broken_fast_path, GET + GET).endswith(b"\r\n\r\n" + text)
     assert answer(lambda *_: [b""]).startswith(b"HTTP/1.1 500 ")
     assert answer(wsgi("200 OK", [], ["text"])).startswith(b"HTTP/1.1 500 ")
     assert answer(wsgi("200 OK", [("Content-Length", "9")], late), GET + GET).endswith(
