@@ -10,9 +10,9 @@ For ``?stale`` reads, the leader contact headers are refreshed on every hit.
 """
 
 import re
+import time
 from collections.abc import Mapping
 from functools import partial
-from time import monotonic, time_ns
 from typing import NamedTuple, Protocol
 
 from service.api.http.errors import backend_failure
@@ -165,7 +165,7 @@ class ResponseCache:
         entry = self._by_head.get(head)
         if entry is None:
             return CacheDependencies(head, epoch)
-        started = monotonic()
+        started = time.monotonic()
         try:
             required = self._required.known(entry.freshness, entry.slot)
             if required is None or (
@@ -245,7 +245,7 @@ class ResponseCache:
             expires_ns,
         )
         self._insert(head, entry)
-        self._requests.count("GET", OK, monotonic() - started)
+        self._requests.count("GET", OK, time.monotonic() - started)
         return response
 
     def _valid_until(self, entry: Entry) -> int:
@@ -267,10 +267,10 @@ class ResponseCache:
         """Return the cached response if it's still valid at index ``required``, or None."""
         if required > entry.as_of and required > self._valid_until(entry):
             return None
-        if entry.expires_ns and entry.expires_ns <= time_ns():
+        if entry.expires_ns and entry.expires_ns <= time.time_ns():
             return None
         self._requests.cache_hits += 1
-        self._requests.count("GET", entry.status, monotonic() - started)
+        self._requests.count("GET", entry.status, time.monotonic() - started)
         if not entry.contact:
             return entry.response
         known_leader, milliseconds = contact(self._backend)
@@ -280,7 +280,7 @@ class ResponseCache:
 
     def _failure(self, entry: Entry, error: BackendError, started: float) -> EncodedResponse:
         response = backend_failure(error, "GET")
-        self._requests.count("GET", response[1], monotonic() - started)
+        self._requests.count("GET", response[1], time.monotonic() - started)
         return EncodedResponse(
             *finalize_response({"HTTP_X_REQUEST_ID": entry.request_id}, response)
         )

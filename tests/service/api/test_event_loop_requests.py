@@ -435,5 +435,4 @@ def test_expiring_token_gets_cached_responses_until_its_expiry(
     assert client.warm(request).startswith(b"HTTP/1.1 200")
     later_ns = time.time_ns() + 3_601 * 10**9
     monkeypatch.setattr(time, "time_ns", lambda: later_ns)
-    monkeypatch.setattr("service.api.reads.response_cache.time_ns", time.time_ns)
     assert client.ask(request).startswith(b"HTTP/1.1 403")
