@@ -53,7 +53,7 @@ COLUMNS = "| Setting | Description |\n| --- | --- |\n"
 
 # Each section lists its settings as space-separated glob patterns.
 COMMON = {
-    "Node and network": "name data_dir api_bind peer_bind *_advertise datacenter workers",
+    "Node and network": "name data_dir api_bind peer_bind *_advertise datacenter workers fast_path",
     "Cluster membership": "initial_cluster discover expect join*",
     "TLS between nodes": "peer_tls*",
     "HTTPS": "api_tls_* api_http",
