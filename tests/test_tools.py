@@ -7,6 +7,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 import pytest
@@ -73,6 +74,7 @@ def test_each_test_belongs_to_one_stage() -> None:
         ("tests/raft/sim", set()),
         ("tests/service", set()),
         ("tests/service", {"processes"}),
+        ("tests/service/agent", set()),
         ("tests/processes", {"processes"}),
         ("tests/processes", {"processes", "smoke"}),
         ("tests/docker", set()),
@@ -129,6 +131,26 @@ def test_later_stages_still_run_after_a_failed_one(  # noqa: PLR0917  # paramete
     verdicts = [line.split()[1] for line in end.splitlines()[-3:]]
     assert verdicts == ["FAILED" if fails else "ok", "ok", verdict]
     assert ("one failed; last lines of" in end) == fails
+
+
+def test_background_stage_delays_no_other_stage_but_can_fail_the_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    later_stage_ran = threading.Event()
+
+    def run(stage: Stage, **_: bool) -> suite.Outcome:
+        if stage.background:
+            assert later_stage_ran.wait(60)
+            return suite.Outcome(stage, "FAILED", "")
+        later_stage_ran.set()
+        return suite.Outcome(stage, "ok", "")
+
+    monkeypatch.setattr(suite, "run", run)
+    monkeypatch.setattr(suite, "RESULTS", tmp_path)
+    monkeypatch.setattr(suite, "basic_stages", lambda **_: [])
+    monkeypatch.setattr(suite, "WITH_NODES", [Stage("one", "", "", background=True)])
+    monkeypatch.setattr(suite, "OTHERS", [Stage("two", "", "")])
+    assert suite.main(["--all"]) == 1
 
 
 @pytest.mark.parametrize(("unreleased", "expected"), [("", "older"), ("* A change.\n", "newer")])

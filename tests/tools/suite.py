@@ -31,6 +31,8 @@ TOP = Path(__file__).resolve().parents[2]
 RESULTS = TOP / "build" / "test-results"
 FAILURE_LINES = 120
 """How many lines of a failed stage's output are repeated at the end."""
+CONCURRENT_STAGES = 3
+"""Stages spend part of their time waiting, so it takes three to keep two cores busy."""
 
 
 def _docker_answers() -> bool:
@@ -57,7 +59,7 @@ class Stage:
 
     :ivar command: the arguments to ``python -m``.
     :ivar needs: a prerequisite from :data:`NEEDS`, if any.
-    :ivar background: whether to run at low CPU priority.
+    :ivar background: whether to run at low CPU priority, without delaying later stages.
     :ivar waits: whether the stage is mostly idle and can run alongside the others.
     :ivar full_form: whether the short form skips this stage unless it's requested by name.
     """
@@ -98,6 +100,7 @@ _CORE = "tests/raft/core tests/raft/scripts"
 _NOT_CORE = " ".join(f"--ignore={path}" for path in _CORE.split())
 _IN_PROCESS = "not processes and not docker and not kubernetes"
 _SIM = "tests/raft/sim"
+_AGENT = "tests/service/agent"
 _IN_FORM = by_form(full="", short=" and not full_form")
 _SHARED = "--dist=worksteal --numprocesses"
 _COVERAGE = "--cov=raft.core --cov-branch --cov-fail-under=100 --cov-report=term-missing"
@@ -131,6 +134,11 @@ WITH_NODES = [
         f" -m 'processes and not smoke and not docker{_IN_FORM}'",
     ),
     Stage(
+        "agents",
+        "in-process clusters, which mostly wait for timers",
+        f"pytest {_AGENT} -m 'slow and {_IN_PROCESS}{_IN_FORM}'",
+    ),
+    Stage(
         "sim",
         "Raft simulator and mutation tests",
         f"pytest {_SIM} --timeout=1200 -m 'slow and {_IN_PROCESS}{_IN_FORM}'",
@@ -150,7 +158,8 @@ OTHERS = [
     Stage(
         "slow",
         "slow randomized and large-data unit tests",
-        f"pytest {_NOT_CORE} --ignore={_SIM} -m 'slow and {_IN_PROCESS}{_IN_FORM}'",
+        f"pytest {_NOT_CORE} --ignore={_SIM} --ignore={_AGENT}"
+        f" -m 'slow and {_IN_PROCESS}{_IN_FORM}'",
     ),
     Stage(
         "docker",
@@ -158,6 +167,7 @@ OTHERS = [
         f"pytest tests/docker -m 'docker{_IN_FORM}'",
         DOCKER,
     ),
+    Stage("upgrade", "rolling upgrade from the last release", "tests.tools upgrade"),
     Stage(
         "chaos",
         "chaos test",
@@ -171,7 +181,6 @@ OTHERS = [
         DOCKER,
         full_form=True,
     ),
-    Stage("upgrade", "rolling upgrade from the last release", "tests.tools upgrade"),
     Stage("patroni", "Patroni during node failures", "tests.tools patroni --quick", DATABASES),
     Stage("outages", "three outage scenarios and a good change", "tests.tools outages --quick"),
     Stage("wheel", "Raft library wheel in isolation", "tests.tools raft-wheel"),
@@ -254,9 +263,9 @@ def _last_lines(stage: Stage, count: int) -> list[str]:
     return text.strip().splitlines()[-count:]
 
 
-def run_in_pairs(stages: Sequence[Stage]) -> list[Outcome]:
-    """Run two stages at a time. Their output goes only to their logs."""
-    pool = ThreadPoolExecutor(2)
+def run_concurrently(stages: Sequence[Stage]) -> list[Outcome]:
+    """Run several stages at a time. Their output goes only to their logs."""
+    pool = ThreadPoolExecutor(CONCURRENT_STAGES)
     try:
         futures = {pool.submit(run, stage, echo=False): stage for stage in stages}
         while wait(futures, timeout=120).not_done:
@@ -328,7 +337,11 @@ def main(arguments: list[str] | None = None) -> int:
         outcomes = [run(stage, echo=True) for stage in alone if not stage.waits]
     outcomes += [future.result() for future in beside]
     if options.all and not options.stages:
-        for group in (WITH_NODES, OTHERS):
-            outcomes += run_in_pairs([stage for stage in group if stage in chosen])
+        foreground = [stage for stage in chosen if not stage.background]
+        with ThreadPoolExecutor() as pool:
+            background = pool.submit(run_concurrently, [s for s in chosen if s.background])
+            for group in (WITH_NODES, OTHERS):
+                outcomes += run_concurrently([stage for stage in group if stage in foreground])
+        outcomes += background.result()
     report(outcomes, time.monotonic() - started)
     return int(any(outcome.verdict == "FAILED" for outcome in outcomes))

@@ -262,7 +262,9 @@ async def test_changed_address_closes_old_connections(
 async def test_idle_connections_are_closed_by_the_sender(
     open_http_world: OpenWorld, tight_limits: HttpLimits
 ) -> None:
-    async with open_http_world(replace(tight_limits, client_idle_seconds=0.1)) as world:
+    # A connection isn't idle while the peer holds its response, for a quarter of this timeout.
+    bulk = replace(tight_limits.bulk, request_seconds=4.0)
+    async with open_http_world(replace(tight_limits, client_idle_seconds=0.1, bulk=bulk)) as world:
         for number in (1, 2):
             world.transport("a").send((bulk_message("a", "b", number),))
             await until(
