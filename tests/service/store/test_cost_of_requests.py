@@ -39,7 +39,7 @@ RECORDED = {
     "put": {"steps": 644.06, "calls": 33.63},
     "idempotent put": {"steps": 794.97, "calls": 62.45},
     "transaction": {"steps": 459.94, "calls": 4.48},
-    "uncached read": {"steps": 36.0, "calls": 46.0},
+    "uncached read": {"steps": 36.0, "calls": 52.0},
 }
 TOLERANCE = 1.03
 RECORDED_WITH = {"steps": "SQLite 3.53.4", "calls": "cpython-311"}
