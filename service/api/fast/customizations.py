@@ -7,6 +7,7 @@ from flask import Flask, signals
 
 from service.api.acl.guard import GuardedView
 from service.api.app import HOOKS_ON_FAST_PATH, PathGuard
+from service.api.http.routing import ExactRequest
 from service.api.native.views import NativeView, handle_problem
 
 _SIGNALS = (
@@ -55,6 +56,10 @@ def _wrappers(app: Flask) -> Iterator[str]:
     middleware: object = app.wsgi_app
     if type(middleware) is not PathGuard or not _is_flask_method(middleware.wrapped):
         yield "WSGI middleware"
+    if app.request_class is not ExactRequest:
+        yield "a custom request class"
+    if app.session_interface is not Flask.session_interface:
+        yield "a custom session interface"
     for name in _DISPATCH_METHODS:
         if not _is_flask_method(getattr(app, name)):
             yield f"an override of Flask.{name}"
@@ -62,15 +67,14 @@ def _wrappers(app: Flask) -> Iterator[str]:
 
 def _hooks(app: Flask, blueprint: str | None) -> list[str]:
     """Describe a blueprint's custom hooks, or the application's if ``blueprint`` is None."""
-    error_handlers = app.error_handler_spec.get(blueprint, {}).get(None, {})
+    error_handlers = app.error_handler_spec.get(blueprint, {}).values()
     hooks = [
         *app.url_value_preprocessors.get(blueprint, ()),
         *app.before_request_funcs.get(blueprint, ()),
         *app.after_request_funcs.get(blueprint, ()),
         *app.teardown_request_funcs.get(blueprint, ()),
         *app.teardown_appcontext_funcs,
-        # Handlers for status codes don't matter, since Flask doesn't call them for an ApiError.
-        *error_handlers.values(),
+        *(handler for by_class in error_handlers for handler in by_class.values()),
     ]
     known = (*HOOKS_ON_FAST_PATH, handle_problem)
     return [f"the hook {_name(hook)}" for hook in hooks if hook not in known]

@@ -15,7 +15,9 @@ from werkzeug.exceptions import Unauthorized
 from service.api import app as app_module
 from service.api.acl import guard
 from service.api.fast.application import FastPath
+from service.api.http import paths
 from service.api.http.errors import ApiError
+from service.api.http.routing import BytesConverter, ExactRequest
 from service.api.keys import views
 from service.api.keys.endpoints import KeyValue
 from service.api.services import services
@@ -40,6 +42,9 @@ BYPASSED = {
     transaction: (9, "Transactions.put in service/api/txn/endpoints.py"),
     put_report: (9, "_ReportHandler.store in the same module"),
     read_settings: (8, "_read in the same module"),
+    BytesConverter.to_python: (3, KEYS),
+    ExactRequest.__init__: (5, ANY_REQUEST),
+    paths.parse: (29, KEYS),
     guard.require_data: (13, ANY_REQUEST),
     app_module._check_query: (5, ANY_REQUEST),
     app_module._check_cluster: (6, ANY_REQUEST),
@@ -78,7 +83,10 @@ def test_key_and_value_limits_apply_on_every_path(worker: Worker, length: int) -
             assert len(statuses) == 1, f"A check only applies to some clients. Move it to {place}."
 
 
-@pytest.mark.parametrize("error", [ApiError(401, "no"), Unauthorized("no")], ids=type)
+@pytest.mark.parametrize(
+    "error",
+    [ApiError(401, "no"), Unauthorized("no"), Unauthorized(response=flask.Response("no", 401))],
+)
 @pytest.mark.parametrize(
     ("method", "step"),
     [("GET", "check_read"), ("GET", "show"), ("PUT", "prepare_put"), ("PUT", "build_command")],
@@ -190,17 +198,35 @@ def test_setting_sends_every_request_to_flask(make_worker: Callable[..., Worker]
     assert endpoints == ["keys.put_key"] + ["keys.get_key"] * 3
 
 
-@pytest.mark.parametrize("attribute", ["data", "form", "values"])
+BODY_READERS: dict[str, Callable[[], object]] = {
+    "data": lambda: flask.request.get_data(cache=False),
+    "form": lambda: flask.request.form,
+    "json": lambda: flask.request.get_json(force=True),
+    "stream": lambda: flask.request.stream.read(-1),
+    "start of stream": lambda: flask.request.stream.read(2),
+}
+
+
+@pytest.mark.parametrize("reader", BODY_READERS)
 @pytest.mark.parametrize("framing", [{}, {"Transfer_Encoding": "chunked"}], ids=bool)
 def test_hook_can_read_the_body_without_erasing_the_value(
-    worker: Worker, attribute: str, framing: dict[str, str]
+    worker: Worker, reader: str, framing: dict[str, str]
 ) -> None:
     seen = []
-    worker.app.before_request(lambda: seen.append(getattr(flask.request, attribute)))
+    worker.app.before_request(lambda: seen.append(BODY_READERS[reader]()))
+    value = b'"a=%b"' % (b"0123456789" * 20_000)
     form = "application/x-www-form-urlencoded"
-    assert worker.call("PUT", "/v1/kv/a", b"b=c", Content_Type=form, **framing).body == b"true"
+    assert worker.call("PUT", "/v1/kv/a", value, Content_Type=form, **framing).body == b"true"
     assert seen[0]
-    assert worker.reader.get(b"a").row.value == b"b=c"
+    assert worker.reader.get(b"a").row.value == value
+
+
+def test_flask_size_limit_never_truncates_a_value(worker: Worker) -> None:
+    worker.app.config["MAX_CONTENT_LENGTH"] = 2
+    worker.app.before_request(lambda: flask.request.get_data() and None)
+    assert worker.call("PUT", "/v1/kv/a", b"value").status == 413
+    worker.call("PUT", "/v1/kv/a", b"value", Transfer_Encoding="chunked")
+    assert worker.reader.get(b"a").row.value == b"value"
 
 
 def test_error_from_a_hook_keeps_its_headers(worker: Worker) -> None:
