@@ -36,16 +36,22 @@ trigger an election.
 """
 
 
-async def until(condition: Callable[[], object], what: str) -> None:
+async def until(
+    condition: Callable[[], object],
+    what: str,
+    seconds: float = TIMEOUT_SECONDS,
+    *,
+    interval_seconds: float = 0.002,
+) -> None:
     """Wait until a condition holds.
 
-    :raises TimeoutError: after :data:`TIMEOUT_SECONDS`; the message names the condition.
+    :raises TimeoutError: after ``seconds``; the message names the condition.
     """
-    deadline = asyncio.get_running_loop().time() + TIMEOUT_SECONDS
+    deadline = asyncio.get_running_loop().time() + seconds
     while not condition():
         if asyncio.get_running_loop().time() > deadline:
-            raise TimeoutError(f"timed out after {TIMEOUT_SECONDS:g} seconds waiting until {what}")
-        await asyncio.sleep(0.002)
+            raise TimeoutError(f"timed out after {seconds:g} seconds waiting until {what}")
+        await asyncio.sleep(interval_seconds)
 
 
 async def outcome(action: Coroutine[Any, Any, object]) -> RaftError | None:

@@ -1,31 +1,20 @@
 """Test doubles and message builders for transport tests."""
 
-import asyncio
 import hashlib
 import threading
 from collections.abc import Callable
+from functools import partial
 
 from raft.core.messages import AppendRequest, Heartbeat, InstallSnapshot, Message, ProposeRequest
 from raft.core.model import Boundary, Configuration, Entry, EntryKind, Member, NodeId
 from raft.errors import StorageCorrupt, StorageFailed
 from raft.ports.storage import SnapshotCheck, SnapshotSink
+from raft.testing import servers
 
 TIMEOUT_SECONDS = 15.0
 CLUSTER = "the-cluster"
 
-
-async def until(condition: Callable[[], object], what: str) -> None:
-    """Wait until the condition holds.
-
-    :raises AssertionError: if it does not hold in time; the message contains ``what``.
-    """
-    deadline = asyncio.get_running_loop().time() + TIMEOUT_SECONDS
-    while not condition():
-        if asyncio.get_running_loop().time() > deadline:
-            raise AssertionError(
-                f"timed out after {TIMEOUT_SECONDS:g} seconds waiting until {what}"
-            )
-        await asyncio.sleep(0.005)
+until = partial(servers.until, seconds=TIMEOUT_SECONDS, interval_seconds=0.005)
 
 
 def bulk_message(sender: NodeId, to: NodeId, number: int, size: int = 0) -> ProposeRequest:

@@ -5,13 +5,15 @@ import json
 import signal
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import chdir, closing
+from functools import partial
 from pathlib import Path
 
+from raft.testing import servers
 from service.supervisor.child import Child
 from tests.support.cluster import PORT_BLOCK, free_ports
-from tests.support.polling import WAIT_TIMEOUT_SECONDS, WaitTimeout
+from tests.support.polling import WAIT_TIMEOUT_SECONDS
 from tests.tools.outages.rows import Reader, Setup
 
 KVORUM = sys.executable, "-m", "kvorum"
@@ -21,14 +23,7 @@ FIRST_BACKOFF_SECONDS = 2
 _taken_ports: set[int] = set()
 """Reserved ports. A crashed shop's port looks free, but must not be reused by another shop."""
 
-
-async def until(condition: Callable[[], object], what: str) -> None:
-    """Wait for a condition, or raise :class:`WaitTimeout`."""
-    deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
-    while not condition():
-        if time.monotonic() > deadline:
-            raise WaitTimeout(f"timed out after {WAIT_TIMEOUT_SECONDS:g} seconds: {what}")
-        await asyncio.sleep(0.2)
+until = partial(servers.until, seconds=WAIT_TIMEOUT_SECONDS, interval_seconds=0.2)
 
 
 def spawn(log: Path, argv: Sequence[str], environ: Mapping[str, str]) -> Child:

@@ -7,7 +7,6 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
-from tests.support.polling import WaitTimeout
 from tests.tools.outages import rows
 from tests.tools.outages.fleet import Fleet
 from tests.tools.outages.machine import until
@@ -37,7 +36,7 @@ async def replay(fleet: Fleet, row: Row) -> Outage:
     async with _watching(fleet, row) as protected:
         protected.commands.append(rule)
         end = await _change_with_protection(fleet, row, protected.commands)
-        with suppress(WaitTimeout):  # the checks of the result name the instance
+        with suppress(TimeoutError):  # the checks of the result name the instance
             await until(lambda: _is_calm(fleet, row), "the fleet recovers")
 
     for machine in [machine for machine in fleet.machines if machine.is_dead]:
