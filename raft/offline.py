@@ -20,6 +20,7 @@ from raft.core.reception import TERM_JUMP_MAX
 from raft.errors import ChangeRejected
 from raft.ports.machine import StateMachine
 from raft.ports.storage import (
+    OWNER_RECORD,
     POSITIONS_RECORD,
     LoadedLog,
     LogStore,
@@ -92,6 +93,8 @@ def recover_cluster(
     last = entries[-1] if entries else recovered.log.boundary
     start = Boundary(last.index + 1, next_term(recovered.hard_state.term, last.term), configuration)
     _check_index(start.index)
+    if stable_store.get(OWNER_RECORD):
+        records = ((OWNER_RECORD, b""), *records)  # let open_node record the new IDs
     if start.term > last.term:
         data = encode_configuration(configuration)
         configuration_entry = Entry(start.index, start.term, EntryKind.CONFIGURATION, data)

@@ -8,6 +8,11 @@ from raft.core.model import Boundary, Entry, HardState
 POSITIONS_RECORD = "raft-positions"
 """The :class:`StableStore` record that holds each member's last acknowledged log position."""
 
+OWNER_RECORD = "raft-owner"
+"""The :class:`StableStore` record in which :func:`raft.open_node` stores the node and cluster IDs,
+as a JSON array. If it's missing or empty, the next node to open the directory becomes its owner.
+"""
+
 SnapshotCheck = Callable[[Callable[[int], bytes]], None]
 """A validator that raises an exception to discard a snapshot. It's passed a ``read(n)`` function
 that returns up to ``n`` bytes, or ``b""`` at the end.

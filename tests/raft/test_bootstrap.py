@@ -2,12 +2,25 @@
 
 import asyncio
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from raft import ConfigInvalid, DirectoryLocked, Member, RaftServer, open_node
+from raft import (
+    Boundary,
+    ConfigInvalid,
+    Configuration,
+    DirectoryLocked,
+    HardState,
+    IdentityMismatch,
+    Member,
+    RaftServer,
+    open_node,
+)
 from raft.examples.counter import Counter
+from raft.storage.machine import MemoryMachine
+from raft.storage.sqlite import SqliteLog
 
 A = Member("a", "a", "127.0.0.1:1")
 B = Member("b", "b", "127.0.0.1:2")
@@ -68,3 +81,39 @@ def test_missing_extras_are_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setitem(sys.modules, "raft.storage.sqlite", None)
     with pytest.raises(ImportError, match=r"kvorum-raft\[sqlite,http\]"):
         open_a(tmp_path, A)
+
+
+@pytest.mark.parametrize(("member", "cluster_id"), [(B, "test"), (A, "other")])
+def test_a_directory_rejects_other_ids(tmp_path: Path, member: Member, cluster_id: str) -> None:
+    assert increment(open_a(tmp_path, A)) == 1
+    with pytest.raises(IdentityMismatch, match="belongs to node 'a' in cluster 'test'"):
+        open_node(tmp_path, member, Counter(), cluster_id=cluster_id)
+    assert increment(open_a(tmp_path)) == 2
+
+
+def test_a_directory_from_an_older_version_adopts_the_first_ids(tmp_path: Path) -> None:
+    with closing(SqliteLog(tmp_path)) as log:
+        log.reset(Boundary(configuration=Configuration(voters=(A,))), HardState(term=3))
+    assert increment(open_a(tmp_path)) == 1
+    with pytest.raises(IdentityMismatch):
+        open_node(tmp_path, B, Counter(), cluster_id="test")
+
+
+def test_stopping_an_unstarted_node_frees_its_empty_directory(tmp_path: Path) -> None:
+    asyncio.run(open_node(tmp_path, B, Counter(), cluster_id="typo").stop())
+    assert increment(open_a(tmp_path, A)) == 1
+
+
+def test_a_state_machine_class_is_rejected(tmp_path: Path) -> None:
+    with pytest.raises(TypeError, match=r"pass Counter\(\)"):
+        open_node(tmp_path, A, Counter, cluster_id="test")
+
+
+async def test_missing_snapshot_methods_are_logged_on_open(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    await open_a(tmp_path).stop()
+    assert "doesn't implement" not in caplog.text
+    await open_node(tmp_path, A, MemoryMachine(), cluster_id="test").stop()
+    assert "doesn't implement dump()" in caplog.text
+    assert "doesn't implement load()" in caplog.text
