@@ -347,7 +347,8 @@ class AcknowledgedDataLost(StorageCorrupt):
     """The disk was rolled back and is missing data that this node acknowledged.
 
     This can happen after restoring a volume or VM snapshot. Other nodes rely on the missing data,
-    so the node must not keep its ID. It can rejoin as a new member with an empty data directory.
+    so the node must not keep its ID. Start it with a new ID and an empty data directory, and add
+    it with :class:`~raft.AddLearner`. The same applies if its directory was deleted.
 
     :param held: the (term, last index) found on disk at startup.
     :param acknowledged: the (term, index) that the node had acknowledged.
@@ -360,7 +361,8 @@ class AcknowledgedDataLost(StorageCorrupt):
             f"the log ends at entry {held[1]} in term {held[0]}; {witness} recorded that this node"
             f" acknowledged entry {acknowledged[1]} in term {acknowledged[0]}: the disk holds an"
             " older copy",
-            "start the node with an empty data directory; its peers have the data",
+            "rejoin as a new member, with a new ID and an empty data directory; its peers have the"
+            " data",
         )
         self.held = held
         self.acknowledged = acknowledged

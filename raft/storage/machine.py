@@ -24,15 +24,15 @@ class MemoryMachine:
         return an error as its result. Raising an exception would stop every node, since they all
         apply the same command.
         """
-        raise NotImplementedError
+        raise NotImplementedError(f"{type(self).__name__} must implement execute()")
 
     def dump(self) -> bytes:
         """Serialize the entire state. Keep this fast, because it blocks applying commands."""
-        raise NotImplementedError
+        raise NotImplementedError(f"{type(self).__name__} must implement dump()")
 
     def load(self, state: bytes) -> None:
         """Replace the state with the output of :meth:`dump`, which may come from another node."""
-        raise NotImplementedError
+        raise NotImplementedError(f"{type(self).__name__} must implement load()")
 
     def applied(self) -> tuple[int, int]:
         """Return the index and term of the last applied entry, or ``(0, 0)`` if there is none."""
@@ -70,7 +70,12 @@ class MemoryMachine:
 
     def capture(self) -> "MemoryCapture":
         """Copy the current state with :meth:`dump`, so that it can be written as a snapshot."""
-        return MemoryCapture(*self._position, self.dump())
+        state: object = self.dump()
+        if not isinstance(state, (bytes, bytearray, memoryview)):
+            raise TypeError(
+                f"{type(self).__name__}.dump() must return bytes, not {type(state).__name__}"
+            )
+        return MemoryCapture(*self._position, bytes(state))
 
     def check_snapshot(self, index: int, term: int, read: Callable[[int], bytes]) -> None:
         """Accept any incoming snapshot. Override this to add validation."""
@@ -80,7 +85,15 @@ class MemoryMachine:
         chunks = []
         while chunk := read(CHUNK_BYTES):
             chunks.append(chunk)
-        self.load(b"".join(chunks))
+        state = b"".join(chunks)
+        load: Callable[[bytes], object] = self.load
+        returned = load(state)
+        # A return value is harmless as long as the state was also replaced.
+        if returned is not None and returned is not self and self.dump() != state:
+            raise TypeError(
+                f"{type(self).__name__}.load() must assign the state to self and return None,"
+                f" but it returned {type(returned).__name__}"
+            )
         self._position = (index, term)
 
 

@@ -40,6 +40,11 @@ class LocalCluster(Generic[Machine]):
         *,
         config: RaftConfig | None = None,
     ) -> None:
+        if not callable(machine):
+            raise TypeError(
+                "machine must be a class or factory, since each node needs its own instance;"
+                f" pass {type(machine).__name__} without parentheses"
+            )
         self.network = MemoryNetwork()
         self.machines: dict[NodeId, Machine] = {}
         self._names = tuple(names)

@@ -110,6 +110,18 @@ class StateMachineContract:
         )
         assert self.state_of(restored) == self.state_of(original)
 
+    def test_a_snapshot_replaces_the_state(self) -> None:
+        """Restoring a snapshot discards any data that isn't in it."""
+        empty = self.make()
+        restored = self.make()
+        last = len(self.commands) + 1
+        empty.apply([(index, 3, None) for index in range(1, last + 1)])
+        restored.apply(self._entries(1))
+        restore(restored, last, 3, take_snapshot(empty))
+        assert self.state_of(restored) == self.state_of(empty), (
+            "loading a snapshot must replace the state instead of merging with it"
+        )
+
     def test_a_snapshot_shows_one_moment(self) -> None:
         """A snapshot excludes entries applied after it was captured."""
         machine = self.make()

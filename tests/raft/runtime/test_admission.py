@@ -140,7 +140,7 @@ async def test_a_refused_call_leaves_the_node_unchanged(who: str) -> None:
         ([], EmptyProposal, "at least one"),
         ([b"x", "text"], ProposalInvalid, "proposal 1 of the batch is of type str"),
         ([bytearray(b"x")], ProposalInvalid, "proposal 0 of the batch is of type bytearray"),
-        (b"ab", ProposalInvalid, "proposal 0 of the batch is of type int"),
+        (b"ab", ProposalInvalid, "expected a list of commands, got bytes"),
         ([b"x" * 51], ProposalTooLarge, "51 bytes is over the limit of 50"),
         (
             [b"x", b"", b"", b"", b""],

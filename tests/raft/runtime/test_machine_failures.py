@@ -5,9 +5,10 @@ from contextlib import suppress
 
 import pytest
 
-from raft import EntryUnknown, MachineFailed, RaftConfig, RaftError
+from raft import EntryUnknown, LeadershipLost, MachineFailed, NodeStopped, RaftConfig, RaftError
 from raft.storage.machine import MemoryMachine
 from raft.testing.local import LocalCluster
+from raft.testing.servers import FAST_CONFIG, until
 
 
 class Numbers(MemoryMachine):
@@ -61,7 +62,8 @@ async def test_a_failed_snapshot_blames_no_entry() -> None:
     config = RaftConfig(snapshot_threshold_entries=5, trailing_entries=0)
     async with LocalCluster(["a"], Numbers, config=config) as cluster:
         failure = await failure_after(cluster, [b"1"] * 10)
-    assert str(failure) == "the state machine failed to save its state: NotImplementedError()"
+    assert str(failure).startswith("the state machine failed to save its state:")
+    assert "Numbers must implement dump()" in str(failure)
 
 
 @pytest.mark.parametrize("machine", [Numbers, Batches])
@@ -77,3 +79,20 @@ def test_an_unknown_command_keeps_the_results_that_precede_it() -> None:
     with pytest.raises(EntryUnknown) as caught:
         Numbers().apply([(1, 1, b"7"), (2, 1, b"newer")])
     assert (caught.value.index, caught.value.results) == (2, [b"7"])
+
+
+async def test_callers_get_the_cause_but_the_message_omits_its_data() -> None:
+    async with LocalCluster(["a"], Numbers, config=FAST_CONFIG) as cluster:
+        for expected in (LeadershipLost, NodeStopped):
+            with pytest.raises(expected, match="its state machine failed") as caught:
+                await cluster["a"].propose([b"secret"], timeout_seconds=60)
+            assert caught.value.__cause__ is await cluster["a"].failure()
+            assert "secret" not in str(caught.value)
+
+
+async def test_an_unknown_entry_is_logged_and_explained(caplog: pytest.LogCaptureFixture) -> None:
+    async with LocalCluster(["a"], Numbers, config=FAST_CONFIG) as cluster:
+        cluster["a"].driver.requests.propose([b"newer"], lambda _: None, 60)
+        await until(lambda: "entry 2 is an unknown command" in caplog.text, "the error is logged")
+        with pytest.raises(NodeStopped, match="needs an upgrade: entry 2 is an unknown command"):
+            await cluster["a"].barrier()

@@ -6,7 +6,8 @@ import pytest
 
 from raft import AddLearner, RaftConfig
 from raft.examples.counter import Counter
-from raft.testing.contracts.machine import StateMachineContract
+from raft.storage.machine import MemoryMachine
+from raft.testing.contracts.machine import StateMachineContract, restore
 from raft.testing.local import LocalCluster
 from raft.testing.servers import FAST_CONFIG, until
 
@@ -57,12 +58,29 @@ class Additive(Counter):
         self.total += int(state)
 
 
+class Merging(MemoryMachine):
+    """A broken state machine that keeps items that aren't in the snapshot."""
+
+    def __init__(self) -> None:
+        self.items: set[bytes] = set()
+
+    def execute(self, command: bytes) -> bytes:
+        self.items.add(command)
+        return b""
+
+    def dump(self) -> bytes:
+        return b" ".join(sorted(self.items))
+
+    def load(self, state: bytes) -> None:
+        self.items.update(state.split())
+
+
 CONTRACTS = [
     getattr(TestCounter, name) for name in vars(StateMachineContract) if name.startswith("test_")
 ]
 
 
-@pytest.mark.parametrize("machine", [Forgetful, Random, Meddling, Additive])
+@pytest.mark.parametrize("machine", [Forgetful, Random, Meddling, Additive, Merging])
 def test_the_contract_tests_fail_for_each_broken_state_machine(
     machine: Callable[[], Counter],
 ) -> None:
@@ -105,3 +123,32 @@ async def test_a_state_machine_is_rebuilt_from_snapshot_and_log() -> None:
         await cluster.start("d")
         await cluster[leader].change(AddLearner(cluster.member("d")))
         await until(lambda: cluster.machines["d"].total == 123, "d has got the sum")
+
+
+def test_dump_must_return_bytes() -> None:
+    class Text(Counter):
+        def dump(self) -> str:
+            return str(self.total)
+
+    with pytest.raises(TypeError, match=r"Text.dump\(\) must return bytes, not str"):
+        Text().capture()
+
+
+def test_load_may_only_return_the_state_if_it_also_assigns_it() -> None:
+    class Returns(Counter):
+        def load(self, state: bytes) -> int:
+            return int(state)
+
+    class AssignsAndReturns(Counter):
+        def load(self, state: bytes) -> int:
+            self.total = int(state)
+            return self.total
+
+    restore(AssignsAndReturns(), 1, 1, b"5")
+    with pytest.raises(TypeError, match="must assign the state"):
+        restore(Returns(), 1, 1, b"5")
+
+
+def test_a_local_cluster_rejects_a_state_machine_instance() -> None:
+    with pytest.raises(TypeError, match="pass Counter without parentheses"):
+        LocalCluster(["a"], Counter())
