@@ -12,7 +12,8 @@ from raft.testing.local import LocalCluster
 class Counter(MemoryMachine):
     """A state machine that keeps a running total."""
 
-    total = 0
+    def __init__(self) -> None:
+        self.total = 0
 
     def execute(self, command: bytes) -> bytes:
         """Add the number in ``command``, and return the new sum."""

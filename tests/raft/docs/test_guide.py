@@ -3,6 +3,7 @@
 import ast
 import asyncio
 import builtins
+import codeop
 import importlib.util
 import inspect
 import os
@@ -95,6 +96,19 @@ def test_the_code_samples_print_what_their_comments_say(
                 getattr(suite(), name)()
                 ran += 1
     assert ran >= 6
+
+
+def test_the_code_samples_can_be_pasted_into_the_repl(blocks: list[str]) -> None:
+    """Before Python 3.13, a compound statement ends at its first blank line, and only there."""
+    compile_input = codeop.CommandCompiler()
+    compile_input.compiler.flags |= ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
+    for block in blocks:
+        pending: list[str] = []
+        for line in block.split("\n"):
+            pending.append(line)
+            if compile_input("\n".join(pending)):
+                pending.clear()
+        assert pending == []
 
 
 def test_every_print_in_a_sample_states_its_expected_output(blocks: list[str]) -> None:
