@@ -140,7 +140,9 @@ def renew(session_id: bytes) -> ResponseTuple:
     params = _read_params()
     id_ = _required(session_id, "Missing session")
     services().access.check_datacenter(params)
-    _, index_if_missing = _authorize_write(id_)
+    # Without ACLs, don't wait to catch up with the leader, or a slow follower would cost its
+    # clients their locks. A node that missed `acl enable` can only extend an existing session.
+    index_if_missing = _authorize_write(id_)[1] if services().permissions.enabled else 0
     if not index_if_missing:
         result = decode_session(services().backend.propose(encode(SessionRenew(_canonical(id_)))))
         if result.session is not None:
