@@ -184,7 +184,9 @@ def _report_error_rates(rollout: Rollout) -> None:
     if rates.status != "exceeded":
         print_message(f"error rates: {printable(rates.summary)}")
     elif not rollout.drill:
-        print_message("if the change didn't cause these errors, retry with --ignore-error-rates")
+        print_message(
+            "if you've confirmed that these errors are harmless, retry with --ignore-error-rates"
+        )
 
 
 def finish(rollout: Rollout, output: str) -> None:

@@ -28,6 +28,8 @@ COLLAPSE_FRACTION = 0.25
 """Successes have collapsed if there are fewer than this fraction of the expected number."""
 COLLAPSE_SECONDS = LOST_SECONDS
 """A collapse may be a passing stall, so it gets as long to recover as a silent process does."""
+FIRST_SUCCESS_SECONDS = 60.0
+"""A shorter bake time is extended to this length while none of the canaries' requests succeed."""
 STALL_SECONDS = 10.0
 EJECTED_FAILURES_MIN = 3
 COINCIDENCE_MAX = 0.001
@@ -104,9 +106,13 @@ class Comparison:
         """Return whether to abort. Excess errors must have lasted for ``hold_seconds``."""
         return self._now - self._exceeded_at >= hold_seconds or self._is_collapse_final()
 
-    def is_undecided(self) -> bool:
+    def is_undecided(self, bake_seconds: float) -> bool:
         """Return whether the step must wait, because an abort may be imminent."""
-        return min(self._exceeded_at, self._collapsed_at) <= self._now or (
+        if min(self._exceeded_at, self._collapsed_at) <= self._now:
+            return True
+        if bake_seconds < FIRST_SUCCESS_SECONDS and self._awaits_success():
+            return True
+        return (
             self._awaits_peers()
             and self.canaries.traffic.failed >= FAILURES_MIN
             and not has_enough_traffic(self.counts)
@@ -197,6 +203,16 @@ class Comparison:
             expected.succeeded >= SAMPLE_MIN
             and self.canaries.traffic.succeeded < COLLAPSE_FRACTION * expected.succeeded
             and (self._is_refusing(expected) or self._is_stalled() or self._is_ejected())
+        )
+
+    def _awaits_success(self) -> bool:
+        """Return whether every request was unsuccessful, but it's too early to see a collapse."""
+        served = self.canaries.traffic
+        return (
+            not served.succeeded
+            and served.total + self.canaries.stuck > 0
+            and 0 < self._expected().succeeded < SAMPLE_MIN
+            and self._now - self.started_at < FIRST_SUCCESS_SECONDS
         )
 
     def _is_collapse_final(self) -> bool:

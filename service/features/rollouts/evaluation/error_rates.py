@@ -98,7 +98,10 @@ class ErrorRates:
 
     def is_undecided(self) -> bool:
         """Return whether the step must wait, because an abort may be imminent."""
-        return any(comparison.is_undecided() for comparison in self._comparisons.values())
+        bake_seconds = self._rollout.bake_ms / 1000
+        return any(
+            comparison.is_undecided(bake_seconds) for comparison in self._comparisons.values()
+        )
 
     def evaluated(self) -> RequestCounts | None:
         """Return the requests evaluated so far, or None if error rates never applied.

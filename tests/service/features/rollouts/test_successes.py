@@ -128,6 +128,13 @@ def test_a_nearly_idle_canary_needs_three_failures(
     assert site.until(id_)["State"] == state
 
 
+@pytest.mark.parametrize("names", ["a", "ab"])
+def test_a_short_bake_waits_until_a_request_succeeds(worker: Worker, names: str) -> None:
+    """The bake time ends before the baseline predicts enough successes to reveal a collapse."""
+    site = Site(worker, names, {"Total": 1, "Succeeded": 1})
+    assert site.until(site.change({"Total": 1}, Steps=[1], Bake="5s"))["State"] == "withdrawn"
+
+
 def test_a_rollout_waits_for_stuck_requests(worker: Worker) -> None:
     """It continues if the stall ends within 30 seconds."""
     site = Site(worker, "a")
