@@ -95,6 +95,8 @@ def unclean_write_error(path: bytes) -> ApiError:
     It doesn't suggest the normalized path, which may cover more keys than the client intended.
     """
     problem = f"has {UNCLEAN_PATH_ADVICE}" if UNCLEAN_PATH.search(path) else "is incomplete"
+    if path == b"/v1/kv":
+        problem += "; add a key name, as in /v1/kv/greeting. To set a key, use PUT"
     return ApiError(400, f"The path {quote_short(path)} {problem}.")
 
 

@@ -99,7 +99,12 @@ def test_invalid_read_gets_consuls_error(call: Any, uri: str, status: int, text:
         text,
         TEXT,
     )
-    assert not any(name.startswith("X-") for name in reply.headers)
+    assert {name for name in reply.headers if name.startswith("X-")} <= {"X-Kvorum-Reason"}
+
+
+@pytest.mark.parametrize("parameter", ["wait", "max_stale"])
+def test_duration_without_a_unit_gets_a_hint(call: Any, parameter: str) -> None:
+    assert "with a unit" in call("GET", f"/v1/kv/a?{parameter}=5").headers["X-Kvorum-Reason"]
 
 
 @pytest.mark.parametrize(
@@ -325,8 +330,8 @@ def test_other_methods_get_405(call: Any, method: str) -> None:
 @pytest.mark.parametrize("kind", ["no-leader", "rejected", "unknown"])
 def test_failed_write_says_whether_it_may_have_happened(call: Any, worker: Any, kind: str) -> None:
     worker.agent.failing = kind
-    for method in ("PUT", "DELETE"):
-        reply = call(method, "/v1/kv/a", b"v")
+    for method, body in (("PUT", b"v"), ("DELETE", None)):
+        reply = call(method, "/v1/kv/a", body)
         assert (reply.status, reply.headers["Content-Type"]) == (500, TEXT)
         assert reply.headers["X-Kvorum-Outcome"] == ("unknown" if kind == "unknown" else "rejected")
     for uri in ("a", "?keys", "a?consistent"):
