@@ -42,6 +42,9 @@ from service.store.reader import Reader
 from service.store.rows.keys import measure_trees
 from service.worker.body import BuffersFull
 
+_EMPTY_BODIES = frozenset({b"", b"{}", b"[]", b'""', b"null"})
+_EMPTY_BODY_BYTES_MAX = 16
+"""Enough for any of ``_EMPTY_BODIES`` with surrounding whitespace."""
 _LEADER_HEADERS: Headers = [("X-Consul-Knownleader", "true"), ("X-Consul-Lastcontact", "0")]
 
 
@@ -195,6 +198,23 @@ def read_body(
     body = _read_full_body(environ, bytes_max, setting, consul_option)
     recheck_permissions(environ)
     return body
+
+
+def reject_delete_body(environ: Environ) -> None:
+    """Reject a DELETE with a body, which may have been meant to limit its effect.
+
+    Otherwise, ``requests.delete(url, data={"cas": 7})`` would delete unconditionally. Empty JSON
+    values are allowed, since an HTTP wrapper may encode a body for every request.
+    """
+    if not environ.get("CONTENT_LENGTH") and "HTTP_TRANSFER_ENCODING" not in environ:
+        return
+    body = _read(environ["wsgi.input"], _EMPTY_BODY_BYTES_MAX + 1)
+    if len(body) > _EMPTY_BODY_BYTES_MAX or body.strip() not in _EMPTY_BODIES:
+        raise ApiError(
+            400,
+            "Unexpected request body; a DELETE takes its options in the query string."
+            " With Python's Requests, use params= instead of data= or json=.",
+        )
 
 
 def _read_full_body(environ: Environ, bytes_max: int, setting: str, consul_option: str) -> bytes:

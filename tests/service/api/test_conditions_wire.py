@@ -82,6 +82,7 @@ def test_read_with_a_matching_etag_gets_304(call: Any, worker: Any, tags: str, s
     assert call("GET", "/v1/kv/none", If_None_Match="*").status == 404
 
 
+BODIES = {"PUT": b"w", "DELETE": None}
 WRITES = [
     ("If_Match", '"4"', True),
     ("If_Match", "*", True),
@@ -104,7 +105,7 @@ def test_write_applies_only_if_its_etag_condition_holds(
 ) -> None:
     header, tags, holds = case
     worker.put("a", b"v")
-    reply = call(method, "/v1/kv/a", b"w", **{header: tags})
+    reply = call(method, "/v1/kv/a", BODIES[method], **{header: tags})
     row = worker.reader.get(b"a").row
     if holds:
         assert (reply.status, reply.body) == (200, b"true")
@@ -124,11 +125,11 @@ def test_write_applies_only_if_its_etag_condition_holds(
 def test_write_with_if_match_gets_412_if_the_key_is_missing(call: Any, method: str) -> None:
     """Not even ``*`` matches a missing key."""
     for tags in ("*", '"4"'):
-        reply = call(method, "/v1/kv/a", b"w", If_Match=tags)
+        reply = call(method, "/v1/kv/a", BODIES[method], If_Match=tags)
         assert (reply.status, json.loads(reply.body)["modify_index"]) == (412, 0)
         assert "ETag" not in reply.headers
     assert call("GET", "/v1/kv/a").status == 404
-    assert call(method, "/v1/kv/a", b"w", If_None_Match="*").body == b"true"
+    assert call(method, "/v1/kv/a", BODIES[method], If_None_Match="*").body == b"true"
 
 
 @pytest.mark.parametrize(
@@ -166,7 +167,7 @@ def test_invalid_conditions_are_refused(
 ) -> None:
     worker.put("a", b"v")
     for method in ("PUT", "DELETE"):
-        reply = call(method, f"/v1/kv/{uri}", b"w", **headers)
+        reply = call(method, f"/v1/kv/{uri}", BODIES[method], **headers)
         assert (reply.status, reply.body.decode(), reply.headers["X-Kvorum-Outcome"]) == (
             400,
             text,

@@ -26,6 +26,7 @@ def test_no_route_redirects_a_write(worker: Worker, method: str) -> None:
             assert_rejected(worker, worker.call(method, unclean, b"v"), b"doubled slash")
             assert worker.call("GET", unclean).status == 301
     assert_rejected(worker, worker.call(method, "/v1/kv?recurse"), b'"/v1/kv" is incomplete')
+    assert_rejected(worker, worker.call(method, "/v1/kv"), b"add a key name")
     assert [worker.call(method, path).status for path in ("/", "/ui")] == [405, 405]
 
 
@@ -85,3 +86,16 @@ def test_put_with_an_unknown_parameter_is_rejected(worker: Worker, call: Call) -
 def test_writes_accept_options_that_clients_add_to_every_request(call: Call, method: str) -> None:
     query = "dc=dc1&ns=&partition=default&token=&stale&wait=60000ms&raw"
     assert call(method, f"/v1/kv/app?{query}").body == b"true"
+
+
+@pytest.mark.parametrize("target", ["kv/app", "kv/app?recurse", "history/app"])
+def test_delete_with_a_body_is_rejected(worker: Worker, call: Call, target: str) -> None:
+    for body in (b"cas=1", b'{"cas": 1}', b"0", b" " * 100 + b"cas=1"):
+        assert_rejected(worker, call("DELETE", f"/v1/{target}", body), b"use params=")
+
+
+def test_delete_accepts_an_empty_json_body(worker: Worker, call: Call) -> None:
+    for body in (b"", b"{}", b"[]", b'""', b"null\n"):
+        worker.put("app")
+        assert call("DELETE", "/v1/kv/app", body).body == b"true"
+        assert worker.reader.get(b"app").row is None

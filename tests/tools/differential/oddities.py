@@ -68,10 +68,13 @@ def path(pattern: str, replacement: str) -> Oddity:
 def chunks(
     size: str = "{size:x}", trailers: str = "", framing: tuple[str, ...] = (CHUNKED,), **parts: str
 ) -> Oddity:
-    """Send the body as a chunk with this size line. A request without a body gets one."""
+    """Send the body as a chunk with this size line.
+
+    A request without a body gets an empty JSON object, which even a DELETE accepts.
+    """
     payload = f"{size}\r\n{{body}}\r\n0\r\n{trailers}\r\n"
     parts = {"payload": payload, **parts}
-    return lambda draft: replace(draft, body=draft.body or "x", framing=framing, **parts)
+    return lambda draft: replace(draft, body=draft.body or "{}", framing=framing, **parts)
 
 
 def _each_header(change: Callable[[str, str], str]) -> Oddity:

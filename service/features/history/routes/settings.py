@@ -7,6 +7,7 @@ from typing import Annotated, TypedDict
 import msgspec
 from flask import request
 
+from service.api.access import reject_delete_body
 from service.api.acl.guard import MANAGEMENT, permission, requires_read
 from service.api.acl.recheck import recheck_permissions
 from service.api.http.params import Params, reject_conflicts, reject_unknown
@@ -115,6 +116,7 @@ def purge(key: bytes, *, revision: _Revision = None, recurse: Flag = False) -> H
         reject_conflicts(query, "revision", "recurse")
     if not (key or recurse):
         raise Problem(400, "missing key name; to purge all keys, add ?recurse")
+    reject_delete_body(request.environ)
     command = Purge(key, recurse, revision)
     for check in services().instance(queries.purge_checks):
         services().access.reads.in_transaction(partial(check, command), Freshness(fresh=True))
