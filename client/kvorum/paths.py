@@ -24,6 +24,11 @@ def key_bytes(key: str) -> bytes:
         raise ClientError(f"the key {key!r} is not valid Unicode") from error
 
 
+def has_unclean_segment(key: str) -> bool:
+    """Return whether a key has a leading or doubled slash, or a ``.`` or ``..`` segment."""
+    return _REDIRECTED.search(f"/{key}") is not None
+
+
 def key_path(key: str, route: str = "/v1/kv/") -> str | None:
     """Return the URL path for a key or prefix, or None if it can't be used in a path."""
     raw = key_bytes(key)

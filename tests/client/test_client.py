@@ -190,6 +190,17 @@ def test_the_error_for_an_invalid_address_quotes_the_address(address: str) -> No
     assert caught.value.exit_code == 2
 
 
+@pytest.mark.parametrize("address", ["http://127.0.0.1:8501/v1", "host/v1/", "[::1]:8501/v1"])
+def test_address_with_a_path_is_explained(address: str) -> None:
+    with pytest.raises(AddressInvalid, match="includes the path '/v1'"):
+        Client(address, environ={})
+
+
+def test_port_passed_as_the_token_is_rejected_immediately() -> None:
+    with pytest.raises(AddressInvalid, match="not int; to set a port"):
+        Client("127.0.0.1", 8501, environ={})
+
+
 def test_an_error_shows_no_password() -> None:
     """An address with user info is rejected without echoing it."""
     with pytest.raises(AddressInvalid, match="contains a user") as caught:

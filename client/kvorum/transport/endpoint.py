@@ -29,8 +29,14 @@ def base_url(address: str, *, tls: bool = False) -> str:
         hint = "; Unix sockets can't be used" if scheme == "unix" else ""
         raise AddressInvalid(f"the address {address!r} must start with http:// or https://{hint}")
     scheme = "https" if tls else scheme
+    host_and_port, slash, path = rest.rstrip("/").partition("/")
+    if slash:
+        raise AddressInvalid(
+            f"the address {address!r} includes the path {slash + path!r};"
+            " expected only host:port or http(s)://host:port"
+        )
     try:
-        return f"{scheme}://{parse_address(rest.rstrip('/'), _DEFAULT_PORTS[scheme])}"
+        return f"{scheme}://{parse_address(host_and_port, _DEFAULT_PORTS[scheme])}"
     except ValueError as error:
         raise AddressInvalid(f"the address {address!r} is invalid: {error}") from error
 

@@ -42,6 +42,15 @@ def test_get_of_a_missing_key_is_exit_code_1(node: Any, kvorum: Run) -> None:
     )
 
 
+@pytest.mark.parametrize(
+    ("key", "warns"), [("/a", True), ("a//b", True), ("./a", True), ("a/.b/", False)]
+)
+@pytest.mark.usefixtures("node")
+def test_put_warns_if_no_url_can_address_the_key(kvorum: Run, key: str, warns: bool) -> None:
+    result = kvorum("kv", "put", key, "v")
+    assert (result.code, "warning: no /v1/kv/ URL" in result.err) == (0, warns)
+
+
 def test_put_and_get_show_the_deadline_of_a_ttl(node: Any, kvorum: Run) -> None:
     """It's an error if the server doesn't return an expiration time."""
     ran = kvorum("kv", "put", "k", "v", "--ttl", "30s")
