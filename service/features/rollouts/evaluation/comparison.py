@@ -86,6 +86,7 @@ class Comparison:
     """
 
     started_at: float
+    bake_seconds: float
     errors_only: bool
     has_peers: bool = False
     canaries: Side = field(default_factory=Side)
@@ -142,7 +143,7 @@ class Comparison:
             canary_rejected=0 if self.canaries.has_old_clients else _count(served.rejected),
             canary_stuck=_count(self.canaries.stuck),
             expected_successes=_count(expected) if self._is_collapse_final() else 0,
-            lacks_success_baseline=expected < SAMPLE_MIN,
+            lacks_success_baseline=not self._has_success_baseline(),
         )
 
     # --- the baseline
@@ -186,6 +187,13 @@ class Comparison:
         if self.errors_only or self.canaries.has_old_clients:
             return NO_TRAFFIC
         return self._baseline().scaled(self._scale())
+
+    def _has_success_baseline(self) -> bool:
+        """Return whether a collapse would show in a full step, even if this one just began."""
+        baseline = self._baseline()
+        seconds = max(self.canaries.traffic.seconds, self.bake_seconds)
+        expected = baseline.succeeded * seconds / max(baseline.seconds, 1)
+        return expected >= SAMPLE_MIN and not self.canaries.has_old_clients
 
     # --- the rules
 

@@ -71,7 +71,9 @@ class ErrorRates:
             report = latest.process.report
             if report.rollout_id == rollout.id and report.group_id not in self._comparisons:
                 errors_only = snapshot.level < SUCCESS_RATES_LEVEL
-                self._comparisons[report.group_id] = Comparison(self._now, errors_only)
+                self._comparisons[report.group_id] = Comparison(
+                    self._now, rollout.bake_ms / 1000, errors_only
+                )
         for group, comparison in self._comparisons.items():
             self._count_instances(group, comparison, elapsed_seconds)
             comparison.canaries.stuck = comparison.peers.stuck = 0

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from service.domain import levels
+from service.domain.rollouts import PromoteRollout
 from service.features.rollouts.rows import Rollout
 from tests.support.api_worker import Worker
 from tests.support.simulated_fleet import BAKE_SECONDS, Fleet, Process
@@ -189,6 +190,14 @@ def test_only_errors_are_evaluated_if_the_history_is_lost(
     found = site.until(id_)
     assert found["State"] == state
     assert message in found["ErrorRates"]["Summary"]
+
+
+def test_a_step_that_is_cut_short_does_not_report_a_missing_baseline(worker: Worker) -> None:
+    """The same goes for the moment between the last step and promotion."""
+    site = Site(worker, "a", {"Total": 8, "Succeeded": 8})
+    id_ = site.change(site.usual)
+    site.apply(PromoteRollout(int(id_)))
+    assert site.until(id_)["ErrorRates"]["Summary"].endswith("before it")
 
 
 @pytest.mark.parametrize("old_clients", ["a", "b", "ab"])
