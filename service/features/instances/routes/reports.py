@@ -177,7 +177,8 @@ def _validate_and_sanitize(report: Report) -> None:
     report.crash = _sanitize(report.crash)
     report.command = _sanitize(report.command)
     report.startup_crash = _sanitize(report.startup_crash)
-    report.rollouts = report.rollouts and not report.unregistered
+    # A token that denies all services can still run a gate, so a gate must not act as an instance.
+    report.rollouts = report.rollouts and not (report.unregistered or report.gate)
     report.goodbye = report.goodbye and not report.crash
     report.unknown = tuple(map(_sanitize, report.unknown[:UNKNOWN_MAX]))
     report.rejected = _sanitize_rejection(report.rejected)
