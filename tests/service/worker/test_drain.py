@@ -81,6 +81,9 @@ def test_shared_listener_accepts_again_after_one_worker_stops(listener: Any) -> 
 
 def test_connections_are_refused_as_soon_as_the_first_worker_of_a_node_stops(listener: Any) -> None:
     """Its clients reconnect immediately, even if a slower worker still has the socket open."""
+    with socket.socket() as probe:
+        if not block_new_connections(probe):
+            pytest.skip("needs a socket filter; without one, the slower worker serves new clients")
     address = listener.getsockname()
     fast, slow = (
         Listener(listening, handle=print, spawn=gevent.pool.Pool(1))
