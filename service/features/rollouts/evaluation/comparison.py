@@ -67,6 +67,15 @@ class Side:
     has_old_clients: bool = False
     succeeded_at: float = NEVER
 
+    def advance(self, seconds: float) -> None:
+        """Add the time that all instances spent serving, and start recounting stuck requests."""
+        self.traffic += Traffic(seconds)
+        self.stuck = 0
+
+    def add_stuck(self, count: int) -> None:
+        """Count one process's stuck requests."""
+        self.stuck += count
+
     def add(self, requests: Requests, now: float) -> None:
         """Count finished requests."""
         self.traffic += Traffic.of(requests)
@@ -96,6 +105,17 @@ class Comparison:
     _now: float = NEVER
     _exceeded_at: float = math.inf
     _collapsed_at: float = math.inf
+
+    def advance(self, seconds: float, peer_count: int, histories: list[Traffic]) -> None:
+        """Record that the group served for another ``seconds``, before counting its new reports.
+
+        :param histories: each running canary's traffic before the change.
+        """
+        self.has_peers = peer_count > 0
+        self.peers.advance(seconds * peer_count)
+        self.canaries.advance(seconds * len(histories))
+        if histories:  # keep the history while a canary's only worker is being replaced
+            self.history = sum(histories, NO_TRAFFIC)
 
     def evaluate(self, now: float) -> None:
         """Apply both rules, after all new reports have been counted."""

@@ -76,7 +76,6 @@ class ErrorRates:
                 )
         for group, comparison in self._comparisons.items():
             self._count_instances(group, comparison, elapsed_seconds)
-            comparison.canaries.stuck = comparison.peers.stuck = 0
         for key, latest in snapshot.processes.items():
             if not latest.process.report.requests.is_empty:
                 self._count_requests(key, latest)
@@ -153,13 +152,10 @@ class ErrorRates:
         members = self._fleet.running_instances(group)
         peers = [member for member in members if not member.is_canary]
         canaries = [member for member in members if member.has_change and self._counts(member)]
-        comparison.has_peers = bool(peers)
-        if self._now > comparison.started_at:
-            comparison.peers.traffic += Traffic(seconds * len(peers))
-            comparison.canaries.traffic += Traffic(seconds * len(canaries))
-        if canaries:  # keep the history while a canary's only worker is being replaced
-            histories = (self._histories.get(canary.id, NO_TRAFFIC) for canary in canaries)
-            comparison.history = sum(histories, NO_TRAFFIC)
+        histories = [self._histories.get(canary.id, NO_TRAFFIC) for canary in canaries]
+        comparison.advance(
+            seconds if self._now > comparison.started_at else 0, len(peers), histories
+        )
 
     def _counts(self, instance: TrackedInstance) -> bool:
         """Return whether an instance is a canary whose requests count against the change."""
@@ -189,7 +185,7 @@ class ErrorRates:
         if increase:
             side.add(increase, self._now)
         if latest.is_running():
-            side.stuck += max(0, stuck)
+            side.add_stuck(max(0, stuck))
 
     def _new_requests(self, key: bytes, latest: LatestReport) -> Requests | None:
         """Return a process's uncounted requests, if it served them all with its current values."""
