@@ -100,7 +100,6 @@ def test_transfer_fails_without_a_leader_or_agent(worker: Any) -> None:
         "unknown",
         "urn:kvorum:problem:outcome-unknown",
     )
-    worker.until(lambda: worker.client.connected)
     worker.agent.stop()
     worker.until(lambda: not worker.client.connected)
     assert (worker.call("POST", NATIVE, b"").status, worker.call("PUT", CONSUL, b"").body) == (

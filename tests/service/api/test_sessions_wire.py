@@ -396,7 +396,14 @@ def test_renewal_returns_the_session_and_keeps_the_index(worker: Any) -> None:
         assert len(worker.agent.received(protocol.Propose)) == sent + 1
 
 
-def test_failed_write_reports_its_outcome(worker: Any) -> None:
+def test_write_is_rejected_if_the_barrier_before_it_fails(worker: Any) -> None:
+    worker.agent.failing = "unknown"
+    assert put(worker, "create").headers["X-Kvorum-Outcome"] == "rejected"
+    assert not worker.agent.received(protocol.Propose)
+
+
+def test_failed_write_reports_its_outcome(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("service.api.reads.queries.StateReads.barrier", lambda _: None)
     for failing, outcome in (("unknown", "unknown"), ("no-leader", "rejected")):
         worker.agent.failing = failing
         for uri in ("create", f"renew/{UNKNOWN}", f"destroy/{UNKNOWN}"):

@@ -85,7 +85,7 @@ def test_migrated_file_has_the_schema_of_a_new_file(tmp_path: Path) -> None:
     with start(tmp_path, new_release()) as machine:
         machine.apply(UPGRADE)
         migrated = schema.schema_text(machine._connection)
-        assert migrated == schema.expected_schema_text(machine.registry.tables, 7)
+        assert migrated == schema.expected_schema_text(machine.registry.tables, FEATURE_LEVEL)
     names = {name for _, name, _, _ in migrated}
     assert {"pinned_labels", "on_put", "on_update"} <= names
     assert not {"pins", "on_label"} & names
