@@ -174,7 +174,7 @@ def change(state: State, requested: Change, context: int, seen: int | None) -> N
     :raises ChangeOutdated: if ``seen`` doesn't match.
     :raises InsideJointChange: for anything but :class:`LeaveJoint` during joint consensus.
     :raises OutsideJointChange: for :class:`LeaveJoint` outside joint consensus.
-    :raises LearnerBehind: if a new voter hasn't caught up.
+    :raises LearnerBehind: if a new voter hasn't caught up or is unreachable.
     """
     if not state.has_committed_in_term:
         raise ChangeRejected("the leader has not committed an entry of its term yet")
@@ -254,7 +254,7 @@ def _continue_changes(state: State) -> None:
         (
             promotion
             for promotion in configuration.promotions
-            if _has_caught_up(state, promotion.learner)
+            if _has_caught_up(state, promotion.learner) and _is_active(state, promotion.learner)
         ),
         None,
     )
@@ -287,6 +287,9 @@ def _check_caught_up(state: State, member: Member) -> None:
             f"it has the entries up to {state.progress[member.id].match} of"
             f" {state.log.last_index}, or receives entries too slowly",
         )
+    # In an idle cluster, a dead learner stays caught up, but promoting it could break the quorum.
+    if not _is_active(state, member.id):
+        raise LearnerBehind(member.id, "it hasn't responded for an election timeout")
 
 
 def _has_caught_up(state: State, node: NodeId) -> bool:
@@ -300,11 +303,12 @@ def _record_contact(state: State, peer: NodeId) -> Progress | None:
     return progress
 
 
+def _is_active(state: State, peer: NodeId) -> bool:
+    return state.progress[peer].contact_tick > state.tick_count - state.config.election_ticks
+
+
 def _has_quorum(state: State) -> bool:
-    cutoff_tick = state.tick_count - state.config.election_ticks
-    active = [
-        peer for peer, progress in state.progress.items() if progress.contact_tick > cutoff_tick
-    ]
+    active = [peer for peer in state.progress if _is_active(state, peer)]
     return is_quorum(
         state.configuration.voter_ids, state.configuration.outgoing_ids, [*active, state.node_id]
     )

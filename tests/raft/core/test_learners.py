@@ -62,6 +62,20 @@ def test_a_learner_is_not_promoted_before_it_has_caught_up() -> None:
     assert cluster.members("a") == "abcd///"
 
 
+def test_an_unreachable_learner_is_not_promoted_even_if_its_log_is_complete() -> None:
+    """Here, promoting it would cost the cluster its quorum."""
+    cluster = led("a", "b")
+    cluster.run(2 * H)
+    cluster.cut("b")
+    cluster.run(T)
+    with pytest.raises(LearnerBehind, match="hasn't responded for an election timeout"):
+        cluster.change("a", AddVoter(member("b")))
+    cluster.heal()
+    cluster.run(2 * H)
+    cluster.change("a", AddVoter(member("b")))
+    assert cluster.members("a") == "ab///"
+
+
 def test_a_learner_that_lags_by_an_election_timeout_is_not_promoted() -> None:
     cluster = led()
     cluster.add_server("d")

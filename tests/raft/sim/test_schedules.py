@@ -29,6 +29,7 @@ FOUND = {
     ),
     9_087: "the same",
     9_622: "the same",
+    9_760: "a leader promoted an unreachable learner, and lost its quorum",
     24_570: "an aimed fault expected a leader 255 ms after a stalled one had rightly given way",
 }
 """Regression seeds and why each one failed.
