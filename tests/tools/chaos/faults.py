@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from random import Random
 
-from tests.support.containers import run
+from tests.support.containers import ClusterError, run
 from tests.tools.chaos import observer
 from tests.tools.chaos.cluster import REDIS, Cluster
 
@@ -217,7 +217,15 @@ def members(aim: FaultTarget) -> Iterator[str]:
     """A member leaves and joins again."""
     addresses = ",".join(aim.cluster.urls[node] for node in aim.others)
     keep = ["member", "keep", *aim.others, "--drain", "0", "--http-addr", addresses]
-    run([sys.executable, "-m", "kvorum", *keep])
+    command = [sys.executable, "-m", "kvorum", *keep]
+    try:
+        run(command)
+    except ClusterError as error:
+        # After an address change, two followers only notice their dead connection once one of them
+        # leads. Until it times out, the new leader rightly refuses to give up the third voter.
+        if "there is no response from" not in str(error):
+            raise
+        run(command)
     yield f"{aim.node} is removed from the cluster, and later joins as a new member"
     aim.cluster.control("stop", aim.node)
     aim.cluster.control("start", aim.node)
