@@ -4,14 +4,15 @@ Each function injects a fault, yields a description, and then clears the fault, 
 to recover. Its docstring is the fault's title in the report.
 """
 
-import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
 from random import Random
 
-from tests.support.containers import ClusterError, run
+from kvorum import Client
+from kvorum.errors import ClientError
+from tests.support.polling import wait_until
 from tests.tools.chaos import observer
 from tests.tools.chaos.cluster import REDIS, Cluster
 
@@ -216,16 +217,22 @@ def clock(aim: FaultTarget) -> Iterator[str]:
 def members(aim: FaultTarget) -> Iterator[str]:
     """A member leaves and joins again."""
     addresses = ",".join(aim.cluster.urls[node] for node in aim.others)
-    keep = ["member", "keep", *aim.others, "--drain", "0", "--http-addr", addresses]
-    command = [sys.executable, "-m", "kvorum", *keep]
-    try:
-        run(command)
-    except ClusterError as error:
-        # After an address change, two followers only notice their dead connection once one of them
-        # leads. Until it times out, the new leader rightly refuses to give up the third voter.
-        if "there is no response from" not in str(error):
-            raise
-        run(command)
+
+    def keep_others() -> bool:
+        try:
+            with Client(addresses, environ={}) as client:
+                client.keep_members(aim.others, prepare=True)
+                client.keep_members(aim.others)
+        except ClientError as error:
+            # After an address change, two followers only notice their dead connection once one of
+            # them leads. Until it times out, the new leader refuses to remove the third voter.
+            if error.kind != "member-silent" and 400 <= error.status < 500:
+                raise
+            print(f"retrying the removal of {aim.node}: {error}")
+            return False
+        return True
+
+    wait_until(keep_others, f"{aim.node} is removed", interval_seconds=1)
     yield f"{aim.node} is removed from the cluster, and later joins as a new member"
     aim.cluster.control("stop", aim.node)
     aim.cluster.control("start", aim.node)
