@@ -19,9 +19,9 @@ LONG = "wait=60s"
 INTERLEAVINGS = by_form(full=4_000, short=1_000)
 
 
-def wait(worker: Any, uri: str) -> Any:
+def wait(worker: Any, uri: str, app: Any = None) -> Any:
     """Send a blocking query and return once it's waiting or finished."""
-    job = gevent.spawn(worker.call, "GET", uri)
+    job = gevent.spawn(worker.call, "GET", uri, app=app)
     until_it_waits(worker, job)
     return job
 
@@ -187,9 +187,9 @@ def test_identical_queries_share_one_read(worker: Any) -> None:
 def test_waking_many_queries_does_not_block_other_requests(worker: Any) -> None:
     """Queries are woken in small groups, so that new requests can run in between."""
     index = worker.put("a")
-    jobs = [
-        wait(worker, f"/v1/kv/a?index={index}&{LONG}") for _ in range(4 * module.WAKE_BATCH_SIZE)
-    ]
+    uri = f"/v1/kv/a?index={index}&{LONG}"
+    # Skip the sockets, because gevent decides when to poll them by the clock.
+    jobs = [wait(worker, uri, app=worker.fast) for _ in range(4 * module.WAKE_BATCH_SIZE)]
     others: list[Any] = []
 
     def come(_: Any) -> None:
