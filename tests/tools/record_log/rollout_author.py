@@ -46,7 +46,14 @@ WAITS = [
     for kind, stage, failure in zip(rollouts.WaitKind, cycle(rollouts.Stage), cycle(FAILURES))
 ]
 REQUESTS = rollouts.RequestCounts(38, 12, 39, 0)
-COLLAPSE = replace(REQUESTS, uses_history=True, canary_rejected=26, expected_successes=40)
+COLLAPSE = replace(
+    REQUESTS,
+    uses_history=True,
+    canary_rejected=26,
+    canary_stuck=3,
+    expected_successes=40,
+    lacks_success_baseline=True,
+)
 CAUSES = [
     rollouts.Cause(
         kind,
