@@ -1,1 +1,1 @@
-"""Controls how writes reach Raft: throttles large writes."""
+"""Throttles large writes before they reach Raft."""
