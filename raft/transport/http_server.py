@@ -132,7 +132,6 @@ class HttpServer:
         if server is None:
             return
         await _stop_accepting(server)
-        server.close()
         if self._acceptor is not None:
             await self._acceptor.stop()
         for connection in tuple(self.connections):
@@ -202,11 +201,11 @@ class HttpServer:
 
 
 async def _stop_accepting(server: asyncio.Server) -> None:
-    """Stop accepting, and wait until every accepted socket has a protocol attached.
+    """Close the listener, and wait until every accepted socket has a protocol attached.
 
     asyncio's selector loop creates a connection up to two iterations after accepting its socket.
-    Closing the server in between would leak the socket until it's garbage collected. Other event
-    loops do both in one iteration.
+    Closing the server in between would leak the socket until it's garbage collected. uvloop creates
+    the connection immediately, but doesn't notify its protocol until the next iteration.
     """
     loop = asyncio.get_running_loop()
     if isinstance(loop, asyncio.SelectorEventLoop):
@@ -214,3 +213,5 @@ async def _stop_accepting(server: asyncio.Server) -> None:
             loop.remove_reader(listener.fileno())
         for _turn in range(2):
             await asyncio.sleep(0)
+    server.close()
+    await asyncio.sleep(0)

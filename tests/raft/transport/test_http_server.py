@@ -16,6 +16,8 @@ from raft.transport.http import HttpTransport
 from raft.transport.http_client import call
 from raft.transport.http_response import Origin
 from raft.transport.http_server import MESSAGES_PATH, SNAPSHOT_PATH, HttpServer
+from raft.transport.limits import HttpLimits
+from raft.transport.security import Security, deny_all_contexts
 from tests.support.event_loops import on_both_loops, other_tasks
 from tests.support.transport.listening_node import BODY, HEARTBEAT, LIMITS, echo, request, serving
 
@@ -348,22 +350,22 @@ async def test_a_stop_cancels_running_handlers() -> None:
     assert other_tasks() == set()
 
 
+@on_both_loops
 @pytest.mark.parametrize("turns", range(6))
-def test_stop_breaks_a_connection_that_was_only_just_accepted(turns: int) -> None:
-
-    async def body() -> bytes:
-        server = HttpServer("127.0.0.1:0")
-        await server.start()
-        host, _, port = server.address.rpartition(":")
-        with socket.create_connection((host, int(port)), timeout=30) as client:
-            for _ in range(turns):
-                await asyncio.sleep(0)
-            await server.stop()
-            with suppress(ConnectionResetError):
-                return await asyncio.to_thread(client.recv, 1)
-        return b""
-
-    assert asyncio.run(body()) == b""
+@pytest.mark.parametrize("tls", [False, True])
+async def test_stop_breaks_a_connection_that_was_only_just_accepted(turns: int, tls: bool) -> None:
+    """Otherwise, the peer would keep talking to the stopped server instead of its replacement."""
+    security = Security(deny_all_contexts(), lambda _name, _node: True) if tls else None
+    limits = HttpLimits(receive_seconds=60)
+    server = HttpServer("127.0.0.1:0", limits=limits, security=security)
+    await server.start()
+    host, _, port = server.address.rpartition(":")
+    with socket.create_connection((host, int(port)), timeout=10) as client:
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        await server.stop()
+        with suppress(ConnectionResetError):
+            assert await asyncio.to_thread(client.recv, 1) == b""
 
 
 @on_both_loops
