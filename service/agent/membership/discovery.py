@@ -186,6 +186,9 @@ class Discovery:
             try:
                 await self.poll()
             except RaftError as error:
+                # If Raft stops during a poll, gather() raises that error instead of a cancellation.
+                if (task := asyncio.current_task()) and task.cancelling():
+                    return
                 log.debug("failed to update member addresses, retrying: %s", error)
                 self._is_urgent = True
             waited_seconds = 0.0

@@ -6,11 +6,12 @@ import ssl
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
-from raft import Configuration, Member, OutcomeUnknown, Relocate
+from raft import Configuration, Member, NodeStopped, OutcomeUnknown, Relocate
 from raft.transport.http_response import Origin
 from raft.transport.resolver import Resolver
 from service.agent.membership.discovery import (
@@ -135,6 +136,19 @@ async def test_hanging_requests_to_old_addresses_do_not_delay_peer_discovery(wor
             pass
     for task in tasks:
         task.cancel()
+
+
+@pytest.mark.parametrize("turns", range(8))
+async def test_polling_ends_if_it_is_canceled_just_as_raft_stops(world: World, turns: int) -> None:
+    world.start("b", "b:1", leader=None, seed="a:1")
+    discovery = world.at["b:1"]
+    task = asyncio.create_task(discovery.run())
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    task.cancel()
+    discovery._server.status = Mock(side_effect=NodeStopped("the node was stopped"))
+    await asyncio.wait((task,), timeout=10)
+    assert task.cancelled()
 
 
 @pytest.mark.parametrize("name", ["a", "b"])
