@@ -91,7 +91,8 @@ class Node(Agent):
         async with asyncio.timeout(SECONDS):
             while True:
                 status, answer = await self.requests._members_handler(ask.encode(operation))
-                if status == 200:
+                # A transfer that timed out may have completed by the next attempt.
+                if status == 200 or ask.kind_of(answer) == ask.ALREADY_LEADER:
                     return answer
                 await asyncio.sleep(0.05)
 
