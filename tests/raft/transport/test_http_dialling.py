@@ -28,6 +28,8 @@ from raft.transport.versions import encode_versions
 from tests.raft.transport.conftest import GENEROUS_LIMITS, HttpWorld, opened
 from tests.support.event_loops import on_both_loops
 
+SHORT_CONNECT_TIMEOUT = replace(GENEROUS_LIMITS, connect_seconds=0.3)
+
 
 def open_files() -> int:
     """Count this process's open file descriptors."""
@@ -46,7 +48,7 @@ async def test_an_unanswered_dial_times_out_and_leaks_nothing(
         for filler in fillers:
             filler.setblocking(False)
             filler.connect_ex(listener.getsockname())
-        transport, recorder = await single(address)
+        transport, recorder = await single(address, SHORT_CONNECT_TIMEOUT)
         files = open_files()
         for losses in (1, 2, 3):
             transport.send((control_message("a", "b", 1),))
@@ -72,7 +74,7 @@ async def test_an_unanswered_dial_times_out_and_leaks_nothing(
 async def test_a_message_to_an_invalid_or_unresolvable_address_is_reported_as_lost(
     address: str, single: Any
 ) -> None:
-    transport, recorder = await single(address)
+    transport, recorder = await single(address, SHORT_CONNECT_TIMEOUT)
     transport.send((control_message("a", "b", 1), bulk_message("a", "b", 1)))
     await until(lambda: recorder.lost, "the loss is reported")
     with pytest.raises(OSError, match=r".+"):
@@ -201,7 +203,8 @@ async def test_concurrent_dials_share_one_hanging_dns_lookup(
             return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", port))]
 
         monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", resolve)
-        transport, recorder = await single("dead:8300")
+        # Only the dials to the dead host should time out.
+        transport, recorder = await single("dead:8300", replace(GENEROUS_LIMITS, connect_seconds=2))
         transport.connect({"b": "dead:8300", "c": peer.address.replace("127.0.0.1", "living")})
         for losses in (1, 3, 5):
             transport.send(

@@ -93,7 +93,7 @@ async def test_a_slow_peer_keeps_its_connection(
 ) -> None:
     """The timeout applies to the gap between responses, not to a request's total wait."""
     async with raw_peer(None) as peer:
-        transport, recorder = await single(peer.address)
+        transport, recorder = await single(peer.address, tight_limits)
         for number in range(8):
             transport.send((control_message("a", "b", number),))
             await until(

@@ -59,7 +59,7 @@ async def test_cancelling_the_caller_aborts_the_snapshot_transfer(
 async def test_half_received_snapshot_is_thrown_away(
     open_http_world: OpenWorld, tight_limits: HttpLimits
 ) -> None:
-    async with open_http_world(replace(tight_limits, snapshot_idle_seconds=0.2)) as world:
+    async with open_http_world(tight_limits) as world:
         recorder = world.recorder("b")
 
         async def begin(term: int) -> None:
@@ -74,7 +74,7 @@ async def test_half_received_snapshot_is_thrown_away(
 
             source.on_read = open_gate
             sending = asyncio.ensure_future(world.transport("a").send_snapshot(message, source))
-            await gate.wait()
+            await asyncio.wait_for(gate.wait(), 60)
             sending.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await sending
@@ -82,6 +82,8 @@ async def test_half_received_snapshot_is_thrown_away(
         await begin(3)
         await begin(4)
         await until(lambda: len(recorder.sinks) == 2, "both have begun")
+        # A short timeout from the start could have interrupted the transfers.
+        world.transport("b")._receiver._limits = replace(tight_limits, snapshot_idle_seconds=0)
         await until(lambda: all(sink.aborted for sink in recorder.sinks), "both are thrown away")
         assert recorder.messages == []
 

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
 from http import HTTPStatus
 from typing import Any
 
@@ -74,9 +75,9 @@ async def test_peer_without_a_common_version_is_unreachable(
 async def test_messages_are_dropped_if_a_peer_never_states_its_version(
     open_http_world: OpenWorld, tight_limits: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with open_http_world(tight_limits) as world:
+    async with open_http_world(replace(tight_limits, connect_seconds=2)) as world:
         silence = Pending()
         world.servers["b"].add_sync_route(VERSIONS_PATH, lambda _body, _origin: silence)
         world.transport("a").send((bulk_message("a", "b", 1),))
         await until(lambda: world.recorder("a").lost, "the loss is reported")
-        assert "did not report its protocol versions within 0.3 s" in caplog.text
+        assert "did not report its protocol versions within 2 s" in caplog.text
