@@ -70,6 +70,7 @@ class DiskCache:
         self.path = cache_dir / f"{self._file_prefix}-{_digest(model[1])}.json"
         self._pending: _PendingWrite | None = None
         self._has_warned = False
+        self._is_closed = False
         self._claim = ExitStack()
 
     def claim(self) -> None:
@@ -80,6 +81,7 @@ class DiskCache:
 
     def close(self) -> None:
         """Stop writing the cache file, and release the lock that protects it from deletion."""
+        self._is_closed = True
         self.cancel()
         self._claim.close()
 
@@ -124,6 +126,8 @@ class DiskCache:
                     return
         self.cancel()
         pending = self._pending = _PendingWrite(snapshot, value)
+        if self._is_closed:  # checked last, so that a concurrent close() can't miss this write
+            return
 
         def wait_and_store() -> None:
             if not pending.done.wait(seconds) and self._pending is pending:

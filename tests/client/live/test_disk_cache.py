@@ -77,6 +77,15 @@ def test_a_pending_cache_write_is_postponed_only_if_the_settings_change(
     assert copy.load() == [snapshot(5)]
 
 
+def test_a_closed_cache_schedules_no_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The watcher thread may still be applying a change when the application calls close()."""
+    monkeypatch.setattr(disk_cache, "in_background", lambda _name, timer: timer())
+    cache = copy_in(tmp_path)
+    cache.close()
+    cache.store_after(0, snapshot(1), "value")
+    assert cache.load() == []
+
+
 def test_damaged_or_world_writable_cache_file_is_ignored(tmp_path: Path) -> None:
     """The file is treated as missing and replaced."""
     copy = copy_in(tmp_path)
