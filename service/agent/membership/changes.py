@@ -42,6 +42,8 @@ TIMEOUT_SECONDS = 7.0
 INTERVAL_SECONDS = 0.05
 CONTACT_SECONDS = 2.0
 """How long a new leader waits to hear from the voters that will remain after a removal."""
+IDENTIFY_SECONDS = 3.0
+"""How long a new server has to respond. It may still be busy starting up."""
 
 
 class Admission:
@@ -57,7 +59,7 @@ class Admission:
 
     async def identify(self, call: Call, address: str) -> tuple[Hello, Credential | None]:
         """Fetch a server's :class:`Hello` and its TLS credential, which is None without TLS."""
-        return await fetch_hello(call, address), None
+        return await fetch_hello(call, address, IDENTIFY_SECONDS), None
 
     async def check(self, _request: operations.Add, _peer: Credential) -> None:
         """Raise :class:`MemberRequestRejected` unless a non-member is allowed to add itself."""

@@ -1,5 +1,6 @@
 """An invitation admits one machine and can only be used once."""
 
+import asyncio
 from datetime import timedelta
 from pathlib import Path
 from unittest.mock import patch
@@ -7,6 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from raft.testing.servers import until
+from raft.transport.http_response import Origin
 from raft.transport.http_server import HttpServer
 from service.agent.membership import bootstrap, node_keys
 from service.agent.membership.trust import Trust
@@ -52,6 +54,20 @@ async def test_a_node_joins_before_the_first_node_has_recorded_its_secret(
         b = cluster.start(cluster.unpack(cluster.invite("b", a.address)))
         await until(lambda: b._trust._stored or begin.call_count > 1, "b has asked the leader")
     await wait_until_settled(b)
+
+
+async def test_a_server_that_responds_slowly_can_join(
+    cluster: AgentCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    handle = bootstrap.Bootstrap.handle_peer
+
+    async def handle_slowly(self: bootstrap.Bootstrap, body: bytes, origin: Origin) -> object:
+        await asyncio.sleep(bootstrap.REQUEST_TIMEOUT_SECONDS + 0.1)
+        return await handle(self, body, origin)
+
+    [a] = await cluster.form("a")
+    monkeypatch.setattr(bootstrap.Bootstrap, "handle_peer", handle_slowly)
+    await cluster.join("b", a)
 
 
 async def test_tls_key_of_a_replaced_member_is_refused(cluster: AgentCluster) -> None:
