@@ -73,6 +73,8 @@ class Session:
                     self._order = Order()
                     return Failure(position, operation, tuple(messages))
                 if ends:
+                    # Only one server may have applied this write and advanced its index.
+                    self._order = Order()
                     break
             return None
         finally:
