@@ -55,6 +55,20 @@ def test_pytest_runs_slow_tests_only_if_they_are_selected(
     assert summary in subprocess.check_output(command, cwd=tmp_path, text=True)
 
 
+@pytest.mark.slow
+def test_the_image_command_runs_pytest(tmp_path: Path) -> None:
+    """CI skips the ``image`` stage, so check its command line with a fake Docker."""
+    docker = tmp_path / "docker"
+    docker.write_text(
+        '#!/bin/sh\ncase $1 in run) echo "$@" ;; compose) echo "image: python=base" ;; esac\n'
+    )
+    docker.chmod(0o700)
+    command = [sys.executable, "-m", "tests.tools", "test-image"]
+    environ = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    output = subprocess.check_output(command, cwd=suite.TOP, env=environ, text=True)
+    assert " bash pytest " in output
+
+
 def selects(stage: Stage, folder: str, markers: set[str]) -> bool:
     """Return whether a stage would run a test with this directory and these markers."""
     program, *words = shlex.split(stage.command)
