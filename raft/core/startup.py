@@ -154,7 +154,8 @@ def announce(state: State) -> None:
         return
     state.positions.retain_only(member.id for member in state.configuration.members)
     state.announced = state.positions.changes, state.tick_count
-    positions = state.positions.all()
+    # A crash can lose a new term but keep a position from it, which isn't valid in this notice.
+    positions = tuple(position for position in state.positions.all() if position.term <= state.term)
     for peer in state.progress:
         state.send(PositionNotice(state.node_id, peer, state.term, positions))
 

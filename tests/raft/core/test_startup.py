@@ -386,6 +386,21 @@ def test_the_leader_broadcasts_member_log_positions_on_change_and_periodically()
     assert cluster["c"].state.positions.of("b") == Position("b", 1, 2)
 
 
+def test_the_leader_does_not_broadcast_a_position_from_a_later_term() -> None:
+    """A voter can save a candidate's position, crash before saving its term, and then be elected.
+
+    The simulator found this with seed 86583.
+    """
+    cluster = with_entries(1)
+    later = Position("c", 500, 0)
+    cluster["a"].state.positions.record(later)
+    mark = len(cluster.sent)
+    cluster.run(T)
+    notices = cluster.sent_since(mark, PositionNotice)
+    assert {position.node for notice in notices for position in notice.positions} == {"a", "b"}
+    assert cluster["a"].state.positions.of("c") == later
+
+
 def test_member_log_positions_are_saved_at_most_once_per_election_timeout() -> None:
     cluster = with_entries(1)
     assert Position("b", 1, 2) in cluster.servers["c"].positions
