@@ -60,7 +60,7 @@ class Stage:
     :ivar command: the arguments to ``python -m``.
     :ivar needs: a prerequisite from :data:`NEEDS`, if any.
     :ivar background: whether to run at low CPU priority, without delaying later stages.
-    :ivar waits: whether the stage is mostly idle and can run alongside the others.
+    :ivar waits: whether the stage is mostly idle and runs alongside the first stages.
     :ivar full_form: whether the short form skips this stage unless it's requested by name.
     """
 
@@ -133,10 +133,13 @@ WITH_NODES = [
         "pytest --dist=loadfile --numprocesses=3"
         f" -m 'processes and not smoke and not docker{_IN_FORM}'",
     ),
+    # Each of these clusters shares one process, which gets too little CPU to finish its TLS
+    # handshakes in time if it competes with the nodes of the "processes" stage.
     Stage(
         "agents",
         "in-process clusters, which mostly wait for timers",
         f"pytest {_AGENT} -m 'slow and {_IN_PROCESS}{_IN_FORM}'",
+        waits=True,
     ),
     Stage(
         "sim",
@@ -333,11 +336,11 @@ def main(arguments: list[str] | None = None) -> int:
     started = time.monotonic()
     alone = chosen if options.stages else basic
     with ThreadPoolExecutor() as pool:
-        beside = [pool.submit(run, stage, echo=False) for stage in alone if stage.waits]
+        beside = [pool.submit(run, stage, echo=False) for stage in chosen if stage.waits]
         outcomes = [run(stage, echo=True) for stage in alone if not stage.waits]
     outcomes += [future.result() for future in beside]
     if options.all and not options.stages:
-        foreground = [stage for stage in chosen if not stage.background]
+        foreground = [stage for stage in chosen if not (stage.background or stage.waits)]
         with ThreadPoolExecutor() as pool:
             background = pool.submit(run_concurrently, [s for s in chosen if s.background])
             for group in (WITH_NODES, OTHERS):
