@@ -10,8 +10,9 @@ import pytest
 
 from service.domain.commands import KvPut
 from service.store import statements
-from service.store.disk import files, wal
+from service.store.disk import engine, files, wal
 from service.store.disk.page_checksums import PageChecksums
+from service.store.machine import KvMachine
 
 if TYPE_CHECKING:
     from tests.support.state_node import Node
@@ -65,6 +66,7 @@ def test_long_wal_is_reset_under_load(node: Node, monkeypatch: pytest.MonkeyPatc
             node.machine._apply_lock.release()
             node.apply(KvPut(b"busy", b"%d" % steps))
 
+    node.apply(KvPut(b"k", b"first"))
     monkeypatch.setattr(pages, "record", busy)
     node.machine.checkpoint()
     assert steps == 1
@@ -79,6 +81,29 @@ def test_long_wal_is_reset_under_load(node: Node, monkeypatch: pytest.MonkeyPatc
     assert wal.salts(log) != salts
     assert log.stat().st_size == size
     assert node.machine.checkpoint() == node.machine.applied_index
+
+
+def test_write_during_the_first_checkpoint_after_a_reopen(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A worker keeps the old WAL alive, and the first write resets it."""
+    for number in range(20):
+        node.apply(KvPut(b"%d" % number, bytes(3000)))
+    with closing(engine.open_reader(files.state_path(node.directory, 1))) as worker:
+        engine.position(worker)
+        node.machine.close()
+        node.machine = KvMachine(node.directory, node.machine.registry)
+        pages = node.machine._pages
+
+        def record_after_a_write(*arguments: Any) -> None:
+            if not node.machine._apply_lock.locked():
+                node.apply(KvPut(b"concurrent", bytes(50_000)))
+            PageChecksums.record(pages, *arguments)
+
+        with monkeypatch.context() as patches:
+            patches.setattr(pages, "record", record_after_a_write)
+            assert node.machine.checkpoint() == 20
+        node.machine.scrub_all()
 
 
 def write_until_due(node: Node, value_bytes: int) -> float:
