@@ -277,6 +277,22 @@ def test_readme_commands_print_the_documented_output(cluster: Cluster) -> None:
     cluster.wait_ready(cluster.nodes.values())
 
 
+@with_one_compose
+def test_node_keeps_its_name_after_reconnecting_to_the_network(cluster: Cluster) -> None:
+    container = cluster.nodes["node1"].container
+    network = run(["docker", "inspect", "--format={{.HostConfig.NetworkMode}}", container])
+    try:
+        run(["docker", "network", "disconnect", network, container])
+        run(["docker", "network", "connect", network, container])
+        assert run(["docker", "exec", cluster.nodes["node2"].container, "getent", "hosts", "node1"])
+    finally:
+        run(["docker", "network", "disconnect", network, container])
+        aliases = ["--alias=node1", "--alias=kvorum-nodes"]
+        run(["docker", "network", "connect", *aliases, network, container])
+    ready = f"{cluster.nodes['node1'].url}/readyz"
+    wait_for(lambda: succeeds(["curl", "--fail", ready]), "the node rejoins", 120)
+
+
 def test_settings_reach_the_nodes(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The data directory is an exception, because it has to stay on the volume."""
     monkeypatch.setenv("KVORUM_DATA_DIR", "/elsewhere")
