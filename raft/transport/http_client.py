@@ -5,6 +5,7 @@ import asyncio
 from raft.core.model import NodeId
 from raft.transport.client_connection import ClientConnection, frame_request, request_head
 from raft.transport.dialer import Check, Dialer
+from raft.transport.resolver import Resolver
 from raft.transport.security import (
     Security,
 )
@@ -125,6 +126,7 @@ async def call(
     security: Security | None = None,
     sender: NodeId = "",
     check: Check | None = None,
+    resolver: Resolver | None = None,
 ) -> tuple[int, bytes]:
     """Send one POST request on a new connection and return ``(status, body)``.
 
@@ -134,9 +136,10 @@ async def call(
     :param sender: this node's ID, or an empty string if it doesn't have one yet.
     :param check: takes the server's verified identity and returns a reason to reject it, or an
         empty string to accept it.
+    :param resolver: the node's resolver. Without one, the call fails whenever DNS is down.
     :raises OSError: if there's no response. The peer may still have processed the request.
     """
-    dialer = Dialer(security, check)
+    dialer = Dialer(security, check, resolver)
     client = HttpClient(address, timeout, dialer, sender)
     try:
         return await client.call(path, body, timeout)

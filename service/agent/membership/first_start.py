@@ -9,6 +9,7 @@ from pathlib import Path
 
 from kvorum.addresses import Address, parse_address
 from raft.storage.sqlite import SqliteLog
+from raft.transport.resolver import Resolver
 from service.agent.membership import identity, rejoin
 from service.agent.membership.bootstrap import Bootstrap, Search
 from service.agent.membership.identity import Cluster, Identity
@@ -60,6 +61,8 @@ async def become_member(
     bootstrap: Bootstrap,
     call: Call,
     fetch_view: FetchTrustView,
+    *,
+    resolver: Resolver,
 ) -> Cluster:
     """Form or join a cluster, and persist the cluster record.
 
@@ -74,14 +77,20 @@ async def become_member(
         settings.peer_advertise,
         settings.join_targets,
         settings.join_as,
-        partial(call_any, call),
+        partial(call_any, call, resolver=resolver),
         returning=not (settings.join or settings.discover or rejoin_info),
         ticket=settings.join_ticket,
     )
     notify = partial(setattr, bootstrap, "waiting_for")
     if rejoin_info is not None:
         joined = await _rejoin(
-            rejoin_info, seeds(settings), joiner, call, notify=notify, fetch_view=fetch_view
+            rejoin_info,
+            seeds(settings),
+            joiner,
+            call,
+            resolver=resolver,
+            notify=notify,
+            fetch_view=fetch_view,
         )
     else:
         joined = await joiner.run(notify, fetch_view) if settings.join else None
@@ -105,6 +114,7 @@ async def _rejoin(
     joiner: Joiner,
     call: Call,
     *,
+    resolver: Resolver,
     notify: Callable[[str], None],
     fetch_view: FetchTrustView,
 ) -> Joined | None:
@@ -113,7 +123,7 @@ async def _rejoin(
     :param targets: additional addresses to try, from the settings.
     """
     while True:
-        addresses = await all_addresses((*rejoin_info.addresses, *targets))
+        addresses = await all_addresses(resolver, (*rejoin_info.addresses, *targets))
         joiner.targets = await rejoin.members_among(addresses, rejoin_info.cluster_id, call)
         if not joiner.targets:
             notify(

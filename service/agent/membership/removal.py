@@ -18,6 +18,7 @@ import msgspec
 
 from raft.errors import StorageCorrupt
 from raft.runtime.server import RaftServer
+from raft.transport.resolver import Resolver
 from service.agent.membership.identity import Identity
 from service.agent.membership.member_requests import PATH, Envelope, wrap
 from service.agent.membership.shared_names import all_addresses
@@ -56,6 +57,8 @@ async def until_removed(
     addresses: Mapping[str, str],
     call: Call,
     seeds: Sequence[str] = (),
+    *,
+    resolver: Resolver,
 ) -> MembershipView:
     """Wait until this node is removed, and return the leader's member list.
 
@@ -74,7 +77,8 @@ async def until_removed(
             **{member.id: member.address for member in server.status().configuration.members},
         }
         peer_addresses.pop(server.node_id, None)
-        view = await _fetch_first_view(peer_addresses.values(), seeds, cluster_id, call)
+        targets = (*peer_addresses.values(), *await all_addresses(resolver, seeds))
+        view = await _fetch_first_view(targets, cluster_id, call)
         if view is None:
             continue
         members = {member.id: member.address for member in view.members}
@@ -106,14 +110,14 @@ def check_disk(me: Identity, address: str, members: Sequence[MemberView]) -> Non
 
 
 async def _fetch_first_view(
-    addresses: Collection[str], seeds: Sequence[str], cluster_id: str, call: Call
+    addresses: Collection[str], cluster_id: str, call: Call
 ) -> MembershipView | None:
     """Return the first committed member list that a peer provides, or None.
 
     Peers are queried concurrently, because a request to a dead or removed node takes seconds to
     fail.
     """
-    targets = dict.fromkeys((*addresses, *await all_addresses(seeds)))
+    targets = dict.fromkeys(addresses)
     tasks = [asyncio.create_task(_fetch_view(address, call)) for address in targets]
     try:
         for response in asyncio.as_completed(tasks):

@@ -31,9 +31,8 @@ async def resolve_address(resolver: Resolver, address: str, seconds: float) -> l
     return [str(Address(*endpoint)) for endpoint in endpoints] if len(endpoints) > 1 else [address]
 
 
-async def all_addresses(targets: Iterable[str]) -> list[str]:
+async def all_addresses(resolver: Resolver, targets: Iterable[str]) -> list[str]:
     """Expand each ``host:port`` to all of its addresses, skipping URLs and unknown hosts."""
-    resolver = Resolver()
 
     async def resolve(target: str) -> list[str]:
         try:
@@ -41,17 +40,12 @@ async def all_addresses(targets: Iterable[str]) -> list[str]:
         except OSError:
             return []
 
-    try:
-        results = await asyncio.gather(
-            *(resolve(target) for target in targets if "://" not in target)
-        )
-    finally:
-        await resolver.stop()
+    results = await asyncio.gather(*(resolve(target) for target in targets if "://" not in target))
     return list(dict.fromkeys(address for addresses in results for address in addresses))
 
 
 async def call_any(
-    call: Call, address: str, path: str, body: bytes, seconds: float
+    call: Call, address: str, path: str, body: bytes, seconds: float, *, resolver: Resolver
 ) -> tuple[int, bytes]:
     """Send an idempotent request to each of a host's IP addresses until one serves it.
 
@@ -60,11 +54,7 @@ async def call_any(
     :returns: the last response's status and body.
     :raises OSError: if no address responds.
     """
-    resolver = Resolver()
-    try:
-        addresses = await resolve_address(resolver, address, seconds)
-    finally:
-        await resolver.stop()
+    addresses = await resolve_address(resolver, address, seconds)
     responses = []
     errors = []
     for target in addresses:

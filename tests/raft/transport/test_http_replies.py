@@ -32,6 +32,7 @@ from raft.testing.contracts.transport_doubles import (
 from raft.transport.codec import KINDS, decode, encode
 from raft.transport.http_replies import BYTES_MAX, EXPECTS_REPLY, HELD_MAX, REPLIES
 from raft.transport.http_server import MESSAGES_PATH
+from raft.transport.limits import HttpLimits
 from raft.transport.versions import PROTOCOL_VERSION
 from tests.support.event_loops import on_both_loops
 
@@ -182,11 +183,48 @@ async def test_a_request_that_expects_no_reply_is_answered_at_once(
         writer.transport.abort()
 
 
-async def test_a_request_of_an_unknown_peer_is_answered_at_once(open_http_world: OpenWorld) -> None:
+@pytest.mark.parametrize(
+    ("message", "reply"),
+    [
+        (append_message("c", "b", 1), AppendAccepted("b", "c", 1, 1)),
+        (control_message("c", "b", 1), HeartbeatResponse("b", "c", 1, 1)),
+    ],
+)
+async def test_a_peer_with_no_known_address_gets_its_reply(
+    open_http_world: OpenWorld, message: Message, reply: Message
+) -> None:
+    """The sender may have joined while this node was down."""
+    async with open_http_world() as world, asyncio.timeout(30):
+        reader, writer = await connect(world, "b")
+        writer.write(request(message))
+        await until(lambda: world.recorder("b").messages, "the request arrives")
+        world.transport("b").send((reply,))
+        assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 200")
+        body = encode(CLUSTER, (reply,))
+        assert await reader.readexactly(len(body)) == body
+        writer.transport.abort()
+
+
+async def test_an_unknown_peer_is_forgotten_if_there_is_no_reply(
+    open_http_world: OpenWorld, tight_limits: HttpLimits
+) -> None:
     """The sender may be a candidate that has been removed from the cluster."""
-    async with open_http_world() as world:
+    async with open_http_world(tight_limits) as world, asyncio.timeout(30):
+        reader, writer = await connect(world, "b")
+        writer.write(request(control_message("c", "b", 1)))
+        assert await reader.readuntil(b"\r\n\r\n") == EMPTY
+        assert not world.transports["b"]._unknown_peers._queues
+        writer.transport.abort()
+
+
+async def test_a_held_response_is_released_once_the_peers_address_is_known(
+    open_http_world: OpenWorld,
+) -> None:
+    async with open_http_world() as world, asyncio.timeout(30):
         reader, writer = await connect(world, "b")
         writer.write(request(append_message("c", "b", 1)))
+        await until(lambda: world.recorder("b").messages, "the request arrives")
+        world.transport("b").connect({"c": "127.0.0.1:1"})
         assert await reader.readuntil(b"\r\n\r\n") == EMPTY
         writer.transport.abort()
 

@@ -69,6 +69,7 @@ class World:
             advertised or address,
             seeds=seed.split(),
             call=self._call,
+            resolver=Resolver(),
             clock=lambda: self.now + self.ahead_seconds.get(name, 0),
         )
 
@@ -216,6 +217,17 @@ def test_unreachable_member_warning_gives_the_cause(
     world.settle()
     [warning] = world.at["a:1"].warnings
     assert cause in warning
+
+
+def test_warning_says_that_a_member_was_tried_at_its_last_known_address(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Resolver, "is_stale", lambda *_: True)
+    world.errors["b:1"] = TimeoutError()
+    world.delay_seconds = SILENT_SECONDS
+    world.settle()
+    [warning] = world.at["a:1"].warnings
+    assert "can't be resolved; at its last known IP address: no response" in warning
 
 
 def test_warning_quotes_the_reason_of_a_members_refusal(

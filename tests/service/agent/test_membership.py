@@ -10,6 +10,7 @@ from raft.core.membership import AddLearner, JointChange, Remove
 from raft.core.model import Configuration, Member, Promotion
 from raft.errors import StorageCorrupt
 from raft.testing.servers import until
+from raft.transport.resolver import Resolver
 from service.agent.membership import bootstrap, member_requests
 from service.agent.membership.bootstrap import VERSION, Hello
 from service.agent.membership.identity import FORMAT, Cluster, Identity
@@ -307,13 +308,25 @@ async def test_removed_server_learns_of_its_removal_from_peers(
     """A server without a leader queries its peers, but only their leader can confirm a removal."""
     gone = others(membership)[0]
     watch = asyncio.create_task(
-        until_removed(membership.servers[gone], CLUSTER_ID, {"nobody": "nobody"}, membership.call)
+        until_removed(
+            membership.servers[gone],
+            CLUSTER_ID,
+            {"nobody": "nobody"},
+            membership.call,
+            resolver=Resolver(),
+        )
     )
     stranger = asyncio.create_task(
-        until_removed(membership.servers[gone], "c2", {}, membership.call)
+        until_removed(membership.servers[gone], "c2", {}, membership.call, resolver=Resolver())
     )
     kept = asyncio.create_task(
-        until_removed(membership.servers[others(membership)[1]], CLUSTER_ID, {}, membership.call)
+        until_removed(
+            membership.servers[others(membership)[1]],
+            CLUSTER_ID,
+            {},
+            membership.call,
+            resolver=Resolver(),
+        )
     )
     assert (await membership.ask(gone, ask.Remove(gone)))[0] == 200
     assert {member.name for member in (await asyncio.wait_for(watch, 60)).members} == {
@@ -351,7 +364,7 @@ async def test_member_without_a_leader_does_not_assume_its_removal() -> None:
         status, view = views[min(len(asked), len(views)) - 1]
         return status, msgspec.json.encode(view)
 
-    watch = asyncio.create_task(until_removed(server, CLUSTER_ID, {}, call))  # type: ignore[arg-type]  # partial fake
+    watch = asyncio.create_task(until_removed(server, CLUSTER_ID, {}, call, resolver=Resolver()))  # type: ignore[arg-type]  # partial fake
     await until(lambda: len(asked) > 8, "it has asked")
     assert not watch.done()
     assert known == {"a": "a:1", "d": "d:1"}

@@ -16,6 +16,7 @@ from raft.core.status import PeerStatus, Status
 from raft.runtime.server import Ports, RaftServer
 from raft.storage.memory import MemoryLog, MemorySnapshots
 from raft.transport.memory import MemoryNetwork, MemoryTransport
+from raft.transport.resolver import Resolver
 from service.agent.certificates import Certificates
 from service.agent.machine import ObservedMachine
 from service.agent.membership.bootstrap import Bootstrap
@@ -74,6 +75,7 @@ def context(directory: Path, *, cluster: Cluster | None = None) -> NodeContext:
         Bootstrap(ME, [], cluster, call),
         Certificates(load({})),
         tick_ms=20,
+        resolver=Resolver(),
     )
 
 

@@ -27,7 +27,7 @@ def test_all_addresses_of_a_host_name_are_tried(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(Resolver, "resolve", resolve)
 
     def status(name: str) -> int:
-        return asyncio.run(call_any(call, f"{name}:1", "/", b"", 60))[0]
+        return asyncio.run(call_any(call, f"{name}:1", "/", b"", 60, resolver=Resolver()))[0]
 
     assert status("joining.dead.repairing.member") == 200
     assert status("refusing.member") == 409
