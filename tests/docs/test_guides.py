@@ -82,6 +82,13 @@ def can_report(url: str, token: str, prefix: str) -> bool:
     return send(url, token, "PUT", "clients/process-1", report).ok
 
 
+def can_stream_logs(url: str, token: str) -> bool:
+    """Return whether a token can read the debug log, which includes every team's key names."""
+    headers = {"X-Consul-Token": token}
+    with requests.get(f"{url}/v1/agent/monitor", headers=headers, stream=True, timeout=60) as logs:
+        return logs.ok
+
+
 def log_in_with(url: str, method: str, jwt: str) -> requests.Response:
     """Exchange a JWT for a token."""
     return send(url, "", "POST", "acl/login", {"AuthMethod": method, "BearerToken": jwt})
@@ -104,6 +111,7 @@ def check_group_permissions(page: str, provider: IdentityProvider, url: str) -> 
         statuses = [send(url, token, method, path).status_code for method, path in actions]
         assert statuses == [200 if cell == "Yes" else 403 for cell in cells.split(" | ")], groups
         assert "admins" in groups or not can_report(url, token, "shop/prod/")
+        assert "admins" in groups or not can_stream_logs(url, token), groups
 
 
 def job_claims(
