@@ -7,6 +7,7 @@
 #   requirements/audit.lock    tools for .ci/audit
 #   requirements/build.lock    wheel build tools
 #   requirements/outages.lock  the Consul client for `make outages`
+#   requirements/installer.lock  uv, which installs the others
 # They contain hashes for every supported Python version and platform, and no index URLs.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -26,5 +27,6 @@ lock service/pyproject.toml --all-extras --group pyproject.toml:dev --constraint
 lock --group pyproject.toml:docs --constraint requirements/dev.lock --no-annotate --output-file requirements/docs.lock
 lock --group pyproject.toml:audit --constraint requirements/dev.lock --no-annotate --output-file requirements/audit.lock
 printf 'py-consul\n' | lock - --no-deps --constraint requirements/dev.lock --no-annotate --output-file requirements/outages.lock
+printf 'uv\n' | lock - --constraint requirements/dev.lock --no-annotate --output-file requirements/installer.lock
 printf 'setuptools>=83\n' | lock - --no-annotate --output-file requirements/build.lock
 git --no-pager diff --stat -- requirements
