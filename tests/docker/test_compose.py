@@ -31,7 +31,6 @@ from tests.support.containers import (
     run,
     wait_for,
 )
-from tests.support.form import IS_FULL, by_form
 from tests.support.terminal import COMMAND, shell_blocks
 from tests.support.traffic import downloading, get, sending
 from tests.support.ui.tab import CHROMIUM, Tab, chromium
@@ -65,7 +64,9 @@ with_one_compose = pytest.mark.parametrize("cluster", [0], ids=["first"], indire
 """Marker for slow tests that don't depend on the Compose version."""
 
 
-@pytest.fixture(scope="module", params=[0, 1], ids=["first", "second"])
+@pytest.fixture(
+    scope="module", params=[0, pytest.param(1, marks=pytest.mark.may_skip)], ids=["first", "second"]
+)
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Start three nodes with ``make up`` in an isolated Compose project.
 
@@ -134,7 +135,6 @@ def test_container_is_healthy_if_livez_answers(cluster: Cluster) -> None:
 
 @pytest.mark.usefixtures("cluster")
 @with_one_compose
-@pytest.mark.full_form
 def test_a_node_that_has_never_joined_is_unhealthy() -> None:
     """This makes ``docker compose up --wait`` fail if no cluster forms."""
     lost = ["-e", "KVORUM_DISCOVER=nowhere.invalid"]
@@ -148,7 +148,6 @@ def test_a_node_that_has_never_joined_is_unhealthy() -> None:
 
 
 @with_one_compose
-@pytest.mark.full_form
 def test_the_peer_port_refuses_clients_that_are_not_cluster_members(cluster: Cluster) -> None:
     """Every route rejects six kinds of unauthorized clients before reading the request body.
 
@@ -305,7 +304,6 @@ def test_settings_reach_the_nodes(cluster: Cluster, monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.skipif(not CHROMIUM, reason="chromium is not installed")
 @with_one_compose
-@pytest.mark.full_form
 def test_web_ui_of_a_killed_node_links_to_the_others(cluster: Cluster) -> None:
     """The page links to the other nodes' published ports and reconnects automatically."""
     own = cluster.leader()
@@ -375,7 +373,7 @@ def check_recovery(cluster: Cluster, key: str) -> None:
 
 
 @with_one_compose
-@pytest.mark.parametrize("survivor", by_form(full=SERVICES, short=("node2",)))
+@pytest.mark.parametrize("survivor", SERVICES)
 def test_recovery_recipe_works_after_naming_the_wrong_survivor(
     cluster: Cluster, survivor: str
 ) -> None:
@@ -388,7 +386,6 @@ def test_recovery_recipe_works_after_naming_the_wrong_survivor(
 
 
 @with_one_compose
-@pytest.mark.full_form
 def test_recovery_recipe_refuses_to_split_a_healthy_cluster(cluster: Cluster) -> None:
     with cluster.restarting_on_exit(), pytest.raises(ClusterError, match="still has a quorum"):
         run_example(f"SURVIVOR=node1\n{RECOVER}", cluster)
@@ -396,7 +393,6 @@ def test_recovery_recipe_refuses_to_split_a_healthy_cluster(cluster: Cluster) ->
 
 
 @with_one_compose
-@pytest.mark.full_form
 def test_comparing_recipe_never_sets_aside_the_only_copy(cluster: Cluster) -> None:
     """It stops if node1 is empty, and works once the names are swapped."""
     key = lose_quorum(cluster, "node2")
@@ -410,7 +406,6 @@ def test_comparing_recipe_never_sets_aside_the_only_copy(cluster: Cluster) -> No
 
 
 @with_one_compose
-@pytest.mark.full_form
 def test_cluster_grows_to_five_nodes_and_shrinks_back(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -531,11 +526,9 @@ def nginx(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
 
 @with_one_compose
 def test_nginx_recipe_interrupts_no_requests_or_downloads(cluster: Cluster, nginx: str) -> None:
-    """A good change completes under traffic. In the full form, a typo is also rejected."""
+    """A good change completes under traffic, and a typo is rejected."""
     setup, change = shell_blocks(TOP / "docs/guides/sidecar-recipes.md", "nginx in Compose")
     store, protect, _start = setup.splitlines()
-    if not IS_FULL:
-        protect = protect.replace("10s", "1s")
     run(shlex.split(store))
     url = cluster.leader().url
     site = f"{url}/v1/kv/edge/nginx/site.conf"
@@ -552,9 +545,8 @@ def test_nginx_recipe_interrupts_no_requests_or_downloads(cluster: Cluster, ngin
     compose("exec", "-T", "nginx-sidecar", "truncate", "-s", "10G", "/run/nginx/download")
     with sending(lambda: get(nginx)) as traffic, downloading(f"{nginx}download") as download:
         run(shlex.split(change))
-        if IS_FULL:
-            with pytest.raises(ClusterError, match="exited with 15"):
-                run(shlex.split(change.replace("return", "retrun")))
+        with pytest.raises(ClusterError, match="exited with 15"):
+            run(shlex.split(change.replace("return", "retrun")))
     print(f"requests: {traffic}; download: {download}")
     assert traffic.failures == download.failures == []
     assert get(nginx) == b"Sale"

@@ -19,7 +19,6 @@ import pytest
 from tests.support.balancer import HAPROXY, haproxy
 from tests.support.cluster import free_ports, running
 from tests.support.consul_server import ConsulServer, find_consul
-from tests.support.form import by_form
 from tests.support.migration_clients import FOLDERS, LOCK, Api, Clients
 from tests.support.polling import wait_until
 
@@ -99,7 +98,7 @@ def company(tmp_path: Path) -> Iterator[Company]:
         server = ConsulServer(find_consul(), tmp_path, EU1)
         stack.callback(server.stop)
         server.start()
-        cluster = running(tmp_path, by_form(full=3, short=1), {"KVORUM_DATACENTER": "eu1"})
+        cluster = running(tmp_path, 3, {"KVORUM_DATACENTER": "eu1"})
         nodes = stack.enter_context(cluster).nodes
         url = f"http://127.0.0.1:{free_ports(1)[0]}"
         urls = {f"10.0.0.{n + 1}:8500": nodes[n % len(nodes)].url for n in range(3)}
@@ -205,9 +204,7 @@ def test_export_and_import_copies_every_key(company: Company) -> None:
     assert company.kvorum.send("GET", "kv/shop/pool?raw").text == "8"
 
 
-@pytest.mark.parametrize(
-    "way", [pytest.param("All at once", marks=pytest.mark.full_form), "One application at a time"]
-)
+@pytest.mark.parametrize("way", ["All at once", "One application at a time"])
 def test_a_company_moves_in_and_back_and_loses_nothing(company: Company, way: str) -> None:
     """No read fails, no acknowledged write is lost, and the lock never has two holders.
 

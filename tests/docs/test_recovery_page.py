@@ -198,7 +198,6 @@ def check(cluster: Cluster, *more: str) -> None:
 
 @pytest.mark.processes
 @pytest.mark.slow
-@pytest.mark.full_form
 def test_the_guide_recovers_from_an_entry_that_no_node_can_apply(
     cluster: Cluster, page: Page
 ) -> None:
@@ -225,7 +224,6 @@ def test_the_guide_recovers_from_an_entry_that_no_node_can_apply(
 
 @pytest.mark.processes
 @pytest.mark.slow
-@pytest.mark.full_form
 def test_the_guide_recovers_from_a_term_out_of_range(cluster: Cluster, page: Page) -> None:
     """No election is possible once the term reaches its maximum.
 
@@ -262,7 +260,6 @@ def test_the_guide_recovers_from_the_loss_of_most_nodes(cluster: Cluster, page: 
 
 @pytest.mark.processes
 @pytest.mark.slow
-@pytest.mark.full_form
 def test_setting_aside_the_last_copy_loses_nothing(cluster: Cluster, page: Page) -> None:
     """No empty cluster forms, and the guide's commands bring the data back."""
     append(cluster)

@@ -11,7 +11,6 @@ import pytest
 
 import kvorum
 from tests.support.cluster import RELAXED_TIMEOUTS, START_SECONDS, Cluster
-from tests.support.form import IS_FULL
 from tests.support.polling import wait_until
 from tests.support.terminal import TOP, Terminal
 
@@ -118,8 +117,7 @@ def await_members(client: kvorum.Client, **suffrages: str) -> None:
 def test_a_learner_becomes_the_cluster_and_the_old_region_is_retired(site: Site) -> None:
     """Only the write that the learner missed is lost, and it can be found in the old region.
 
-    The old nodes can't affect the new cluster, even without a firewall. The short form stops before
-    the new cluster grows.
+    The old nodes can't affect the new cluster, even without a firewall.
     """
     invite, check, plan, recover, grow, compare, retire = re.findall(r"(?s)```sh\n(.*?)```", PAGE)
     as_learner, new_peers = re.findall(r"(?s)```toml\n(.*?)```", PAGE)
@@ -140,8 +138,6 @@ def test_a_learner_becomes_the_cluster_and_the_old_region_is_retired(site: Site)
         new.put("new-key", "1")
         site.follow(grow)
         assert [entry.key for entry in new.entries("")] == ["copied-key", "new-key"]
-        if not IS_FULL:
-            return
 
         site.start("kv5", "kv6")
         await_members(new, n4="voter", n5="voter", n6="voter")

@@ -21,7 +21,6 @@ import pytest
 
 from tests.support.acl_cluster import AclCluster
 from tests.support.cluster import free_ports
-from tests.support.form import IS_FULL, by_form
 from tests.support.installed import Program
 from tests.support.machines import Machine, machines
 from tests.support.polling import wait_until
@@ -282,7 +281,7 @@ def recipe_scripts(title: str) -> list[str]:
 
 def build_go_server(folder: Path) -> None:
     """Compile the Go recipe's code into ``folder/shop``, using Debian's Viper package."""
-    if not ((DEBIAN_GOPATH / "src/github.com/spf13/viper").exists() or os.environ.get("CI")):
+    if not (DEBIAN_GOPATH / "src/github.com/spf13/viper").exists():
         pytest.skip("needs golang-github-spf13-viper-dev")
     (snippet,) = code_blocks(RECIPES_PAGE, "Go", "go")
     (folder / "shop.go").write_text(Path(__file__).with_name("shop.go").read_text() + snippet)
@@ -294,7 +293,7 @@ def build_go_server(folder: Path) -> None:
 def fleet(with_acls: AclCluster, title: str, tmp_path: Path) -> Iterator[list[Machine]]:
     """Run a recipe's application on three machines."""
     case = CASES[title]
-    if not (shutil.which(case.program) or os.environ.get("CI")):
+    if not shutil.which(case.program):
         pytest.skip(f"needs {case.program}")
     programs = tmp_path / "bin"
     programs.mkdir()
@@ -338,13 +337,13 @@ def under_traffic(fleet: list[Machine], case: Case, restarts: int) -> Iterator[N
     assert len(disrupted) <= restarts
 
 
-@pytest.mark.parametrize("title", by_form(full=list(CASES), short=["Traefik"]))
+@pytest.mark.parametrize("title", list(CASES))
 def test_recipe_passes_good_changes_and_stops_bad_ones(
     with_acls: AclCluster, fleet: list[Machine], title: str
 ) -> None:
     """Each application picks up a good value, and the drill passes.
 
-    In the full form, a typo and the drill's value each stop at one instance and can then be fixed.
+    A typo and the drill's value each stop at one instance and can then be fixed.
     """
     case = CASES[title]
     store, start, drill = recipe_scripts(title)
@@ -374,11 +373,8 @@ def test_recipe_passes_good_changes_and_stops_bad_ones(
     passes("7340", write)  # afterwards, a restart by the recipe can't count as a crash any more
     with under_traffic(fleet, case, restarts=1 if "--restart" in start else 0):
         passes("7341")
-    if IS_FULL:
-        harmful = drill.replace("kvorum drill", "kvorum apply --steps 1")
-        for bad, repair in (roll_out, "7342"), (harmful, "7343"):
-            assert re.search(
-                "other 2 .*never received the change", apply(bad, WITHDRAWN, case.typo)
-            )
-            passes(repair)
+    harmful = drill.replace("kvorum drill", "kvorum apply --steps 1")
+    for bad, repair in (roll_out, "7342"), (harmful, "7343"):
+        assert re.search("other 2 .*never received the change", apply(bad, WITHDRAWN, case.typo))
+        passes(repair)
     assert "unhealthy" in apply(drill)

@@ -12,7 +12,7 @@ from tests.support.containers import TOP, ClusterError, minimal_image, run
 from tests.support.kubernetes import LOAD, Release, traffic, wait_for
 from tests.support.terminal import shell_blocks
 
-pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900), pytest.mark.full_form]
+pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900)]
 GUIDE = TOP / "docs/guides/kubernetes.md"
 APP = "storefront"
 PREFIX = "storefront/prod/"

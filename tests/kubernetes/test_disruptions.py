@@ -7,7 +7,6 @@ from contextlib import contextmanager
 import pytest
 
 from tests.support.containers import ClusterError, run
-from tests.support.form import IS_FULL
 from tests.support.kubernetes import NODES, TOOL, Release, Writer, needs_tool, wait_for
 
 pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900)]
@@ -82,11 +81,10 @@ def test_no_write_fails_during_an_upgrade(release: Release, writer: Writer) -> N
 
 
 def test_no_write_fails_while_machines_are_drained(release: Release, writer: Writer) -> None:
-    """The short form only drains the leader's machine."""
     places = machines(release)
     if len(set(places.values())) < len(places):
         pytest.skip("needs a machine for each node")
-    for pod in places if IS_FULL else [leader(release)]:
+    for pod in places:
         before = release.containers()[pod]
         with writer.without_failures():
             with drained(release, machines(release)[pod]):
@@ -95,7 +93,6 @@ def test_no_write_fails_while_machines_are_drained(release: Release, writer: Wri
         assert release.containers()[pod] != before
 
 
-@pytest.mark.full_form
 @needs_tool
 def test_evictions_and_upgrades_are_refused_while_a_pod_is_down(
     release: Release, writer: Writer
@@ -115,7 +112,6 @@ def test_evictions_and_upgrades_are_refused_while_a_pod_is_down(
         release.wait_until_converged()
 
 
-@pytest.mark.full_form
 def test_a_bad_upgrade_is_rolled_back(release: Release, writer: Writer) -> None:
     """An unknown setting is rejected. An invalid value only takes down the last pod."""
     upgrade = ("helm", "upgrade", "kvorum", release.chart, "--reset-then-reuse-values")
@@ -134,7 +130,6 @@ def test_a_bad_upgrade_is_rolled_back(release: Release, writer: Writer) -> None:
         release.wait_until_converged()
 
 
-@pytest.mark.full_form
 def test_cluster_returns_after_all_pods_are_deleted(release: Release, writer: Writer) -> None:
     """All nodes return with new addresses."""
     release.kubectl(f"delete pods --selector {NODES}")
@@ -144,7 +139,6 @@ def test_cluster_returns_after_all_pods_are_deleted(release: Release, writer: Wr
 
 @needs_tool
 @pytest.mark.parametrize(("fault", "repair"), [("stop", "start"), ("cut", "heal")])
-@pytest.mark.full_form
 def test_writes_continue_if_the_leaders_machine_fails(
     release: Release, writer: Writer, fault: str, repair: str
 ) -> None:

@@ -6,7 +6,7 @@ from tests.support.containers import TOP, ClusterError
 from tests.support.kubernetes import CHART, Release, Writer, wait_for
 from tests.support.terminal import shell_blocks
 
-pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900), pytest.mark.full_form]
+pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900)]
 
 RECOVER, RECREATE, FINISH = shell_blocks(
     TOP / "docs/operations/recovery.md", "Recover a Kubernetes cluster"

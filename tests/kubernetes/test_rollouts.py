@@ -10,7 +10,7 @@ import yaml
 from tests.support.containers import ClusterError
 from tests.support.kubernetes import Release, wait_for
 
-pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900), pytest.mark.full_form]
+pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900)]
 
 PROGRAM = """
 import dataclasses, http.server, threading, kvorum

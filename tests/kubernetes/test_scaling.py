@@ -5,7 +5,6 @@ import uuid
 import pytest
 
 from tests.support.containers import ClusterError
-from tests.support.form import by_form
 from tests.support.kubernetes import Release, Writer
 
 pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900)]
@@ -19,8 +18,8 @@ def writer(release: Release) -> Writer:
 
 
 def test_resizing_restarts_no_pod_and_fails_no_write(release: Release, writer: Writer) -> None:
-    """The full form also reuses old volumes."""
-    for replicas in by_form(full=(3, 5, 3, 5), short=(5, 3)):
+    """Scaling up a second time reuses old volumes."""
+    for replicas in (3, 5, 3, 5):
         before = release.containers()
         with writer.without_failures():
             release.helm("upgrade", {"replicas": replicas})
@@ -28,14 +27,12 @@ def test_resizing_restarts_no_pod_and_fails_no_write(release: Release, writer: W
         assert {name for name in before.keys() & after if before[name] != after[name]} == set()
 
 
-@pytest.mark.full_form
 def test_wiped_first_pod_forms_no_second_cluster(release: Release, writer: Writer) -> None:
     """This is the pod that originally bootstrapped the cluster."""
     release.lose_volumes("kvorum-0")
     writer.check()
 
 
-@pytest.mark.full_form
 @pytest.mark.usefixtures("writer")
 def test_scaling_down_removes_no_pod_if_the_prepare_job_fails(release: Release) -> None:
     """The Job is given an invalid token."""
@@ -48,7 +45,6 @@ def test_scaling_down_removes_no_pod_if_the_prepare_job_fails(release: Release) 
     assert release.containers() == before
 
 
-@pytest.mark.full_form
 def test_helm_rollback_to_a_single_replica_fails_no_write(release: Release, writer: Writer) -> None:
     """The first revision had a single node."""
     with writer.without_failures():

@@ -8,7 +8,7 @@ from tests.support.containers import NGINX_DOWNLOAD_SITE, TOP, ClusterError, ngi
 from tests.support.kubernetes import LOAD, Release, traffic, wait_for
 from tests.support.terminal import shell_blocks
 
-pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900), pytest.mark.full_form]
+pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900)]
 SERVICE_CLIENT = "new=http://nginx:8080/"
 
 

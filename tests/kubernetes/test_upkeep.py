@@ -16,7 +16,7 @@ from tests.support.containers import TOP
 from tests.support.kubernetes import NODES, TOOL, Release, Writer, needs_tool, wait_for
 from tests.support.s3_server import needs_s3_server
 
-pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900), pytest.mark.full_form]
+pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900)]
 
 _SERVE_S3 = """
 import pathlib, sys

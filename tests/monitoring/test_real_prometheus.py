@@ -10,7 +10,6 @@ from tests.tools.processes.alerts import run
 
 @pytest.mark.processes
 @pytest.mark.skipif(MISSING, reason=REASON)
-@pytest.mark.full_form
 def test_real_faults_cause_their_alerts(tmp_path: Path) -> None:
     """The dashboard has data, and eight alerts fire, each after its fault."""
     run(tmp_path, quick=True)

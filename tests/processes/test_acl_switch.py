@@ -45,7 +45,6 @@ def replace_lost_token(node: Node) -> str:
     return run(node, "bootstrap", "-o", "json")["SecretID"]
 
 
-@pytest.mark.full_form
 def test_enabling_the_acl_applies_to_every_node(tmp_path: Path) -> None:
     """The cluster-wide setting wins even if a node starts with a different local setting."""
     with running(tmp_path) as cluster:

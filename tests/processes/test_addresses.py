@@ -38,7 +38,6 @@ def test_a_node_keeps_its_name_on_a_new_host(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.full_form
 def test_nodes_form_a_cluster_through_dns_discovery(tmp_path: Path) -> None:
     """With the system's resolver, the node behind the name forms a cluster, and the other joins."""
     cluster = Cluster(tmp_path, 2)
@@ -64,7 +63,6 @@ def test_nodes_form_a_cluster_through_dns_discovery(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.full_form
 def test_log_readyz_metrics_and_cli_name_the_missing_nodes(shared: Cluster) -> None:
     leader = shared.leader()
     first, second = shared.followers()

@@ -56,7 +56,7 @@ def ask(node: Node, token: str, method: str, path: str, **options: Any) -> Any:
 
 @pytest.fixture(
     params=[
-        pytest.param("directory", marks=pytest.mark.full_form),
+        "directory",
         pytest.param("s3", marks=needs_s3_server),
     ]
 )

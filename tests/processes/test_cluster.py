@@ -24,7 +24,6 @@ def test_a_write_at_one_node_is_readable_at_once_at_every_other_node(shared: Clu
             assert other.get(f"from/{node.name}", "raw&consistent").content == b"value %d" % number
 
 
-@pytest.mark.full_form
 def test_no_elections_under_load(shared: Cluster) -> None:
     """The term stays the same while many clients send large and small writes."""
     before = shared.leader().status()["node"]["term"]

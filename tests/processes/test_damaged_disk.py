@@ -245,7 +245,6 @@ def test_damaged_state_with_a_compacted_log_is_fetched_from_peers(short: Cluster
     check_everything(short)
 
 
-@pytest.mark.full_form
 def test_running_leader_repairs_its_damaged_state(short: Cluster) -> None:
     """The leader detects the corruption when a follower needs a snapshot.
 

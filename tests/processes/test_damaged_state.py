@@ -42,7 +42,6 @@ def filled(directory: Path) -> Node:
     return node
 
 
-@pytest.mark.full_form
 def test_a_node_exits_with_code_3_if_its_state_is_damaged(tmp_path: Path) -> None:
     """The error identifies the page. The next start also fails, and explains how to recover."""
     node = filled(tmp_path)

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 import requests
 
-from tests.support.form import by_form
 from tests.tools.differential import effects
 from tests.tools.differential.compare import INSIDE_DELETED, Order, compare
 from tests.tools.differential.differences import DIFFERENCES
@@ -38,7 +37,6 @@ OK: dict[str, str] = {"content-type": "application/json"}
 @with_consul
 @pytest.mark.processes
 @pytest.mark.timeout(200)
-@pytest.mark.full_form
 def test_sessions_expire_as_in_consul() -> None:
     """On both servers, expiry releases or deletes the session's keys and starts the lock delay."""
     with Pair(CONSUL) as pair:
@@ -70,7 +68,7 @@ def test_sessions_expire_as_in_consul() -> None:
 @pytest.mark.timeout(600)
 def test_unusual_forms_of_http_have_the_same_effect_as_in_consul() -> None:
     """This holds for a node and a sidecar, with and without ACLs, except for the listed cases."""
-    assert effects.main(CONSUL, seed=1, count=by_form(full=3000, short=600)) == 0
+    assert effects.main(CONSUL, seed=1, count=3000) == 0
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,6 @@ import pytest
 import requests
 
 from tests.support.cluster import RELAXED_TIMEOUTS, Cluster, Node
-from tests.support.form import by_form
 from tests.support.polling import wait_until
 from tests.support.small_disk import fill, fill_all_but, small_disk
 
@@ -127,7 +126,7 @@ def check_everything(cluster: Cluster, writers: Writers) -> None:
     assert verdict == "equal"
 
 
-@pytest.mark.parametrize("full", by_form(full=["leader", "all"], short=["all"]))
+@pytest.mark.parametrize("full", ["leader", "all"])
 def test_nodes_recover_when_disk_space_returns(
     cluster: Cluster, disks: list[Path], full: str
 ) -> None:
@@ -189,7 +188,6 @@ def leave_room_in_files(node: Node) -> None:
     requests.delete(f"{node.url}/v1/kv/padding/?recurse", timeout=30).raise_for_status()
 
 
-@pytest.mark.full_form
 @pytest.mark.timeout(1200)
 def test_nodes_that_share_a_disk_survive_filling_it_repeatedly(tmp_path: Path) -> None:
     """All nodes run out of space together, as with Docker Compose, so none can repair another.
@@ -229,7 +227,6 @@ def test_nodes_that_share_a_disk_survive_filling_it_repeatedly(tmp_path: Path) -
 
 @pytest.mark.parametrize("cluster", [SHORT_LOG], indirect=True)
 @pytest.mark.parametrize("full", ["sender", "receiver"])
-@pytest.mark.full_form
 def test_a_lagging_follower_receives_a_snapshot_once_disk_space_is_freed(
     cluster: Cluster, disks: list[Path], full: str
 ) -> None:

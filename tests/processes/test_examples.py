@@ -217,7 +217,6 @@ def test_example_apps_start_from_cached_settings_in_an_outage_and_update_later(s
     shop.await_state("current")
 
 
-@pytest.mark.full_form
 def test_examples_survive_the_loss_of_each_node(shop: Shop) -> None:
     """Requests succeed and changes are delivered while a node is down."""
     for number, node in enumerate(shop.cluster.nodes, start=1):

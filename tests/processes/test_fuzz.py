@@ -136,7 +136,6 @@ def test_memory_and_file_growth_is_reported() -> None:
 
 @pytest.mark.processes
 @pytest.mark.timeout(180)
-@pytest.mark.full_form
 def test_the_fuzzer_reports_a_node_whose_agent_process_has_died() -> None:
     """Harmless inputs pass, and the failure identifies the node."""
     with Field(acl=False) as field:

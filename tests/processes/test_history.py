@@ -51,7 +51,6 @@ def test_the_history_includes_the_very_first_write_to_a_new_cluster(tmp_path: Pa
         assert get(node, "/v1/retention")["Values"] == []
 
 
-@pytest.mark.full_form
 def test_all_nodes_list_the_same_history(tmp_path: Path) -> None:
     """Each write is listed once, a watcher that moves between the nodes misses none, and the leader
     trims a busy key without harm to the others.

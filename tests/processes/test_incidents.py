@@ -14,7 +14,6 @@ from kvorum import Client
 from kvorum.cli.main import run
 from service.features.instances.suspects import DELAY_MS_MAX
 from tests.support.cluster import Cluster
-from tests.support.form import by_form
 from tests.support.polling import wait_until
 from tests.support.ui.shop import Api
 
@@ -90,7 +89,7 @@ def stack() -> Iterator[ExitStack]:
 
 
 def cause_incidents(cluster: Cluster, stack: ExitStack, folder: Path) -> dict[str, list[int]]:
-    """Return the right suspects for each prefix. Only the full form waits for a late failure."""
+    """Return the right suspects for each prefix."""
     names = "rejected", "bad-first", "bad-last", "early", "replaced", "late"
     started = [Application(cluster, stack, folder / name) for name in names]
     rejected, bad_first, bad_last, early, replaced, late = started
@@ -117,10 +116,9 @@ def cause_incidents(cluster: Cluster, stack: ExitStack, folder: Path) -> dict[st
         lambda: any(sample["Failing"] for sample in follower.call("GET", timeline)["Samples"]),
         "a follower has sampled the failure",
     )
-    if by_form(full=True, short=False):
-        time.sleep(max(0, late_at - time.time()))
-        (late.folder / "database-is-down").touch()
-        expected[late.prefix] = []
+    time.sleep(max(0, late_at - time.time()))
+    (late.folder / "database-is-down").touch()
+    expected[late.prefix] = []
     return expected
 
 

@@ -38,7 +38,6 @@ def leadership(node: Node) -> tuple[int, str]:
     return status["term"], status["leader"]
 
 
-@pytest.mark.full_form
 def test_a_node_paused_during_a_leadership_transfer_does_not_campaign_on_resuming(
     cluster: Cluster,
 ) -> None:

@@ -62,7 +62,6 @@ def knows_of_outage(node: Node, witness: Node) -> bool:
     return any(event.get("over") and event["node"] == witness.name for event in overview["events"])
 
 
-@pytest.mark.full_form
 def test_one_node_shows_state_and_traffic_of_all_nodes(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

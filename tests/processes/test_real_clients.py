@@ -51,13 +51,16 @@ def terraform(with_acls: AclCluster, tmp_path: Path) -> Program:
             'key_prefix "tf/" { policy = "write" } acl = "write"'
         ),
     )
+    plugins = program.path.parents[1] / "plugins"
+    if not any(plugins.rglob("terraform-provider-consul*")):
+        pytest.skip("needs Terraform and its Consul provider from requirements/conda.txt")
     state_token = with_acls.new_token(
         'key_prefix "terraform/" { policy = "write" } session_prefix "" { policy = "write" }'
     )
     shutil.copy(FILES / "main.tf", tmp_path)
     program.run(
         "init",
-        f"-plugin-dir={program.path.parents[1] / 'plugins'}",
+        f"-plugin-dir={plugins}",
         f"-backend-config=address={address_of(with_acls.nodes[2])}",
         f"-backend-config=access_token={state_token}",
     )

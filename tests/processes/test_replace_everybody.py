@@ -87,7 +87,6 @@ class Changing:
         assert node.terminate() == 0
 
 
-@pytest.mark.full_form
 def test_replacing_every_node_under_load_loses_no_acknowledged_write(cluster: Cluster) -> None:
     """One node joins, a follower and the leader are replaced, and the last original node is
     removed.

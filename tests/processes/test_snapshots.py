@@ -18,7 +18,6 @@ from kvorum.cli.keys import import_command
 from kvorum.snapshots.container import Writer
 from service.features.backup import consul_records
 from tests.support.cluster import Cluster, Node
-from tests.support.form import by_form
 from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(300)]
@@ -77,7 +76,7 @@ def send(node: Node, archive: bytes) -> requests.Response | None:
         return None
 
 
-@pytest.mark.parametrize("whom", by_form(full=["leader", "follower", "worker"], short=["leader"]))
+@pytest.mark.parametrize("whom", ["leader", "follower", "worker"])
 def test_restore_is_atomic_if_a_node_is_killed(
     shared: Cluster, whom: str, request: pytest.FixtureRequest
 ) -> None:

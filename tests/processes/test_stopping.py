@@ -16,7 +16,6 @@ import pytest
 
 from service.worker.drain import IDLE_SECONDS
 from tests.support.cluster import Cluster, Node
-from tests.support.form import by_form
 from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
@@ -86,7 +85,7 @@ class Client(threading.Thread):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("stopped", by_form(full=["leader", "follower"], short=["leader"]))
+@pytest.mark.parametrize("stopped", ["leader", "follower"])
 def test_no_request_goes_unanswered_when_a_node_stops(shared: Cluster, stopped: str) -> None:
     """With or without keep-alive, each request gets either a response or a refused connection."""
     node = shared.leader() if stopped == "leader" else shared.followers()[0]

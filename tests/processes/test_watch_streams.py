@@ -21,7 +21,6 @@ def watch(node: Node, position: int | None = None) -> closing[Watcher]:
     return closing(Watcher(sock, "prefix=app/", headers))
 
 
-@pytest.mark.full_form
 def test_a_watch_resumes_at_another_node_without_lost_or_repeated_changes(cluster: Cluster) -> None:
     """The first node is partitioned, and the second one shuts down."""
     leader = cluster.leader()

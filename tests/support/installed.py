@@ -13,7 +13,7 @@ import pytest
 
 
 class Program:
-    """An executable on ``PATH``. If it's missing, the test fails in CI and is skipped elsewhere.
+    """An executable on ``PATH``. If it's missing, the test is skipped.
 
     :param directory: the home and working directory, created if necessary.
     :param variables: environment variables. Only ``PATH`` is inherited, so that the tool can't
@@ -25,8 +25,7 @@ class Program:
         # Search PATH backward so that system versions don't shadow the pinned ones at the end.
         found = shutil.which(name, path=os.pathsep.join(reversed(os.get_exec_path())))
         if not found:
-            end_test = pytest.fail if os.environ.get("CI") else pytest.skip
-            end_test(f"{name} is not on PATH; requirements/conda.txt shows how to install it")
+            pytest.skip(f"{name} is not on PATH; requirements/conda.txt shows how to install it")
         directory.mkdir(exist_ok=True)
         self.path = Path(found).resolve()
         self.log = directory / f"{name}.log"

@@ -1,8 +1,8 @@
 """Runs out of disk space at each file operation of a checkpoint, Raft snapshot, or rewrite.
 
-Usage: ``python -m tests.support.no_space OPERATION DIRECTORY STRIDE``, with the crash tests'
+Usage: ``python -m tests.support.no_space OPERATION DIRECTORY``, with the crash tests'
 recorder (``tests/tools/crashes/recorder.c``) preloaded for ``DIRECTORY``. ``OPERATION`` names a
-method of :class:`Storage`, and a ``STRIDE`` of 1 tests every file operation.
+method of :class:`Storage`.
 """
 
 import ctypes
@@ -127,10 +127,10 @@ def run(directory: Path, operation: str, allowed: int, *, pauses: bool) -> bool:
     return bool(rejected)
 
 
-def main(operation: str, workspace: str, stride: str) -> None:
+def main(operation: str, workspace: str) -> None:
     """Fill the disk later and later, until the operation completes."""
     for pauses in (False, True):
-        for allowed in itertools.count(step=int(stride)):
+        for allowed in itertools.count():
             sys.stdout.write(f"disk full after {allowed} file operations, {pauses=}\n")
             if not run(Path(workspace) / "data", operation, allowed, pauses=pauses):
                 assert allowed, "the recorder didn't reject any file operations"

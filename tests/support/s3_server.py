@@ -1,7 +1,6 @@
 """Runs SeaweedFS (``weed``) as a real S3-compatible server."""
 
 import json
-import os
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -18,7 +17,7 @@ BUCKET = "backups"
 KEY_ID = "kvorum-tests"
 SECRET = "the-secret-of-the-tests"
 needs_s3_server = pytest.mark.skipif(
-    not (shutil.which("weed") or os.environ.get("CI")),
+    not shutil.which("weed"),
     reason="weed is not on PATH; requirements/conda.txt shows how to install it",
 )
 _PARTS = ("master", "volume", "filer", "s3")

@@ -2,7 +2,7 @@
 # Install the newest supported Python with the server's locked dependencies and both SQLite drivers.
 # Requires micromamba.
 #
-# usage: export OTHER_PYTHON=$(tests/tools/get-python.sh DIRECTORY)
+# usage: tests/tools/get-python.sh DIRECTORY
 set -euo pipefail
 folder=$(realpath -m "${1:?the folder to install into}")
 cd "$(dirname "$0")/../.."
@@ -14,4 +14,3 @@ fi
 sed -E 's/^(sqlcipher3==[^ ]+) ;[^\\]*/\1 /' requirements/run.lock >"$folder/run.lock"
 "$folder/bin/python" -m pip install --quiet --disable-pip-version-check --root-user-action ignore \
   --no-compile --no-deps --require-hashes --requirement "$folder/run.lock" >&2
-echo "$folder/bin/python"

@@ -10,7 +10,6 @@ from tests.support.ui.tab import SCRIPT, Tab
 pytestmark = pytest.mark.processes
 
 
-@pytest.mark.full_form
 def test_editor_accepts_the_same_values_as_the_api(tab: Tab, api: Api) -> None:
     """It covers each case that can be typed. Only an accepted value reaches the review."""
     for prefix, schema in SCHEMAS.items():

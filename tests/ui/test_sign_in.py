@@ -198,7 +198,6 @@ def test_command_line_takes_a_pasted_address(
 
 
 @needs_s3_server
-@pytest.mark.full_form
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(not shutil.which("age"), reason="needs the program age")
 def test_people_sign_in_again_after_a_restore_from_an_encrypted_backup(

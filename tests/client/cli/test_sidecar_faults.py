@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from tests.client.cli.test_sidecar import running
-from tests.support.form import by_form
 from tests.support.polling import wait_until
 from tests.support.settings_node import FakeSettingsNode, Report
 
@@ -118,7 +117,7 @@ class Driver:
         self._run = self._sidecars.enter_context(running(self._node, *OPTIONS))
 
 
-@pytest.mark.parametrize("seed", by_form(full=list(range(20)), short=[2]))
+@pytest.mark.parametrize("seed", list(range(20)))
 def test_sidecar_reports_accurate_revisions_and_converges(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

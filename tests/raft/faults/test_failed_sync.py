@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.form import by_form
 from tests.tools.crashes.main import Recording, Summary, crash, record_script
 from tests.tools.crashes.plan import FOLLOWER, RECEIVER
 from tests.tools.crashes.recording import Event, Marked, Opened, Synced
@@ -55,9 +54,7 @@ def test_a_failed_sync_during_the_start_stops_the_node(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "number", by_form(full=[11, 17, 23, 41, 47, 53, 59, 65], short=[11, 41, 65])
-)
+@pytest.mark.parametrize("number", [11, 17, 23, 41, 47, 53, 59, 65])
 def test_a_failed_sync_during_later_operations_stops_the_node(
     library: Path, workspace: Path, number: int
 ) -> None:

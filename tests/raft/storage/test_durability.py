@@ -20,7 +20,6 @@ KILLS = 8
 
 
 @pytest.mark.processes
-@pytest.mark.full_form
 def test_acknowledged_batches_survive_kill_nine(tmp_path: Path) -> None:
     seed = int.from_bytes(os.urandom(4), "big")
     print(f"seed {seed}")  # noqa: T201 - shown when the test fails

@@ -14,11 +14,10 @@ from raft.ports import WriteBatch
 from raft.storage.sqlite import SqliteLog
 from raft.storage.witness import Witness
 from raft.testing.contracts.storage import CONFIGURATION, make_entries, raised
-from tests.support.form import by_form
 from tests.tools.crashes.main import workspace_directory
 
 SEED = 20_261_226
-FLIPS = by_form(full=200, short=60)
+FLIPS = 200
 Files = dict[str, bytes]
 LOG = "log.db"
 WAL = "log.db-wal"

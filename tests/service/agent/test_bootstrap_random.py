@@ -12,11 +12,10 @@ from service.agent.membership import bootstrap
 from service.agent.membership.bootstrap import Bootstrap, NotAMember
 from service.agent.membership.identity import FORMAT, Cluster, Identity
 from service.settings.addresses import Member
-from tests.support.form import by_form
 
 pytestmark = pytest.mark.slow
 
-SEEDS = by_form(full=150, short=40)
+SEEDS = 150
 STEPS = 400
 
 

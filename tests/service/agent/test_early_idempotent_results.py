@@ -15,7 +15,6 @@ from service.domain.origin import Origin
 from service.domain.rollouts import RolloutPolicy, SetProtection
 from service.errors import StateUnreadable
 from service.ipc.shared_memory import SharedMemoryWriter
-from tests.support.form import by_form
 from tests.support.state_node import Node
 
 
@@ -75,7 +74,7 @@ def random_command(dice: Random) -> Command:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(by_form(full=20, short=2)))
+@pytest.mark.parametrize("seed", range(20))
 @pytest.mark.parametrize("initial_level", [6])
 def test_each_early_result_equals_the_applied_one(
     node: Node, predict: EarlyResults, seed: int

@@ -14,7 +14,6 @@ from service.agent.membership.bootstrap import VERSION, Bootstrap, Hello, NotAMe
 from service.agent.membership.identity import FORMAT, Cluster, Identity
 from service.domain.levels import FEATURE_LEVEL
 from tests.support.agent.forming_world import NAME, World
-from tests.support.form import by_form
 
 SEEDS = 100
 STEPS = 600
@@ -44,7 +43,7 @@ def test_exactly_one_cluster_forms(size: int, expect: int) -> None:
     """With fewer than twice the expected nodes, DNS errors and crashes can't cause a split
     brain.
     """
-    for seed in range(by_form(full=SEEDS, short=25)):
+    for seed in range(SEEDS):
         world = asyncio.run(simulate(seed, size, expect, wiping=False))
         assert len({record.cluster_id for _, record in world.stored}) == 1, f"seed {seed}"
         assert all(pod.disk.record or pod.outside for pod in world.pods), f"seed {seed}"

@@ -13,10 +13,9 @@ from service.api.reads.consistency import Freshness
 from service.api.reads.queries import KEY, NAMES, Query
 from service.domain import codec, commands
 from service.ipc import protocol
-from tests.support.form import by_form
 
 LONG = "wait=60s"
-INTERLEAVINGS = by_form(full=4_000, short=1_000)
+INTERLEAVINGS = 4_000
 
 
 def wait(worker: Any, uri: str, app: Any = None) -> Any:

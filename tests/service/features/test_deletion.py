@@ -69,7 +69,6 @@ def running_without(features: set[str], tmp_path: Path, count: int) -> Iterator[
 @pytest.mark.processes
 @pytest.mark.slow
 @pytest.mark.parametrize("feature", FEATURES)
-@pytest.mark.full_form
 def test_node_works_with_any_one_feature_deleted(feature: str, tmp_path: Path) -> None:
     """The remaining features start, and keys, sessions, locks and transactions work."""
     with running_without(with_dependents(feature), tmp_path, 1) as cluster:

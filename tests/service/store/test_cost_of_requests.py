@@ -182,6 +182,7 @@ def cost(
             return kind, cost_of_writes(kind, node, page)
 
 
+@pytest.mark.may_skip
 @pytest.mark.parametrize("unit", RECORDED_WITH)
 def test_a_key_needs_no_more_work_than_recorded(cost: tuple[str, Counter[str]], unit: str) -> None:
     """Counts may exceed the recorded values by at most 3%."""

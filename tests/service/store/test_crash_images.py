@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.form import by_form
 from tests.tools.crashes.images import CLASSES
 from tests.tools.crashes.main import (
     Summary,
@@ -21,7 +20,7 @@ from tests.tools.crashes.recording import NoRecorder, build
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(900)]
 SUBJECT = "tests.support.crash_subject:KvSubject"
-IMAGES = by_form(full=600, short=60)
+IMAGES = 600
 """How many crash points to sample. Some of the injected bugs only show up at about 1% of them."""
 
 
@@ -70,7 +69,6 @@ def test_crash_during_snapshot_install_leaves_a_whole_state(library: Path) -> No
 @pytest.mark.parametrize("operation", ["checkpoint", "save_snapshot", "install", "rewrite"])
 def test_running_out_of_space_at_any_point_loses_nothing(library: Path, operation: str) -> None:
     """The state accepts more writes once there's space, and is intact after a restart."""
-    stride = 1 if operation == "checkpoint" else by_form(full=1, short=9)
     with workspace_directory() as directory:
         recorder = {
             "LD_PRELOAD": str(library),
@@ -78,7 +76,7 @@ def test_running_out_of_space_at_any_point_loses_nothing(library: Path, operatio
             "RECORD_TO": os.devnull,
         }
         subprocess.run(
-            [sys.executable, "-m", "tests.support.no_space", operation, directory, str(stride)],
+            [sys.executable, "-m", "tests.support.no_space", operation, directory],
             env=os.environ | recorder,
             cwd=Path(__file__).parents[3],
             check=True,
@@ -93,7 +91,6 @@ def test_running_out_of_space_at_any_point_loses_nothing(library: Path, operatio
         ("partial-checkpoint", LEADER, Compact),
     ],
 )
-@pytest.mark.full_form
 def test_crash_tests_detect_deliberately_injected_bugs(
     library: Path, mutant: str, role: str, kind: type[Operation]
 ) -> None:

@@ -17,14 +17,13 @@ from service.errors import StateFileCorrupt, StateUnreadable
 from service.store.disk.digest import Digest
 from service.store.machine import KvMachine
 from service.store.reader import Reader
-from tests.support.form import by_form
 from tests.support.state_node import open_machine
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 SEED = 20_261_121
-FLIPS = by_form(full=120, short=48)
+FLIPS = 120
 ENTRIES = 600
 KEYS = 160
 PREFIXES = (b"", b"key/", b"key/1", b"none/")

@@ -100,7 +100,6 @@ def cluster(tmp_path: Path, port: int) -> Iterator[Cluster]:
         yield running
 
 
-@pytest.mark.full_form
 def test_imported_keys_survive_the_death_of_the_leader(
     cluster: Cluster, tmp_path: Path, alive: Alive
 ) -> None:

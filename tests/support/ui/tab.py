@@ -25,7 +25,11 @@ from tests.support.polling import WAIT_TIMEOUT_SECONDS
 LOG = logging.getLogger(__name__)
 LOG.setLevel(logging.INFO)  # pytest shows the failed requests of a failed test
 # Prefer the headless shell, which uses less than half as much CPU time.
-CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium")
+CHROMIUM = (
+    shutil.which("chromium-headless-shell")
+    or shutil.which("chromium")
+    or shutil.which("google-chrome")
+)
 # Chromium blocks port 10080 by default, but a test node may be assigned that port.
 ARGUMENTS = ["--disable-gpu", "--no-proxy-server", "--explicitly-allowed-ports=10080"]
 SCRIPT = "<img src=x onerror=alert(1)>"

@@ -26,7 +26,6 @@ from service.features.backup import consul_records, restore, table_rows, table_v
 from service.features.history import restoring, rows
 from service.features.state import REGISTRY
 from service.store.disk import engine, files
-from tests.support.form import by_form
 
 KVORUM = "/v1/snapshot?format=kvorum"
 CONSUL = "/v1/snapshot"
@@ -310,7 +309,7 @@ def _random_command(dice: Random, index: int) -> Any:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(by_form(full=3, short=1)))
+@pytest.mark.parametrize("seed", range(3))
 def test_any_random_history_can_be_restored(
     cluster: Cluster, make_node: Callable[[str], Any], monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:

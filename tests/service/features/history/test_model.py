@@ -23,14 +23,13 @@ from service.features.history import retention, rows
 from service.features.history.removal import RECENT_REVISIONS
 from service.features.history.retention import DAY_MS
 from tests.support.api_worker import Worker
-from tests.support.form import by_form
 from tests.support.history_model import Keys, Model, differences, parse_content, parse_diff
 from tests.support.history_shares import check_shares
 from tests.support.replicas import Replicas
 
 KEYS = ["a/1", "a/2", "a/b/1", "b/1", "b/busy"]
 PREFIXES = ["", "a/", "a/b/", "b/"]
-SEEDS = int(os.environ.get("KVORUM_TEST_SEEDS", by_form(full=6, short=2)))
+SEEDS = int(os.environ.get("KVORUM_TEST_SEEDS", "6"))
 STEPS = 250
 DAYS = 90
 

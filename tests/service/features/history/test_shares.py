@@ -12,7 +12,6 @@ from service.domain.history import Purge, Rollback, SetRetention, TrimHistory
 from service.domain.levels import FEATURE_LEVEL
 from service.domain.origin import Origin
 from service.features.history import retention
-from tests.support.form import by_form
 from tests.support.history_shares import check_shares
 from tests.support.state_node import Node
 
@@ -59,7 +58,7 @@ def apply(node: Node, log: list[Command], batch_entries: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(by_form(full=12, short=4)))
+@pytest.mark.parametrize("seed", range(12))
 @pytest.mark.parametrize("initial_level", [6])
 def test_shares_equal_a_recount_after_an_upgrade_under_load(
     make_node: Callable[[str], Node], monkeypatch: pytest.MonkeyPatch, seed: int

@@ -17,7 +17,6 @@ from service.features.history.web import events, feeds
 from service.ipc import protocol
 from tests.support.acl_admin import AclAdmin
 from tests.support.api_worker import Worker
-from tests.support.form import by_form
 from tests.support.watch_server import KIB, Server
 from tests.support.watching import WAIT_TIMEOUT_SECONDS
 
@@ -160,7 +159,7 @@ def test_change_is_read_once_for_all_streams_that_watch_the_same_keys(
 @pytest.mark.slow
 def test_stream_resumed_within_a_multipart_change_resends_all_parts(server: Server) -> None:
     """Only the last part carries the event ID. A single revert restores all the keys."""
-    count = by_form(full=10, short=3)
+    count = 10
     keys = [f"tree/{number:05}" for number in range(count * 10_000)]
     before = server.apply(*(commands.KvPut(key.encode(), b"v", 0) for key in keys))
     broken = server.watch("prefix=tree/")

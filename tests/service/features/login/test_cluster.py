@@ -21,7 +21,6 @@ from service.domain.levels import FEATURE_LEVEL
 from tests.support.acl_cluster import AclCluster
 from tests.support.cluster import RELAXED_TIMEOUTS, Node, connection_owners
 from tests.support.consul_server import ConsulServer, find_consul
-from tests.support.form import by_form
 from tests.support.identity_provider import CLIENT_SECRET, IdentityProvider
 from tests.support.login_site import REDIRECT, auth_url, setup_requests
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, wait_until
@@ -31,7 +30,7 @@ log = logging.getLogger(__name__)
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 needs_consul = pytest.mark.skipif(not find_consul(), reason="Consul is not installed")
 
-CROWD = by_form(full=1_000, short=300)
+CROWD = 1_000
 
 
 @pytest.fixture(scope="module")

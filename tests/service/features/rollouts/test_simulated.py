@@ -11,7 +11,6 @@ from service.features.rollouts.evaluation.fleet import Fleet
 from service.features.rollouts.evaluation.groups import Groups, percent_of
 from service.features.rollouts.evaluation.instance import TrackedInstance
 from service.features.rollouts.evaluation.stages import Stages
-from tests.support.form import by_form
 from tests.tools.rollouts import error_rates
 from tests.tools.rollouts.drills import drills
 from tests.tools.rollouts.instances import JOB, Instance
@@ -41,7 +40,7 @@ def test_rollout_invariants_hold_for_random_fleets() -> None:
 @pytest.mark.parametrize("name", [name for name in KINDS if KINDS[name].wrong_percent_max < 100])
 def test_wrong_outcomes_are_rare_for_each_fleet_kind(name: str) -> None:
     """The sample is small, so the limit is rounded up. ``--kinds`` measures the rates."""
-    wrong = [is_wrong for is_wrong, *_ in outcomes(name, range(by_form(full=40, short=12)))]
+    wrong = [is_wrong for is_wrong, *_ in outcomes(name, range(40))]
     assert sum(wrong) <= percent_of(len(wrong), KINDS[name].wrong_percent_max) < len(wrong)
 
 
@@ -314,6 +313,6 @@ def test_a_gate_that_does_not_pass_ends_the_rollout(gate: str, is_late: bool) ->
 def test_error_rates_abort_bad_changes_but_not_good_ones(name: str) -> None:
     """This is a sample of ``python -m tests.tools rollouts --count 1000 --error-rates``."""
     case = error_rates.CASES[name]
-    seeds = range(1, 1 + by_form(full=100, short=10))
+    seeds = range(1, 1 + 100)
     aborted = error_rates.aborted_seeds(case.scenario, seeds)
     assert case.allows(len(aborted), len(seeds)), f"aborted the seeds {aborted} of {seeds}"
