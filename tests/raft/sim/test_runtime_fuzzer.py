@@ -58,18 +58,18 @@ def first_violation(seeds: range) -> Violation | None:
     return None
 
 
-@pytest.mark.parametrize("seed", range(1, 6))
+@pytest.mark.parametrize("seed", range(4, 9))
 def test_the_runtime_stays_safe_and_recovers(seed: int) -> None:
     counts = run_seed(seed)
     assert min(counts["faults"], counts["reads"], counts["acknowledged writes"]) > 5
 
 
 def test_a_seed_replays_exactly_in_another_process() -> None:
-    """The second process uses a different hash seed."""
+    """The run includes crashes and snapshots, and the second process has another hash seed."""
     steps: list[str] = []
-    run_seed(2, Trace(echo=steps.append))
+    run_seed(6, Trace(echo=steps.append))
     lines = subprocess.check_output(
-        [sys.executable, "-m", "tests.tools", "fuzz-runtime", "--start=2", "--count=1", "--trace"],
+        [sys.executable, "-m", "tests.tools", "fuzz-runtime", "--start=6", "--count=1", "--trace"],
         cwd=TOP,
         env={**os.environ, "PYTHONHASHSEED": "4242"},
         text=True,
