@@ -6,6 +6,7 @@ with 0 if every schedule passed and all required markers were hit.
 """
 
 import argparse
+import multiprocessing
 import os
 import secrets
 import signal
@@ -26,9 +27,6 @@ SEEDS_PER_TASK = 10
 
 TASKS_AHEAD = 3
 """Queued tasks per worker. A longer queue would slow down exiting on Ctrl-C."""
-
-ORPHAN_CHECK_SECONDS = 1.0
-"""How often a worker checks that its parent is still alive."""
 
 
 @dataclass(slots=True)
@@ -117,9 +115,7 @@ def run_parts(parts: Iterator[range], *, jobs: int) -> Iterator[Summary]:
         for part in parts:
             yield _print_failures(run_seeds(part))
         return
-    with ProcessPoolExecutor(
-        max_workers=jobs, initializer=_init_worker, initargs=(os.getpid(),)
-    ) as pool:
+    with ProcessPoolExecutor(max_workers=jobs, initializer=_init_worker) as pool:
         futures: deque[Future[Summary]] = deque()
         try:
             for part in parts:
@@ -139,15 +135,15 @@ def _print_failures(part: Summary) -> Summary:
     return part
 
 
-def _init_worker(parent: int) -> None:
+def _init_worker() -> None:
     """Set up a pool worker to ignore Ctrl-C and exit when its parent does."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
     def watch() -> None:
-        while os.getppid() == parent:
-            time.sleep(ORPHAN_CHECK_SECONDS)
-        os._exit(1)
+        if (parent := multiprocessing.parent_process()) is not None:
+            parent.join()
+            os._exit(1)
 
     threading.Thread(target=watch, daemon=True).start()
 

@@ -106,3 +106,15 @@ def test_a_violation_fails_the_command_and_prints_how_to_replay_it(
     output = capsys.readouterr().out
     assert "at most once" in output
     assert "replay: python -m tests.tools fuzz-runtime --start 1 --count 1 --trace" in output
+
+
+def test_parallel_jobs_work_with_a_fork_server() -> None:
+    """Since Python 3.14, pool workers are children of a fork server instead of the command."""
+    program = (
+        "import multiprocessing\n"
+        "from tests.tools.fuzz_runtime.main import main\n"
+        "multiprocessing.set_start_method('forkserver')\n"
+        "main(['--start=1', '--count=1', '--jobs=2'])\n"
+    )
+    output = subprocess.check_output([sys.executable, "-c", program], cwd=TOP, text=True)
+    assert "1 passed, 0 failed" in output

@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
-from os import getpid
 
 from raft.testing.sim.runner import _init_worker, positive
 from raft.testing.sim.trace import Trace
@@ -40,7 +39,7 @@ def _run_seeds(seeds: range, *, jobs: int, trace: bool) -> Iterator[Counter[str]
     if jobs == 1 or trace:
         yield from map(run, seeds)
         return
-    with ProcessPoolExecutor(jobs, initializer=_init_worker, initargs=(getpid(),)) as pool:
+    with ProcessPoolExecutor(jobs, initializer=_init_worker) as pool:
         yield from pool.map(run, seeds)
 
 
