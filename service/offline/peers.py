@@ -27,6 +27,7 @@ class PeerResponse(NamedTuple):
     :param node: the peer's node ID. Empty if it didn't respond.
     :param refused: whether something is listening but rejected us, as a node that requires a client
         certificate would.
+    :param name: the peer's node name. Empty if it didn't respond.
     """
 
     address: str
@@ -34,6 +35,7 @@ class PeerResponse(NamedTuple):
     cluster_id: str = ""
     node: NodeId = ""
     refused: bool = False
+    name: str = ""
 
 
 def certificate(environ: Mapping[str, str]) -> Security | None:
@@ -73,7 +75,8 @@ def check_quorum_lost(
 
     :param broken: whether the cluster is stuck even with every node running. If so, it's enough for
         all other nodes to be stopped.
-    :raises DataDirectoryError: if a quorum is still possible or this node's membership is outdated.
+    :raises DataDirectoryError: if a quorum is still possible, this node's membership is outdated,
+        or a voter has moved to another cluster.
     """
     if refused := [response.address for response in responses if response.refused]:
         raise DataDirectoryError(
@@ -92,6 +95,14 @@ def check_quorum_lost(
             f"the membership has changed since this directory was last used: {unknown[0].address}"
             f" {unknown[0].text}, but is not a member according to this data"
         )
+    voter_names = {member.name for member in (*configuration.voters, *configuration.outgoing)}
+    for response in responses:
+        if response.name in voter_names and response.cluster_id not in ("", cluster_id):
+            raise DataDirectoryError(
+                f"another cluster is already running: {response.address} {response.text}. If it"
+                " came from an earlier recovery, set this node's data aside to join it."
+                " Otherwise, stop its nodes first"
+            )
     outgoing = tuple(member.id for member in configuration.outgoing)
     if is_quorum(configuration.voter_ids, outgoing, [me, *(response.node for response in running)]):
         if broken and not running:
@@ -127,11 +138,15 @@ async def _probe(address: str, security: Security | None) -> PeerResponse:
         return PeerResponse(address, "is not a compatible kvorum node")
     if hello.cluster is None:
         return PeerResponse(
-            address, f"responds as {hello.name}, with no data or cluster", "", hello.incarnation
+            address,
+            f"responds as {hello.name}, with no data or cluster",
+            node=hello.incarnation,
+            name=hello.name,
         )
     return PeerResponse(
         address,
         f"responds as {hello.name} of cluster {hello.cluster.cluster_id}",
         hello.cluster.cluster_id,
         hello.incarnation,
+        name=hello.name,
     )

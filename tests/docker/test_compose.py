@@ -393,10 +393,18 @@ def test_recovery_recipe_refuses_to_split_a_healthy_cluster(cluster: Cluster) ->
 
 
 @with_one_compose
+def test_recovery_recipe_refuses_while_the_other_nodes_are_stopped(cluster: Cluster) -> None:
+    with cluster.restarting_on_exit(), pytest.raises(ClusterError, match="may still have a quorum"):
+        run_example(f"docker compose stop node1 node3\nSURVIVOR=node2\n{RECOVER}", cluster)
+    cluster.wait_ready(cluster.nodes.values())
+    run_example(VERIFY_RECOVERY, cluster)
+
+
+@with_one_compose
 def test_comparing_recipe_never_sets_aside_the_only_copy(cluster: Cluster) -> None:
     """It stops if node1 is empty, and works once the names are swapped."""
     key = lose_quorum(cluster, "node2")
-    (recipe,) = shell_blocks(RECOVERY_PAGE, "If several nodes have data")
+    recipe, _for_five_nodes = shell_blocks(RECOVERY_PAGE, "If several nodes have data")
     recipe = recipe.replace("kvorum_", f"{os.environ['COMPOSE_PROJECT_NAME']}_")
     with pytest.raises(ClusterError, match="choose a node that still has its data"):
         run_example(recipe, cluster)

@@ -175,9 +175,9 @@ class Reader:
         """Follow the guide's section on starting the new cluster."""
         first, *others = self.nodes.values()
         set_aside, look = page["Start the new cluster"]
+        self.type([set_aside])
         first.start()
         wait_until(first.ready, f"{first.name} is ready; its log ends with: {first.log()[-2000:]}")
-        self.type([set_aside])
         for node in others:
             node.start()
         voters = dict.fromkeys((node.name for node in self.nodes.values()), "voter")
@@ -289,13 +289,27 @@ def test_pasted_commands_stop_at_the_first_failure(page: Page) -> None:
                 assert line.startswith("#") or line.endswith(("&&", "\\")), line
 
 
+def test_compose_recipes_set_aside_every_compared_node_before_restarting(page: Page) -> None:
+    for block in page["Recover a Docker Compose cluster"]:
+        before_restart, _, _ = block.text.partition("docker compose up")
+        set_aside = re.findall(r"(node\d) data set-aside", before_restart)
+        assert set_aside == re.findall(r"--compare /(node\d)", block.text)
+
+
+def test_only_the_recipe_for_lost_machines_assumes_fencing(page: Page) -> None:
+    titles = [title for title in page for block in page[title] if "--assume-fenced" in block.text]
+    assert titles == ["Recover from a lost quorum"]
+
+
 @pytest.mark.slow
 def test_the_commands_of_the_guide_undo_a_recovery(tmp_path: Path, page: Page) -> None:
     cluster = Cluster(tmp_path)
     data_directory(cluster.nodes[0].data_dir)
     before = inspect(cluster.nodes[0].data_dir)
     reader = Reader(cluster)
-    reader.type([Block("sh", "# on node1\nkvorum data recover /var/lib/kvorum --yes")])
+    reader.type(
+        [Block("sh", "# on node1\nkvorum data recover /var/lib/kvorum --assume-fenced --yes")]
+    )
     assert inspect(cluster.nodes[0].data_dir) != before
     (saved,) = cluster.nodes[0].data_dir.glob("before-recovery-*")
     cluster.nodes[0].environ["SAVED"] = str(saved)

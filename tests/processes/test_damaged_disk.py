@@ -191,8 +191,8 @@ def test_a_node_stops_serving_but_keeps_its_data_if_its_peers_have_lost_writes(
             assert keeper.terminate() == 0
     finally:
         cluster.stop_all()
-    rescue = [Path(keeper.python).with_name("kvorum"), "data", "recover", keeper.data_dir, "--yes"]
-    subprocess.run(rescue, env=keeper.environ, check=True)
+    rescue = [Path(keeper.python).with_name("kvorum"), "data", "recover", keeper.data_dir]
+    subprocess.run([*rescue, "--assume-fenced", "--yes"], env=keeper.environ, check=True)
     try:
         keeper.start()
         wait_until(lambda: keeper.get("lost").content == b"1", "the write is back")
