@@ -10,8 +10,10 @@ from typing import NamedTuple
 from raft.core.model import Configuration, NodeId
 from raft.core.quorum import is_quorum
 from raft.transport.http_client import call
+from raft.transport.resolver import Resolver
 from raft.transport.security import Security, load_contexts
 from service.agent.membership.bootstrap import ROUTE
+from service.agent.membership.shared_names import all_addresses
 from service.agent.peer_calls import ErrorResponse
 from service.certificates.node_dir import SETTINGS
 from service.offline.directory import DataDirectoryError
@@ -50,6 +52,22 @@ def certificate(environ: Mapping[str, str]) -> Security | None:
         return Security(load_contexts(*paths), lambda _name, _node: True, optional=True)
     except OSError as error:
         raise DataDirectoryError(f"the certificate {paths[0]} can't be used: {error}") from error
+
+
+def expand(address: str) -> list[str]:
+    """Return a ``host:port`` for each node that shares a DNS name.
+
+    An address that can't be resolved is returned as is, so that probing it reports the error.
+    """
+
+    async def resolve() -> list[str]:
+        resolver = Resolver()
+        try:
+            return await all_addresses(resolver, [address])
+        finally:
+            await resolver.stop()
+
+    return asyncio.run(resolve()) or [address]
 
 
 def probe(addresses: Sequence[str], security: Security | None = None) -> list[PeerResponse]:
