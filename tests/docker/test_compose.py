@@ -352,6 +352,12 @@ def lose_quorum(cluster: Cluster, survivor: str) -> str:
     cluster.stop(lost, kill=True)
     for node in lost:
         cluster.wipe(node)
+    wait_for_diagnosis(cluster, survivor)
+    return key
+
+
+def wait_for_diagnosis(cluster: Cluster, survivor: str) -> None:
+    """Wait until the survivor reports that both other nodes are running without their data."""
     status = f"docker compose exec {survivor} kvorum status 2>&1 || true"
 
     def is_diagnosed() -> bool:
@@ -359,7 +365,6 @@ def lose_quorum(cluster: Cluster, survivor: str) -> str:
         return output.count("lost its data") >= 2 and "network" not in output
 
     wait_for(is_diagnosed, "the survivor reports the lost volumes", 120)
-    return key
 
 
 def check_recovery(cluster: Cluster, key: str) -> None:
@@ -381,6 +386,8 @@ def test_recovery_recipe_works_after_naming_the_wrong_survivor(
     wrong = cluster.others(cluster.nodes[survivor])[0].name
     with pytest.raises(ClusterError, match="choose a node that still has its data"):
         run_example(f"SURVIVOR={wrong}\n{RECOVER}", cluster)
+    run_example("docker compose up --detach", cluster)
+    wait_for_diagnosis(cluster, survivor)
     run_example(f"SURVIVOR={survivor}\n{RECOVER}", cluster)
     check_recovery(cluster, key)
 

@@ -49,6 +49,7 @@ def test_one_surviving_volume_recovers_the_cluster(release: Release, writer: Wri
     with pytest.raises(ClusterError, match="choose a node that still has its data"):
         release.shell(RECOVER, SURVIVOR="kvorum-0")
     release.shell(RECREATE)
+    wait_for(is_diagnosed, "the empty pod is running again")
 
     release.shell(RECOVER, SURVIVOR="kvorum-1")
     release.shell(RECREATE)
