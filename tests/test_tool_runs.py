@@ -18,6 +18,7 @@ COMMANDS = [
     "explore --states 200000",
     "fuzz-cluster --inputs 10000 --seed 1",
     "fuzz-http --requests 15000 --seed 1",
+    "fuzz-runtime --start 1 --count 100",
     "outages --quick",
     "patroni --quick",
     "raft-wheel",

@@ -17,6 +17,7 @@ def requests(count: int | None = None) -> "itertools.repeat[bytes]":
     return itertools.repeat(REQUEST) if count is None else itertools.repeat(REQUEST, count)
 
 
+@pytest.mark.gate
 def test_a_server_pause_delays_many_requests_of_an_open_loop() -> None:
     """The server stalls for a third of the run, which must show up in the latency percentiles."""
     with Stub(pause_at=100, pause_seconds=PAUSE_SECONDS) as stub:

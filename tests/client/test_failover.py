@@ -142,6 +142,7 @@ def test_invalid_address_list_is_refused(addresses: str) -> None:
     assert "secret" not in str(caught.value)
 
 
+@pytest.mark.gate
 def test_threads_share_a_client(node: Any) -> None:
     """Each thread gets its own responses and last-response metadata."""
     with Client() as client, ThreadPoolExecutor(8) as pool:

@@ -64,6 +64,7 @@ def test_the_missing_dependency_check_covers_every_package_of_the_cli_extra() ->
     assert modules == _CLI_DEPENDENCIES
 
 
+@pytest.mark.gate
 def test_unrelated_import_error_is_not_hidden() -> None:
     """A missing module that isn't part of the extra indicates a bug."""
     done = subprocess.run(

@@ -16,6 +16,7 @@ TOP = Path(__file__).parents[2]
 KVORUM = str(Path(sys.executable).with_name("kvorum"))
 
 
+@pytest.mark.gate
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not installed")
 @pytest.mark.parametrize(
     "name", ["docker/machine/kvorum.service", "examples/sidecar/nginx-sidecar.service"]
@@ -24,7 +25,7 @@ def test_systemd_accepts_the_unit(tmp_path: Path, name: str) -> None:
     """Warnings count as failures, because systemd only warns about misspelled directives."""
     unit = tmp_path / Path(name).name
     text = (TOP / name).read_text()
-    unit.write_text(re.sub(r"(?m)^(Exec\w+)=\S+", rf"\1={KVORUM}", text))
+    unit.write_text(re.sub(r"(?m)^(Exec\w+)=\S+", rf'\1="{KVORUM}"', text))
     argv = ["systemd-analyze", "verify", str(unit)]
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

@@ -13,7 +13,10 @@ from service.settings.sources import CLIENT_VARIABLES
 from tests.support.containers import TOP, run
 from tests.support.kubernetes import CHART
 
-pytestmark = pytest.mark.skipif(not shutil.which("helm"), reason="helm is not on PATH")
+pytestmark = [
+    pytest.mark.gate,
+    pytest.mark.skipif(not shutil.which("helm"), reason="helm is not on PATH"),
+]
 
 EVERYTHING = (
     "monitoring.serviceMonitor=true,monitoring.rules=true,monitoring.dashboard=true",

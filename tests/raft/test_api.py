@@ -4,6 +4,8 @@ import inspect
 import subprocess
 import sys
 
+import pytest
+
 import raft
 from raft import errors
 
@@ -29,6 +31,7 @@ def test_the_package_exports_exactly_the_listed_names() -> None:
     assert all(hasattr(raft, name) for name in raft.__all__)
 
 
+@pytest.mark.gate
 def test_the_library_imports_without_third_party_packages() -> None:
     program = """
 import sys

@@ -15,6 +15,7 @@ from raft import (
     HardState,
     IdentityMismatch,
     Member,
+    RaftConfig,
     RaftServer,
     open_node,
 )
@@ -22,13 +23,16 @@ from raft.examples.counter import Counter
 from raft.storage.machine import MemoryMachine
 from raft.storage.sqlite import SqliteLog
 
+CONFIG = RaftConfig(tick_ms=5, heartbeat_ms=20, election_timeout_ms=100)
 A = Member("a", "a", "127.0.0.1:1")
 B = Member("b", "b", "127.0.0.1:2")
 
 
 def open_a(directory: Path, *voters: Member) -> RaftServer:
     """Open node A on a free port."""
-    return open_node(directory, A, Counter(), cluster_id="test", voters=voters, bind="127.0.0.1:0")
+    return open_node(
+        directory, A, Counter(), cluster_id="test", voters=voters, config=CONFIG, bind="127.0.0.1:0"
+    )
 
 
 def increment(node: RaftServer) -> int:

@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 PROGRAM = """
 import gc
 from service.process.gc_tuning import GC_THRESHOLD, tune_gc
@@ -27,6 +29,7 @@ print(sum(isinstance(found, Cycle) for found in gc.get_objects()) < GC_THRESHOLD
 """
 
 
+@pytest.mark.gate
 def test_short_lived_objects_trigger_no_collection_but_cycles_are_still_freed() -> None:
     """With Python's default threshold, 10,000 temporary containers would trigger a collection."""
     run = subprocess.run(

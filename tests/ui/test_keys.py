@@ -110,6 +110,7 @@ def test_secrets_are_hidden_until_one_asks(tab: Tab, api: Api) -> None:
         tab.expect_text("hunter2")
 
 
+@pytest.mark.gate
 def test_edit_is_validated_and_reviewed_before_saving(tab: Tab, api: Api) -> None:
     """Invalid JSON is rejected, the diff highlights the changed word, and only Save writes."""
     api.put({"edit/db": DATABASE.encode()}, Flags=FLAGS_MAX)

@@ -60,6 +60,7 @@ def test_command_of_another_package_is_listed_and_runs(
     assert kvorum("meet").code == 2
 
 
+@pytest.mark.gate
 def test_kv_does_not_import_the_file_formats() -> None:
     """Only ``kv import`` and ``kv export`` need them."""
     program = "import sys, kvorum.cli.keys.kv; print({'yaml', 'tomllib'} & set(sys.modules))"

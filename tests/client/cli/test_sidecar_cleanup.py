@@ -62,6 +62,7 @@ def passwords_on_disk() -> set[str]:
     return {file.read_text() for file in Path("out/.versions").glob("*/password")}
 
 
+@pytest.mark.gate
 def test_old_version_is_kept_until_the_rollout_is_over(node: FakeSettingsNode) -> None:
     """It survives the confirmation period and is deleted shortly afterward."""
 

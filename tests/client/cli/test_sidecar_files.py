@@ -2,6 +2,7 @@
 
 import errno
 import os
+import shlex
 import shutil
 import sys
 from collections.abc import Iterator
@@ -179,7 +180,7 @@ def test_typo_behind_an_absolute_path_is_refused(tmp_path: Path) -> None:
 def test_validator_imports_no_key(tmp_path: Path) -> None:
     """Python would otherwise import modules from its working directory first."""
     (tmp_path / "json.py").write_text("raise SystemExit(1)")
-    Shell(60).validate(f"{sys.executable} -c 'import json'", tmp_path)
+    Shell(60).validate(shlex.join([sys.executable, "-c", "import json"]), tmp_path)
 
 
 @pytest.mark.parametrize(

@@ -94,6 +94,7 @@ def test_an_override_leaves_the_loop_and_the_sigint_handler_of_its_thread_alone(
         assert seen == [signal.getsignal(signal.SIGINT)]
 
 
+@pytest.mark.gate
 def test_dataclass_settings_work_without_importing_pydantic() -> None:
     program = (
         "import sys, dataclasses; sys.modules['pydantic'] = None; import kvorum.live.models.fields;"

@@ -29,6 +29,7 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return path
 
 
+@pytest.mark.gate
 def test_settings_follow_only_valid_edits(file: Path, caplog: pytest.LogCaptureFixture) -> None:
     """An empty file yields the defaults. Invalid values and a missing file are logged."""
     with kvorum.settings(App, ["a/", "b/"]) as settings:
@@ -60,6 +61,7 @@ def test_the_source_for_pydantic_reads_the_file(file: Path) -> None:
     assert KvorumSource(Base, "shop/")() == {"size": 5}
 
 
+@pytest.mark.gate
 def test_an_async_callback_that_raises_rejects_the_edit(file: Path) -> None:
     """The earlier callback is undone. Both run on the loop in which they were added."""
 

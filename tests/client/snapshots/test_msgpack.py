@@ -46,6 +46,7 @@ def unpacker(data: bytes, piece: int = 1 << 20) -> Unpacker:
     return Unpacker(lambda count: stream.read(min(count, piece)))
 
 
+@pytest.mark.gate
 @given(st.lists(values, max_size=4), st.integers(1, 64))
 def test_values_survive_packing_and_unpacking(given_values: list[Value], piece: int) -> None:
     """Consecutive values decode at any chunk size, and the decoder tracks its offset."""
@@ -64,6 +65,7 @@ def test_every_string_length_format_is_read(size: int) -> None:
     assert unpacker(data).value() == b"x" * size
 
 
+@pytest.mark.gate
 @given(values)
 def test_truncated_data_is_refused(value: Value) -> None:
     data = pack(value)

@@ -132,6 +132,7 @@ def test_stale_append_makes_an_old_leader_step_down() -> None:
     assert (cluster["a"].role, cluster["a"].term) == (Role.FOLLOWER, cluster["b"].term)
 
 
+@pytest.mark.gate
 def test_split_votes_do_not_livelock() -> None:
     """Five nodes with synchronized clocks must elect a leader for each of 100 seeds."""
     drawn = set()

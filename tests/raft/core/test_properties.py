@@ -4,6 +4,7 @@ import copy
 from collections.abc import Callable
 from typing import Any
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as some
 
@@ -113,6 +114,7 @@ def act(cluster: Cluster, node: RaftNode, action: tuple[str, Any]) -> None:
     calls[name]()
 
 
+@pytest.mark.gate
 @settings(
     max_examples=100,
     deadline=None,
@@ -153,6 +155,7 @@ class _AnySnapshot(dict[tuple[int, int], list[Entry]]):
         return []
 
 
+@pytest.mark.gate
 @settings(
     max_examples=20,
     deadline=None,

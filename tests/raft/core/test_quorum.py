@@ -83,6 +83,7 @@ def test_the_result_of_a_vote_agrees_with_brute_force(count: int) -> None:
         )
 
 
+@pytest.mark.gate
 def test_a_joint_quorum_needs_both_majorities_for_all_sets_of_up_to_four_voters() -> None:
     ids = IDS[:4]
     for incoming, outgoing in pairs_of_groups(ids):

@@ -339,6 +339,7 @@ def _deliver_late(cluster: Cluster, random: Random) -> None:
             cluster.hand_over(message)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("seed", range(2))
 def test_nodes_apply_the_same_entries_under_random_leader_failures(seed: int) -> None:
     random = Random(seed)

@@ -147,6 +147,7 @@ async def lead(servers: Servers, name: str) -> None:
         await servers[leader].transfer(name)
 
 
+@pytest.mark.gate
 async def test_a_member_is_reached_at_its_new_address_after_a_move() -> None:
     async with Servers("abc") as servers:
         await servers.wait_for_leader()
@@ -157,6 +158,7 @@ async def test_a_member_is_reached_at_its_new_address_after_a_move() -> None:
         await servers.applied([b"a", b"b", b"c"])
 
 
+@pytest.mark.gate
 async def test_a_joining_server_ignores_outdated_addresses_in_old_entries() -> None:
     async with Servers("abc", config=ENTRY_BY_ENTRY) as servers:
         await servers.wait_for_leader()
@@ -203,6 +205,7 @@ async def test_a_joining_node_keeps_the_given_leader_address_until_the_leader_co
         assert hear(3, 2, 3) == (3, "newest")
 
 
+@pytest.mark.gate
 async def test_addresses_in_the_log_replace_those_supplied_when_joining() -> None:
     async with Servers("abc") as servers:
         leader = await servers.wait_for_leader()
@@ -218,6 +221,7 @@ async def test_addresses_in_the_log_replace_those_supplied_when_joining() -> Non
             assert await joined.propose([name.encode()])
 
 
+@pytest.mark.gate
 async def test_a_server_joins_once_a_wrong_address_is_corrected() -> None:
     async with Servers("abc") as servers:
         leader = await servers.wait_for_leader()

@@ -287,6 +287,7 @@ async def test_a_batch_is_rejected_if_the_callback_that_stamps_commands_fails(
         await servers.applied([b"1", b"2"] * 3)
 
 
+@pytest.mark.gate
 async def test_a_batch_is_rejected_if_the_callback_that_prepends_commands_fails() -> None:
     def precede(commands: Sequence[bytes]) -> list[bytes]:
         if b"raises" in commands:

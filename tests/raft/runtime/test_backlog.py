@@ -90,6 +90,7 @@ async def test_reads_and_writes_do_not_wait_for_the_batching_delay_of_the_state_
             assert len(servers.machines[name].commands) == 3
 
 
+@pytest.mark.gate
 async def test_queued_entries_are_applied_before_a_snapshot_is_installed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -49,6 +49,7 @@ async def write(servers: Servers, leader: NodeId, commands: list[bytes], count: 
         await servers[leader].propose(commands[-1:])
 
 
+@pytest.mark.gate
 async def test_a_follower_needs_only_one_snapshot_under_constant_writes() -> None:
     """The leader retains the entries after the snapshot, even beyond its compaction threshold."""
     async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
@@ -65,6 +66,7 @@ async def test_a_follower_needs_only_one_snapshot_under_constant_writes() -> Non
         )
 
 
+@pytest.mark.gate
 async def test_the_leader_compacts_its_log_if_a_snapshot_transfer_takes_too_long() -> None:
     async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
         commands: list[bytes] = []
@@ -81,6 +83,7 @@ async def test_the_leader_compacts_its_log_if_a_snapshot_transfer_takes_too_long
         assert len(servers.machines[late].restored) > 1
 
 
+@pytest.mark.gate
 async def test_the_leader_compacts_its_log_after_a_failed_snapshot_transfer(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -20,6 +20,7 @@ def others(leader: str) -> list[str]:
     return [name for name in "abc" if name != leader]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("keeps", [False, True])
 async def test_a_follower_far_behind_catches_up_by_snapshot(keeps: bool) -> None:
     async with Servers("abc", config=SHORT_LOG, keeps=keeps) as servers:
@@ -54,6 +55,7 @@ async def test_a_follower_far_behind_catches_up_by_snapshot(keeps: bool) -> None
         await servers.applied([*commands, b"later"])
 
 
+@pytest.mark.gate
 async def test_a_snapshot_whose_message_was_lost_does_not_block_the_next() -> None:
     async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
         leader = await servers.wait_for_leader()
@@ -175,6 +177,7 @@ async def test_a_node_stops_cleanly_during_a_compaction(step: str) -> None:
         assert log.closed == 1
 
 
+@pytest.mark.gate
 async def test_the_log_stays_bounded_under_many_writes() -> None:
     for keeps in (False, True):
         async with Servers("abc", config=SHORT_LOG, keeps=keeps) as servers:

@@ -3,6 +3,8 @@
 import asyncio
 from dataclasses import replace
 
+import pytest
+
 from raft import CommitStalled, OutcomeUnknown
 from raft.testing.servers import FAST_CONFIG, Servers, outcome, until
 
@@ -11,6 +13,7 @@ STALL = 2 * T
 EAGER = replace(FAST_CONFIG, disk_stall_ms=STALL * FAST_CONFIG.tick_ms)
 
 
+@pytest.mark.gate
 async def test_a_leader_whose_disk_hangs_transfers_leadership() -> None:
     """The leader is still sending heartbeats, so it has to detect the stall itself."""
     async with Servers("abc", config=EAGER) as servers:
@@ -43,6 +46,7 @@ async def test_a_leader_whose_disk_hangs_transfers_leadership() -> None:
         )
 
 
+@pytest.mark.gate
 async def test_a_leader_keeps_leading_if_each_disk_write_ends_within_the_stall_timeout() -> None:
     async with Servers("abc", config=EAGER) as servers:
         leader = await servers.wait_for_leader()

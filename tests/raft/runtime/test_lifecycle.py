@@ -82,6 +82,7 @@ async def test_a_stop_during_the_start_closes_the_server_once() -> None:
         server.status()
 
 
+@pytest.mark.gate
 async def test_a_start_whose_caller_is_cancelled_is_undone() -> None:
     for turns in range(40):
         servers = Servers("abc")
@@ -147,6 +148,7 @@ async def test_a_second_start_is_refused() -> None:
         assert servers.logs["a"].closed == 1
 
 
+@pytest.mark.gate
 async def test_a_node_stops_cleanly_while_it_installs_a_snapshot() -> None:
     async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
         leader = await servers.wait_for_leader()
@@ -336,6 +338,7 @@ def ports_at(directory: Path, address: str, machine: ListMachine) -> Ports:
     )
 
 
+@pytest.mark.gate
 @pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="open files are counted on Linux")
 async def test_a_start_that_fails_leaves_nothing_behind(tmp_path: Path) -> None:
     member = Member("a", "a", "127.0.0.1:1")

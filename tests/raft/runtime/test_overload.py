@@ -127,6 +127,7 @@ async def test_a_follower_limits_the_bytes_that_it_forwards_to_the_leader() -> N
         await servers.start(follower)
 
 
+@pytest.mark.gate
 async def test_thousands_of_forwarded_proposals_are_applied_once_and_in_order() -> None:
     async with Servers("abc", config=replace(FAST_CONFIG, proposal_timeout_ms=60_000)) as servers:
         leader = await servers.wait_for_leader()

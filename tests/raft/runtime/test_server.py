@@ -59,6 +59,7 @@ async def test_a_single_server_commits_and_keeps_its_data_across_a_restart() -> 
         assert servers.machines["a"].commands == [b"x"]
 
 
+@pytest.mark.gate
 async def test_reported_proposal_outcomes_match_the_applied_commands_across_failovers() -> None:
     async with Servers("abc") as servers:
         await servers.wait_for_leader()

@@ -52,6 +52,7 @@ async def behind(servers: Servers, commands: list[bytes]) -> tuple[NodeId, NodeI
 SHORT_LOG = replace(FAST_CONFIG, snapshot_threshold_entries=20, trailing_entries=3)
 
 
+@pytest.mark.gate
 async def test_the_leader_backs_off_after_two_failed_snapshot_transfers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -151,6 +151,7 @@ def test_coverage_counts_a_log_truncation_that_removes_a_configuration() -> None
     assert (counts["logs truncated"], counts["configuration truncated"]) == (2, 1)
 
 
+@pytest.mark.gate
 def test_counting_coverage_does_not_change_a_simulation_run(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

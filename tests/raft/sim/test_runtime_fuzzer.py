@@ -17,7 +17,7 @@ from tests.tools.fuzz_runtime.main import main
 from tests.tools.fuzz_runtime.run import run_seed
 from tests.tools.mutants import forwarding_faults
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.gate, pytest.mark.slow]
 
 SEEDS_MAX = 60
 

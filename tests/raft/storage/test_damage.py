@@ -207,6 +207,7 @@ def crashed(tmp_path: Path) -> Callable[[], Path]:
     return make
 
 
+@pytest.mark.gate
 def test_damage_before_the_last_transaction_is_detected(crashed: Callable[[], Path]) -> None:
     """SQLite would silently discard everything after the bad frame, including acknowledged
     writes.

@@ -17,6 +17,8 @@ from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
 from raft.testing.contracts.storage import make_entries, raised, store_snapshot
 
+pytestmark = pytest.mark.gate
+
 SIZE = 1024 * 1024
 
 

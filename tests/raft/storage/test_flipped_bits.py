@@ -116,6 +116,7 @@ def test_a_torn_last_write_is_reported_as_corruption_only_if_it_was_acknowledged
     log.close()
 
 
+@pytest.mark.gate
 def test_opening_an_outdated_or_missing_log_is_refused_as_corruption(tmp_path: Path) -> None:
     live = tmp_path / "live"
     live.mkdir()

@@ -98,6 +98,7 @@ def test_the_contract_tests_fail_for_each_broken_state_machine(
     assert failed
 
 
+@pytest.mark.gate
 async def test_a_state_machine_is_rebuilt_from_snapshot_and_log() -> None:
     config = RaftConfig(
         **{

@@ -70,6 +70,7 @@ def test_every_64th_frame_header_crosses_a_disk_sector_boundary() -> None:
     assert across == [STRADDLING, STRADDLING + 64]
 
 
+@pytest.mark.gate
 def test_lost_sectors_of_the_last_transaction_do_not_count_as_damage(check: Check) -> None:
     """The unsynced sectors still contain commit frames from an earlier WAL generation."""
     new = log_of([True] * 40 + [False] * 5 + [True], 7)

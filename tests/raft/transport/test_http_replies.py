@@ -105,6 +105,7 @@ def test_every_message_is_classified_as_request_reply_or_neither() -> None:
     } <= REPLIES
 
 
+@pytest.mark.gate
 async def test_replies_need_no_connection_of_their_own(open_http_world: OpenWorld) -> None:
     async with open_http_world() as world:
         for number in range(1, 51):

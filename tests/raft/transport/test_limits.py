@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from raft.config import MIB, RaftConfig
 from raft.core.messages import AppendRequest, ProposeRequest
 from raft.core.model import Entry, EntryKind
@@ -28,6 +30,7 @@ def test_transport_timeouts_scale_with_the_raft_timeouts() -> None:
     assert slow.sweep_seconds == 10 * base.sweep_seconds
 
 
+@pytest.mark.gate
 def test_the_largest_allowed_messages_fit_into_a_body() -> None:
     config = RaftConfig(
         append_bytes_max=2 * MIB,

@@ -247,6 +247,7 @@ def test_tls_sessions_are_never_resumed(authority: Authority) -> None:
         session = client_side.session
 
 
+@pytest.mark.gate
 @on_both_loops
 async def test_a_snapshot_goes_only_to_its_recipient(authority: Authority) -> None:
     async with Pair(a=own(authority, "a"), b=own(authority, "x")) as pair:

@@ -10,7 +10,7 @@ from raft.testing.servers import until
 from tests.support.agent.agent_cluster import AgentCluster, wait_until_settled
 from tests.support.cluster import free_ports
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.gate, pytest.mark.slow]
 
 
 @pytest.mark.parametrize("failure", ["silence", "servfail"])

@@ -65,6 +65,7 @@ def test_sqlite_backup_error_is_recognized_as_a_full_disk(
     machine.store.close()
 
 
+@pytest.mark.gate
 def test_running_out_of_inodes_is_recognized_as_a_full_disk(tmp_path: Path) -> None:
     """SQLite only reports that it's "unable to open database file" if it can't create its WAL."""
     with small_disk(tmp_path, 8, inodes=20) as disk:

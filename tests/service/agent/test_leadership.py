@@ -167,6 +167,7 @@ async def test_leader_keeps_leading_if_a_request_to_replace_it_is_refused(
     )
 
 
+@pytest.mark.gate
 async def test_leader_removes_itself_if_no_successor_takes_over(
     membership: MembershipCluster,
 ) -> None:

@@ -29,6 +29,7 @@ async def _block_apply(servers: Servers, leader: str, blocked: str) -> None:
     await until(lambda: servers.machines[leader].apply_gate.waiting, "the leader is applying")
 
 
+@pytest.mark.gate
 async def test_a_stalled_leader_hands_over_only_once_another_voter_applies() -> None:
     """The successor is the voter that recovered, even though it's last in the usual order."""
     async with Servers("abc", config=CONFIG) as servers:
@@ -55,6 +56,7 @@ async def test_a_stalled_leader_hands_over_only_once_another_voter_applies() -> 
         assert reasons == [STATE_STALLED, ""]
 
 
+@pytest.mark.gate
 async def test_a_busy_leader_stays_even_if_its_followers_finish_first(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -52,6 +52,7 @@ def from_address(address: str, request: Callable[..., Any], *arguments: Any) -> 
     return greenlet.get()
 
 
+@pytest.mark.gate
 def test_each_way_to_read_is_logged_once_in_a_period(audited: Audited) -> None:
     plan = {"Prefix": "shop/", "Keys": [{"Key": "shop/a", "New": "MQ=="}], "DryRun": True}
     for method, uri, body, subject in [

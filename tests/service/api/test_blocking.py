@@ -183,6 +183,7 @@ def test_identical_queries_share_one_read(worker: Any) -> None:
     worker.until(patient.ready)
 
 
+@pytest.mark.gate
 def test_waking_many_queries_does_not_block_other_requests(worker: Any) -> None:
     """Queries are woken in small groups, so that new requests can run in between."""
     index = worker.put("a")

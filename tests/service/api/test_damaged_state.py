@@ -27,6 +27,7 @@ def ruin(directory: Path) -> None:
     path.write_bytes(content)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     "uri", ["a/0100", "a/0100?stale", "?keys", "a/?recurse", "a/?recurse&stale"]
 )

@@ -85,7 +85,9 @@ def test_failed_transfer_says_whether_leadership_may_have_moved(
     assert reply.body == b"because"
 
 
-def test_transfer_fails_without_a_leader_or_agent(worker: Any) -> None:
+def test_transfer_fails_without_a_leader_or_agent(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     tell(worker, membership.problem(membership.NO_LEADER, "nobody votes"))
     reply = worker.call("PUT", CONSUL, b"")
     assert (reply.status, reply.body, reply.headers["X-Kvorum-Outcome"]) == (
@@ -100,6 +102,7 @@ def test_transfer_fails_without_a_leader_or_agent(worker: Any) -> None:
         "unknown",
         "urn:kvorum:problem:outcome-unknown",
     )
+    monkeypatch.setattr("service.ipc.client.UNREACHABLE_SECONDS_MAX", 0.05)
     worker.agent.stop()
     worker.until(lambda: not worker.client.connected)
     assert (worker.call("POST", NATIVE, b"").status, worker.call("PUT", CONSUL, b"").body) == (

@@ -286,6 +286,7 @@ def test_write_retried_after_the_acl_is_turned_off_gets_422(acl: Any) -> None:
 # -- other routes --
 
 
+@pytest.mark.gate
 def test_the_security_policy_names_every_route_that_needs_no_token(acl: Any) -> None:
     """Every other route denies anonymous requests or returns an empty result."""
     policy = (Path(__file__).parents[3] / "SECURITY.md").read_text()

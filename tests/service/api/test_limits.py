@@ -96,6 +96,7 @@ def test_body_with_too_many_values_is_refused(worker: Any) -> None:
     )
 
 
+@pytest.mark.gate
 def test_raising_the_operation_limit_allows_more_json_values_in_a_body(make_worker: Any) -> None:
     """The limit allows for all the values that Consul's client sends per operation."""
     count = 2_000

@@ -58,6 +58,7 @@ def keys_seen(job: Any) -> list[str]:
     return [entry["Key"] for entry in json.loads(body)]
 
 
+@pytest.mark.gate
 def test_equal_permissions_share_a_read(acl: AclAdmin, monkeypatch: pytest.MonkeyPatch) -> None:
     """All watchers that are waiting for a thread get their result from one read."""
     jobs = [watch(acl, create_token(acl)["SecretID"]) for _ in range(WATCHERS)]
@@ -72,6 +73,7 @@ def test_equal_permissions_share_a_read(acl: AclAdmin, monkeypatch: pytest.Monke
     assert listings.call_count == 1
 
 
+@pytest.mark.gate
 def test_different_permissions_never_share_a_result(acl: AclAdmin) -> None:
     """Watchers of the same prefix each see exactly the keys that their token may read."""
     policies = [(), ("restricted",)] * WATCHERS
@@ -80,6 +82,7 @@ def test_different_permissions_never_share_a_result(acl: AclAdmin) -> None:
     assert [keys_seen(job) for job in jobs] == [ALL_KEYS, ["app/public"]] * WATCHERS
 
 
+@pytest.mark.gate
 def test_revoking_a_token_ends_only_its_own_watch(acl: AclAdmin) -> None:
     """The revoked watch ends without waiting for a key to change, and the others keep waiting."""
     tokens = [create_token(acl) for _ in range(WATCHERS)]
@@ -90,6 +93,7 @@ def test_revoking_a_token_ends_only_its_own_watch(acl: AclAdmin) -> None:
     assert all(keys_seen(job) == [*ALL_KEYS, "app/z"] for job in others)
 
 
+@pytest.mark.gate
 def test_token_that_expires_during_a_shared_read_gets_no_data(
     acl: AclAdmin, monkeypatch: pytest.MonkeyPatch
 ) -> None:

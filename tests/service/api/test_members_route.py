@@ -105,7 +105,9 @@ def test_agent_errors_keep_their_status_and_detail(
     assert worker.call("DELETE", f"{MEMBERS}/n1?pretty").body.startswith(b"{\n    ")
 
 
-def test_change_has_an_unknown_outcome_if_the_agent_dies(worker: Any) -> None:
+def test_change_has_an_unknown_outcome_if_the_agent_dies(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """If the agent was already down, the change is rejected instead."""
     worker.agent.drop_on_propose = True
     reply = worker.call("DELETE", f"{MEMBERS}/n1")
@@ -114,6 +116,7 @@ def test_change_has_an_unknown_outcome_if_the_agent_dies(worker: Any) -> None:
         "unknown",
         "unknown",
     )
+    monkeypatch.setattr("service.ipc.client.UNREACHABLE_SECONDS_MAX", 0.05)
     worker.agent.stop()
     worker.until(lambda: not worker.client.connected)
     reply = worker.call("DELETE", f"{MEMBERS}/n1")

@@ -106,6 +106,7 @@ def test_number_of_monitors_is_limited(worker: Any) -> None:
         stream.close()
 
 
+@pytest.mark.gate
 def test_monitor_stream_ends_when_the_node_stops(worker: Any) -> None:
     """A stream survives an agent reconnection."""
     pieces = follow(worker)

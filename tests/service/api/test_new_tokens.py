@@ -33,6 +33,7 @@ def test_stale_read_accepts_a_token_that_arrives_with_the_barrier(
     assert acl.get(f"/v1/{target}", str(uuid4()))[0] == 403
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("leader_known", [True, False])
 def test_no_route_denies_a_token_that_it_cannot_check(acl: AclAdmin, leader_known: bool) -> None:
     worker = acl.worker
@@ -52,6 +53,7 @@ def test_no_route_denies_a_token_that_it_cannot_check(acl: AclAdmin, leader_know
     assert acl.get("/v1/kv/a?stale", token="")[0] == 403
 
 
+@pytest.mark.gate
 def test_invalid_tokens_share_their_barriers(acl: AclAdmin) -> None:
     acl.worker.agent.frames.clear()
     reads = [gevent.spawn(acl.get, "/v1/kv/a?stale", str(uuid4())) for _ in range(200)]

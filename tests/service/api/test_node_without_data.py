@@ -24,6 +24,7 @@ def lose_data(worker: Worker, **changes: Any) -> None:
     worker.until(lambda: worker.client.node_state.is_missing_data)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("acl_enabled", [False, True])
 def test_every_route_except_probes_fails(
     make_worker: Callable[..., Worker], acl_enabled: bool

@@ -4,16 +4,19 @@ import json
 import re
 from typing import Any
 
+import pytest
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from tests.support.schemas import mismatches, ref
 from tests.tools.pages.compatibility import endpoints
 
 
+@pytest.mark.gate
 def test_document_is_valid_openapi(worker: Any) -> None:
     OpenAPIV31SpecValidator(json.loads(worker.call("GET", "/v1/openapi.json").body)).validate()
 
 
+@pytest.mark.gate
 def test_every_native_kv_transaction_and_session_route_is_described(acl: Any) -> None:
     """A route is native if Consul has no endpoints under its prefix, such as ``/v1/cluster``."""
     consul = tuple(

@@ -64,6 +64,7 @@ def test_log_line_has_no_token_or_session_id(worker: Any, target: str) -> None:
     assert "secret" not in line
 
 
+@pytest.mark.gate
 def test_requests_above_the_rate_limit_are_only_counted(worker: Any) -> None:
     for _ in range(LINES_PER_SECOND_MAX + 7):
         worker.app.extensions["kvorum"].request_log.record("GET", "/", 200, 0.0)

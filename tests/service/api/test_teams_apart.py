@@ -97,6 +97,7 @@ def test_a_token_gets_a_share_of_the_sessions(
     assert new_session(acl, blog)
 
 
+@pytest.mark.gate
 def test_an_operator_protects_only_its_own_prefixes(acl: AclAdmin) -> None:
     """Permission on one prefix doesn't allow protecting or unprotecting another team's keys."""
     Fleet(acl.worker, acl.secret)  # responds to instance queries
@@ -111,6 +112,7 @@ def test_an_operator_protects_only_its_own_prefixes(acl: AclAdmin) -> None:
         assert change("PUT", prefix, blog) == change("DELETE", prefix, blog) == status
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("managers", [1, 20])
 def test_concurrent_changes_of_the_acl_all_succeed(acl: AclAdmin, managers: int) -> None:
     """Changes by one token are serialized, and conflicts between tokens are retried."""

@@ -18,6 +18,7 @@ def assert_rejected(worker: Worker, reply: Reply, explanation: bytes) -> None:
     assert not worker.agent.received(protocol.Propose)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("method", ["PUT", "POST", "DELETE"])
 def test_no_route_redirects_a_write(worker: Worker, method: str) -> None:
     paths = {re.sub("<.*?>", "a", rule.rule) for rule in worker.app.url_map.iter_rules()}

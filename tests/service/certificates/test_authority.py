@@ -117,6 +117,7 @@ def test_renewed_certificate_keeps_its_host_names(authority: Authority, tmp_path
     }
 
 
+@pytest.mark.gate
 def test_nodes_trust_each_other_at_every_step_of_replacing_the_authority(
     authority: Authority, tmp_path: Path
 ) -> None:

@@ -54,6 +54,7 @@ def counts_as(node: Certificates, *names: str, common: str = "") -> tuple[str, .
     return node.security.naming(peer)
 
 
+@pytest.mark.gate
 def test_shared_certificate_mode_accepts_only_peers_with_identical_host_names(
     tmp_path: Path,
 ) -> None:

@@ -20,6 +20,7 @@ def run_sql(directory: Path, script: str) -> None:
         connection.executescript(script)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("checksums", ["outdated", "missing"])
 def test_intact_state_is_accepted_only_after_confirmation(directory: Path, checksums: str) -> None:
     """The node can then open the same data again."""

@@ -29,6 +29,7 @@ def _sql(path: Path, statement: str) -> None:
     connection.close()
 
 
+@pytest.mark.gate
 def test_inspect_reports_identity_log_members_and_state(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

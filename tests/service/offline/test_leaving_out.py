@@ -74,6 +74,7 @@ def keys_after_start(directory: Path) -> dict[str, int]:
         connection.close()
 
 
+@pytest.mark.gate
 def test_recovery_can_skip_entries_that_cannot_be_applied(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -128,6 +129,7 @@ def test_single_node_cluster_is_recovered_by_skipping_the_entry_that_blocks_it(
     assert len(keys_after_start(path)) == 5
 
 
+@pytest.mark.gate
 def test_skipping_entries_requires_stopping_the_other_nodes(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -143,6 +145,7 @@ def test_skipping_entries_requires_stopping_the_other_nodes(
     assert "start this node normally" not in told
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("term", [2**62, 2**63 - 1])
 def test_recovery_resets_a_huge_current_term(
     directory: Path, capsys: pytest.CaptureFixture[str], term: int
@@ -160,6 +163,7 @@ def test_recovery_resets_a_huge_current_term(
     assert len(keys_after_start(directory)) == 5
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("applied", [0, 3, 7])
 @pytest.mark.parametrize("term", [2**62, 2**63 - 1])
 def test_recovery_drops_log_entries_with_a_huge_term(
@@ -179,6 +183,7 @@ def test_recovery_drops_log_entries_with_a_huge_term(
     assert keys_after_start(path) == {**{f"k{index}": index for index in range(1, 9)}, "last": 10}
 
 
+@pytest.mark.gate
 def test_recovery_handles_a_received_but_uninstalled_snapshot(tmp_path: Path) -> None:
     """The node crashed before installing the snapshot, which counts as the end of its log."""
     ahead = data_directory(tmp_path / "n2", "n2", terms=(1,) * 8, commit=8)

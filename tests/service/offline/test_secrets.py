@@ -131,6 +131,7 @@ def test_applying_commands_logs_no_secret(tmp_path: Path, caplog: pytest.LogCapt
     assert not gives_away(caplog.text)
 
 
+@pytest.mark.gate
 def test_inspect_shows_values_only_on_request_and_no_secrets(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -31,6 +31,7 @@ def test_checkpoint_blocked_by_a_reader_reports_no_progress(node: Node) -> None:
     assert node.machine.checkpoint() == 3
 
 
+@pytest.mark.gate
 def test_concurrent_checkpoint_reports_only_applied_entries(node: Node) -> None:
     claims: list[tuple[int, int]] = []
     done = threading.Event()
@@ -115,6 +116,7 @@ def write_until_due(node: Node, value_bytes: int) -> float:
     return path.stat().st_size / 2**20
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("value_bytes", [1, 200_000])
 def test_checkpoint_is_due_when_the_wal_reaches_its_limit(node: Node, value_bytes: int) -> None:
     """The limit doesn't depend on how many rows changed, and applies again after a checkpoint."""
@@ -124,6 +126,7 @@ def test_checkpoint_is_due_when_the_wal_reaches_its_limit(node: Node, value_byte
         assert not node.machine.checkpoint_due()
 
 
+@pytest.mark.gate
 def test_wal_shrinks_after_a_reader_blocked_checkpoints(node: Node) -> None:
     """A blocked checkpoint is retried after 4 MiB instead of after every write."""
     with closing(node.machine.pin_state()):

@@ -122,6 +122,7 @@ def test_empty_batch_does_nothing(node: Node) -> None:
     assert node.machine.apply([]) == []
 
 
+@pytest.mark.gate
 def test_huge_batch_reports_that_everything_may_have_changed(node: Node) -> None:
     """Up to 8,192 keys are named; with one more everything may have changed."""
     node.apply(*(KvPut(b"%d" % number, b"v") for number in range(8_192)))

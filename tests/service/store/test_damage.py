@@ -47,6 +47,7 @@ def looked_at(directory: Path, other: Path) -> None:
         receiver.close()
 
 
+@pytest.mark.gate
 def test_damaged_page_is_reported_and_does_not_spread(tmp_path: Path) -> None:
     """Corruption must be detected on open, on read, or by the node that receives the snapshot."""
     filled(tmp_path / "live")

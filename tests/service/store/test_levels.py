@@ -38,6 +38,7 @@ def hand_over(source: Node, target: Node) -> None:
     target.machine.restore(*source.machine.applied(), picture_of(source))
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("initial_level", [BASELINE])
 def test_feature_level_rises_and_never_falls(make_node: Callable[[str], Node]) -> None:
     node = make_node("node")
@@ -56,6 +57,7 @@ def test_feature_level_rises_and_never_falls(make_node: Callable[[str], Node]) -
     assert node.machine.digest().sha256 != before
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("initial_level", [BASELINE])
 def test_table_exists_only_from_its_feature_level_on(
     make_node: Callable[[str], Node], monkeypatch: pytest.MonkeyPatch

@@ -224,6 +224,7 @@ def test_wal_older_than_the_file_is_refused(node: Node, tmp_path: Path, lost: st
         KvMachine(killed, REGISTRY)
 
 
+@pytest.mark.gate
 def test_damage_is_found_while_the_node_runs(node: Node) -> None:
     fill(node, 5_000)
     node.machine.checkpoint()

@@ -75,6 +75,7 @@ def test_closed_snapshot_leaves_no_files(node: Node) -> None:
         capture.write(len)
 
 
+@pytest.mark.gate
 def test_restore_replaces_everything(node: Node, make_node: MakeNode) -> None:
     node.fill(b"new")
     capture = node.machine.capture()
@@ -103,6 +104,7 @@ def test_restore_replaces_everything(node: Node, make_node: MakeNode) -> None:
     again.close()
 
 
+@pytest.mark.gate
 def test_restore_refuses_a_damaged_or_foreign_snapshot(node: Node, make_node: MakeNode) -> None:
     node.fill(b"a", 500)
     capture = node.machine.capture()
@@ -164,6 +166,7 @@ def test_open_reader_switches_to_the_new_state_file_after_a_restore(
     second.close()
 
 
+@pytest.mark.gate
 def test_reader_retries_if_a_restore_replaces_its_file(
     node: Node, make_node: MakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -202,6 +205,7 @@ def test_reader_retries_if_a_restore_replaces_its_file(
         assert not (other.directory / "state-1.db-shm").exists()
 
 
+@pytest.mark.gate
 def test_reader_copes_with_many_restores_in_a_row(
     node: Node, make_node: MakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -261,6 +265,7 @@ def test_reads_during_restores_see_only_whole_states(node: Node, make_node: Make
     assert other.machine.generation == 26
 
 
+@pytest.mark.gate
 def test_crash_during_the_first_start_leaves_a_fresh_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

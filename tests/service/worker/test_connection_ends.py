@@ -91,6 +91,7 @@ def test_slow_clients_are_cut_off(
     assert watched.service.application.seen == []
 
 
+@pytest.mark.gate
 def test_a_client_that_does_not_read_is_cut_off() -> None:
     watched = Watched(wsgi("200 OK", [("Content-Length", "90000000")], [b"x" * 90_000_000]))
     with connected(watched.serve) as client, closing(watched.watch):

@@ -276,6 +276,7 @@ def test_a_restore_needs_little_memory(node: Node) -> None:
     assert len(node.reader.keys(b"").keys) == 480
 
 
+@pytest.mark.gate
 def test_cached_sql_statements_do_not_retain_values(node: Node) -> None:
     """Each batch size has its own cached statement. Together they could retain 82 MB."""
 

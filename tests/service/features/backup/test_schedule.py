@@ -124,6 +124,7 @@ def test_wrong_clocks_do_not_stop_backups(leader: Leader) -> None:
     assert leader.tries_after(0)
 
 
+@pytest.mark.gate
 def test_failures_are_counted_and_retried_after_growing_pauses(leader: Leader) -> None:
     """The backup age keeps growing, even if no backup has ever succeeded."""
     leader.outcome = Outcome(failure="no room")

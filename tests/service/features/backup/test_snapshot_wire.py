@@ -115,6 +115,7 @@ def test_restore_wakes_blocking_queries(worker: Any, uri: str) -> None:
     assert int(job.get(timeout=60).headers["X-Consul-Index"]) <= index
 
 
+@pytest.mark.gate
 def test_large_archive_is_restored_in_parts(worker: Any) -> None:
     """This covers both many small keys and values that each fill a part."""
     rows = [

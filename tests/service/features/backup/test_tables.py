@@ -178,6 +178,7 @@ def test_only_kvorums_format_includes_feature_tables(worker: Any) -> None:
         assert reply[::2] == (400, b"format is 'zip'; allowed: kvorum, consul")
 
 
+@pytest.mark.gate
 def test_restore_replaces_the_history(cluster: Cluster) -> None:
     """Purged values, rules, and limits come back. Reads at the replaced history's indexes fail."""
     first, second = cluster.put("a", "1"), cluster.put("a", "2")
@@ -431,6 +432,7 @@ CRAFTED: list[tuple[Callable[[Tables], object], str]] = [
 ]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("saved_level", [BASELINE, FEATURE_LEVEL])
 def test_restore_is_refused_if_the_archive_has_invalid_tables(
     cluster: Cluster, archive: bytes, saved_level: int

@@ -67,6 +67,7 @@ def machine(directory: Path) -> Iterator[KvMachine]:
         yield made
 
 
+@pytest.mark.gate
 def test_file_rewrite_keeps_the_state_and_drops_erased_data(
     machine: KvMachine, directory: Path
 ) -> None:
@@ -91,6 +92,7 @@ def test_file_rewrite_keeps_the_state_and_drops_erased_data(
     assert traces(directory) == []
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("steps", [1, 2, 3])
 def test_node_starts_after_a_crash_at_any_rewrite_step(
     machine: KvMachine, directory: Path, steps: int
@@ -108,6 +110,7 @@ def test_node_starts_after_a_crash_at_any_rewrite_step(
         assert not files.rewrite_path(crashed).exists()
 
 
+@pytest.mark.gate
 def test_installed_snapshot_cancels_a_file_rewrite(machine: KvMachine, directory: Path) -> None:
     """A rewritten copy of the older state must not replace the snapshot."""
     with closing(Rewrite(machine, directory)) as rewrite:
@@ -223,6 +226,7 @@ def test_write_retried_after_a_history_purge_is_not_applied_again(worker: Worker
     assert worker.call("GET", "/v1/kv/count?raw").body == b"last"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("purge_finished", [True, False])
 def test_reclaiming_shrinks_the_file_without_repeating_or_skipping_a_purge(
     machine: KvMachine, directory: Path, *, purge_finished: bool
@@ -250,6 +254,7 @@ def test_reclaiming_shrinks_the_file_without_repeating_or_skipping_a_purge(
     assert erasing._pending_purge(context) == (0 if purge_finished else purge)
 
 
+@pytest.mark.gate
 def test_snapshot_installed_while_copying_cancels_a_file_rewrite(
     machine: KvMachine, directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

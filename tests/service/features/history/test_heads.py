@@ -22,6 +22,7 @@ def listed(acl: Any, query: str, token: str | None) -> list[bytes]:
     ]
 
 
+@pytest.mark.gate
 def test_paged_history_listing_shows_each_readable_key_once(
     acl: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -4,6 +4,8 @@ import tracemalloc
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from service.domain.commands import KvDeleteTree, KvPut
 from service.domain.history import Revert, SetRetention, TrimHistory
 from service.domain.origin import Origin
@@ -11,6 +13,7 @@ from service.process.gc_tuning import return_free_memory
 from tests.support.state_node import Node, entry
 
 
+@pytest.mark.gate
 def test_a_revert_of_many_large_values_holds_only_few_at_once(tmp_path: Path) -> None:
     """Otherwise, one small request could exhaust every node's memory."""
     value = bytes(200_000)
@@ -46,6 +49,7 @@ def peak_kib() -> int:
     return int(Path("/proc/self/status").read_text().partition("VmHWM:")[2].split()[0])
 
 
+@pytest.mark.gate
 def test_first_history_cleanup_measures_the_history_size_in_bounded_memory(tmp_path: Path) -> None:
     """This trim counts the whole history, which can be larger than the node's memory."""
     with closing(Node(tmp_path)) as node:

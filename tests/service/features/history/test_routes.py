@@ -62,6 +62,7 @@ def test_change_record_shows_who_made_the_change_even_after_the_token_is_deleted
     assert token["SecretID"] not in text
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("limit", [1, 100])
 def test_search_by_author_or_token_finds_each_visible_change_once(
     acl: AclAdmin, monkeypatch: pytest.MonkeyPatch, limit: int

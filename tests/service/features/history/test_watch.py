@@ -136,6 +136,7 @@ def test_heartbeat_advances_an_idle_stream_without_reads(server: Server, reads: 
     assert (watcher.next().id, reads) == (index, [events.Cursor(last)])
 
 
+@pytest.mark.gate
 def test_change_is_read_once_for_all_streams_that_watch_the_same_keys(
     guarded: Server, acl: AclAdmin, reads: list[Any]
 ) -> None:
@@ -182,6 +183,7 @@ def test_stream_resumed_within_a_multipart_change_resends_all_parts(server: Serv
     )
 
 
+@pytest.mark.gate
 def test_slow_clients_delay_nobody_and_miss_nothing(server: Server) -> None:
     """They share one spill file and eventually receive every change."""
     slow = [server.watch() for _ in range(20)]

@@ -82,6 +82,7 @@ def test_a_lost_process_with_a_healthy_successor_is_not_an_incident(
     assert (sample["Healthy"], sample["Failing"]) == (1, 0)
 
 
+@pytest.mark.gate
 def test_a_crash_loop_keeps_its_suspect_until_the_crashes_stop(agents: Agents, change: int) -> None:
     """Being healthy between crashes isn't a recovery."""
     for attempt in range(3):

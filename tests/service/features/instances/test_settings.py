@@ -20,6 +20,7 @@ def read(agents: Agents, query: str) -> tuple[int, list[tuple[str, bytes]]]:
     return found["Revision"], [(entry["Key"], b64decode(entry["Value"])) for entry in found["Keys"]]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("seed", [27])
 def test_reads_at_every_revision_agree_with_a_model(agents: Agents, seed: int) -> None:
     """Keys are sorted and unique, and the revision is the index of their last change."""

@@ -59,6 +59,7 @@ def forgeries(provider: IdentityProvider) -> dict[str, str]:
     } | {f"no {claim}": provider.jwt(**{claim: None}) for claim in ("iss", "aud", "exp", "sub")}
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("has_static_keys", [False, True])
 def test_forged_jwts_are_refused(
     site: LoginSite, has_static_keys: bool, caplog: pytest.LogCaptureFixture

@@ -96,6 +96,7 @@ def test_new_identity_can_end_the_reports_of_a_revoked_one(site: LoginSite) -> N
     assert site.identities() == []
 
 
+@pytest.mark.gate
 def test_each_revocation_reaches_exactly_its_secrets(site: LoginSite) -> None:
     """Logout revokes one secret. Deleting an identity or method permanently revokes all of them."""
     logins = [site.login(), site.login(), site.login(sub="bob")]
@@ -121,6 +122,7 @@ def test_rule_that_is_deleted_during_a_login_grants_nothing(site: LoginSite) -> 
     assert problem_code(site.try_login(site.provider.jwt())) == "no-matching-rule"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("initial_level", [6])
 def test_limits_stop_only_their_identity(site: LoginSite, monkeypatch: pytest.MonkeyPatch) -> None:
     """Too many logins, logouts or identities get status 429. Level 6 can't evict logins."""
@@ -134,6 +136,7 @@ def test_limits_stop_only_their_identity(site: LoginSite, monkeypatch: pytest.Mo
     assert [reply.status for reply in logouts] == [200] * 10 + [429, 200]
 
 
+@pytest.mark.gate
 def test_backup_has_everything_but_the_logins(site: LoginSite) -> None:
     """Methods, rules, identities and verified names return, and clients can log in again."""
     login = site.login()
@@ -168,6 +171,7 @@ def test_archive_without_methods_keeps_them(
     assert site.accepts(site.login())
 
 
+@pytest.mark.gate
 def test_access_log_names_verified_identities(
     make_worker: Callable[..., Worker], provider: IdentityProvider, caplog: pytest.LogCaptureFixture
 ) -> None:

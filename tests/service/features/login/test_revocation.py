@@ -234,6 +234,7 @@ def test_logins_without_a_subject_are_revoked_too(site: LoginSite) -> None:
     assert "lovelace@example.com (ci)" in site.identities()
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("initial_level", [6])
 def test_logins_without_sources_depend_on_every_rule_of_their_method(site: LoginSite) -> None:
     """Until the upgrade is complete, deleting a rule revokes nothing, as in 1.3."""

@@ -37,6 +37,7 @@ def facts(rollout: Any) -> dict[str, str]:
     }
 
 
+@pytest.mark.gate
 def test_a_good_rollout_names_each_of_its_stages(fleet: Fleet) -> None:
     """Applications that need a restart go through all four stages."""
     fleet.start("a", "b", "c", fields={"Restarts": True})
@@ -76,6 +77,7 @@ def test_the_cause_names_the_failing_instance(guarded: Fleet, report: Any, failu
     assert change["Summary"] == f"rollout {id_} was aborted: an instance failed"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("kind", ["gate-failed", "overdue"])
 def test_the_cause_names_the_gate(fleet: Fleet, kind: str) -> None:
     """The gate fails, or never has enough data."""
@@ -98,6 +100,7 @@ def play_four_ends(fleet: Fleet) -> list[Any]:
     return [*ended, fleet.until(id_)]
 
 
+@pytest.mark.gate
 def test_nonsense_in_the_wording_changes_no_decision_and_no_digest(
     make_worker: Callable[[], Worker], monkeypatch: pytest.MonkeyPatch
 ) -> None:

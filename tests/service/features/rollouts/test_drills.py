@@ -62,6 +62,7 @@ def test_a_failed_check_is_a_catch_but_a_rejection_is_not(fleet: Fleet, failure:
     assert ("passes validation" in str(drill["Advice"])) == (failure == "rejected")
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("case", ["silence", "ill without the change", "another instance"])
 def test_other_failures_prove_nothing(fleet: Fleet, case: str) -> None:
     """They still end the drill."""
@@ -74,6 +75,7 @@ def test_other_failures_prove_nothing(fleet: Fleet, case: str) -> None:
     assert outcome(fleet, id_) == ("inconclusive", "instance-failed")
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("end", [ILL, {"Crash": "exit code 1"}, {"Goodbye": True}])
 def test_no_replacement_stands_in_for_the_instance(fleet: Fleet, end: dict[str, Any]) -> None:
     """A replacement neither receives the change nor counts as a recovery."""
@@ -115,6 +117,7 @@ def test_a_failure_that_only_a_restart_reveals_is_inconclusive(
     assert ("Only the restart revealed" in advice) == (verdict == "inconclusive")
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("seconds", "expected"),
     [(12, ("caught", "recovered")), (20, ("inconclusive", "control-failed"))],
@@ -154,6 +157,7 @@ def judge(fleet: Fleet, gate: Process, trial: dict[str, Any], control: dict[str,
     return not steps
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("trial", "control", "expected"),
     [
@@ -179,6 +183,7 @@ def test_a_gate_must_fail_with_the_change_and_pass_without_it(
     assert (seconds > BAKE_SECONDS) == (expected[1] != "control-failed")
 
 
+@pytest.mark.gate
 def test_the_nodes_refuse_each_command_that_would_spread_a_drill(fleet: Fleet) -> None:
     """The limits hold even with a faulty leader. A drill can't even clear a TTL."""
     fleet.start("a", "b")

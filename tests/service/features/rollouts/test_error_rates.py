@@ -86,6 +86,7 @@ def test_failing_requests_abort_at_the_first_canary(busy: BusyFleet, is_repair: 
     }
 
 
+@pytest.mark.gate
 def test_counts_are_replicated_once_per_step_and_survive_failover(busy: BusyFleet) -> None:
     """Running counts stay out of the log, but a new leader still reports completed steps."""
     id_ = busy.begin("1", "50%")
@@ -103,6 +104,7 @@ def test_counts_are_replicated_once_per_step_and_survive_failover(busy: BusyFlee
     assert len({update.requests for update in updates if update.requests}) == 2
 
 
+@pytest.mark.gate
 def test_no_traffic_is_reported_as_not_evaluated(busy: BusyFleet) -> None:
     """An idle canary passes, but isn't presented as tested."""
     busy.traffic = Traffic(total=0)
@@ -111,6 +113,7 @@ def test_no_traffic_is_reported_as_not_evaluated(busy: BusyFleet) -> None:
     assert found["ErrorRates"]["Summary"] == "not evaluated (too little traffic to compare)"
 
 
+@pytest.mark.gate
 def test_errors_have_no_effect_after_promotion(busy: BusyFleet) -> None:
     """This holds even if the canary was over the threshold when someone promoted the change."""
     id_ = busy.begin("1", "50%")
@@ -124,6 +127,7 @@ def test_errors_have_no_effect_after_promotion(busy: BusyFleet) -> None:
     assert (busy.value(), busy.get_rollout(id_)["Failed"]) == (b"2", [])
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("options", [{"Steps": ["1", "50%"]}, {"Steps": ["1"]}, {"Drill": True}])
 def test_a_step_cannot_pass_during_the_hold(busy: BusyFleet, options: dict[str, Any]) -> None:
     """Errors that begin just before the bake time ends still stop the change."""
@@ -134,6 +138,7 @@ def test_a_step_cannot_pass_during_the_hold(busy: BusyFleet, options: dict[str, 
     assert busy.canaries() == {"a"}
 
 
+@pytest.mark.gate
 def test_a_short_step_waits_for_the_baseline(busy: BusyFleet) -> None:
     """The other instances may still be reconnecting when the bake time ends."""
     busy.traffic.canary_failed = 10
@@ -145,6 +150,7 @@ def test_a_short_step_waits_for_the_baseline(busy: BusyFleet) -> None:
     assert outcome(busy, id_) == ("withdrawn", "exceeded")
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("interval", [1, 4])
 def test_a_shared_outage_does_not_abort(
     busy: BusyFleet, monkeypatch: pytest.MonkeyPatch, interval: int
@@ -160,6 +166,7 @@ def test_a_shared_outage_does_not_abort(
     assert outcome(busy, id_) == ("done", "evaluated")
 
 
+@pytest.mark.gate
 def test_errors_from_before_the_switch_do_not_count(busy: BusyFleet) -> None:
     """The canary's first report with the change includes requests that it served without it."""
     id_ = busy.begin()
@@ -169,6 +176,7 @@ def test_errors_from_before_the_switch_do_not_count(busy: BusyFleet) -> None:
     assert busy.until(id_)["ErrorRates"]["CanaryFailed"] == 0
 
 
+@pytest.mark.gate
 def test_a_new_leader_ignores_lifetime_counters(busy: BusyFleet) -> None:
     """A worker that reappears after a failover doesn't bring its old errors along."""
     id_ = busy.begin()
@@ -179,6 +187,7 @@ def test_a_new_leader_ignores_lifetime_counters(busy: BusyFleet) -> None:
     assert outcome(busy, id_) == ("done", "evaluated")
 
 
+@pytest.mark.gate
 def test_a_new_leader_still_aborts(busy: BusyFleet) -> None:
     """A failover during the hold restarts both the count and the bake time."""
     id_ = busy.begin()
@@ -202,6 +211,7 @@ def test_a_worker_that_lives_between_two_evaluations_counts_once(busy: BusyFleet
     assert (rates["Status"], rates["CanaryFailed"]) == ("exceeded", 30)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("total", "failed"), [(2**62, 2**62), (-45, 0), (-9, 2**62)])
 def test_absurd_counters_do_not_abort(busy: BusyFleet, total: int, failed: int) -> None:
     """Counters may jump, go backward, or claim more failures than requests."""
@@ -225,12 +235,14 @@ def test_sums_are_capped() -> None:
     assert most + most == most
 
 
+@pytest.mark.gate
 def test_a_partial_fix_passes(busy: BusyFleet) -> None:
     """Canaries only have to be no worse than the instances without the change."""
     busy.traffic = Traffic(canary_failed=3, baseline_failed=10)
     assert outcome(busy, busy.begin("1", "50%", Repair=True)) == ("done", "evaluated")
 
 
+@pytest.mark.gate
 def test_errors_during_the_start_period_do_not_count(busy: BusyFleet) -> None:
     """A canary with a start period is counted from its first passing health check."""
     canary = busy.processes[0]
@@ -244,6 +256,7 @@ def test_errors_during_the_start_period_do_not_count(busy: BusyFleet) -> None:
     assert outcome(busy, id_) == ("done", "evaluated")
 
 
+@pytest.mark.gate
 def test_a_drill_is_caught_by_error_rates(busy: BusyFleet) -> None:
     """The finding and its counts survive a failover during the recovery."""
     busy.traffic.canary_failed = 6
@@ -258,6 +271,7 @@ def test_a_drill_is_caught_by_error_rates(busy: BusyFleet) -> None:
     assert "24 of 40 requests failed with the change, 0 of 150 without it" in found["Summary"]
 
 
+@pytest.mark.gate
 def test_error_rates_can_be_ignored(busy: BusyFleet) -> None:
     """The option needs steps, and a new leader honors it."""
     assert busy.request(IgnoreErrorRates=True)[0] == 400
@@ -289,6 +303,7 @@ def test_ignoring_error_rates_takes_the_authority_to_change_the_rule(
         guarded.begin(keys=keys, Prefix="app/db/")
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("initial_level", [6])
 def test_error_rates_wait_for_feature_level_7(worker: Worker) -> None:
     """During a rolling upgrade, the leader proposes nothing that a 1.3 node couldn't apply."""

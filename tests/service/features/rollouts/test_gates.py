@@ -26,6 +26,7 @@ def says(gate: Process, id_: str, **verdict: Any) -> None:
     gate.fields["Verdicts"] = [{"Rollout": id_, "Output": "9\nerrors", **verdict}]
 
 
+@pytest.mark.gate
 def test_a_passing_gate_is_quoted_and_is_not_counted_as_an_instance(fleet: Fleet) -> None:
     """The gate gets no canary values and is listed separately."""
     found = fleet.until(gated(fleet)[0])
@@ -54,6 +55,7 @@ def test_a_failing_gate_withdraws_at_once_in_each_stage(fleet: Fleet, stage: int
     assert found["Reason"] == 'gate errors failed: "9 errors"'
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("stage", [1, 2, 3])
 @pytest.mark.parametrize("lack", ["silence", "goodbye", "data", "rollout"])
 def test_a_stage_waits_for_a_pass_after_its_bake_time(fleet: Fleet, stage: int, lack: str) -> None:

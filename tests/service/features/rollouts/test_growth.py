@@ -36,6 +36,7 @@ def calls_of_trial(rollout: rows.Rollout, count: int, group_size: int) -> int:
     return sum(entry.callcount for entry in profile.getstats())
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("group_size", [1, 4, 1_000])
 def test_ten_times_the_instances_take_ten_times_the_calls(fleet: Fleet, group_size: int) -> None:
     """This covers both a single group and one group per host."""

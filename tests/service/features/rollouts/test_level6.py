@@ -14,6 +14,7 @@ def initial_level() -> int:
     return 6
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("state", ["trying", "confirming"])
 @pytest.mark.parametrize("is_good", [False, True])
 @pytest.mark.parametrize("elects", [False, True])

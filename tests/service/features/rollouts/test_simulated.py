@@ -29,6 +29,7 @@ def chosen(world: World) -> Instance:
     return next(instance for instance in world.instances if instance.id in world.cluster.chosen)
 
 
+@pytest.mark.gate
 @pytest.mark.slow
 def test_rollout_invariants_hold_for_random_fleets() -> None:
     """The only exceptions are due to noise and known limitations."""
@@ -71,6 +72,7 @@ def leaving_fails(self: Fleet, instance: TrackedInstance) -> None:
     CHECK_PRESENCE(self, instance)
 
 
+@pytest.mark.gate
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("patch", "promise"),
@@ -196,6 +198,7 @@ def test_rollout_skips_and_reports_short_lived_instances() -> None:
     )
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("size", "most"), [(3, 1), (4, 1), (21, 5)])
 def test_rollout_survives_a_quarter_of_the_fleet_restarting(size: int, most: int) -> None:
     """This also holds for a new leader that lacks some reports."""

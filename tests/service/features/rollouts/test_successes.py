@@ -55,6 +55,7 @@ class Site(Fleet):
         return str(id_)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("names", ["a", "ab"])
 @pytest.mark.parametrize(
     ("effect", "message"),
@@ -75,6 +76,7 @@ def test_a_canary_that_stops_serving_aborts_the_rollout(
     assert message in found["Summary"]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("effect", [FAILING, REJECTING, HANGING])
 def test_drills_catch_the_same_failures(worker: Worker, effect: dict[str, int]) -> None:
     """One instance is enough."""
@@ -83,6 +85,7 @@ def test_drills_catch_the_same_failures(worker: Worker, effect: dict[str, int]) 
     assert (drill["Verdict"], drill["Finding"]["Kind"]) == ("caught", "error-rate")
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("usual", "effect"),
     [
@@ -102,6 +105,7 @@ def test_ordinary_traffic_does_not_abort(
     assert site.until(site.change(effect))["State"] == "done"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("effect", [FAILING, REJECTING, HANGING])
 def test_a_lasting_shared_outage_does_not_abort(worker: Worker, effect: dict[str, int]) -> None:
     """Peers take precedence over the canary's history, even if they finish no requests."""
@@ -111,12 +115,14 @@ def test_a_lasting_shared_outage_does_not_abort(worker: Worker, effect: dict[str
     assert site.until(id_, "confirming")["State"] == "confirming"
 
 
+@pytest.mark.gate
 def test_errors_on_the_peers_do_not_mask_a_collapse(worker: Worker) -> None:
     """With half of the baseline failing, no error rate could be twice as high."""
     site = Site(worker, "ab", {"Total": 8, "Failed": 4, "Succeeded": 4})
     assert site.until(site.change({"Total": 8, "Failed": 8}))["State"] == "withdrawn"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("failures", "state"), [(2, "done"), (3, "withdrawn")])
 def test_a_nearly_idle_canary_needs_three_failures(
     worker: Worker, failures: int, state: str
@@ -129,6 +135,7 @@ def test_a_nearly_idle_canary_needs_three_failures(
     assert site.until(id_)["State"] == state
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("names", ["a", "ab"])
 def test_a_short_bake_waits_until_a_request_succeeds(worker: Worker, names: str) -> None:
     """The bake time ends before the baseline predicts enough successes to reveal a collapse."""
@@ -136,6 +143,7 @@ def test_a_short_bake_waits_until_a_request_succeeds(worker: Worker, names: str)
     assert site.until(site.change({"Total": 1}, Steps=[1], Bake="5s"))["State"] == "withdrawn"
 
 
+@pytest.mark.gate
 def test_a_rollout_waits_for_stuck_requests(worker: Worker) -> None:
     """It continues if the stall ends within 30 seconds."""
     site = Site(worker, "a")
@@ -146,6 +154,7 @@ def test_a_rollout_waits_for_stuck_requests(worker: Worker) -> None:
     assert site.until(id_)["State"] == "done"
 
 
+@pytest.mark.gate
 def test_a_rollout_waits_for_a_blocked_health_check(worker: Worker) -> None:
     """That includes a peer's check, since the canary may be holding the lock."""
     site = Site(worker, "ab")
@@ -158,6 +167,7 @@ def test_a_rollout_waits_for_a_blocked_health_check(worker: Worker) -> None:
     assert site.until(id_)["State"] == "done"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("event", ["failover", "recycling"])
 def test_the_history_survives(worker: Worker, event: str) -> None:
     """Both the leader and the node that receives the reports have a copy."""
@@ -172,6 +182,7 @@ def test_the_history_survives(worker: Worker, event: str) -> None:
     assert site.until(id_)["State"] == "withdrawn"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("effect", "state", "message"),
     [
@@ -192,6 +203,7 @@ def test_only_errors_are_evaluated_if_the_history_is_lost(
     assert message in found["ErrorRates"]["Summary"]
 
 
+@pytest.mark.gate
 def test_a_step_that_is_cut_short_does_not_report_a_missing_baseline(worker: Worker) -> None:
     """The same goes for the moment between the last step and promotion."""
     site = Site(worker, "a", {"Total": 8, "Succeeded": 8})
@@ -200,6 +212,7 @@ def test_a_step_that_is_cut_short_does_not_report_a_missing_baseline(worker: Wor
     assert site.until(id_)["ErrorRates"]["Summary"].endswith("before it")
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("old_clients", ["a", "b", "ab"])
 def test_old_clients_cause_no_false_abort(worker: Worker, old_clients: str) -> None:
     """They don't count successes, and probes dilute their error rate."""
@@ -214,6 +227,7 @@ def test_old_clients_cause_no_false_abort(worker: Worker, old_clients: str) -> N
     assert ("weren't fully evaluated" in found["ErrorRates"]["Summary"]) == ("a" in old_clients)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("initial_level", [7])
 def test_the_new_rules_wait_for_feature_level_8(worker: Worker) -> None:
     """During a rolling upgrade, we propose and store only what a 2.0 node would."""

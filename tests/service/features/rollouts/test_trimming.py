@@ -69,6 +69,7 @@ def abort(fleet: Fleet, id_: str) -> str:
     return fleet.get_rollout(id_)["State"]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("initial_level", [7, 8])
 @pytest.mark.parametrize("trim_history", [trim_by_age, trim_values, trim_everything])
 def test_a_bad_change_is_reverted_after_trimming(
@@ -85,6 +86,7 @@ def test_a_bad_change_is_reverted_after_trimming(
     assert pinned_values(fleet) == []
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("initial_level", [7])
 @pytest.mark.parametrize("upgrades", [False, True])
 @pytest.mark.parametrize("trim_history", [trim_values, trim_everything])
@@ -100,6 +102,7 @@ def test_a_change_that_was_trimmed_at_level_7_stays_intact(
     assert stored_values(fleet) == NEW
 
 
+@pytest.mark.gate
 def test_a_later_deletion_wins_even_if_it_was_trimmed(fleet: Fleet) -> None:
     """The revert would otherwise bring the key back."""
     id_ = promote(fleet)
@@ -109,6 +112,7 @@ def test_a_later_deletion_wins_even_if_it_was_trimmed(fleet: Fleet) -> None:
     assert stored_values(fleet) == NEW | {"app/size": None}
 
 
+@pytest.mark.gate
 def test_a_trimmed_promotion_is_still_the_current_revision(fleet: Fleet) -> None:
     """A restarted instance reports this revision, which ties its failures to the change."""
     id_ = promote(fleet, {"app/routes": None})
@@ -117,6 +121,7 @@ def test_a_trimmed_promotion_is_still_the_current_revision(fleet: Fleet) -> None
     assert settings["Revision"] == fleet.get_rollout(id_)["Index"]
 
 
+@pytest.mark.gate
 def test_a_purge_erases_pinned_values(fleet: Fleet) -> None:
     """The API rejects such a purge, but one can already be in flight when the rollout starts."""
     id_ = promote(fleet)
@@ -126,6 +131,7 @@ def test_a_purge_erases_pinned_values(fleet: Fleet) -> None:
     assert stored_values(fleet) == NEW
 
 
+@pytest.mark.gate
 def test_a_restore_unpins_the_change_and_keeps_the_outcome(fleet: Fleet) -> None:
     """The backup has a confirming rollout whose history is gone."""
     id_ = promote(fleet)
@@ -137,6 +143,7 @@ def test_a_restore_unpins_the_change_and_keeps_the_outcome(fleet: Fleet) -> None
     assert pinned_values(fleet) == []
 
 
+@pytest.mark.gate
 def test_only_recent_outcomes_outlast_the_size_limit(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:

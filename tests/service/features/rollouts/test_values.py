@@ -112,6 +112,7 @@ FIELDS = [
 ]
 
 
+@pytest.mark.gate
 def test_fields_get_the_values_of_their_files(cli: CommandLine) -> None:
     """Each file is one prefix, and later ones win."""
     for row, (hint, texts, expected) in enumerate(FIELDS):
@@ -131,6 +132,7 @@ VERDICTS = [
 ]
 
 
+@pytest.mark.gate
 def test_apply_checks_the_value_types_of_a_yaml_file_against_the_schema(cli: CommandLine) -> None:
     """A put has no type information, so its digits are also valid as a string."""
     for row, (schema, good, bad) in enumerate(VERDICTS):

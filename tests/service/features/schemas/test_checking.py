@@ -185,6 +185,7 @@ def test_value_that_is_too_costly_to_check_is_refused(
     assert judged(schema, key, value, seconds=0.05).endswith(TOO_COSTLY)
 
 
+@pytest.mark.gate
 def test_huge_or_deep_values_are_refused() -> None:
     assert judged(field(NUMBER), "a", b"0x" + b"f" * 100_000)
     assert judged(field(NUMBER), "a", b"9" * 100_000)
@@ -286,6 +287,7 @@ def test_a_check_that_needs_too_much_memory_is_refused() -> None:
     assert judged(field({"type": "array"}), "a", b"[" + b"[]," * 2_000_000 + b"1]")
 
 
+@pytest.mark.gate
 def test_checking_a_deeply_nested_key_uses_bounded_memory() -> None:
     """Each level would keep its own copy of the rest of the key."""
     key = "a/" * 200_000 + "a"

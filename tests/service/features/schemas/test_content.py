@@ -93,6 +93,7 @@ def test_parsing_stops_when_the_time_is_used_up() -> None:
         parse("- 1\n" * 100, Mock(spend=Mock(side_effect=[None] * 50 + [TooCostly])))
 
 
+@pytest.mark.gate
 def test_a_child_process_checks_documents(monkeypatch: pytest.MonkeyPatch) -> None:
     """The parser fits within a check's memory limit in a small container."""
     monkeypatch.setattr(isolation, "QUICK_BYTES_MAX", 0)
@@ -100,6 +101,7 @@ def test_a_child_process_checks_documents(monkeypatch: pytest.MonkeyPatch) -> No
     assert judged(field(YAML), "a", b"size: 10") == "a/size must be at most 9"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("initial_level", [6])
 def test_an_earlier_schema_keeps_its_meaning_until_it_is_bound_again(worker: Any) -> None:
     """A restore preserves each schema's semantics. Consul-format snapshots leave schemas alone."""

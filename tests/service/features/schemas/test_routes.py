@@ -54,6 +54,7 @@ def test_live_settings_accept_the_same_values_as_schemas(case: Case) -> None:
     assert reason == case.reason
 
 
+@pytest.mark.gate
 def test_all_write_routes_enforce_the_schema_alike(worker: Any) -> None:
     """A rejected write changes nothing and gets the same error on every route."""
     for prefix, schema in SCHEMAS.items():
@@ -85,6 +86,7 @@ def test_all_write_routes_enforce_the_schema_alike(worker: Any) -> None:
         assert worker.call("DELETE", f"/v1/kv/{key}").status == 200
 
 
+@pytest.mark.gate
 def test_plan_and_apply_give_the_same_schema_error(worker: Any) -> None:
     for prefix, schema in SCHEMAS.items():
         bind(worker, prefix, schema)

@@ -59,6 +59,7 @@ def test_the_tree_shows_what_the_token_may_read(acl: Any) -> None:
             assert found[0]["filtered"] == (token is not None)
 
 
+@pytest.mark.gate
 def test_key_search_finds_all_readable_matches_with_limited_work_per_page(
     acl: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

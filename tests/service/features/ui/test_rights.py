@@ -57,6 +57,7 @@ def test_overview_stream_is_refused_while_too_many_are_open(worker: Any) -> None
         ]
 
 
+@pytest.mark.gate
 def test_permission_explanation_names_the_deciding_rule(acl: Any) -> None:
     """It's the same rule that real requests use, even if it comes from a role."""
     acl.token('key_prefix "a" { policy = "write" } key_prefix "ab" { policy = "read" }', "one")

@@ -34,6 +34,7 @@ CASES = (
 )
 
 
+@pytest.mark.gate
 def test_syntax_errors_have_a_message_and_a_position(worker: Any) -> None:
     for language, text, valid, line in CASES:
         body = json.dumps({"format": language, "text": text}).encode()
@@ -54,6 +55,7 @@ def test_yaml_check_runs_no_code_and_has_a_time_limit(
     assert syntax.check("a: 1", "yaml").valid is None
 
 
+@pytest.mark.gate
 def test_long_text_is_checked_in_another_process(
     worker: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
