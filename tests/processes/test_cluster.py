@@ -52,6 +52,18 @@ def test_agent_threads_run_under_the_linux_batch_scheduling_policy(shared: Clust
 
 
 @pytest.mark.smoke
+def test_cluster_keeps_its_data_and_accepts_writes_after_the_leader_is_killed(
+    shared: Cluster,
+) -> None:
+    leader = shared.leader()
+    leader.store("before", b"1")
+    leader.kill()
+    writer, reader = (node for node in shared.nodes if node is not leader)
+    writer.store("after", b"2")
+    assert [reader.get(key).content for key in ("before", "after")] == [b"1", b"2"]
+
+
+@pytest.mark.gate
 def test_acknowledged_writes_survive_the_kill_of_everything(shared: Cluster) -> None:
     """Every process gets SIGKILL under load. Each key must have its acknowledged value or a later
     one.
@@ -92,7 +104,7 @@ def test_acknowledged_writes_survive_the_kill_of_everything(shared: Cluster) -> 
             )
 
 
-@pytest.mark.smoke
+@pytest.mark.gate
 def test_a_stopping_leader_answers_blocking_queries_and_transfers_leadership(
     shared: Cluster,
 ) -> None:
@@ -118,7 +130,7 @@ def _blocking_queries(node: Node) -> float:
     )
 
 
-@pytest.mark.smoke
+@pytest.mark.gate
 def test_a_node_without_a_quorum_reports_no_leader_but_serves_stale_reads(shared: Cluster) -> None:
     """Writes and default reads are rejected, and /readyz explains why."""
     node = shared.followers()[0]

@@ -214,6 +214,7 @@ def test_recovery_discards_a_term_out_of_range(new_disk: Callable[[], Disk], hug
     assert disk.log.hard_state() == HardState(8, None, 2)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("keeps", [False, True], ids=["forgetful machine", "lasting machine"])
 @pytest.mark.parametrize("huge", HUGE)
 async def test_recovery_keeps_the_data_of_a_log_whose_term_is_out_of_range(

@@ -26,6 +26,7 @@ def walk(command: click.Command, path: str) -> Iterator[tuple[str, click.Command
 COMMANDS = dict(walk(cli, "kvorum"))
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("path", COMMANDS)
 def test_each_command_has_valid_examples_and_common_options(
     kvorum: Run, path: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -69,6 +70,7 @@ def test_a_wrong_command_gets_a_suggestion(kvorum: Run, typed: str, meant: str) 
     assert f"Did you mean 'kvorum {meant}'" in ran.err
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("path", COMMANDS)
 def test_each_long_option_with_one_dash_gets_a_suggestion(kvorum: Run, path: str) -> None:
     """The error suggests the two-dash form without echoing the value."""
@@ -115,6 +117,7 @@ def test_short_options_and_values_are_not_taken_for_options_of_consul(
     assert kvorum(*typed.split()) == (0, b"", "")
 
 
+@pytest.mark.gate
 @pytest.mark.usefixtures("node")
 def test_json_output_is_a_single_document(
     kvorum: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

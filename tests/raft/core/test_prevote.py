@@ -161,6 +161,7 @@ def test_a_leader_that_can_send_but_not_receive_steps_down() -> None:
     assert cluster.leaders in (["b"], ["c"])
 
 
+@pytest.mark.gate
 def test_a_follower_that_can_send_but_not_receive_causes_no_election() -> None:
     cluster = led()
     cluster.cut("a", "c", one_way=True)

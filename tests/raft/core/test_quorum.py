@@ -56,6 +56,7 @@ def pairs_of_groups(ids: str) -> Iterator[tuple[tuple[str, ...], tuple[str, ...]
     return product(groups, groups)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("count", range(1, 8))
 def test_the_commit_index_agrees_with_brute_force(count: int) -> None:
     voters = IDS[:count]
@@ -111,6 +112,7 @@ def test_a_joint_quorum_needs_both_majorities_for_all_sets_of_up_to_four_voters(
             )
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("count", range(1, 7))
 def test_a_joint_quorum_needs_both_majorities_for_every_split_of_six_voters(count: int) -> None:
     """Up to renaming, these splits cover every pair of configurations with at most six IDs."""

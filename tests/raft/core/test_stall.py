@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from raft.core.messages import AppendAccepted, AppendRequest, Message
 from raft.core.progress import ProgressState
 from raft.core.ready import CommitStalled
@@ -91,6 +93,7 @@ def test_a_leader_keeps_leading_despite_occasional_slow_disk_writes() -> None:
     assert (leaders(cluster), stalls(cluster)) == (["a"], [])
 
 
+@pytest.mark.gate
 def test_a_leader_with_a_long_backlog_keeps_leading_as_long_as_entries_commit() -> None:
     """Entries wait much longer than the limit, but the quorum keeps storing some."""
     cluster = led_by_a()

@@ -208,6 +208,7 @@ def asked(
     return calls[operation]()
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     "operation", ["propose", "barrier", "change", "transfer", "failure", "hand_over", "retire"]
 )

@@ -18,6 +18,7 @@ def isolate(servers: Servers, name: str) -> None:
             servers.network.cut(name, other)
 
 
+@pytest.mark.gate
 async def test_a_proposal_without_a_quorum_has_an_unknown_outcome() -> None:
     async with Servers("abc") as servers:
         leader = await servers.wait_for_leader()
@@ -42,6 +43,7 @@ async def test_a_proposal_at_a_deposed_leader_has_an_unknown_outcome() -> None:
         await servers.applied([b"before", b"after"])
 
 
+@pytest.mark.gate
 async def test_a_leader_that_loses_its_quorum_ends_all_waiting_calls() -> None:
     async with Servers("abc") as servers:
         leader = await servers.wait_for_leader()

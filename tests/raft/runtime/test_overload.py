@@ -59,6 +59,7 @@ async def refused(tasks: list[asyncio.Task[RaftError | None]], count: int) -> No
         )
 
 
+@pytest.mark.gate
 async def test_a_leader_that_cannot_commit_refuses_proposals_over_its_limit() -> None:
     async with Servers("abc", config=TIGHT) as servers:
         leader = await servers.wait_for_leader()

@@ -34,6 +34,7 @@ async def restart_all(servers: Servers, order: tuple[str, ...]) -> list[str]:
     ]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("order", list(permutations("abc")), ids="".join)
 async def test_a_rolling_restart_moves_leadership_at_most_twice(order: tuple[str, ...]) -> None:
     """Leadership goes to a server that has already been restarted, if there is one."""

@@ -39,6 +39,7 @@ def operation(
     return server.change(AddLearner(Member(command.decode(), "x", "x:1")), timeout_seconds)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("seed", range(8))
 async def test_a_stop_at_any_moment_reports_no_wrong_outcome_to_any_caller(seed: int) -> None:
     """Rejected commands must never be applied, and acknowledged commands must always be."""
@@ -138,6 +139,7 @@ async def test_a_transfer_to_an_unreachable_target_has_an_unknown_outcome() -> N
         servers.network.drop = lambda _: False
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("who", ["leader", "follower"])
 async def test_retiring_a_node_under_load_leaves_no_write_with_an_unknown_outcome(who: str) -> None:
     async with Servers("abc") as servers:

@@ -61,6 +61,7 @@ def test_every_flipped_bit_is_detected(directory: Path, pattern: bytes) -> None:
         raised(StorageCorrupt, lambda: _open_and_load(directory))
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("statement", "due"),
     [

@@ -96,6 +96,7 @@ def test_a_stale_commit_frame_left_by_a_torn_write_does_not_count_as_damage(chec
     check(mixed(new, old, {frame_at(split) // SECTOR}))
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("damaged", [0, 17, 38, 39, STRADDLING - 1, STRADDLING, 43])
 @pytest.mark.parametrize("at", [0, 5, 20, 24, 2000])
 def test_a_flipped_bit_in_an_already_synced_frame_raises_a_corruption_error(

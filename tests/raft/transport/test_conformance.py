@@ -74,6 +74,7 @@ class TestHttpTransport(TransportContract):
         return self._make()
 
 
+@pytest.mark.gate
 class TestHttpTransportWithTls(TestHttpTransport):
     """HTTP with mutual TLS on the default asyncio event loop."""
 
@@ -92,6 +93,7 @@ class TestHttpTransportWithTls(TestHttpTransport):
         asyncio.run(scenario)
 
 
+@pytest.mark.gate
 class TestHttpTransportOnUvloop(TestHttpTransport):
     """HTTP on uvloop, which the agent uses."""
 
@@ -100,5 +102,6 @@ class TestHttpTransportOnUvloop(TestHttpTransport):
             runner.run(scenario)
 
 
+@pytest.mark.gate
 class TestHttpTransportWithTlsOnUvloop(TestHttpTransportOnUvloop, TestHttpTransportWithTls):
     """HTTP with mutual TLS on uvloop."""

@@ -86,6 +86,7 @@ def _without_certificate(authority: Authority) -> Contexts:
     return Contexts(context, context)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("path", ["/note", VERSIONS_PATH, MESSAGES_PATH, SNAPSHOT_PATH])
 @pytest.mark.parametrize("reason", ["another authority", "expired", "no certificate", "no TLS"])
 @on_both_loops

@@ -139,6 +139,7 @@ async def test_a_server_of_an_earlier_version_is_not_added(membership: Membershi
     assert (await membership.ask(leader, ask.Add("d", "d")))[0] == 200
 
 
+@pytest.mark.gate
 async def test_name_of_a_running_member_cannot_be_taken(membership: MembershipCluster) -> None:
     """A member can only be replaced after it has been unreachable for a while."""
     old = others(membership)[0]
@@ -240,6 +241,7 @@ def joins(
     return Joiner(Identity(FORMAT, name, id_), id_, targets, role, world.call, returning=returning)
 
 
+@pytest.mark.gate
 async def test_joining_server_retries_until_it_is_a_member(membership: MembershipCluster) -> None:
     """It tries each seed in turn and replaces any old member with the same name."""
     await membership.empty("d", "d:8300")

@@ -147,6 +147,7 @@ async def test_reloads_at_the_same_time_happen_one_after_the_other(tmp_path: Pat
         }
 
 
+@pytest.mark.gate
 async def test_readers_never_see_partly_reloaded_settings(tmp_path: Path) -> None:
     pairs = {(30, 700), (20, 800)}
     async with single_node(tmp_path / "k.toml") as (agent, servers):

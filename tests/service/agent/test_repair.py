@@ -205,6 +205,7 @@ def test_state_is_not_rebuilt_from_an_incomplete_log(tmp_path: Path, *, short: b
     assert "CURRENT" in names(tmp_path)
 
 
+@pytest.mark.gate
 def test_only_the_newest_set_aside_directory_of_a_kind_is_kept(directory: Path) -> None:
     heal(directory, STATE_DAMAGE, Peers())
     for _ in range(2):

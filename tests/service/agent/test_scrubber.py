@@ -48,6 +48,7 @@ def damage(machine: ObservedMachine, page: int) -> None:
         file.write(bytes([byte ^ 1]))
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("rate", [100, 0])
 async def test_scrubber_finds_a_damaged_page(machine: ObservedMachine, rate: int) -> None:
     """If background scrubbing is disabled, a corruption report triggers the scan."""
@@ -68,6 +69,7 @@ async def test_scrubber_finds_a_damaged_page(machine: ObservedMachine, rate: int
         await asyncio.wait_for(running, SECONDS)
 
 
+@pytest.mark.gate
 async def test_false_damage_report_does_not_stop_the_scrubber(machine: ObservedMachine) -> None:
     check = machine.store.scrub_all
     loop = asyncio.get_running_loop()

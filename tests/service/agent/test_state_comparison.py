@@ -91,6 +91,7 @@ def test_state_check_commands_do_not_change_other_results_of_their_batch(node: N
     assert node.digest(4).keys == 1
 
 
+@pytest.mark.gate
 def test_digest_lookup_says_whether_an_index_is_not_yet_applied_or_has_no_digest(
     node: Node,
 ) -> None:
@@ -206,6 +207,7 @@ def checks(
     return StateComparison(cast("NodeContext", FakeContext(node, server, cluster_id)), call)
 
 
+@pytest.mark.gate
 def test_voters_and_learners_are_asked_for_their_digests(make_node: Callable[[str], Node]) -> None:
     """A peer counts as unreachable if it's down, in another cluster, or returns garbage."""
     nodes = {name: make_node(name) for name in ("n1", "n2", "n3", "n4", "n5")}

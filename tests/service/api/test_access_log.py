@@ -79,6 +79,7 @@ def test_each_way_to_read_is_logged_once_in_a_period(audited: Audited) -> None:
     assert audited.lines("outcome", "prefix") == [("filtered", "salaries/")]
 
 
+@pytest.mark.gate
 def test_the_cache_hides_no_reader(audited: Audited) -> None:
     """Cache hits are logged too, once per address and period."""
     worker = audited.acl.worker

@@ -55,6 +55,7 @@ def answer(backend: Backend, method: str, query: str = "") -> tuple[int, dict[st
     return response.status_code, dict(response.headers), found
 
 
+@pytest.mark.gate
 def test_post_starts_a_check_and_get_returns_its_result() -> None:
     backend = Backend()
     assert answer(backend, "POST")[::2] == (200, {"index": 17})
@@ -65,6 +66,7 @@ def test_post_starts_a_check_and_get_returns_its_result() -> None:
     assert backend.asked == [encode(CheckState()), 17]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     "query",
     [
@@ -92,6 +94,7 @@ def test_invalid_index_is_refused(query: str) -> None:
     assert backend.asked == []
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("error", "status", "outcome"),
     [(NoLeader(), 503, "rejected"), (OutcomeUnknown("the connection broke"), 500, "unknown")],

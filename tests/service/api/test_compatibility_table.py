@@ -11,6 +11,7 @@ STATUS = {"absent": 404, "refused": 501}
 NOT_HERE = {404, 405, 501}
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     "endpoint", endpoints(), ids=lambda endpoint: f"{endpoint.methods} {endpoint.path}"
 )

@@ -50,6 +50,7 @@ def test_lock_write_returns_its_index_and_key_version(call: Any, worker: Any) ->
     assert "ETag" not in headers
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("tags", "status"),
     [
@@ -98,6 +99,7 @@ WRITES = [
 ]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
 @pytest.mark.parametrize("case", WRITES)
 def test_write_applies_only_if_its_etag_condition_holds(

@@ -29,6 +29,7 @@ WRITES = [
 ]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("write", WRITES)
 def test_repeated_write_gets_the_first_response(
     call: Any, worker: Any, write: tuple[str, str, bytes | None, dict[str, str]]

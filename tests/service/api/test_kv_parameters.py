@@ -77,6 +77,7 @@ def in_openapi(method: str) -> set[str]:
     return {parameter["name"] for parameter in parameters if parameter["in"] == "query"}
 
 
+@pytest.mark.gate
 def test_openapi_lists_the_parameters_that_the_code_reads(
     parameters_read: dict[str, set[str]],
 ) -> None:
@@ -88,6 +89,7 @@ def test_openapi_lists_the_parameters_that_the_code_reads(
         assert parameters_read[method] - shared <= in_openapi(method) <= parameters_read[method]
 
 
+@pytest.mark.gate
 def test_reference_lists_the_parameters_that_the_code_reads(
     parameters_read: dict[str, set[str]],
 ) -> None:

@@ -62,6 +62,7 @@ REFUSED_WRITES = [
 ]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("case", REFUSED_WRITES)
 def test_invalid_write_gets_consuls_error(
     call: Any, worker: Any, case: tuple[str, str, int, str]
@@ -91,6 +92,7 @@ REFUSED_READS = [
 ]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("uri", "status", "text"), REFUSED_READS)
 def test_invalid_read_gets_consuls_error(call: Any, uri: str, status: int, text: str) -> None:
     reply = call("GET", f"/v1/kv/{uri}")
@@ -139,6 +141,7 @@ def test_valid_cache_control_is_accepted(call: Any, value: str) -> None:
     assert call("PUT", "/v1/kv/a", b"v", Cache_Control=value).body == b"true"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     "query",
     [

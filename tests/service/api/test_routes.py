@@ -117,6 +117,7 @@ def test_double_slash_in_a_path_is_redirected_and_a_control_character_gets_400(w
     assert worker.call("GET", "*").status == 400
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("method", ["GET", "PUT", "POST", "OPTIONS", "DELETE"])
 @pytest.mark.parametrize(
     "path",
@@ -175,6 +176,7 @@ def test_livez_answers_and_readyz_names_what_is_missing(worker: Any) -> None:
     assert worker.call("GET", "/livez").status == 200
 
 
+@pytest.mark.gate
 def test_livez_fails_only_while_a_running_agent_is_silent(worker: Any) -> None:
     """Any message revives the node, and an agent that isn't listening yet isn't hung."""
     worker.client.silent_seconds = 29.9

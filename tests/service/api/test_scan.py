@@ -30,6 +30,7 @@ def scan(worker: Any, query: str = "") -> tuple[list[dict[str, Any]], str | None
     return found["entries"], found["next"]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("limit", [1, 2, 3, len(KEYS), 1000])
 @pytest.mark.parametrize("prefix", [b"", b"a", b"a/", b"\xff", b"none"])
 def test_pages_list_each_key_once_in_order(worker: Any, prefix: bytes, limit: int) -> None:

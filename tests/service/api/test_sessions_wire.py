@@ -127,6 +127,7 @@ TAKEN: list[tuple[str, dict[str, Any]]] = [
 ]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("body", "fields"), TAKEN)
 def test_given_session_fields_are_stored(worker: Any, body: str, fields: dict[str, Any]) -> None:
     id_ = json.loads(put(worker, "create", body).body)["ID"]
@@ -240,6 +241,7 @@ REFUSED = [
 ]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("body", "status", "text"), REFUSED)
 def test_invalid_session_gets_consuls_error(worker: Any, body: str, status: int, text: str) -> None:
     """Fields are validated in the same order as in Consul."""
@@ -290,6 +292,7 @@ WRITES = [
 ]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("uri", "body", "status", "text"), WRITES)
 def test_invalid_session_writes_answer_as_in_consul(
     worker: Any, uri: str, body: str | None, status: int, text: str

@@ -39,6 +39,7 @@ def permitted_uses(acl: AclAdmin, session: str, token: str, key: str) -> tuple[s
     return tuple(use for use, reply in zip(USES, replies, strict=True) if reply.status == 200)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("holds_key", [True, False])
 @pytest.mark.parametrize("is_replaced", [True, False])
 def test_only_its_team_can_use_a_session(acl: AclAdmin, holds_key: bool, is_replaced: bool) -> None:

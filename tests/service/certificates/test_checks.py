@@ -126,6 +126,7 @@ def test_an_intermediate_authority_works(place: Path) -> None:
     assert Certificates(settings(place)).warnings == []
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("spoil", "reason"), WRONG_TIME)
 def test_node_with_an_expired_certificate_starts_and_waits(
     place: Path, spoil: Spoil, reason: str

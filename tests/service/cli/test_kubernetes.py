@@ -68,6 +68,7 @@ def changed(before: Objects, after: Objects) -> set[str]:
     return {key for key in before | after if before.get(key) != after.get(key)}
 
 
+@pytest.mark.gate
 def test_secrets_are_created_once(kvorum: Callable[..., Any], objects: Objects) -> None:
     """Only the CA's Secret contains the CA key, and no secrets are printed."""
     ran = kvorum(*SECRETS, "--host=kvorum.shop.svc")
@@ -85,6 +86,7 @@ def test_secrets_are_created_once(kvorum: Callable[..., Any], objects: Objects) 
     assert objects == before
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("days", "expected"), [(59, set()), (61, {"secrets/tls"})])
 def test_only_an_old_certificate_is_renewed(
     kvorum: Callable[..., Any],
@@ -131,6 +133,7 @@ def test_command_fails_outside_of_a_pod(
     assert "only in a pod" in kvorum(*SECRETS).err
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("pods", "replicas", "outcome"),
     [

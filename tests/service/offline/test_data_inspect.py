@@ -89,6 +89,7 @@ def test_invalid_range_exits_with_2(
     assert repr(text) in capsys.readouterr().err
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("file", "statement", "due"),
     [

@@ -99,6 +99,7 @@ def test_recovery_can_skip_entries_that_cannot_be_applied(
     assert keys_after_start(directory) == {"k1": 1, "k2": 2, "k3": 3, "k4": 4, "k5": 5, "last": 9}
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("index", "code", "due"),
     [
@@ -119,6 +120,7 @@ def test_missing_or_applied_entry_cannot_be_skipped(
     assert contents(directory) == before if code == 2 else unchanged(before, directory)
 
 
+@pytest.mark.gate
 def test_single_node_cluster_is_recovered_by_skipping_the_entry_that_blocks_it(
     tmp_path: Path,
 ) -> None:

@@ -101,6 +101,7 @@ def failure(attempt: Callable[[], object]) -> str:
     return ""
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("sample", marked(*KINDS, *(kind for kinds in OTHERS for kind in kinds)))
 def test_repr_shows_lengths_instead_of_secrets(sample: Any) -> None:
     for whole in (sample, [sample], (sample,), {1: sample}):
@@ -121,6 +122,7 @@ def test_error_for_a_damaged_command_does_not_reveal_its_contents(command: Any) 
     assert not any(map(gives_away, refusals))
 
 
+@pytest.mark.gate
 def test_applying_commands_logs_no_secret(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG)
     with closing(KvMachine(tmp_path, REGISTRY)) as machine:

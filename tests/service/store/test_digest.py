@@ -25,6 +25,7 @@ def _fill(node: Any) -> None:
     node.apply(*(KvPut(_key(number), b"v%d" % number) for number in range(KEYS)))
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("number", [0, digest.ROWS_PER_CHUNK - 1, digest.ROWS_PER_CHUNK, KEYS - 1])
 @pytest.mark.parametrize(
     "statement",

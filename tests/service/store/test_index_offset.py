@@ -58,6 +58,7 @@ def _apply(node: Any, batch: list[Any]) -> None:
     node.machine.apply([(index, 1, stamp(encode(command), 1)) for index, command in numbered])
 
 
+@pytest.mark.gate
 def test_installing_a_snapshot_adopts_the_index_offset_of_its_source(
     make_node: Callable[[str], Any],
 ) -> None:

@@ -45,6 +45,7 @@ def test_key_listing_skips_the_contents_of_a_folder_that_it_has_listed() -> None
 short = st.lists(st.sampled_from([b"a", b"b", b"\x00", b"\xff"]), max_size=4).map(b"".join)
 
 
+@pytest.mark.gate
 @given(prefixes=st.lists(short, max_size=6), key=short)
 def test_prefix_search_agrees_with_a_linear_scan(prefixes: list[bytes], key: bytes) -> None:
     deleted = Prefixes(prefixes)

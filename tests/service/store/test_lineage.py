@@ -4,12 +4,15 @@ from contextlib import closing
 from io import BytesIO
 from pathlib import Path
 
+import pytest
+
 from service.features.state import REGISTRY
 from service.store.disk import lineage
 from service.store.machine import KvMachine
 from service.store.rewrite import Rewrite
 
 
+@pytest.mark.gate
 def test_snapshot_index_survives_rewrites_and_restarts(tmp_path: Path) -> None:
     """Only installing a snapshot changes it."""
     with closing(KvMachine(tmp_path, REGISTRY, generation=3)) as machine:

@@ -21,6 +21,7 @@ LONG_DELETE = b"DELETE /v1/kv/a?token=" + b"x" * 40_000
 TURNS = 40
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("requests", "expected"),
     [

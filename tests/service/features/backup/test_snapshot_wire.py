@@ -269,6 +269,7 @@ def test_large_restore_does_not_block_other_requests(worker: Any) -> None:
     assert turns > 100
 
 
+@pytest.mark.gate
 def test_unpacking_a_compression_bomb_does_not_block_other_requests(worker: Any) -> None:
     spool = io.BytesIO()
     writer = Writer(spool)

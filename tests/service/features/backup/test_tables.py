@@ -231,6 +231,7 @@ def test_history_read_for_a_time_between_backup_and_restore_gets_410(cluster: Cl
     assert [cluster.at("a", f"{moment:%FT%TZ}") for moment in times] == [b"1", b"1", 410, b"1"]
 
 
+@pytest.mark.gate
 def test_tables_are_restored_into_a_fresh_cluster(cluster: Cluster, other: Cluster) -> None:
     """Indexes jump ahead, TTLs work, and keys deleted with their sessions remain in the history."""
     indexes = [cluster.put("a", str(number)) for number in range(20)]
@@ -250,6 +251,7 @@ def test_tables_are_restored_into_a_fresh_cluster(cluster: Cluster, other: Clust
     assert other.sql("SELECT key FROM kv ORDER BY key") == [(b"a",), (b"later",)]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("ignored", [False, True])
 def test_restoring_an_archive_without_history_keeps_the_clusters_own_history(
     cluster: Cluster, other: Cluster, ignored: bool
@@ -456,6 +458,7 @@ def test_restore_is_refused_if_the_archive_has_invalid_tables(
     assert reply.headers["X-Kvorum-Skipped"].endswith(" rows of tables")
 
 
+@pytest.mark.gate
 def test_restore_recomputes_derived_columns(cluster: Cluster, archive: bytes) -> None:
     """Sizes, cursors, and actors are corrected. Tables of uninstalled features are skipped."""
 
@@ -484,6 +487,7 @@ def test_restoring_feature_tables_is_refused_at_too_low_a_feature_level(
     assert worker.agent.machine.applied_index == index
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("saved_level", [BASELINE])
 def test_restoring_an_older_backup_matches_restoring_it_before_the_upgrade(
     cluster: Cluster, other: Cluster, make_worker: Callable[..., Any]

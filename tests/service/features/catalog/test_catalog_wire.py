@@ -65,6 +65,7 @@ def record(worker: Any, *servers: ServerRecord) -> None:
     worker.agent.apply(codec.stamp(codec.encode(RecordServers(list(servers))), 1))
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("path", "body"),
     [

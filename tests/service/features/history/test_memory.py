@@ -31,6 +31,7 @@ def test_a_revert_of_many_large_values_holds_only_few_at_once(tmp_path: Path) ->
     assert peak < 20 * len(value)
 
 
+@pytest.mark.gate
 def test_a_folder_of_large_values_is_deleted_in_several_statements(tmp_path: Path) -> None:
     """SQLite can keep everything that one statement overwrites in memory."""
     keys = [b"app/%d" % number for number in range(12)]

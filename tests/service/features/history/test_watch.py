@@ -342,6 +342,7 @@ def test_stream_ends_when_the_acl_is_turned_on(server: Server) -> None:
     assert watcher.reason() == "permission"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("query", ["", "?format=kvorum"])
 def test_a_restore_ends_the_stream(server: Server, query: str) -> None:
     """No event says what a restore has changed, so the client must read the keys again."""
@@ -400,6 +401,7 @@ def test_stream_works_on_a_plain_wsgi_server(server: Server) -> None:
     del pieces
 
 
+@pytest.mark.gate
 def test_streams_that_share_their_first_read_each_keep_their_own_token(
     guarded: Server, acl: AclAdmin
 ) -> None:

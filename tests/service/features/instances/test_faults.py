@@ -10,6 +10,7 @@ from service.features.instances.model import Store
 from tests.support.reporting import Agents, run
 
 
+@pytest.mark.gate
 def test_silent_process_is_listed_as_lost_for_an_hour(agents: Agents) -> None:
     """It keeps its last index. A process that shut down gracefully isn't listed."""
     index = agents.put("app/a")

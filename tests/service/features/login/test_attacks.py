@@ -92,6 +92,7 @@ def last_actor(site: LoginSite, token: dict[str, Any]) -> dict[str, str]:
     return site.json("GET", "/v1/changes")["changes"][0]["Actor"]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("initial_level", [6])
 def test_verified_name_survives_an_upgrade_and_a_restore(site: LoginSite) -> None:
     """Level 7 stores the auth method separately, and the login remains a single actor."""

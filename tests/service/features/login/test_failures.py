@@ -20,6 +20,7 @@ from tests.support.login_site import LoginSite, call_back, problem_code, visit_p
 PROXY = "10.0.0.1"
 
 
+@pytest.mark.gate
 def test_error_and_log_give_the_cause_method_and_subject(
     site: LoginSite, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -61,6 +62,7 @@ def test_jwt_from_another_issuer_is_not_reported_as_an_outage(site: LoginSite) -
     assert site.provider.requested == []
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("peer", "first", "second", "status"),
     [

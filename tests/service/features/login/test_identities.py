@@ -73,6 +73,7 @@ def test_identity_stays_for_its_rollout(site: LoginSite) -> None:
     assert site.json("GET", f"/v1/rollouts/{id_}")["StartedBy"]["AuthMethod"] == "ci"
 
 
+@pytest.mark.gate
 def test_new_identity_can_end_the_reports_of_a_revoked_one(site: LoginSite) -> None:
     """The old identity stays long enough for that, and no other subject can act for it."""
     agents = Agents(site.worker)
@@ -154,6 +155,7 @@ def test_backup_has_everything_but_the_logins(site: LoginSite) -> None:
     assert (site.accepts(login), site.accepts(again)) == (False, True)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("secrets", "format_"), [("shown", "consul"), ("hashed", "kvorum")])
 def test_archive_without_methods_keeps_them(
     make_worker: Callable[..., Worker], provider: IdentityProvider, secrets: str, format_: str

@@ -53,6 +53,7 @@ def race(site: LoginSite, loser: type, winner: Command) -> None:
     site.worker.agent.on_command = overtake
 
 
+@pytest.mark.gate
 def test_revoking_a_subject_covers_all_its_names_roles_and_methods(site: LoginSite) -> None:
     """A namesake stays signed in, the history records it, and the person can sign in again."""
     site.json("PUT", "/v1/acl/role", {"Name": "oncall"})
@@ -79,6 +80,7 @@ def test_revoking_a_subject_covers_all_its_names_roles_and_methods(site: LoginSi
     assert not any(map(site.accepts, logins))
 
 
+@pytest.mark.gate
 def test_same_subject_at_another_issuer_is_another_person(site: LoginSite) -> None:
     """An ambiguous or misspelled revocation fails instead of guessing."""
     logins = [site.login(), login_with_new_method(site, "partner", "other")]
@@ -149,6 +151,7 @@ def test_removing_a_key_from_a_pasted_jwks_revokes_its_logins(site: LoginSite) -
     assert list(map(site.accepts, logins)) == [False, True]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("change", "survives"),
     [
@@ -216,6 +219,7 @@ def test_update_is_compared_with_the_rule_it_actually_replaces(site: LoginSite) 
     assert not site.accepts(login)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("initial_level", [6])
 def test_logins_without_a_subject_are_revoked_too(site: LoginSite) -> None:
     """They're counted separately, and their identities stay because they may be someone else's."""
@@ -247,6 +251,7 @@ def test_logins_without_sources_depend_on_every_rule_of_their_method(site: Login
     assert list(map(site.accepts, logins)) == [False, True]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("is_racing", [False, True])
 def test_full_identity_evicts_one_batch_of_logins(
     site: LoginSite, monkeypatch: pytest.MonkeyPatch, is_racing: bool

@@ -59,6 +59,7 @@ def test_email_that_userinfo_reports_as_unverified_gets_no_role(
     assert sign_in(site).status == 200
 
 
+@pytest.mark.gate
 def test_bad_userinfo_response_fails_the_sign_in(site: LoginSite) -> None:
     """Sign-in fails even though the ID token alone would match a rule."""
     del site.provider.person["email"]
@@ -81,6 +82,7 @@ def test_bad_userinfo_response_fails_the_sign_in(site: LoginSite) -> None:
     assert site.worker.reader.applied() == before
 
 
+@pytest.mark.gate
 def test_userinfo_endpoint_is_optional_but_must_be_secure(site: LoginSite) -> None:
     """An insecure endpoint never gets the access token, and matters only if it's needed."""
     site.provider.person["email_verified"] = True

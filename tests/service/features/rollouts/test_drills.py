@@ -44,6 +44,7 @@ def outcome(fleet: Fleet, id_: str) -> tuple[str, str]:
     return found["Drill"]["Verdict"], found["Cause"]["Kind"]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("failure", ["unhealthy", "rejected"])
 def test_a_failed_check_is_a_catch_but_a_rejection_is_not(fleet: Fleet, failure: str) -> None:
     """Both phases survive a failover. After a rejection, the outcome says what wasn't tested."""
@@ -89,6 +90,7 @@ def test_no_replacement_stands_in_for_the_instance(fleet: Fleet, end: dict[str, 
     assert outcome(fleet, id_) == ("inconclusive", "overdue")
 
 
+@pytest.mark.gate
 def test_a_rejection_due_to_a_crash_is_a_catch(fleet: Fleet) -> None:
     """This is how ``kvorum exec`` reports a program that exits with the change."""
     chosen = fleet.start("a")
@@ -251,6 +253,7 @@ def test_invalid_drill_request_changes_nothing(fleet: Fleet) -> None:
     assert (fleet.get_rollout(id_)["State"], fleet.value()) == ("trying", b"20")
 
 
+@pytest.mark.gate
 def test_a_backup_keeps_verdicts_and_a_restore_ends_a_drill(fleet: Fleet) -> None:
     """A drill that was active in the snapshot doesn't resume as a drill or as a rollout."""
     fleet.start("a", on_candidate=ILL)

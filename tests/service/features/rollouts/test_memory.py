@@ -38,6 +38,7 @@ def store_long_names(fleet: Fleet, folder: str) -> None:
         fleet.apply(KvPut(f"{folder}{number}{WIDE}".encode(), b""))
 
 
+@pytest.mark.gate
 def test_leader_uses_bounded_memory_for_long_key_names(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:

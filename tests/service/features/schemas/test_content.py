@@ -31,6 +31,7 @@ def chain(link: str, count: int) -> str:
     return "- &n0 {a: 1}\n" + "".join(links)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("schema", "text", "reason"),
     [

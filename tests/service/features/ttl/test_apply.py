@@ -77,6 +77,7 @@ def test_renewal_wins_over_a_pending_expiry(node: Node) -> None:
     assert node.machine.take_changes().keys == [b"k"]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("awaited", [True, False])
 @pytest.mark.parametrize(
     ("batch", "stays"),

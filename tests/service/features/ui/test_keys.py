@@ -44,6 +44,7 @@ def names(found: list[dict[str, Any]]) -> list[bytes]:
     return [unquote_to_bytes(entry["path"]) for page in found for entry in page["entries"]]
 
 
+@pytest.mark.gate
 def test_the_tree_shows_what_the_token_may_read(acl: Any) -> None:
     """Hidden keys are neither listed nor counted, and each folder appears once."""
     store(acl.worker, KEYS)
