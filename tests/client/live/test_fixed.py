@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 import threading
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, field
 from datetime import timedelta
 
@@ -57,6 +58,39 @@ def test_overriding_fixed_settings_validates_the_values_and_runs_callbacks() -> 
         with pytest.raises(kvorum.Invalid, match=reason), settings.override(values):
             pass
     assert settings.current is before
+
+
+def test_an_override_applies_to_every_call_of_a_decorated_function() -> None:
+    with kvorum.fixed_settings(db=Db("a")):
+        settings = kvorum.settings(App, prefix="shop/")
+
+    @settings.override(pool_size=1)
+    def read() -> int:
+        return settings.current.pool_size
+
+    @settings.override(pool_size=2)
+    async def read_async() -> int:
+        await asyncio.sleep(0)
+        return settings.current.pool_size
+
+    for _ in range(2):
+        assert (read(), asyncio.run(read_async()), settings.current.pool_size) == (1, 2, 4)
+
+
+def test_an_override_rejects_targets_that_it_would_not_apply_to() -> None:
+    """Wrapping a test class in a function would make pytest skip its tests silently."""
+    with kvorum.fixed_settings(db=Db("a")):
+        settings = kvorum.settings(App, prefix="shop/")
+
+    def generator() -> Iterator[None]:
+        yield
+
+    async def async_generator() -> AsyncIterator[None]:
+        yield
+
+    for target in (App, generator, async_generator, property()):
+        with pytest.raises(TypeError, match="can't decorate"):
+            settings.override(pool_size=1)(target)
 
 
 def test_an_override_runs_async_callbacks_with_and_without_an_event_loop() -> None:
