@@ -115,13 +115,15 @@ def json_request(
     return Request(method, path, body=body, headers={**headers, "Content-Type": "application/json"})
 
 
-def read_mode(consistency: str) -> dict[str, str | int | bytes]:
+def read_mode(
+    consistency: str, allowed: Sequence[str] = CONSISTENCIES
+) -> dict[str, str | int | bytes]:
     """Return the URL query parameters that select a consistency mode, such as ``stale``.
 
-    :raises ValueError: for an unknown consistency.
+    :raises ValueError: if the mode isn't in ``allowed``.
     """
-    if consistency not in CONSISTENCIES:
-        raise ValueError(f"consistency is {consistency!r}; allowed: {', '.join(CONSISTENCIES)}")
+    if consistency not in allowed:
+        raise ValueError(f"consistency is {consistency!r}; allowed: {', '.join(allowed)}")
     if consistency == "available":
         return {"consistency": consistency}
     return {} if consistency == "default" else {consistency: ""}

@@ -265,3 +265,12 @@ def test_delete_reports_a_missing_key(node: Any, kvorum: Run) -> None:
     )
     assert kvorum("kv", "delete", "other") == (0, b"", "no such key: other\n")
     assert len(node.data) == 3
+
+
+def test_get_asks_for_the_cache_only_with_cached(node: Any, kvorum: Any) -> None:
+    """The hint for a missing key still works, although listings have no cached mode."""
+    node.store("app/a", b"1")
+    assert kvorum("kv", "get", "app/a", "--cached").out == b"1"
+    assert kvorum("kv", "get", "app/a").out == b"1"
+    assert node.requests == [("GET", "/v1/kv/app/a?cached"), ("GET", "/v1/kv/app/a")]
+    assert "1 key under it" in kvorum("kv", "get", "app", "--cached").err
