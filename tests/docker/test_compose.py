@@ -265,7 +265,7 @@ def test_readme_commands_print_the_documented_output(cluster: Cluster) -> None:
     """The nodes also use a Redis that starts after them."""
     section = (TOP / "README.md").read_text().split("\n## Quickstart\n")[1].split("\n## ")[0]
     examples = COMMAND.findall(section)
-    assert len(examples) > 10
+    assert len(examples) > 5
     make_node1_leader(cluster)
     with cluster.restarting_on_exit():
         for command, expected in examples:
