@@ -9,7 +9,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
 project = html_title = "kvorum"
-extensions = ["myst_parser", "sphinx.ext.autodoc", "tests.tools.pages.site"]
+extensions = ["myst_parser", "tests.tools.pages.site"]
 root_doc = "docs/README"
 include_patterns = ["*.md", "*/*.md", "docs/**.md", "docker/**.md"]
 exclude_patterns = [".*", "build", "dist", "secrets"]
@@ -18,12 +18,6 @@ myst_heading_anchors = 4
 smartquotes = False  # they would turn the two hyphens of an option into a dash
 highlight_language = "none"
 suppress_warnings = ["misc.highlighting_failure"]  # examples have gaps, or unknown languages
-
-autodoc_member_order = "bysource"
-autodoc_preserve_defaults = True
-autoclass_content = "both"
-maximum_signature_line_length = 80
-toc_object_entries_show_parents = "hide"
 
 html_theme = "furo"
 html_logo = html_favicon = "../../service/features/ui/static/icon.svg"
@@ -45,8 +39,6 @@ _COLORS = {
     "color-brand-primary": ("#0b50c4", "#88b6ff"),
     "color-brand-content": ("#0b50c4", "#88b6ff"),
     "color-brand-visited": ("#0b50c4", "#88b6ff"),
-    "color-api-name": ("#0b6470", "#7ccfd9"),
-    "color-api-pre-name": ("#55616b", "#9ca9b1"),
 }
 html_theme_options = {
     "light_css_variables": {name: light for name, (light, _) in _COLORS.items()},

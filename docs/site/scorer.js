@@ -10,7 +10,7 @@ var Scorer = {
   partialTerm: 2,
 
   score([page, title, anchor, , score]) {
-    // Sphinx also lists matching sections and Python names. Rank whole pages above those.
+    // Sphinx also lists matching sections. Rank whole pages above those.
     if (anchor) return score;
     const query = stems(new URLSearchParams(location.search).get("q") ?? "");
     const bestHeading = Math.max(0, ...headings(page).map((text) => overlap(query, text)));

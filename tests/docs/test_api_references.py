@@ -16,6 +16,7 @@ from service.api.http.routing import Application
 from tests.support.cluster import RELAXED_TIMEOUTS, Cluster, running
 from tests.support.doc_examples import ExampleRunner, normalize
 from tests.support.ui.shop import MANAGEMENT, WITH_ACL, Api
+from tests.tools.pages.introductions import MARKER
 
 DOCS = Path(__file__).parents[2] / "docs"
 PAGES = [
@@ -55,7 +56,8 @@ def test_login_examples_print_the_documented_output(tmp_path: Path) -> None:
 
 def check_examples(page: str, runner: ExampleRunner) -> None:
     documented = (DOCS / page).read_text(encoding="utf-8")
-    actual = runner.render(documented)
+    handwritten, marker, generated = documented.partition(MARKER)
+    actual = runner.render(handwritten) + marker + generated
     if os.environ.get("UPDATE_EXAMPLES") and normalize(actual) != normalize(documented):
         (DOCS / page).write_text(actual, encoding="utf-8")
     else:

@@ -3,7 +3,7 @@
 import argparse
 from pathlib import Path
 
-from tests.tools.pages import library, metrics, settings
+from tests.tools.pages import commands, library, metrics, python_client, settings
 
 TOP = Path(__file__).parents[3]
 
@@ -16,5 +16,7 @@ def main() -> None:
         TOP / "docs/reference/metrics.md": metrics.page(),
         TOP / "docker/settings.yml": settings.variables(),
         library.PAGE: library.render(),
+        commands.PAGE: commands.render(),
+        python_client.PAGE: python_client.render(),
     }.items():
         path.write_text(text, encoding="utf-8")
