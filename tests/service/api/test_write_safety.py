@@ -85,7 +85,7 @@ def test_put_with_an_unknown_parameter_is_rejected(worker: Worker, call: Call) -
 
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
 def test_writes_accept_options_that_clients_add_to_every_request(call: Call, method: str) -> None:
-    query = "dc=dc1&ns=&partition=default&token=&stale&wait=60000ms&raw"
+    query = "dc=dc1&ns=&partition=default&token=&stale&wait=60000ms&raw&leader&wan=false"
     assert call(method, f"/v1/kv/app?{query}").body == b"true"
 
 
