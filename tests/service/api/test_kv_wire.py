@@ -196,7 +196,7 @@ def test_raw_returns_the_bytes_with_safe_headers(call: Any, worker: Any) -> None
     value = bytes(range(256))
     worker.put("a", value)
     reply = call("GET", "/v1/kv/a?raw")
-    assert (reply.status, reply.body, reply.headers["Content-Type"]) == (200, value, "text/plain")
+    assert (reply.status, reply.body, reply.headers["Content-Type"]) == (200, value, TEXT)
     assert (reply.headers["X-Content-Type-Options"], reply.headers["Content-Security-Policy"]) == (
         "nosniff",
         "sandbox",

@@ -11,6 +11,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from tests.support.consul_corpus.scenarios import Scenario, Step
+from tests.tools.differential.compare import RAW_CONTENT_TYPES
 from tests.tools.differential.wire import Connection, Reply, Request
 
 RECORDED_HEADERS = (
@@ -148,6 +149,8 @@ class _Replay:
             self._variables[variable] = _capture(reply, source)
         for name in RECORDED_HEADERS:
             recorded, actual = expected["headers"].get(name), reply.headers.get(name.lower())
+            if (recorded, actual) == RAW_CONTENT_TYPES:
+                continue
             if not self._text_matches(recorded, actual):
                 self._report(f"{label}: {name}", recorded, actual)
         if not self._body_matches(step, reply.body):

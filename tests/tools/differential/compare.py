@@ -19,6 +19,8 @@ IGNORED_HEADERS = frozenset(
     | {"x-kvorum-expires"}
 )
 """Headers to ignore: irrelevant ones and kvorum's extensions (see docs/reference/kv-api.md)."""
+RAW_CONTENT_TYPES = ("text/plain", "text/plain; charset=utf-8")
+"""A raw value's content type in Consul and in kvorum, which is an intentional difference."""
 
 _UUID = re.compile(rb"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _INDEXED = re.compile(rb'("(?:Create|Modify)Index": ?|current modify index )([0-9]+)')
@@ -106,6 +108,8 @@ def _headers(left: Reply, right: Reply) -> list[str]:
     found = []
     for name in sorted((left.headers.keys() | right.headers.keys()) - IGNORED_HEADERS):
         left_value, right_value = left.headers.get(name), right.headers.get(name)
+        if (left_value, right_value) == RAW_CONTENT_TYPES:
+            continue
         if left_value != right_value and (
             name != "x-consul-index" or left_value is None or right_value is None
         ):
