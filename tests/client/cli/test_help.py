@@ -1,6 +1,7 @@
 """CLI help: examples, common options, suggestions, and shell completion."""
 
 import json
+import re
 import shlex
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -163,3 +164,18 @@ def test_the_help_lists_each_command_under_a_task(kvorum: Run) -> None:
     for name in cli.list_commands(click.Context(cli)):
         is_internal = name in {"healthcheck", "kubernetes"}
         assert text.count(f"\n  {name}  ") == (0 if is_internal else 1), name
+
+
+def test_commands_that_the_web_ui_suggests_parse(
+    kvorum: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for command in COMMANDS.values():
+        monkeypatch.setattr(command, "callback", None)
+    scripts = (Path(__file__).parents[3] / "service/features/ui/static").rglob("*.js")
+    source = "".join(script.read_text(encoding="utf-8") for script in scripts)
+    suggestions = re.findall(r"""(?:command\(|"code", |kvorum: )["`](kvorum [^"`]+)""", source)
+    assert suggestions
+    # A command's name without arguments is a mention rather than something to paste.
+    for suggestion in sorted(set(suggestions) - COMMANDS.keys()):
+        arguments = shlex.split(re.sub(r"\$\{.*?\}", "x", suggestion))[1:]
+        assert kvorum(*arguments).code == 0, suggestion
