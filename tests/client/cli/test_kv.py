@@ -145,14 +145,32 @@ def test_recursive_delete_asks_first_and_names_sibling_keys_with_the_same_prefix
     assert not node.data
 
 
+def test_list_masks_secrets_and_summarizes_long_values(node: Any, kvorum: Run) -> None:
+    node.documents["/v1/ui/context"] = {"secret_keys": [["salt"]]}
+    cases = {
+        "binary": (b"\xff", "(binary, 1 byte)"),
+        "db": (b"postgres://app:hunter2@db", "(hidden)"),
+        "empty": (b"", '""'),
+        "escape": (b"\x1b[2J", r'"\x1b[2J"'),
+        "long": (b"x" * 100, "(100 bytes)"),
+        "password": (b"hunter2", "(hidden)"),
+        "salt": (b"hunter2", "(hidden)"),
+    }
+    for key, (value, _) in cases.items():
+        node.store(key, value)
+    rows = kvorum("kv", "list").out.decode().splitlines()[1:]
+    assert [row.split(maxsplit=1)[1] for row in rows] == [shown for _, shown in cases.values()]
+    assert kvorum("kv", "list", "--show-secrets").out.count(b"hunter2") == 3
+
+
 def test_list_prints_key_names_a_table_or_json(node: Any, kvorum: Run) -> None:
     """Control characters are escaped."""
     node.store("a/x", b"12345", flags=7)
     node.store("a/\x1b[31m", b"")
     assert kvorum("kv", "list", "a/", "--keys").out == b"a/\\x1b[31m\na/x\n"
     table = kvorum("kv", "list").out.decode().splitlines()
-    assert table[0].split() == ["KEY", "BYTES", "FLAGS", "MODIFY", "INDEX"]
-    assert table[2].split() == ["a/x", "5", "7", "11"]
+    assert table[0].split() == ["KEY", "VALUE"]
+    assert table[2].split() == ["a/x", "12345"]
     rows = json.loads(kvorum("kv", "list", "a/x", "-o", "json").out)
     assert [(row["key"], row["value"], row["flags"]) for row in rows] == [("a/x", "MTIzNDU=", 7)]
     assert json.loads(kvorum("kv", "list", "--keys", "-o", "json").out) == ["a/\x1b[31m", "a/x"]

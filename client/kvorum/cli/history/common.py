@@ -7,11 +7,13 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import fields, is_dataclass
 from datetime import datetime
-from typing import Any
+from itertools import chain, islice
+from typing import Any, TypeVar
 
 import click
 from click.decorators import FC
 
+from kvorum import Client
 from kvorum.cli.console import printable
 from kvorum.errors import HistoryGone
 from kvorum.history.points_in_time import format_point_in_time
@@ -21,6 +23,7 @@ POINT_IN_TIME_HELP = (
     "WHEN can be an index (812, or 812^ for just before it), a time (14:30, '2026-01-31 14:30',"
     " RFC 3339), or an age ('10m ago')."
 )
+_Item = TypeVar("_Item")
 
 
 class _PointInTime(click.ParamType):  # type: ignore[type-arg,unused-ignore]  # generic only in newer versions of click
@@ -63,6 +66,15 @@ def with_retention_hint() -> Iterator[None]:
         advice = "'kvorum log' lists the retained changes; 'kvorum retention' shows the limits"
         error.args = (f"{printable(str(error))}\n{advice}",)
         raise
+
+
+def start_listing(client: Client, items: Iterator[_Item]) -> tuple[Iterator[_Item], bool]:
+    """Fetch the first page of a listing. Return all its items and whether ACLs filtered them.
+
+    ``client.filtered`` only describes the latest response, so read it before any other request.
+    """
+    first = list(islice(items, 1))
+    return chain(first, items), client.filtered
 
 
 def as_json(record: object) -> str:
