@@ -159,7 +159,7 @@ def test_the_overview_shows_past_outages_and_its_chart_scale_ignores_outliers(
         point | {"at_ms": now_ms, "write_p99_ms": 100},
     ]
     fix_stream(tab, overview, [])
-    tab.open("")
+    tab.open("cluster")
     tab.expect_text("n1 couldn't accept writes for 42 s", ".lead")
     tab.expect_text("median 10 ms99th percentile 100 ms")
     median = tab.page.locator(".chart >> nth=2").locator("path.dotted:not(.dots)")

@@ -18,12 +18,10 @@ SETTINGS = WITH_ACL
 def test_first_page_lists_trouble_first_and_only_what_the_token_may_read(
     new_tab: Callable[..., Tab], tab: Tab, api: Api
 ) -> None:
-    """Once an application exists, the list replaces the cluster overview and links to the
-    revert.
-    """
+    """Once an application exists, the page lists it and links to the revert."""
     tab.preset_token(MANAGEMENT)
     tab.open("")
-    tab.expect_text("Cluster requests per second")
+    tab.expect_text("Your configuration", "h1")
     api.call("PUT", "schema/shop/test/", {})
     api.call("PUT", "protection/archive/", {"Steps": [1]})
     tab.expect_text("No applications are failing", "h1")
@@ -35,15 +33,15 @@ def test_first_page_lists_trouble_first_and_only_what_the_token_may_read(
         tab.expect_text("warehouse/ is failing", "h1")
         tab.expect_text(SCRIPT, ".home")
         names = ["warehouse/", "billing/", "archive/", "shop/test/"]
-        expect(tab.page.locator("tbody th a")).to_have_text(names)
-        tab.expect_text("Step 1 of 1", "tbody")
+        expect(tab.page.locator(".applications tbody th a")).to_have_text(names)
+        tab.expect_text("Step 1 of 1", ".applications tbody")
         tab.page.set_viewport_size({"width": 390, "height": 800})
         tab.audit()
 
         limited = new_tab(api.url)
         limited.preset_token(api.limited_token("shop-team")["SecretID"])
         limited.open("")
-        expect(limited.page.locator("tbody th")).to_have_text(["shop/test/"])
+        expect(limited.page.locator(".applications tbody th")).to_have_text(["shop/test/"])
         limited.expect_text("1 application. No rollouts in progress.")
         anonymous = limited.page.request.get(f"{api.url}/v1/applications").json()
         assert not any(anonymous.values())

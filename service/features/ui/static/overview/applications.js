@@ -2,6 +2,7 @@
 
 import { changeAuthor, changeHref, changeReason, changeTime, untrusted } from "../history/parts.js";
 import { instanceIcons } from "../instances/icons.js";
+import { ENVIRONMENT } from "../keys/outline.js";
 import { displayName } from "../keys/paths.js";
 import { h } from "../lib/dom.js";
 import { formatNumber } from "../lib/format.js";
@@ -11,8 +12,6 @@ import { rolloutLink } from "../rollouts/parts.js";
 const ICONS_MAX = 10;
 /** Above this many prefixes, draw bars instead of per-instance icons, which would be too slow. */
 const ICON_PREFIXES_MAX = 50;
-const ENVIRONMENT =
-  /^(base|dev|development|test|testing|qa|uat|sandbox|stage|staging|preprod|canary|prod|production|live)(\d+|[-_].+)?$/i;
 const STATE_LABELS = {
   unhealthy: "unhealthy",
   rejected: "rejected a change",
@@ -43,11 +42,13 @@ function splitEnvironment(application) {
 export const groupIntoRows = (applications) =>
   [...Map.groupBy(applications, (application) => splitEnvironment(application).name).values()];
 
-/** Render the applications whose prefixes contain every word in `filter`. */
+/** Return whether an application's or folder's prefix contains every word in `filter`. */
+export const matchesFilter = (entry, filter) =>
+  filter.toLowerCase().split(/\s+/).every((word) => displayTitle(entry).toLowerCase().includes(word));
+
+/** Render the applications that match `filter`. */
 export function applicationTable(applications, filter) {
-  const words = filter.toLowerCase().split(/\s+/);
-  const shown = applications.filter((application) =>
-    words.every((label) => displayTitle(application).toLowerCase().includes(label)));
+  const shown = applications.filter((application) => matchesFilter(application, filter));
   if (shown.length === 0) return h("p.empty", "No application matches the filter.");
   const iconsMax = shown.length > ICON_PREFIXES_MAX ? 0 : ICONS_MAX;
   return table("applications", ["Application", "Instances", "Last change", "Rollout"],

@@ -1,12 +1,12 @@
-// The home page: application health and active rollouts.
+// The home page: application health, active rollouts, and folders.
 
 import { isAnonymous, signInHint, signInPage } from "../access/sign-in.js";
 import { cluster, watch } from "../cluster/connection.js";
 import { changesHref } from "../history/list.js";
 import { untrusted } from "../history/parts.js";
 import { formatSince, incidentDetails } from "../instances/incident.js";
+import { readFolder } from "../keys/outline.js";
 import { encodeExactKey } from "../keys/paths.js";
-import { listFolder } from "../keys/store.js";
 import { get, nullIf } from "../lib/api.js";
 import { h, patch } from "../lib/dom.js";
 import { formatList, formatNumber, pluralize } from "../lib/format.js";
@@ -17,6 +17,7 @@ import { pageHeader, separated } from "../parts/layout.js";
 import { notice, statusIcon } from "../parts/notice.js";
 import { applicationTable, displayTitle, groupIntoRows, healthSummary, link } from "./applications.js";
 import { firstSteps } from "./first-steps.js";
+import { folderSection } from "./folders.js";
 import { overviewPage, problemNotice } from "./page.js";
 
 /** Poll less often as the list grows, since it's more expensive for the node to build. */
@@ -76,22 +77,34 @@ export async function homePage(route) {
   isShown = true;
   if (!hasApplications()) return withoutApplications(route, list !== null);
   watch(signal, drawHead);
-  return [signInHint(context), h("div.home", head, state, notices, filter, body)];
+  return [signInHint(context), h("div.home", head, state, notices, filter, body, folderSection(signal, filter))];
 }
 
 async function withoutApplications(route, isKnown) {
+  const root = isKnown && await readFolder("").catch(console.warn);
+  if (root && root.subfolders.length > 0) return foldersPage(route);
   if (route.context.may.operator_read) {
-    const root = isKnown && await listFolder("", "", 1).catch(console.warn);
-    const hasKeys = Boolean(root) && root.count > 0;
+    const hasKeys = Boolean(root && root.count > 0);
     const [state, ...rest] = overviewPage(route);
     const links = h("div.actions.shortcuts",
       hasKeys && linkButton("Browse keys", "keys/"), linkButton("Raft live", "live"));
-    return [state, isKnown && [links, firstSteps(route.context, hasKeys)], rest];
+    return [state, isKnown && [links, firstSteps(route.context, hasKeys), folderSection(route.signal)], rest];
   }
   if (isAnonymous(route.context)) return signInPage();
   return pageHeader("No applications are visible to your token",
     "An application is a prefix that has instances, a schema, or a protection rule.",
     linkButton("Browse keys", "keys/", "primary"), linkButton("Use another token", "sign-in"));
+}
+
+function foldersPage({ signal, context }) {
+  const state = h("div.problems");
+  if (context.may.operator_read) watch(signal, () => patch(state, clusterState(cluster)));
+  return [
+    signInHint(context),
+    h("div.home",
+      pageHeader("Your configuration", "Open a folder to see its values, or compare it with another."),
+      state, folderSection(signal), context.may.operator_read && firstSteps(context, true)),
+  ];
 }
 
 /** Sort failing applications first, then those with active rollouts, then the rest by name. */

@@ -1,0 +1,82 @@
+"""Browser tests for finding configuration that has no schemas or instances."""
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.support.ui.shop import MANAGEMENT, WITH_ACL, Api
+from tests.support.ui.tab import SCRIPT, Tab
+
+pytestmark = pytest.mark.processes
+
+SETTINGS = WITH_ACL
+FOLDER_LINKS = ".folders div > a"
+
+
+@pytest.fixture(autouse=True)
+def _empty_store(api: Api) -> None:
+    api.call("PUT", "txn", [{"KV": {"Verb": "delete-tree", "Key": ""}}])
+
+
+def open_home(tab: Tab, secret: str = MANAGEMENT) -> None:
+    tab.preset_token(secret)
+    tab.open("")
+
+
+@pytest.mark.parametrize(
+    ("layout", "width"),
+    [("api/{}/", 1440), ("api/{}/", 390), ("{}/api/", 1440), ("config/team/api/{}/", 390)],
+)
+def test_home_page_leads_to_comparing_environments(
+    tab: Tab, api: Api, layout: str, width: int
+) -> None:
+    staging, prod = layout.format("staging"), layout.format("prod")
+    api.put({f"{staging}db/pool": b"5", f"{prod}db/pool": b"20"})
+    tab.page.set_viewport_size({"width": width, "height": 800})
+    open_home(tab)
+    tab.audit()
+    tab.follow(f"Compare {staging}")
+    tab.follow(prod)
+    tab.expect_text("1 difference")
+    expect(tab.page.locator(".sides thead th")).to_have_text(["Name", staging, prod])
+    tab.expect_text("db/pool", ".sides")
+    tab.expect_text(f"copy from {prod} into your draft for {staging}")
+
+
+def test_folder_opens_as_a_table_and_the_key_browser_offers_compare(tab: Tab, api: Api) -> None:
+    api.put({"api/prod/pool": b"20"})
+    open_home(tab)
+    expect(tab.page.locator(".folders small")).to_have_text(["1 key", "1 key · Compare"])
+    tab.follow("api/prod/")
+    tab.expect_text("pool", ".application")
+    tab.follow("Browse keys")
+    tab.expect_text("This folder contains 1 key")
+    tab.follow("Compare")
+    tab.expect_text("Compare api/prod/", "h1")
+
+
+def test_only_readable_folders_are_listed_and_counted(tab: Tab, api: Api) -> None:
+    api.put({"api/staging/pool": b"5", "api/prod/pool": b"20", "payroll/day": b"1"})
+    rules = 'key_prefix "api/staging/" { policy = "read" }'
+    api.call("PUT", "acl/policy", {"Name": "staging", "Rules": rules})
+    token = api.call("PUT", "acl/token", {"Policies": [{"Name": "staging"}]})
+    tab.open("")
+    tab.expect_text("Sign in with a token", "h1")
+    open_home(tab, token["SecretID"])
+    expect(tab.page.locator(FOLDER_LINKS)).to_have_text(["api/", "staging/"])
+    tab.expect_text("1 key", ".folders tbody th")
+
+
+def test_folders_with_unusual_names_can_be_opened(tab: Tab, api: Api) -> None:
+    api.put({"../dots": b"1", f"{SCRIPT}/pool": b"1"})
+    open_home(tab)
+    tab.expect_text(SCRIPT, ".folders")
+    tab.follow("../")
+    tab.expect_text("dots", "table.keys")
+
+
+def test_wide_and_deep_store_takes_a_bounded_number_of_listings(tab: Tab, api: Api) -> None:
+    api.put({f"team-{number}/a/b/c/pool": b"1" for number in range(40)})
+    open_home(tab)
+    tab.expect_text("only covers the first keys and folders")
+    expect(tab.page.locator(".folders tbody tr")).to_have_count(30)
+    assert len({url for url in tab.requested if "/ui/tree?prefix=team-" in url}) == 30
