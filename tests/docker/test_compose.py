@@ -260,7 +260,12 @@ def test_quickstart_failover_examples_print_the_documented_output(cluster: Clust
                     cluster.wait_ready(cluster.nodes.values())
 
 
-@pytest.mark.gate
+@pytest.mark.parametrize(
+    "cluster",
+    [pytest.param(0, marks=pytest.mark.gate), pytest.param(1, marks=pytest.mark.may_skip)],
+    ids=["first", "second"],
+    indirect=True,
+)
 def test_readme_commands_print_the_documented_output(cluster: Cluster) -> None:
     """The nodes also use a Redis that starts after them."""
     section = (TOP / "README.md").read_text().split("\n## Quickstart\n")[1].split("\n## ")[0]
