@@ -66,6 +66,19 @@ def test_only_readable_folders_are_listed_and_counted(tab: Tab, api: Api) -> Non
     tab.expect_text("1 key", ".folders tbody th")
 
 
+def test_compare_does_not_offer_to_delete_keys_that_acls_hide(tab: Tab, api: Api) -> None:
+    api.put({"api/staging/pool": b"5", "api/staging/host": b"a"})
+    api.put({"api/prod/pool": b"20", "api/prod/host": b"b"})
+    rules = 'key_prefix "api/" { policy = "write" } key "api/prod/host" { policy = "deny" }'
+    api.call("PUT", "acl/policy", {"Name": "partial", "Rules": rules})
+    token = api.call("PUT", "acl/token", {"Policies": [{"Name": "partial"}]})
+    open_home(tab, token["SecretID"])
+    tab.follow("Compare api/staging/")
+    tab.follow("api/prod/")
+    tab.expect_text("Only the keys that your token can read in api/prod/")
+    expect(tab.page.locator(".sides label code")).to_have_text(["pool"])
+
+
 def test_folders_with_unusual_names_can_be_opened(tab: Tab, api: Api) -> None:
     api.put({"../dots": b"1", f"{SCRIPT}/pool": b"1"})
     open_home(tab)
