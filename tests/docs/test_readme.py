@@ -18,4 +18,4 @@ def test_python_example_prints_the_value_in_its_comment(tmp_path: Path) -> None:
     with running(tmp_path, 1) as cluster:
         program = program.replace("127.0.0.1:8501", cluster.nodes[0].url)
         printed = Terminal(tmp_path).type(shlex.join(["python", "-c", program]))
-    assert printed == program.rpartition("  # ")[2]
+    assert printed.splitlines() == re.findall("  # (.*)", program)
