@@ -12,7 +12,7 @@ from service.features.ui.status_poller import node_status
 from tests.support.agent.agent_cluster import AgentCluster
 
 
-async def crash(*_: object) -> None:
+async def crash(*_: object, **_options: object) -> None:
     """Stand in for a task with a bug."""
     raise ValueError("hunter2")
 
