@@ -1,5 +1,6 @@
 """The agent's log streaming and metrics endpoints."""
 
+import inspect
 import json
 import logging
 import re
@@ -178,7 +179,7 @@ def test_every_stream_tells_proxies_not_to_buffer(
     found = {}
     for rule in worker.app.url_map.iter_rules():
         view = worker.app.view_functions[rule.endpoint]
-        result = view.__annotations__["return"]
+        result = inspect.signature(view).return_annotation
         if Stream in (result, *get_args(result)):
             started: list[Any] = []
             with closing(worker._start(started, "GET", rule.rule, None)) as pieces:
