@@ -118,7 +118,8 @@ def test_blocked_output_drops_lines_and_reports_them(
         logging.getLogger().handlers[-1].close()
     texts = [json.loads(line)["msg"] for line in data.splitlines()]
     notices = [text for text in texts if "log lines were dropped" in text]
-    assert 3 <= int(notices[0].split()[0]) <= dropped
+    # A terminal can free some buffer space between two drops, which splits the notice in two.
+    assert 3 <= sum(int(notice.split()[0]) for notice in notices) <= dropped
 
 
 def refuse(*_: object) -> int:
