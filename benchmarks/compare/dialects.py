@@ -114,6 +114,10 @@ class Dialect(ABC):
         """Read random keys."""
         return _drawn([self.read(name, query) for name in names])
 
+    def traced(self, reads: Requests) -> Requests:
+        """Give each read a unique ``traceparent`` and ``X-Request-Id``, except over gRPC."""
+        return reads
+
     def scan(self, names: Names) -> Requests:
         """Read each key before any key is read again."""
         return _in_turn([self.read(name) for name in names])
@@ -145,6 +149,12 @@ class Consul(Dialect):
     def read_prefix(self, prefix: bytes) -> bytes:
         """Encode a recursive GET."""
         return self.read(prefix, b"?recurse")
+
+    def traced(self, reads: Requests) -> Requests:
+        """Insert the headers before each request's final blank line."""
+        template = b"%btraceparent: 00-%032x-%016x-01\r\nX-Request-Id: %032x\r\n\r\n"
+        for number, read in enumerate(reads, time.time_ns()):
+            yield template % (read[:-2], number, number, number)
 
     def transaction(self, writes: Iterable[tuple[bytes, bytes]]) -> bytes:
         """Build the body by hand, since a JSON encoder would use 20% of a core."""

@@ -84,6 +84,14 @@ def _real(dialect: Dialect, names: Names) -> Requests:
     return dialect.real_put(names)
 
 
+def _traced_get(dialect: Dialect, names: Names) -> Requests:
+    return dialect.traced(dialect.get(names))
+
+
+def _traced_list(dialect: Dialect, _names: Names) -> Requests:
+    return dialect.traced(itertools.cycle(map(dialect.read_prefix, FOLDERS)))
+
+
 def _list(dialect: Dialect, _names: Names) -> Requests:
     return itertools.repeat(dialect.read_prefix(b"bench/"))
 
@@ -122,6 +130,7 @@ ROWS = {
         "Keys written in 64-key transactions", 16, Dialect.txn, weight=TRANSACTION_OPERATIONS
     ),
     "get64": Row("Cached reads", 64, Dialect.get),
+    "tget64": Row("Cached reads with tracing headers", 64, _traced_get),
     "miss64": Row("Uncached reads", 64, Dialect.scan, names=MANY_KEYS, misses=True),
     "mixed64": Row("90% reads, 10% writes", 64, Dialect.mixed, optional=True),
     "fmixed64": Row("90% reads, 10% writes on a follower", 64, Dialect.mixed, follower=True),
@@ -131,6 +140,9 @@ ROWS = {
         _list_beside_writes,
         names=LISTED_KEYS,
         follower=True,
+    ),
+    "tlist64": Row(
+        "Cached 100-key listing with tracing headers", 64, _traced_list, names=LISTED_KEYS
     ),
     "list": Row("Uncached 10,000-key listing", 1, _list, figure="p50", misses=True),
     "start": Row(
@@ -228,7 +240,7 @@ def alternate(
 def _prepare(row: Row, system: System) -> Run:
     if row.setup:
         row.setup(system, row.connections)
-    if row.requests in (Dialect.get, Dialect.mixed):
+    if row.requests in (Dialect.get, Dialect.mixed, _traced_get):
         # The warm-up round is too short to get every key into the cache.
         system.send(map(system.dialect.read, row.names), 64, follower=row.follower)
     # Share one iterator across runs. A new one would start with keys that are still cached.
