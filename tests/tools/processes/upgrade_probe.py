@@ -1,12 +1,14 @@
-"""Measures how long a cluster goes without acknowledging a write."""
+"""Writers that detect pauses, lost writes, and duplicated writes during an upgrade."""
 
+import json
 import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from http import HTTPStatus
-from itertools import pairwise
+from itertools import count, pairwise
 
+from tests.support.cluster import Node
 from tests.support.links import Connection
 
 INTERVAL_SECONDS = 0.1
@@ -47,3 +49,36 @@ class WriteProbe:
                 # Unlike a plain write, a check-and-set has to wait until it's applied.
                 if connection.ask("PUT", "/v1/kv/probe?cas=0").status == HTTPStatus.OK:
                     self._acknowledged.append(time.monotonic())
+
+
+class UniqueWrites(WriteProbe):
+    """Writes a new key with every request, and never retries.
+
+    :ivar keys: the keys whose writes were acknowledged.
+    """
+
+    def __init__(self, ports: Sequence[int]) -> None:
+        super().__init__(ports)
+        self.keys: set[str] = set()
+        self._numbers = count()
+
+    def check(self, node: Node) -> None:
+        """Check that a node has every acknowledged write, and applied no write twice."""
+        rows = node.get("once/", "recurse").json()
+        lost = self.keys - {row["Key"] for row in rows}
+        assert not lost, f"{node.name} lost {lost}"
+        duplicated = [row["Key"] for row in rows if row["CreateIndex"] != row["ModifyIndex"]]
+        assert not duplicated, f"{node.name} applied {duplicated} twice"
+
+    def _write(self, port: int) -> None:
+        with closing(Connection([port], 0)) as connection:
+            while not self._stopping.is_set():
+                key = f"once/{next(self._numbers)}"
+                # Repeating a single write would be a no-op, which leaves the index unchanged.
+                steps = [{"KV": {"Verb": "set", "Key": key, "Flags": flags}} for flags in (1, 2)]
+                reply = connection.ask("PUT", "/v1/txn", json.dumps(steps).encode())
+                if reply.status == HTTPStatus.OK:
+                    self.keys.add(key)
+                    self._acknowledged.append(time.monotonic())
+                else:
+                    self._stopping.wait(INTERVAL_SECONDS)
