@@ -4,6 +4,7 @@ import os
 import shutil
 import subprocess
 import time
+from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -70,6 +71,22 @@ class System:
         response = requests.get(url, headers=acl.HEADERS, timeout=ASK_SECONDS)
         response.raise_for_status()
         return response
+
+    def read_all(self, prefix: bytes) -> dict[bytes, bytes]:
+        """Return the keys and values under a prefix that ends with a slash, read linearizably."""
+        if not isinstance(self.dialect, dialects.Etcd):
+            entries = self.get(f"/v1/kv/{prefix.decode()}?recurse&consistent").json()
+            return {entry["Key"].encode(): b64decode(entry["Value"] or "") for entry in entries}
+        # Our gRPC client doesn't decode responses, so use etcd's JSON gateway.
+        end = prefix[:-1] + b"0"  # "0" follows the slash
+        response = requests.post(
+            f"{self.cluster.leader().url}/v3/kv/range",
+            json={"key": b64encode(prefix).decode(), "range_end": b64encode(end).decode()},
+            timeout=ASK_SECONDS,
+        )
+        response.raise_for_status()
+        entries = response.json().get("kvs", [])
+        return {b64decode(entry["key"]): b64decode(entry.get("value", "")) for entry in entries}
 
     def metric(self, name: str, path: str = "/metrics") -> int:
         """The sum of a metric's samples at the leader."""

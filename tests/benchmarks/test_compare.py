@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from itertools import islice
 from pathlib import Path
+from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
@@ -102,6 +103,30 @@ def test_systems_are_measured_in_turn_and_a_failure_spoils_only_one_result() -> 
 
 def test_the_write_gap_ignores_earlier_pauses_and_the_old_leaders_last_responses() -> None:
     assert failover.write_gap([0, 50, 52, 53, 73, 74], killed=51) == 20
+
+
+@pytest.mark.parametrize("first_value", [None, b"something else"])
+def test_a_failover_fails_if_an_acknowledged_write_is_missing_or_changed(
+    monkeypatch: pytest.MonkeyPatch, first_value: bytes | None
+) -> None:
+    """Rejected and unanswered writes may be missing, and responses can arrive in any order."""
+    system = Mock()
+
+    async def write_four_keys(_: object, load: failover.Writes) -> None:
+        lost, kept, rejected, unanswered = (Mock(since=1.0) for _ in range(4))
+        for connection in (lost, kept, rejected, unanswered):
+            load.ask(connection, 1.0)
+        load.answered(rejected, good=False)
+        load.answered(kept, good=True)
+        load.answered(lost, good=True)
+        first, second = (call.args for call in system.dialect.write.call_args_list[:2])
+        changed = {first[0]: first_value} if first_value else {}
+        system.read_all.return_value = dict([second]) | changed
+
+    monkeypatch.setattr(failover, "settle", Mock())
+    monkeypatch.setattr(failover, "_kill_under_load", write_four_keys)
+    with pytest.raises(InvalidMeasurement, match="lost 1 of 2 acknowledged writes"):
+        failover.measure(system)
 
 
 def test_prefilling_is_on_by_default_except_for_quick_runs_and_checkouts(tmp_path: Path) -> None:
