@@ -266,7 +266,7 @@ def limited(camera: Camera, api: Api) -> None:
     camera.take("access-limited", f"access?key={KEY}")
     camera.tab.open("sign-in")
     camera.tab.sign_in(MANAGEMENT)
-    camera.tab.expect_text("Cluster requests per second")
+    camera.tab.expect_text("warehouse/")  # hidden from the limited token
 
 
 def editing(camera: Camera, api: Api) -> None:
