@@ -26,15 +26,18 @@ class Case(NamedTuple):
 
 _WEB = Traffic(1, 0.01, 0.01, bots=0.2)
 _BURSTY = _WEB._replace(is_bursty=True)
+_DENIED = _WEB._replace(error_rate_with_change=0, denied_with_change=1)
 _PATTERNS = {
     # The traffic, and the minimum and maximum percentage of rollouts to abort.
     "steady": (_WEB, 0, 1),
     "background-10": (_WEB._replace(error_rate=0.1, error_rate_with_change=0.1), 0, 1),
     "bursty": (_BURSTY, 0, 1),
+    "bursty-with-assets": (_BURSTY._replace(assets=10), 0, 1),
     "bursty-with-bots": (_BURSTY._replace(bots=3), 0, 5),
     "bursty-with-scans": (_BURSTY._replace(scans=0.1), 0, 5),
     "all-500": (_WEB._replace(error_rate_with_change=1), 95, 100),
-    "all-403": (_WEB._replace(error_rate_with_change=0, denied_with_change=1), 95, 100),
+    "all-403": (_DENIED, 95, 100),
+    "all-403-with-assets": (_DENIED._replace(assets=10), 95, 100),
     "all-hang": (_WEB._replace(hangs_with_change=True), 95, 100),
     # The rest are only measured.
     "background-40": (_WEB._replace(error_rate=0.4, error_rate_with_change=0.4), 0, 100),

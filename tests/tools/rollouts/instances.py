@@ -188,7 +188,9 @@ class Instance:
             outcome = random.random()
             total += 1
             failed += outcome < error_rate
-            succeeded += outcome >= error_rate + denied_rate
+            if outcome >= error_rate + denied_rate:
+                total += traffic.assets
+                succeeded += 1 + traffic.assets
         if len(process.hung_at) < THREADS:
             total += len(list(self._arrivals(process, until, per_second * traffic.bots)))
         stuck = sum(until - hung_at >= STUCK_SECONDS for hung_at in process.hung_at)

@@ -308,8 +308,10 @@ def test_a_gate_that_does_not_pass_ends_the_rollout(gate: str, is_late: bool) ->
         "good-with-faults",
         "bad-with-faults",
         "bursty-on-1",
+        "bursty-with-assets-on-1",
         "all-500-on-1",
         "all-403-on-1",
+        "all-403-with-assets-on-1",
         "all-hang-on-1",
     ],
 )

@@ -137,6 +137,20 @@ def test_a_nearly_idle_canary_needs_three_failures(
 
 @pytest.mark.gate
 @pytest.mark.parametrize("names", ["a", "ab"])
+@pytest.mark.parametrize(("rejections", "state"), [(4, "done"), (5, "withdrawn")])
+def test_five_rejections_explain_any_number_of_missing_successes(
+    worker: Worker, names: str, rejections: int, state: str
+) -> None:
+    """An error page loads no assets, and an ejected canary only receives probes."""
+    site = Site(worker, names, {"Total": 20, "Succeeded": 20})
+    id_ = site.change({"Total": 1})
+    site.advance(rejections)
+    site.with_change = IDLE
+    assert site.until(id_)["State"] == state
+
+
+@pytest.mark.gate
+@pytest.mark.parametrize("names", ["a", "ab"])
 def test_a_short_bake_waits_until_a_request_succeeds(worker: Worker, names: str) -> None:
     """The bake time ends before the baseline predicts enough successes to reveal a collapse."""
     site = Site(worker, names, {"Total": 1, "Succeeded": 1})
