@@ -23,6 +23,7 @@ class FakeSettingsNode(ThreadingHTTPServer):
     :ivar refused: path prefixes that return 503.
     :ivar reads: the number of times the settings were read.
     :ivar listings: the ``index`` parameter of each ``/v1/kv/`` request, or 0 if it had none.
+    :ivar check_headers: the headers of the last ``/status/`` request.
     """
 
     def __init__(self, **values: object) -> None:
@@ -35,6 +36,7 @@ class FakeSettingsNode(ThreadingHTTPServer):
         self.trial: dict[str, Any] | None = None
         self.reports: list[Report] = []
         self.listings: list[int] = []
+        self.check_headers: dict[str, str] = {}
         self.receipt: dict[str, Any] = {}
         self.refused: tuple[str, ...] = ()
         self.is_closed = False
@@ -110,6 +112,7 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         node = self.server
         if self.path.startswith("/status/"):  # for health checks
+            node.check_headers = dict(self.headers)
             self.send_error(int(self.path.removeprefix("/status/")))
             return
         if self.path.startswith("/v1/watch") and not self.path.startswith(node.refused):
