@@ -1,4 +1,4 @@
-"""Peer probing, which prevents a recovery while the old cluster is still viable."""
+"""Peer probing, which prevents a recovery while other members are running with data."""
 
 import asyncio
 from collections.abc import Mapping, Sequence
@@ -7,8 +7,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from raft.core.model import Configuration, NodeId
-from raft.core.quorum import is_quorum
+from raft.core.model import NodeId
 from raft.transport.http_client import call
 from raft.transport.resolver import Resolver
 from raft.transport.security import Security, load_contexts
@@ -17,6 +16,7 @@ from service.agent.membership.shared_names import all_addresses
 from service.agent.peer_calls import ErrorResponse
 from service.certificates.node_dir import SETTINGS
 from service.offline.directory import DataDirectoryError
+from service.offline.recovery import RecoveryPlan
 
 PROBE_TIMEOUT_SECONDS = 3.0
 
@@ -79,22 +79,10 @@ def probe(addresses: Sequence[str], security: Security | None = None) -> list[Pe
     return asyncio.run(probe_all())
 
 
-def check_quorum_lost(
-    configuration: Configuration,
-    me: NodeId,
-    cluster_id: str,
-    responses: Sequence[PeerResponse],
-    *,
-    broken: bool = False,
-) -> None:
-    """Verify that this node and the responding peers can't form a quorum.
+def check_none_running(plan: RecoveryPlan, responses: Sequence[PeerResponse]) -> None:
+    """Verify that no member of the old cluster is running with data.
 
-    This node counts even though it's stopped, because it could be restarted.
-
-    :param broken: whether the cluster is stuck even with every node running. If so, it's enough for
-        all other nodes to be stopped.
-    :raises DataDirectoryError: if a quorum is still possible, this node's membership is outdated,
-        or a voter has moved to another cluster.
+    :raises DataDirectoryError: if one is, or if a peer won't tell us.
     """
     if refused := [response.address for response in responses if response.refused]:
         raise DataDirectoryError(
@@ -102,41 +90,34 @@ def check_quorum_lost(
             " set KVORUM_PEER_TLS_CERT, KVORUM_PEER_TLS_KEY and KVORUM_PEER_TLS_CA to this node's"
             " TLS files and try again. Otherwise, stop the process"
         )
-    running = [response for response in responses if response.cluster_id == cluster_id]
-    description = "; ".join(f"{response.address} {response.text}" for response in running)
-    if any(response.node == me for response in running):
-        raise DataDirectoryError(
-            f"this node is already running with another copy of its data: {description}"
-        )
-    if unknown := [response for response in running if response.node not in configuration]:
-        raise DataDirectoryError(
-            f"the membership has changed since this directory was last used: {unknown[0].address}"
-            f" {unknown[0].text}, but is not a member according to this data"
-        )
-    voter_names = {member.name for member in (*configuration.voters, *configuration.outgoing)}
+    cluster_id = plan.recovery_record.from_cluster
+    names = {member.name for member in plan.old.members}
     for response in responses:
-        if response.name in voter_names and response.cluster_id not in ("", cluster_id):
+        if response.name in names and response.cluster_id not in ("", cluster_id):
             raise DataDirectoryError(
                 f"another cluster is already running: {response.address} {response.text}. If it"
                 " came from an earlier recovery, set this node's data aside to join it."
                 " Otherwise, stop its nodes first"
             )
-    outgoing = tuple(member.id for member in configuration.outgoing)
-    if is_quorum(configuration.voter_ids, outgoing, [me, *(response.node for response in running)]):
-        if broken and not running:
-            return
-        if broken:
-            raise DataDirectoryError(
-                "these nodes are still running and may have newer writes; stop them first"
-                f" ({description})"
-            )
-        reason = (
-            f"the running nodes form a quorum with this one ({description})"
-            if running
-            else "this node is a quorum by itself"
+    # This includes nodes that joined while this one was down, which its log doesn't list.
+    running = {
+        response.node: response for response in responses if response.cluster_id == cluster_id
+    }
+    if copy := running.get(plan.member.id):
+        raise DataDirectoryError(
+            f"this node is already running with another copy of its data at {copy.address}; stop"
+            " it first"
+        )
+    if running:
+        nodes = ", ".join(sorted(f"{peer.name} at {peer.address}" for peer in running.values()))
+        remedy = (
+            "Stop them"
+            if plan.repairs_log
+            else "Start this node normally. If there's still no leader, stop the nodes with data"
         )
         raise DataDirectoryError(
-            f"the cluster still has a quorum: {reason}; start this node normally"
+            f"other members are still running and may have newer writes ({nodes}). {remedy}, and"
+            " pass their directories with --compare (see docs/operations/recovery.md)"
         )
 
 

@@ -400,14 +400,14 @@ def test_recovery_recipe_works_after_naming_the_wrong_survivor(
 
 @with_one_compose
 def test_recovery_recipe_refuses_to_split_a_healthy_cluster(cluster: Cluster) -> None:
-    with cluster.restarting_on_exit(), pytest.raises(ClusterError, match="still has a quorum"):
+    with cluster.restarting_on_exit(), pytest.raises(ClusterError, match="still running"):
         run_example(f"SURVIVOR=node1\n{RECOVER}", cluster)
     cluster.wait_ready(cluster.nodes.values())
 
 
 @with_one_compose
 def test_recovery_recipe_refuses_while_the_other_nodes_are_stopped(cluster: Cluster) -> None:
-    with cluster.restarting_on_exit(), pytest.raises(ClusterError, match="may still have a quorum"):
+    with cluster.restarting_on_exit(), pytest.raises(ClusterError, match="reach node1, node3"):
         run_example(f"docker compose stop node1 node3\nSURVIVOR=node2\n{RECOVER}", cluster)
     cluster.wait_ready(cluster.nodes.values())
     run_example(VERIFY_RECOVERY, cluster)

@@ -143,8 +143,8 @@ def test_skipping_entries_requires_stopping_the_other_nodes(
         append(path, state=HardState(2**63 - 1, None, 3))
         assert recover(path, "--yes") == 3
         told = capsys.readouterr().err
-    assert "stop them first" in told
-    assert "start this node normally" not in told
+    assert "Stop them, and pass their directories with --compare" in told
+    assert "Start this node normally" not in told
 
 
 @pytest.mark.gate
