@@ -13,7 +13,7 @@ from tests.support.cluster import free_ports
 pytestmark = [pytest.mark.gate, pytest.mark.slow]
 
 
-@pytest.mark.parametrize("failure", ["silence", "servfail"])
+@pytest.mark.parametrize("failure", ["silence", "servfail", "nxdomain"])
 async def test_nodes_reconnect_and_replace_the_leader_without_dns(
     cluster: AgentCluster, monkeypatch: pytest.MonkeyPatch, failure: str
 ) -> None:
@@ -24,6 +24,8 @@ async def test_nodes_reconnect_and_replace_the_leader_without_dns(
             return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", port))]
         if failure == "silence":
             await asyncio.Event().wait()
+        if failure == "nxdomain":
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
 
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", getaddrinfo)
@@ -50,5 +52,8 @@ async def test_nodes_reconnect_and_replace_the_leader_without_dns(
     for node in survivors:
         await node.catch_up()
     discovery = survivors[0].context.discovery
-    await until(lambda: discovery.unreachable == [leader.flags["name"]], "one node is unreachable")
+    # Only Raft ignores NXDOMAIN, so discovery loses the other survivor too.
+    lost = [survivors[1], leader] if failure == "nxdomain" else [leader]
+    names = {node.flags["name"] for node in lost}
+    await until(lambda: set(discovery.unreachable) == names, "the lost nodes are unreachable")
     assert "its host name can't be resolved" in discovery.warnings[0]
