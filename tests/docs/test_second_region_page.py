@@ -129,7 +129,7 @@ def test_a_learner_becomes_the_cluster_and_the_old_region_is_retired(site: Site)
         await_members(old, n1="voter", n2="voter", n3="voter", n4="learner")
         site.follow(check)
 
-        with pytest.raises(AssertionError, match="the cluster still has a quorum"):
+        with pytest.raises(AssertionError, match="other members are still running"):
             site.follow(plan)
         old.put("missed-key", "1")
         site.cluster.kill_all()
