@@ -427,6 +427,29 @@ def test_comparing_recipe_never_sets_aside_the_only_copy(cluster: Cluster) -> No
 
 
 @with_one_compose
+def test_recovery_recipe_works_after_emptying_two_corrupt_nodes(cluster: Cluster) -> None:
+    key = f"recovered/{uuid4()}"
+    url = f"{cluster.nodes['node1'].url}/v1/kv/{key}"
+    assert requests.put(url, b"intact", timeout=30).json() is True
+    assert requests.get(f"{url}?consistent", timeout=30).ok
+    corrupt = cluster.others(cluster.nodes["node1"])
+    cluster.stop(corrupt)
+    overwrite = "dd if=/dev/zero of=/data/log.db bs=16k count=1 conv=notrunc"
+    for node in corrupt:
+        compose("run", "--rm", "--entrypoint", "sh", node.name, "-c", overwrite)
+    cluster.start(corrupt)
+    with pytest.raises(ClusterError, match="leave it running empty"):
+        run_example(f"SURVIVOR=node1\n{RECOVER}", cluster)
+    run_example("docker compose up --detach", cluster)
+    (recipe,) = shell_blocks(RECOVERY_PAGE, "If other nodes have corrupt data")
+    for node in corrupt:
+        run_example(f"CORRUPT={node.name}\n{recipe}", cluster)
+    wait_for_diagnosis(cluster, "node1")
+    run_example(f"SURVIVOR=node1\n{RECOVER}", cluster)
+    check_recovery(cluster, key)
+
+
+@with_one_compose
 def test_cluster_grows_to_five_nodes_and_shrinks_back(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
