@@ -42,3 +42,11 @@ def test_root_does_not_create_the_lock_file(directory: Path, command: str) -> No
     before = contents(directory)
     assert run(["data", *command.split(), str(directory)]) == 3
     assert contents(directory) == before
+
+
+def test_root_can_set_aside_a_new_disk(directory: Path) -> None:
+    """A script that loops over all nodes must get past the ones that have nothing to move."""
+    (empty := directory / "new").mkdir()
+    os.chown(empty, directory.stat().st_uid, -1)
+    assert run(["data", "set-aside", str(empty)]) == 0
+    assert not any(empty.iterdir())
