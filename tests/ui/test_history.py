@@ -9,6 +9,7 @@ import requests
 from playwright.sync_api import expect
 
 from kvorum.formats.secrets import line_masks
+from kvorum.formats.values import get_flags, to_keys
 from tests.support.secret_cases import (
     DECLARED,
     DECLARED_PATTERNS,
@@ -278,3 +279,37 @@ def test_previews_and_comparisons_mask_secrets(admin: Tab, api: Api) -> None:
     admin.open("applications/mail/prod/?do=compare&with=mail/secrets/")
     admin.expect_text("2 differences")
     assert "hunter" not in admin.page.content()
+
+
+def test_changes_that_break_a_list_get_a_warning(admin: Tab, api: Api) -> None:
+    """Reverts, drafts, and deletions all warn, and none of them is blocked."""
+    warning = "lists/hosts will no longer be a list"
+    api.put({"lists/hosts/0": b"a"})
+    api.by("jonas", "the second host").put({"lists/hosts/1": b"b"})
+    api.put({"lists/hosts/2": b"c"})
+    admin.open("keys/lists/hosts/2?do=delete")
+    admin.expect_text("Delete this key?")
+    assert warning not in admin.page.content()
+    admin.open("keys/lists/hosts/1?do=delete")
+    admin.expect_text(warning)
+
+    admin.open("applications/lists/")
+    admin.press("Delete hosts/0")
+    admin.press("Review draft")
+    admin.expect_text(warning)
+
+    admin.open("changes")
+    revert(admin, "the second host")
+    admin.expect_text(warning)
+    admin.press("Revert 1 key")
+    admin.expect_text("you can undo it")
+    assert values(api, "lists/hosts/1") == [None]
+
+
+def test_deleting_from_a_numbered_map_gets_no_list_warning(admin: Tab, api: Api) -> None:
+    for key, value in to_keys({"maps": {"shards": {"0": "a", "1": "b"}, "pages": {"404": "a"}}}):
+        api.call("PUT", f"kv/{key}?flags={get_flags(value)}", "x")
+    for key in ("maps/shards/0", "maps/pages/404"):
+        admin.open(f"keys/{key}?do=delete")
+        admin.expect_text("Delete this key?")
+        assert "no longer be a list" not in admin.page.content()

@@ -1,0 +1,76 @@
+// Warns when a change would break a list, whose items are separate keys numbered from 0.
+//
+// The CLI has the same warning in kvorum/cli/formats/shapes.py.
+
+import { readValues } from "../application/api.js";
+import { contentText } from "../history/parts.js";
+import { displayName } from "../keys/paths.js";
+import { TYPE_MARKER, listFolder, readKey } from "../keys/store.js";
+import { notice } from "../parts/notice.js";
+
+const FOLDERS_MAX = 20;
+const POSITION = /^(0|[1-9]\d{0,8})$/;
+
+/** Return a notice for each list that `diffs` would break. Lists that can't be read are skipped. */
+export async function listWarnings(diffs) {
+  const warnings = await Promise.all(possibleLists(diffs).slice(0, FOLDERS_MAX)
+    .map((path) => listWarning(path, diffs).catch(console.warn)));
+  return warnings.filter(Boolean);
+}
+
+/** Return the folders that gain or lose a numbered key, followed by those that gain a named one. */
+function possibleLists(diffs) {
+  const [numbered, named] = [[], []];
+  for (const { path, after } of diffs.filter((diff) => !(diff.before && diff.after))) {
+    const names = path.split("/");
+    for (let depth = 1; depth < names.length; depth++) {
+      const folder = names.slice(0, depth).join("/");
+      if (POSITION.test(names[depth])) numbered.push(folder);
+      else if (after) named.push(folder);
+    }
+  }
+  return [...new Set([...numbered, ...named])].filter(Boolean);
+}
+
+async function listWarning(path, diffs) {
+  const keys = new Map(await readList(path));
+  if (keys.size === 0 || !(keys.has(path) || isList(path, keys))) return null;
+  for (const diff of diffs.filter((each) => `${each.path}/`.startsWith(`${path}/`))) {
+    if (diff.after) keys.set(diff.path, diff.after);
+    else keys.delete(diff.path);
+  }
+  const names = childNames(path, keys);
+  const hasConflict = keys.has(path) && names.size > 0;
+  const isReplaced = isTaggedAsMap(path, keys) || ![...names].some((name) => POSITION.test(name));
+  return (hasConflict || !(isReplaced || isList(path, keys)))
+    && notice("warning", `${displayName(path)} will no longer be a list`, hasConflict
+      ? "It can't have both a value and items."
+      : "Number its items from 0 without gaps or named keys.");
+}
+
+/** Fetch a list's items, or the one key of a JSON array, as `[path, content]` pairs. */
+async function readList(path) {
+  // Look for the first item, so that we don't read all of "users/" to delete "users/123".
+  const { entries: [first], count } = await listFolder(`${path}/`, `${path}/0`, 1);
+  if (count > 0) return /\/0\/?$/.test(first?.path) ? readValues(`${path}/`) : [];
+  const entry = await readKey(path);
+  return /^\s*\[/.test(contentText(entry) ?? "") ? [[path, entry]] : [];
+}
+
+/** Return the names in a folder, ignoring an empty placeholder such as "hosts/". */
+const childNames = (path, keys) => new Set([...keys.keys()]
+  .map((key) => key.slice(path.length + 1).split("/")[0]).filter(Boolean));
+
+function isList(path, keys) {
+  const names = childNames(path, keys);
+  return [...names].every((_, position) => names.has(`${position}`)) && !isTaggedAsMap(path, keys);
+}
+
+/** Return whether a type marker says that the folder is a map. See docs/reference/values.md. */
+function isTaggedAsMap(path, keys) {
+  return [...keys].some(([key, { flags }]) => {
+    const bits = flags - TYPE_MARKER;
+    const depth = key.slice(path.length).split("/").length - 2;
+    return bits > 0 && bits < 2 ** 24 && depth >= 0 && Math.floor(bits / 2 ** (2 + depth)) % 2 === 1;
+  });
+}
