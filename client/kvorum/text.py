@@ -1,5 +1,7 @@
 """String helpers for validation, escaping, and pluralization."""
 
+from collections.abc import Collection
+
 
 def is_utf8(text: str) -> bool:
     """Return whether a string can be encoded as UTF-8, meaning that it has no surrogates."""
@@ -13,6 +15,12 @@ def is_utf8(text: str) -> bool:
 def counted(count: int, noun: str, plural: str = "") -> str:
     """Format a count, such as "1 key" or "1,200 keys". Pass ``plural`` for irregular nouns."""
     return f"{count:,} {noun if count == 1 else plural or noun + 's'}"
+
+
+def format_names(names: Collection[str], limit: int = 10) -> str:
+    """Format a sorted list of quoted names, truncating it with a count of the rest."""
+    shown = ", ".join(map(repr, sorted(names)[:limit]))
+    return shown + (f" and {len(names) - limit} more" if len(names) > limit else "")
 
 
 def escaped(text: str) -> str:

@@ -16,7 +16,6 @@ from kvorum.cli.commands import Command
 from kvorum.cli.console import (
     ConnectionOptions,
     address_option,
-    format_names,
     output_file,
     output_option,
     print_message,
@@ -26,6 +25,7 @@ from kvorum.cli.console import (
 from kvorum.errors import ClientError, KvorumError
 from kvorum.history.records import decoding
 from kvorum.operations.base import json_request
+from kvorum.text import format_names
 from kvorum.transport.credentials import Credentials, SavedSignIn, TokenFile, find_credentials
 from kvorum.transport.endpoint import find_urls
 from kvorum.transport.variables import Variables

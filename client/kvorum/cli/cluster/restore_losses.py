@@ -2,9 +2,9 @@
 
 from collections.abc import Collection, Iterator
 
-from kvorum.cli.console import format_names
 from kvorum.snapshots import state_bin
 from kvorum.snapshots.state_bin import FieldReader, Record
+from kvorum.text import format_names
 
 
 class RestoreLosses:
