@@ -6,8 +6,11 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
+
+from kvorum import Client, ClientError, PermissionDenied
 
 Run = Callable[..., Any]
 
@@ -292,3 +295,22 @@ def test_get_asks_for_the_cache_only_with_cached(node: Any, kvorum: Any) -> None
     assert kvorum("kv", "get", "app/a").out == b"1"
     assert node.requests == [("GET", "/v1/kv/app/a?cached"), ("GET", "/v1/kv/app/a")]
     assert "1 key under it" in kvorum("kv", "get", "app", "--cached").err
+
+
+def test_delete_only_reads_a_folder_that_has_a_first_item(node: Any, kvorum: Run) -> None:
+    """Deleting one of many numbered keys must not download the rest."""
+    node.store("users/123", b"a")
+    node.store("users/124", b"b")
+    assert kvorum("kv", "delete", "users/123").err == "deleted: users/123\n"
+    assert not any("recurse" in target for _method, target in node.requests)
+
+
+@pytest.mark.parametrize("error", [PermissionDenied("denied"), ClientError("no leader")])
+def test_delete_succeeds_if_the_list_cannot_be_read(
+    node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch, error: ClientError
+) -> None:
+    node.store("hosts/0", b"a")
+    node.store("hosts/1", b"b")
+    monkeypatch.setattr(Client, "keys", Mock(side_effect=error))
+    assert kvorum("kv", "delete", "hosts/0").code == 0
+    assert list(node.data) == [b"hosts/1"]

@@ -1,0 +1,189 @@
+"""Checks that an edit keeps a document's shape.
+
+Each list item is a separate key, so an edit that's valid for every key can still turn a list into a
+map, or leave keys that don't load at all. The web UI has the same warning in ``values/lists.js``.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from enum import Enum, auto
+from itertools import islice
+
+from kvorum import Client, ClientError, Content, Entry, PermissionDenied
+from kvorum.cli.console import print_message, printable
+from kvorum.formats.errors import ImportInvalid
+from kvorum.formats.values import (
+    POSITION,
+    Folder,
+    Keys,
+    decode_value,
+    find_lists,
+    tag_value,
+    with_ancestors,
+    without_placeholders,
+)
+
+Writes = Mapping[str, Content | None]
+"""The new content of each key, or None to delete it."""
+
+_LISTS_MAX = 20
+_LIST_KEYS_MAX = 10_000
+"""How much :func:`warn_about_stored_lists` reads, so that it doesn't hold up an urgent revert."""
+
+
+class Shape(Enum):
+    """What the keys at a path represent."""
+
+    MISSING = auto()
+    VALUE = auto()
+    LIST = auto()
+    MAP = auto()
+    GAPS = auto()
+    """Numbered keys with gaps. This is a broken list, or a map such as HTTP status codes."""
+    MIXED = auto()
+    """Both numbered and named keys, which can also be either."""
+    CONFLICT = auto()
+    """Both a value and keys under it."""
+
+
+_PROBLEMS = {
+    Shape.GAPS: "would leave a gap in the list {}",
+    Shape.MIXED: "would mix list items with named keys in {}",
+    Shape.CONFLICT: "would give {} both a value and keys under it",
+    Shape.MAP: "would turn the list {} into a map",
+}
+_NUMBERED_MAPS = frozenset((Shape.GAPS, Shape.MIXED))
+_BROKEN = _NUMBERED_MAPS | {Shape.CONFLICT}
+
+
+def as_keys(entries: Iterable[Entry]) -> Keys:
+    """Return each entry's value, with its type tag, by full key."""
+    return {entry.key: tag_value(entry.value, entry.flags) for entry in entries}
+
+
+def with_tags(contents: Writes) -> Keys:
+    """Return the value and type tag of each key that exists, treating purged values as empty."""
+    return {
+        key: tag_value(content.value or b"", content.flags)
+        for key, content in contents.items()
+        if content is not None
+    }
+
+
+def list_warnings(stored: Keys, writes: Writes) -> Iterator[str]:
+    """Yield a warning for each list that the writes would break."""
+    old, new = _folders(stored, writes), _folders(_updated(stored, writes), writes)
+    for path in sorted(old):
+        own = old[path].own
+        is_array = own is not None and isinstance(decode_value(own), list)
+        was_list = _shape(old[path]) is (Shape.VALUE if is_array else Shape.LIST)
+        if was_list and _shape(new[path]) in _BROKEN:
+            advice = (
+                "it can't have both a value and items"
+                if _shape(new[path]) is Shape.CONFLICT
+                else "number its items from 0 without gaps or named keys"
+            )
+            yield f"{path} will no longer be a list; {advice}"
+
+
+def warn_about_stored_lists(client: Client, writes: Writes) -> None:
+    """Read the lists whose items the writes touch, and warn about any that would break.
+
+    Read errors are ignored, so the warning never blocks a write or needs another permission.
+    """
+    items = (path.rpartition("/") for path in with_ancestors(writes))
+    paths = {parent for parent, _, name in items if parent and POSITION.fullmatch(name)}
+    stored: dict[str, bytes] = {}
+    with suppress(ClientError):
+        for path in sorted(paths)[:_LISTS_MAX]:
+            stored |= _read_list(client, path)
+    for warning in list_warnings(stored, writes):
+        print_message(printable(f"warning: {warning}"))
+
+
+def _read_list(client: Client, path: str) -> Keys:
+    """Return the keys that make up a list, or nothing if it's too large or hidden by ACLs."""
+    # Look for the first item, so that we don't read all of "users/" to delete "users/123".
+    with suppress(PermissionDenied):
+        if client.keys(f"{path}/0"):
+            entries = list(islice(client.entries(f"{path}/"), _LIST_KEYS_MAX + 1))
+            return as_keys(entries) if len(entries) <= _LIST_KEYS_MAX else {}
+        if entry := client.get(path):
+            return as_keys([entry])
+    return {}
+
+
+def check_promotion(
+    prefix: str, source: Keys, stored: Keys, writes: Writes, replaced: Keys
+) -> None:
+    """Reject a promotion that would break a list or map, and warn about doubtful list edits.
+
+    :param prefix: the destination. All of the other arguments use the destination's key names.
+    :param source: the source's current keys. Its earlier state may have been trimmed or purged.
+    :param stored: the destination's current keys.
+    :param replaced: the keys that the change overwrote or deleted. Their values don't matter.
+    :raises ImportInvalid: if the result would have a shape that neither prefix has.
+    """
+    updated = _updated(stored, writes)
+    sources, old, new = (_folders(keys, writes) for keys in (source, stored, updated))
+    kept = _folders({key: stored[key] for key in stored.keys() - writes.keys()}, writes)
+    source_lists, replaced_lists = find_lists(source), find_lists(replaced)
+    # A number in the prefix itself, as in "shards/0/", isn't a list index.
+    paths = sorted(path for path in new if path.startswith(prefix))
+    for path in paths:
+        shape = _shape(new[path])
+        if _shape(old[path]) is not Shape.LIST or shape not in {Shape.MAP, *_NUMBERED_MAPS}:
+            similar = _NUMBERED_MAPS if shape in _NUMBERED_MAPS else {shape}
+            is_valid = shape not in _BROKEN or bool(
+                similar & {_shape(old[path]), _shape(sources[path])}
+            )
+        elif path in source_lists:  # allowed only if the source's list is broken in the same way
+            is_valid = shape is _shape(sources[path]) and (
+                shape is Shape.MIXED or _names(new[path]) == _names(sources[path])
+            )
+        else:  # allowed only if the change replaces a list with a map, and leaves no items behind
+            is_valid = path in replaced_lists and _names(kept[path]) <= _names(sources[path])
+        if not is_valid:
+            raise ImportInvalid(
+                f"this change {_PROBLEMS[shape].format(repr(path))}, so nothing was changed; edit"
+                " the destination with --set and --delete, or apply a file"
+            )
+    warnings = list(list_warnings(stored, writes))
+    differing = {key for key in source.keys() - writes.keys() if source[key] != stored.get(key)}
+    warnings += [
+        f"{path} differs in other fields; check that it's the same item in both lists"
+        for path in sorted(set(paths).intersection(with_ancestors(differing)))
+        if (parent := path.rpartition("/")[0]) in source_lists and parent.startswith(prefix)
+    ]
+    for warning in warnings:
+        print_message(printable(f"warning: {warning}"))
+
+
+def _updated(stored: Keys, writes: Writes) -> Keys:
+    kept = {key: value for key, value in stored.items() if key not in writes}
+    return {**kept, **with_tags(writes)}
+
+
+def _folders(keys: Keys, writes: Writes) -> dict[str, Folder]:
+    """Return what ``keys`` has at each written key and at its ancestors."""
+    folders = {path: Folder(keys.get(path), {}) for path in with_ancestors(writes)}
+    for key, value in without_placeholders(keys).items():
+        for path in with_ancestors([key]):
+            if path != key and path in folders:
+                folders[path].keys[key[len(path) + 1 :]] = value
+    return folders
+
+
+def _names(folder: Folder) -> set[str]:
+    return set(folder.children())
+
+
+def _shape(folder: Folder) -> Shape:
+    if not folder.keys:
+        return Shape.MISSING if folder.own is None else Shape.VALUE
+    if folder.own is not None:
+        return Shape.CONFLICT
+    if folder.is_list(has_gaps=True):
+        return Shape.LIST if folder.is_list() else Shape.GAPS
+    has_numbers = any(map(POSITION.fullmatch, _names(folder)))
+    return Shape.MIXED if has_numbers and not folder.is_tagged_as_map() else Shape.MAP

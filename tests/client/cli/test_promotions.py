@@ -1,0 +1,202 @@
+"""``kvorum apply --from --change`` keeps the destination's lists and maps intact."""
+
+import copy
+import random
+from collections.abc import Iterator
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import yaml
+
+from kvorum import Content, Difference
+from kvorum.cli.changes.inline_edits import replay_change
+from kvorum.formats.errors import ImportInvalid
+from kvorum.formats.values import get_flags, tag_value, to_document, to_keys
+
+Document = dict[str, Any]
+Store = dict[str, Content]
+Path = tuple[str, ...]
+
+NAMES = ["a", "b", "c", "0", "1", "404"]
+SCALARS = ["x", "y", "5", 1, None]
+
+
+def flatten(document: Document | str) -> Store:
+    """Return the keys that applying a document, or its YAML, would store."""
+    content = yaml.safe_load(document) if isinstance(document, str) else document
+    return {key: Content(bytes(value), get_flags(value)) for key, value in to_keys(content)}
+
+
+def untyped(*keys: str) -> Store:
+    """Return keys without type tags, as Consul clients write them."""
+    return dict.fromkeys(keys, Content(b"x"))
+
+
+def load(store: Store) -> Document:
+    """Convert keys as ``Client.load`` does."""
+    return to_document({key: tag_value(new.value or b"", new.flags) for key, new in store.items()})
+
+
+def promote(before: Store, after: Store, destination: Store, now: Store | None = None) -> Store:
+    """Replay the source's change from ``before`` to ``after``, and return the new destination.
+
+    :param now: the source's current keys, if it has changed again.
+    """
+    differences = [
+        Difference(f"from/{key}", before.get(key), after.get(key))
+        for key in sorted(before | after)
+        if before.get(key) != after.get(key)
+    ]
+    stores = {"from/": now or after, "to/0/": destination}
+    client: Any = SimpleNamespace(
+        filtered=False,
+        changes=lambda *_, **__: iter([SimpleNamespace(index=1, trimmed=False, keys=differences)]),
+        entries=lambda prefix: [
+            SimpleNamespace(key=prefix + key, value=content.value, flags=content.flags)
+            for key, content in stores[prefix].items()
+        ],
+    )
+    writes = replay_change(client, "to/0/", "from/", 1)
+    result = destination | {key.removeprefix("to/0/"): new for key, new in writes.items()}
+    return {key: content for key, content in result.items() if isinstance(content, Content)}
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "destination", "problem"),
+    [
+        ("h: [a, b]", "h: [a, b, c]", "h: [p]", "gap"),
+        ("h: [a]", "h: [a, b]", "a: 1", "gap"),
+        ("h: {404: a}", "h: {404: a, 500: b}", "h: [p]", "gap"),
+        ("h: [a]", "h: [a, b]", "h: []", "both a value and keys"),
+        ("h: [a]", "h: []", "h: [a, b]", "both a value and keys"),
+        ("h: {a: 1}", "h: null", "h: {a: 1, b: 2}", "both a value and keys"),
+        ("h: {a: 1}", "h: {a: 1, b: 2}", "h: [p]", "named keys"),
+        ("h: [a]", "h: [a, b]", "h: {name: p}", "named keys"),
+        ("h: [a]", "h: {name: a}", "h: [a, b]", "named keys"),
+        ("h: {'0': a}", "h: {'0': b}", "h: [a]", "into a map"),
+    ],
+)
+def test_a_promotion_that_breaks_a_shape_is_refused(
+    before: str, after: str, destination: str, problem: str
+) -> None:
+    with pytest.raises(ImportInvalid, match=f"{problem}.*--set"):
+        promote(flatten(before), flatten(after), flatten(destination))
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "destination", "expected"),
+    [
+        ("h: [s]", "h: [s, x]", "h: [p]", "h: [p, x]"),
+        ("h: [a]", "h: [a, x, y]", "h: [a, x]", "h: [a, x, y]"),
+        ("h: []", "h: [x]", "h: []", "h: [x]"),
+        ("h: [s]", "h: {name: x}", "h: [p]", "h: {name: x}"),
+        ("h: {404: a}", "h: {404: a, 500: b}", "h: {other: c}", "h: {500: b, other: c}"),
+        ("h: {a: 1}", "h: {a: 1, b: 2}", "h: {404: c}", "h: {404: c, b: 2}"),
+        ("h: {'0': a}", "h: {'0': a, '2': c}", "h: {'0': p}", "h: {'0': p, '2': c}"),
+    ],
+)
+def test_a_promotion_between_different_documents_works_if_it_fits(
+    before: str, after: str, destination: str, expected: str
+) -> None:
+    assert promote(flatten(before), flatten(after), flatten(destination)) == flatten(expected)
+
+
+def test_a_shape_that_either_prefix_already_has_is_allowed() -> None:
+    assert promote(untyped("h/0"), untyped("h/0", "h/name"), untyped("h/0", "h/1"))
+    assert promote(untyped("h/0"), untyped("h/0", "h/1"), untyped("h/0", "h/name"))
+    assert promote(untyped("f"), untyped("f", "f/percent"), untyped("f"))
+
+
+def test_a_gap_in_the_source_is_only_copied_to_the_same_list_and_with_a_warning(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    whole, broken = untyped("h/0", "h/1", "h/2"), untyped("h/0", "h/2")
+    assert promote(whole, broken, whole) == broken
+    assert "will no longer be a list" in capsys.readouterr().err
+    with pytest.raises(ImportInvalid, match="gap"):
+        promote(broken, broken | untyped("h/3"), untyped("h/0"))
+
+
+def test_an_older_change_can_be_promoted() -> None:
+    before, after = flatten("h: [a]"), flatten("h: {first: a}")
+    assert promote(before, after, before, now=flatten("h: {second: a}")) == after
+
+
+def test_editing_an_item_that_differs_in_other_fields_gets_a_warning(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    before, after = flatten("u: [{n: a, t: 1}]"), flatten("u: [{n: a, t: 9}]")
+    promote(before, after, flatten("u: [{n: a, t: 1}, {n: b, t: 1}]"))
+    assert not capsys.readouterr().err
+    promote(before, after, flatten("u: [{n: b, t: 1}, {n: a, t: 1}]"))
+    assert "u/0 differs in other fields" in capsys.readouterr().err
+
+
+def random_value(rng: random.Random, depth: int) -> Any:
+    """Return a scalar, list, or map. Maps can have numeric names."""
+    kind, size = rng.randrange(3) if depth else 0, rng.randrange(4)
+    if kind == 1:
+        return [random_value(rng, depth - 1) for _ in range(size)]
+    if kind == 2:
+        return {name: random_value(rng, depth - 1) for name in rng.sample(NAMES, size)}
+    return rng.choice(SCALARS)
+
+
+def containers(value: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
+    """Yield each list and map in a document, with its path."""
+    if isinstance(value, dict | list):
+        yield path, value
+        for name, child in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from containers(child, (*path, str(name)))
+
+
+def edited(rng: random.Random, document: Document, edits: int) -> Document:
+    """Return a copy of a document with random insertions, replacements, and deletions."""
+    result = copy.deepcopy(document)
+    for _ in range(edits):
+        _path, container = rng.choice(list(containers(result)))
+        names = list(container if isinstance(container, dict) else range(len(container)))
+        action = rng.choice(["insert", "replace", "delete"]) if names else "insert"
+        if action == "delete":
+            del container[rng.choice(names)]
+        elif action == "replace":
+            container[rng.choice(names)] = random_value(rng, 2)
+        elif isinstance(container, dict):
+            container[rng.choice(NAMES)] = random_value(rng, 2)
+        else:
+            container.insert(rng.randint(0, len(container)), random_value(rng, 1))
+    return result
+
+
+def paths_of(kind: type, document: Document) -> set[Path]:
+    """Return the paths of a document's nonempty lists or maps."""
+    return {path for path, value in containers(document) if value and isinstance(value, kind)}
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_random_promotions_are_refused_or_keep_every_list(seed: int) -> None:
+    """A list only becomes a map if the promoted change did that to the source."""
+    rng = random.Random(seed)
+    outcomes = set()
+    for _ in range(200):
+        before = {name: random_value(rng, 3) for name in "ab"}
+        after = edited(rng, before, rng.randint(1, 2))
+        destination = edited(rng, before, rng.randint(1, 6))
+        old, new = flatten(before), flatten(after)
+        if old == new:
+            continue
+        case = f"seed {seed}: {before} -> {after}, promoted to {destination}"
+        assert promote(old, new, old) == new, case
+        try:
+            result = load(promote(old, new, flatten(destination)))
+        except ImportInvalid:
+            outcomes.add("refused")
+            continue
+        outcomes.add("promoted")
+        converted = paths_of(list, before) & paths_of(dict, after)
+        assert paths_of(list, destination) & paths_of(dict, result) <= converted, case
+        # The source's lists don't turn into maps on their way to the destination either.
+        maps = paths_of(dict, destination) | paths_of(dict, after)
+        assert paths_of(dict, result) <= maps, case
+    assert outcomes == {"refused", "promoted"}
