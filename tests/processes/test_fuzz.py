@@ -53,11 +53,11 @@ def test_a_seed_gives_the_same_batch() -> None:
 
 def test_fuzzer_generates_every_command_class() -> None:
     """Every command class is generated in a decodable form, alongside many malformed commands."""
-    dice = Random(1)
+    rng = Random(1)
     found = set()
     refused = 0
     for _ in range(10_000):
-        for input_ in commands.make(dice):
+        for input_ in commands.make(rng):
             try:
                 found.add(type(decode(stamp(input_.data, 1))[1]))
             except (CommandInvalid, CommandUnknown, RecursionError):
@@ -67,10 +67,10 @@ def test_fuzzer_generates_every_command_class() -> None:
 
 
 def test_fuzzed_peer_messages_have_impossible_terms_or_indexes() -> None:
-    dice = Random(1)
+    rng = Random(1)
     taken = 0
     for _ in range(2_000):
-        (input_,) = peers.make(dice)
+        (input_,) = peers.make(rng)
         head, _, body = input_.data.partition(b"\r\n\r\n")
         if MESSAGES_PATH.encode() not in head:
             continue

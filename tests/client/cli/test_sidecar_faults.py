@@ -52,16 +52,16 @@ class Driver:
         self.values: dict[int, int] = {}
         self._node = node
         self._sidecars = sidecars
-        self._dice = random.Random(seed)
+        self._rng = random.Random(seed)
         self._store(0)
         self._run = sidecars.enter_context(running(node, *OPTIONS))
 
     def step(self) -> None:
         """Take a random step, and give the sidecar a random number of reports to react."""
         steps = self._write, self._revert, self._trial, self._fail, self._edit, self._kill
-        (step,) = self._dice.choices([*steps, self._heal], [5, 4, 4, 3, 2, 1, 4])
+        (step,) = self._rng.choices([*steps, self._heal], [5, 4, 4, 3, 2, 1, 4])
         step()
-        for _ in range(self._dice.choice([0, 2, 5, 8])):
+        for _ in range(self._rng.choice([0, 2, 5, 8])):
             self._node.wait_for_report()
 
     def converge(self) -> None:
@@ -83,7 +83,7 @@ class Driver:
         self.values[self._node.write(**{"size": value, "db/size": value})] = value
 
     def _write(self) -> None:
-        self._store(self._dice.randrange(5))
+        self._store(self._rng.randrange(5))
 
     def _revert(self) -> None:
         self._store(list(self.values.values())[-2:][0])
@@ -92,11 +92,11 @@ class Driver:
         if self._node.trial:
             self._node.end()
         else:
-            keys = dict.fromkeys(("size", "db/size"), self._dice.randrange(5))
-            self._node.begin(str(self._node.index), first=self._dice.random() < 0.5, **keys)
+            keys = dict.fromkeys(("size", "db/size"), self._rng.randrange(5))
+            self._node.begin(str(self._node.index), first=self._rng.random() < 0.5, **keys)
 
     def _fail(self) -> None:
-        fault = self._dice.choice(["validate", "before-load", "after-load", "restart"])
+        fault = self._rng.choice(["validate", "before-load", "after-load", "restart"])
         Path("faults", fault).touch()
 
     def _heal(self) -> None:
@@ -105,8 +105,8 @@ class Driver:
         self._run.process.send_signal(signal.SIGHUP)
 
     def _edit(self) -> None:
-        file = Path("out/current", self._dice.choice(["size", "db/size"]))
-        if self._dice.random() < 0.5:
+        file = Path("out/current", self._rng.choice(["size", "db/size"]))
+        if self._rng.random() < 0.5:
             file.unlink(missing_ok=True)
         else:
             file.write_text("edited")

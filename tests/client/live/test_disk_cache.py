@@ -112,7 +112,7 @@ from kvorum.live.disk_cache import DiskCache
 from kvorum.live.prefixes import Snapshot
 
 copy = DiskCache(sys.argv[1], ["http://a:1"], ["shop/"], ("App", "1"))
-dice = random.Random(sys.argv[2])
+rng = random.Random(sys.argv[2])
 
 def store():
     index = time.monotonic_ns()
@@ -128,8 +128,8 @@ store()
 writers, last = [start() for _ in range(8)], 0
 try:
     for _ in range(60):
-        time.sleep(dice.uniform(0, 0.02))
-        os.kill(victim := writers.pop(dice.randrange(8)), 9)
+        time.sleep(rng.uniform(0, 0.02))
+        os.kill(victim := writers.pop(rng.randrange(8)), 9)
         os.waitpid(victim, 0)
         (found,) = copy.load()
         assert found.keys == dict.fromkeys("ab", b"%d" % found.index * 2000)

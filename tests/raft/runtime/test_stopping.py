@@ -25,17 +25,17 @@ REFUSING = replace(FAST_CONFIG, forwarding=0)
 
 
 def operation(
-    server: RaftServer, dice: random.Random, command: bytes
+    server: RaftServer, rng: random.Random, command: bytes
 ) -> Coroutine[Any, Any, object]:
     """Pick a random operation with a random deadline."""
-    timeout_seconds = dice.choice([None, None, 0.0, 0.02, 5.0])
-    kind = dice.choice(["propose"] * 4 + ["barrier"] * 2 + ["transfer", "change"])
+    timeout_seconds = rng.choice([None, None, 0.0, 0.02, 5.0])
+    kind = rng.choice(["propose"] * 4 + ["barrier"] * 2 + ["transfer", "change"])
     if kind == "propose":
         return server.propose([command], timeout_seconds)
     if kind == "barrier":
         return server.barrier(timeout_seconds)
     if kind == "transfer":
-        return server.transfer(dice.choice("abc"), timeout_seconds)
+        return server.transfer(rng.choice("abc"), timeout_seconds)
     return server.change(AddLearner(Member(command.decode(), "x", "x:1")), timeout_seconds)
 
 
@@ -44,19 +44,19 @@ def operation(
 async def test_a_stop_at_any_moment_reports_no_wrong_outcome_to_any_caller(seed: int) -> None:
     """Rejected commands must never be applied, and acknowledged commands must always be."""
     print(f"seed {seed}")  # noqa: T201 - shown when the test fails
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     async with Servers("abc") as servers:
         await servers.wait_for_leader()
         asked: dict[bytes, tuple[str, asyncio.Task[RaftError | None]]] = {}
-        for number in range(dice.randrange(20, 120)):
-            name = dice.choice("abc")
+        for number in range(rng.randrange(20, 120)):
+            name = rng.choice("abc")
             command = b"%d" % number
             asked[command] = (
                 name,
-                asyncio.create_task(outcome(operation(servers[name], dice, command))),
+                asyncio.create_task(outcome(operation(servers[name], rng, command))),
             )
-            if dice.random() < 0.15:
-                servers.network.drop = dice.choice(
+            if rng.random() < 0.15:
+                servers.network.drop = rng.choice(
                     [
                         lambda _: False,
                         lambda m: isinstance(m, AppendRequest),
@@ -64,12 +64,12 @@ async def test_a_stop_at_any_moment_reports_no_wrong_outcome_to_any_caller(seed:
                         lambda m: isinstance(m, TimeoutNow),
                     ]
                 )
-            if dice.random() < 0.1:
+            if rng.random() < 0.1:
                 await asyncio.sleep(0)
-                dice.choice(list(asked.values()))[1].cancel()
-            if dice.random() < 0.3:
-                await asyncio.sleep(dice.choice([0, 0, 0.002, 0.01]))
-        victim = dice.choice("abc")
+                rng.choice(list(asked.values()))[1].cancel()
+            if rng.random() < 0.3:
+                await asyncio.sleep(rng.choice([0, 0, 0.002, 0.01]))
+        victim = rng.choice("abc")
         driver = servers[victim].driver
         stopping = asyncio.create_task(servers.stop(victim))
         await asyncio.sleep(0)

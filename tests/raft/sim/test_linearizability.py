@@ -195,16 +195,16 @@ def long_history(seed: int, count: int) -> list[Operation]:
 
     One in 20 writes has an unknown outcome.
     """
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     moments: list[tuple[float, int, Operation]] = []
     for client in range(8):
-        now = dice.random()
+        now = rng.random()
         for number in range(count // 8):
             called = now
-            happened = now + dice.random()
-            returned = now + 1 + dice.random()
-            now = returned + dice.random()
-            if dice.random() < 0.5:
+            happened = now + rng.random()
+            returned = now + 1 + rng.random()
+            now = returned + rng.random()
+            if rng.random() < 0.5:
                 moments.append(
                     (
                         happened,
@@ -213,7 +213,7 @@ def long_history(seed: int, count: int) -> list[Operation]:
                     )
                 )
             else:
-                end, late = (inf, dice.random() * 30) if dice.random() < 0.05 else (returned, 0.0)
+                end, late = (inf, rng.random() * 30) if rng.random() < 0.05 else (returned, 0.0)
                 moments.append(
                     (
                         happened + late,

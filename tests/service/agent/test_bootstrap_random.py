@@ -90,11 +90,11 @@ class World:
         for _ in range(3):
             await asyncio.sleep(0)
         process = self._random.choice(list(self.processes.values()))
-        dice = self._random.random()
+        rng = self._random.random()
         if process.node is None:
-            if calm or dice < 0.3:
+            if calm or rng < 0.3:
                 self.start(process)
-        elif not calm and dice < 0.03:
+        elif not calm and rng < 0.03:
             await self.crash(process)
             if self._wiping and self._random.random() < 0.3:
                 self._incarnations += 1

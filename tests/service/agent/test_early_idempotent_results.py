@@ -40,17 +40,17 @@ def entries_of(log: Sequence[Command], first: int) -> list[Entry]:
     ]
 
 
-def random_command(dice: Random) -> Command:
+def random_command(rng: Random) -> Command:
     """Generate a command, usually a write with a new, pending, stored, or evicted idempotency
     key.
     """
-    if dice.random() < 0.02:
-        schema = commands.SetSchema(b"a/", dice.choice([None, b"{}"]))
-        protection = SetProtection(b"b/", dice.choice([None, RolloutPolicy(["1"], 1000, 1000)]))
-        return dice.choice([schema, protection])
-    origin = Origin(dice.choice(["", "x", "y"]))
-    key = dice.choice([b"a/1", b"b/1", b"c", b"d"])
-    put = KvPut(key, dice.choice([b"", b"v"]), cas=dice.choice([None] * 5 + [0]), origin=origin)
+    if rng.random() < 0.02:
+        schema = commands.SetSchema(b"a/", rng.choice([None, b"{}"]))
+        protection = SetProtection(b"b/", rng.choice([None, RolloutPolicy(["1"], 1000, 1000)]))
+        return rng.choice([schema, protection])
+    origin = Origin(rng.choice(["", "x", "y"]))
+    key = rng.choice([b"a/1", b"b/1", b"c", b"d"])
+    put = KvPut(key, rng.choice([b"", b"v"]), cas=rng.choice([None] * 5 + [0]), origin=origin)
     others: list[commands.KeyCommand] = [
         commands.KvDelete(key, origin=origin),
         commands.KvDeleteTree(key, origin),
@@ -58,19 +58,19 @@ def random_command(dice: Random) -> Command:
         commands.Txn([commands.TxnOperation("set", key)], origin),
     ]
     once = Idempotent(
-        str(dice.randrange(dice.choice([20, 400]))) + dice.choice([""] * 80 + ["\nx"]),
-        digest=dice.choice([b"1", b"2"]),
-        command=dice.choice([put, dice.choice(others)]),
-        memo=dice.choice([b"", b"memo"]),
-        since=dice.choice([None] * 9 + [1]),
-        entries_max=dice.choice([100] * 80 + [1, 2**63 - 1]),
-        bytes_max=dice.choice([3_000] * 80 + [0, 2**63 - 1]),
+        str(rng.randrange(rng.choice([20, 400]))) + rng.choice([""] * 80 + ["\nx"]),
+        digest=rng.choice([b"1", b"2"]),
+        command=rng.choice([put, rng.choice(others)]),
+        memo=rng.choice([b"", b"memo"]),
+        since=rng.choice([None] * 9 + [1]),
+        entries_max=rng.choice([100] * 80 + [1, 2**63 - 1]),
+        bytes_max=rng.choice([3_000] * 80 + [0, 2**63 - 1]),
     )
     wrapped: list[Command] = [
         IfAclUnchanged(1, once),
         IfAclUnchanged(0, commands.IfSchemaUnchanged(0, once)),
     ]
-    return dice.choice([once, IfAclUnchanged(0, once), dice.choice(wrapped)])
+    return rng.choice([once, IfAclUnchanged(0, once), rng.choice(wrapped)])
 
 
 @pytest.mark.slow
@@ -80,17 +80,17 @@ def test_each_early_result_equals_the_applied_one(
     node: Node, predict: EarlyResults, seed: int
 ) -> None:
     """Covers a lagging state, a feature level upgrade, and entries committed by other leaders."""
-    dice = Random(seed)
+    rng = Random(seed)
     log: list[Command] = []
     for level in range(6, FEATURE_LEVEL + 1):
-        log += [RaiseLevel(level), *(random_command(dice) for _ in range(1_000))]
+        log += [RaiseLevel(level), *(random_command(rng) for _ in range(1_000))]
     entries = entries_of(log, 1)
     predicted: list[bytes | None] = []
     applied: list[bytes] = []
     while len(applied) < len(entries):
-        committed = entries[len(predicted) :][: dice.randint(1, 12)]
-        predicted += [None] * len(committed) if dice.random() < 0.1 else predict(committed)
-        batch = entries[len(applied) : len(predicted)][: dice.choice([0, 5, 50])]
+        committed = entries[len(predicted) :][: rng.randint(1, 12)]
+        predicted += [None] * len(committed) if rng.random() < 0.1 else predict(committed)
+        batch = entries[len(applied) : len(predicted)][: rng.choice([0, 5, 50])]
         applied += node.machine.apply([(entry.index, 1, entry.data) for entry in batch])
     for command, early, result in zip(log, predicted, applied, strict=True):
         assert early in {None, result}, command

@@ -434,13 +434,13 @@ def test_result_of_a_put_is_predicted_only_if_no_schema_can_apply_to_its_key(
 @pytest.mark.parametrize("kind", get_args(Command), ids=lambda kind: kind.__name__)
 def test_every_command_has_only_its_declared_effects(tmp_path: Path, kind: type) -> None:
     """Checks random commands against ``effects``, each followed by a put in the same batch."""
-    dice = Random(1)
+    rng = Random(1)
     make = maker_of(msgspec.inspect.type_info(kind))
     leader = Leader(tmp_path)
     tried = 0
     leader.commit([KvPut(key, b"old") for key in DRAWN_KEYS if key])
     while tried < 15:
-        data = bytes([FEATURE_LEVEL]) + msgspec.msgpack.encode(make(dice))
+        data = bytes([FEATURE_LEVEL]) + msgspec.msgpack.encode(make(rng))
         try:
             command = codec.decode(codec.stamp(data, 1))[1]
         except CommandInvalid:

@@ -233,11 +233,11 @@ class Landing:
     :ivar moment: One of :data:`MOMENTS`, or empty once the write has happened.
     """
 
-    def __init__(self, worker: Any, dice: random.Random) -> None:
+    def __init__(self, worker: Any, rng: random.Random) -> None:
         self.moment = ""
         self._nudged = False
         self._worker = worker
-        self._dice = dice
+        self._rng = rng
         reads = worker.blocking._reads
         client = worker.client
         reads.read = partial(self._evaluate, reads.read)
@@ -247,7 +247,7 @@ class Landing:
     def draw(self) -> str:
         """Pick the next injection point. A subscribed worker doesn't subscribe again."""
         begun = {"watching", "watched"} if self._worker.blocking._subscribed else set()
-        self.moment = self._dice.choice([moment for moment in MOMENTS if moment not in begun])
+        self.moment = self._rng.choice([moment for moment in MOMENTS if moment not in begun])
         return self.moment
 
     def reach(self, here: str) -> None:
@@ -256,11 +256,11 @@ class Landing:
             return
         self.moment = ""
         self._nudged = False
-        for _ in range(self._dice.randrange(3)):
+        for _ in range(self._rng.randrange(3)):
             gevent.sleep(0)
-        value = b"%d" % self._dice.getrandbits(64)
+        value = b"%d" % self._rng.getrandbits(64)
         self._worker.agent.apply(codec.stamp(codec.encode(commands.KvPut(b"a", value)), 1))
-        for _ in range(self._dice.randrange(8)):
+        for _ in range(self._rng.randrange(8)):
             gevent.sleep(0)
 
     def nudge(self) -> None:
@@ -293,15 +293,15 @@ def test_write_racing_with_a_new_query_always_wakes_it(make_worker: Any) -> None
     worker = make_worker()
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"seed {seed}")  # noqa: T201 - needed to reproduce a failure
-    dice = random.Random(seed)
-    landing = Landing(worker, dice)
+    rng = random.Random(seed)
+    landing = Landing(worker, rng)
     index = worker.put("a")
     for number in range(INTERLEAVINGS):
-        if dice.random() < 0.5:
+        if rng.random() < 0.5:
             worker.blocking._unsubscribe()
         drawn = landing.draw()
         landing.reach("at once")
-        query = Query(KEY, b"a") if dice.random() < 0.9 else Query(NAMES, b"")
+        query = Query(KEY, b"a") if rng.random() < 0.9 else Query(NAMES, b"")
         job = gevent.spawn(worker.blocking.wait, query, index, 60.0, Freshness(fresh=False))
         while landing.moment and not job.ready():
             gevent.sleep(0)

@@ -80,10 +80,10 @@ def counting(counts: Counter[str], connections: Sequence[Connection]) -> Iterato
 
 def writes(kind: str) -> Iterator[Command]:
     """Yield the writes of two tokens, each with 200 keys."""
-    dice = Random(1)
+    rng = Random(1)
     for number in count():
-        team = dice.choice("ab")
-        keys = [f"bench/{team}{key}".encode() for key in dice.sample(range(200), keys_in(kind))]
+        team = rng.choice("ab")
+        keys = [f"bench/{team}{key}".encode() for key in rng.sample(range(200), keys_in(kind))]
         value = b"%0128d" % number
         origin = Origin(team * 36, address="127.0.0.1")
         if kind == "transaction":

@@ -256,43 +256,43 @@ SIMPLE: dict[type[inspect.Type], list[Any]] = {
 }
 
 
-def drawn(dice: Random, kind: Any) -> Any:
+def drawn(rng: Random, kind: Any) -> Any:
     """Generate a random value of a msgspec type."""
     match kind:
         case inspect.ListType() | inspect.VarTupleType():
-            return [drawn(dice, kind.item_type) for _ in range(dice.randrange(4))]
+            return [drawn(rng, kind.item_type) for _ in range(rng.randrange(4))]
         case inspect.DictType():
-            return {drawn(dice, kind.key_type): drawn(dice, kind.value_type)}
+            return {drawn(rng, kind.key_type): drawn(rng, kind.value_type)}
         case inspect.TupleType():
-            return tuple(drawn(dice, item) for item in kind.item_types)
+            return tuple(drawn(rng, item) for item in kind.item_types)
         case inspect.UnionType():
-            return drawn(dice, dice.choice(kind.types))
+            return drawn(rng, rng.choice(kind.types))
         case inspect.StructType() | inspect.NamedTupleType():
-            return drawn_object(dice, kind)
+            return drawn_object(rng, kind)
         case _:
             is_enum = isinstance(kind, inspect.EnumType)
-            return dice.choice(list(kind.cls) if is_enum else SIMPLE[type(kind)])
+            return rng.choice(list(kind.cls) if is_enum else SIMPLE[type(kind)])
 
 
-def drawn_object(dice: Random, kind: Any) -> Any:
+def drawn_object(rng: Random, kind: Any) -> Any:
     """Generate a random instance of a class, which may reject some field combinations."""
     while True:
         with suppress(ValueError):
-            return kind.cls(*(drawn(dice, field.type) for field in kind.fields))
+            return kind.cls(*(drawn(rng, field.type) for field in kind.fields))
 
 
-def drawn_entries(dice: Random) -> list[bytes]:
+def drawn_entries(rng: Random) -> list[bytes]:
     """Generate random entries, including corrupted commands and complete restores."""
-    if dice.random() < 0.03:
-        part = msgspec.structs.replace(drawn(dice, PART), id=RESTORE, number=0)
+    if rng.random() < 0.03:
+        part = msgspec.structs.replace(drawn(rng, PART), id=RESTORE, number=0)
         whole = (RestoreBegin(RESTORE), part, RestoreCommit(RESTORE, 1, 1, 1))
         return [codec.encode(command) for command in whole]
-    command = drawn(dice, COMMAND)
+    command = drawn(rng, COMMAND)
     if isinstance(command, RaiseLevel) and command.level > FEATURE_LEVEL:
         return []  # this entry would block the node
     data = codec.encode(command)
-    if dice.random() < 0.1:
-        data = data[: dice.randrange(1, len(data))] + dice.randbytes(2)
+    if rng.random() < 0.1:
+        data = data[: rng.randrange(1, len(data))] + rng.randbytes(2)
     return [data]
 
 
@@ -305,13 +305,13 @@ PART = inspect.type_info(RestorePart)
 @pytest.mark.parametrize("initial_level", [6])
 def test_arbitrary_entries_give_the_same_state_on_all_nodes(make_node: MakeNode, seed: int) -> None:
     """The state doesn't depend on batch boundaries or on whether results are requested."""
-    dice = Random(seed)
+    rng = Random(seed)
     machine, other = make_node("one").machine, make_node("other").machine
     told: dict[str, list[int]] = {"one": [], "other": []}
     machine.on_failed = lambda failure: told["one"].append(failure.index)
     other.on_failed = lambda failure: told["other"].append(failure.index)
     for batch in range(40):
-        log = [data for _ in range(20) for data in drawn_entries(dice)][: dice.randrange(1, 20)]
+        log = [data for _ in range(20) for data in drawn_entries(rng)][: rng.randrange(1, 20)]
         if batch == 20:  # the migration must cope with whatever the entries have stored
             log.append(codec.encode(RaiseLevel(FEATURE_LEVEL)))
         before = len(told["one"])

@@ -70,16 +70,16 @@ class World:
         for _ in range(3):
             await asyncio.sleep(0)
         pod = self._random.choice(self.pods)
-        dice = self._random.random()
+        rng = self._random.random()
         if pod.node is None:
-            if calm or dice < 0.5:
+            if calm or rng < 0.5:
                 self._start(pod)
-        elif not calm and dice < 0.02:
+        elif not calm and rng < 0.02:
             await self._crash(pod)
             if self._wiping and self._random.random() < 0.5:
                 pod.disk = Disk(f"{pod.name}-{self._steps}")
                 pod.outside = ""
-        elif dice < 0.15:
+        elif rng < 0.15:
             pod.cached = [pod.address for pod in self.pods if pod.node]
             if not calm and self._random.random() < 0.7:
                 size = self._random.choice((0, self._expect, self._expect, len(pod.cached) - 1))

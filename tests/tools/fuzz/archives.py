@@ -36,70 +36,70 @@ _LONG_BYTES = 2_000
 _DAMAGES = ((4, "twice"), (1, "missing"), (1, "order"), (8, "inside"), (1, "new"))
 
 
-def make(dice: Random) -> Iterator[Input]:
+def make(rng: Random) -> Iterator[Input]:
     """Generate a restore request.
 
     They all go to one node sequentially, because a new restore cancels the one in progress.
     """
-    data = archive(dice)
-    if chance(dice, 0.15):
-        data = damaged_bytes(dice, data)
+    data = archive(rng)
+    if chance(rng, 0.15):
+        data = damaged_bytes(rng, data)
     yield Input(ARCHIVE, LEADER, _HEAD % len(data) + data)
 
 
-def archive(dice: Random) -> bytes:
+def archive(rng: Random) -> bytes:
     """Build a complete snapshot file, usually with some invalid content."""
-    found = [_record(dice) for _ in range(dice.choice((0, 1, 2, 4, 8, 20)))]
-    if chance(dice, 0.8):
-        found = _damaged(dice, found)
-    header = consul_records.pack_header(number(dice) % 2**63)
-    if chance(dice, 0.03):
-        header = _packed(damaged_value(dice, {b"LastIndex": 5}))
+    found = [_record(rng) for _ in range(rng.choice((0, 1, 2, 4, 8, 20)))]
+    if chance(rng, 0.8):
+        found = _damaged(rng, found)
+    header = consul_records.pack_header(number(rng) % 2**63)
+    if chance(rng, 0.03):
+        header = _packed(damaged_value(rng, {b"LastIndex": 5}))
     state = header + b"".join(found)
-    if chance(dice, 0.1):
-        state = damaged_bytes(dice, state)
+    if chance(rng, 0.1):
+        state = damaged_bytes(rng, state)
     writer = Writer(io.BytesIO())
     writer.write(state)
-    return b"".join(writer.finish(dice.choice((1, 10, 2**40)), dice.choice((1, 2**40)), _NOW_MS))
+    return b"".join(writer.finish(rng.choice((1, 10, 2**40)), rng.choice((1, 2**40)), _NOW_MS))
 
 
-def _damaged(dice: Random, found: list[bytes]) -> list[bytes]:
+def _damaged(rng: Random, found: list[bytes]) -> list[bytes]:
     """Duplicate, drop, reorder, or mutate records."""
-    for _ in range(dice.choice((1, 1, 2))):
-        at = dice.randrange(len(found) + 1)
-        match weighted(dice, _DAMAGES):
+    for _ in range(rng.choice((1, 1, 2))):
+        at = rng.randrange(len(found) + 1)
+        match weighted(rng, _DAMAGES):
             case "twice":
-                found[at:at] = found[: dice.randrange(1, 4)]
+                found[at:at] = found[: rng.randrange(1, 4)]
             case "missing":
                 del found[at : at + 1]
             case "order":
-                dice.shuffle(found)
+                rng.shuffle(found)
             case "inside" if found and len(found[at % len(found)]) < _LONG_BYTES:
                 at %= len(found)
-                found[at] = _changed(dice, found[at])
+                found[at] = _changed(rng, found[at])
             case _:
-                found.insert(at, _unknown(dice))
+                found.insert(at, _unknown(rng))
     return found
 
 
-def _changed(dice: Random, record: bytes) -> bytes:
+def _changed(rng: Random, record: bytes) -> bytes:
     """Change a record's type or one of its values."""
-    if chance(dice, 0.1):
-        return bytes((dice.choice(tuple(state_bin.NAMES)),)) + record[1:]
+    if chance(rng, 0.1):
+        return bytes((rng.choice(tuple(state_bin.NAMES)),)) + record[1:]
     try:
         fields = Unpacker(io.BytesIO(record[1:]).read).value()
     except SnapshotInvalid:
         return record  # already malformed
-    return record[:1] + _packed(damaged_value(dice, fields))
+    return record[:1] + _packed(damaged_value(rng, fields))
 
 
-def _unknown(dice: Random) -> bytes:
+def _unknown(rng: Random) -> bytes:
     """Generate a record that has an unknown type or is very deep or long."""
-    kind = bytes((dice.randrange(256),))
-    return dice.choice(
+    kind = bytes((rng.randrange(256),))
+    return rng.choice(
         (
             kind + mapping([(b"Key", text(b"x"))]),
-            kind + b"\x91" * dice.choice(DEPTHS) + NIL,
+            kind + b"\x91" * rng.choice(DEPTHS) + NIL,
             kind + b"\xdd\xff\xff\xff\xff",
             kind + b"\xdf\x03\xff\xff\xff",
             kind + b"\xdc\xff\xff" + NIL * 65_535,
@@ -125,7 +125,7 @@ def _packed(value: object) -> bytes:
     return integer(value)
 
 
-def _record(dice: Random) -> bytes:
+def _record(rng: Random) -> bytes:
     """Generate a valid record."""
     makers: tuple[tuple[float, Callable[[Random], bytes]], ...] = (
         (8, _key),
@@ -137,66 +137,66 @@ def _record(dice: Random) -> bytes:
         (2, _policy),
         (2, _role),
     )
-    made: bytes = weighted(dice, makers)(dice)
+    made: bytes = weighted(rng, makers)(rng)
     return made
 
 
-def _small(dice: Random) -> int:
-    return dice.randrange(100)
+def _small(rng: Random) -> int:
+    return rng.randrange(100)
 
 
-def _key(dice: Random) -> bytes:
-    session = dice.choice((None, None, *SESSIONS))
-    value = dice.randbytes(dice.choice((0, 1, 30)))
-    row = Row(dice.choice(KEYS), value, _small(dice), 0, session, _small(dice), _small(dice))
+def _key(rng: Random) -> bytes:
+    session = rng.choice((None, None, *SESSIONS))
+    value = rng.randbytes(rng.choice((0, 1, 30)))
+    row = Row(rng.choice(KEYS), value, _small(rng), 0, session, _small(rng), _small(rng))
     return consul_records.pack_key(row)
 
 
-def _tombstone(dice: Random) -> bytes:
-    return consul_records.pack_tombstone(dice.choice(KEYS), _small(dice))
+def _tombstone(rng: Random) -> bytes:
+    return consul_records.pack_tombstone(rng.choice(KEYS), _small(rng))
 
 
-def _session(dice: Random) -> bytes:
+def _session(rng: Random) -> bytes:
     session = Session(
-        id=dice.choice(SESSIONS),
-        name=dice.choice(("", "a")),
+        id=rng.choice(SESSIONS),
+        name=rng.choice(("", "a")),
         node="n1",
-        lock_delay_ns=dice.choice((0, 10**6, 15 * 10**9)),
-        behavior=dice.choice(("release", "delete")),
-        ttl=dice.choice(("", "10s", "24h")),
+        lock_delay_ns=rng.choice((0, 10**6, 15 * 10**9)),
+        behavior=rng.choice(("release", "delete")),
+        ttl=rng.choice(("", "10s", "24h")),
         ttl_ns=0,
-        node_checks=dice.choice((None, ["serfHealth"])),
+        node_checks=rng.choice((None, ["serfHealth"])),
         service_checks=None,
-        create_index=_small(dice),
-        modify_index=_small(dice),
+        create_index=_small(rng),
+        modify_index=_small(rng),
     )
     return consul_records.pack_session(session)
 
 
-def _autopilot(dice: Random) -> bytes:
+def _autopilot(rng: Random) -> bytes:
     return consul_records.pack_autopilot(
-        AutopilotConfiguration(min_quorum=3), _small(dice), _small(dice)
+        AutopilotConfiguration(min_quorum=3), _small(rng), _small(rng)
     )
 
 
-def _index(dice: Random) -> bytes:
+def _index(rng: Random) -> bytes:
     names = (b"kvs", b"sessions", b"tombstones", b"acl-tokens", b"acl-policies", b"nodes")
-    return consul_records.pack_index(dice.choice(names), _small(dice))
+    return consul_records.pack_index(rng.choice(names), _small(rng))
 
 
-def _token(dice: Random) -> bytes:
-    secret = dice.choice(SESSIONS)
-    token = Token(dice.choice(SESSIONS), secret_hash(secret), secret, "", [dice.choice(SESSIONS)])
+def _token(rng: Random) -> bytes:
+    secret = rng.choice(SESSIONS)
+    token = Token(rng.choice(SESSIONS), secret_hash(secret), secret, "", [rng.choice(SESSIONS)])
     return consul_acl_records.pack_token(token, {}, {})
 
 
-def _policy(dice: Random) -> bytes:
-    name = dice.choice("abc")
+def _policy(rng: Random) -> bytes:
+    name = rng.choice("abc")
     return consul_acl_records.pack_policy(
-        Policy(dice.choice(SESSIONS), name, "", dice.choice(_RULES))
+        Policy(rng.choice(SESSIONS), name, "", rng.choice(_RULES))
     )
 
 
-def _role(dice: Random) -> bytes:
-    role = Role(dice.choice(SESSIONS), dice.choice("abc"), "", [dice.choice(SESSIONS)])
+def _role(rng: Random) -> bytes:
+    role = Role(rng.choice(SESSIONS), rng.choice("abc"), "", [rng.choice(SESSIONS)])
     return consul_acl_records.pack_role(role, {})

@@ -30,9 +30,9 @@ _TEXTS = {
 """Candidate values for string fields, by field name."""
 
 
-def some(dice: Random, maker: Maker) -> list[Any]:
+def some(rng: Random, maker: Maker) -> list[Any]:
     """Return zero or more random items."""
-    return [maker(dice) for _ in range(dice.choice((0, 1, 1, 2, 3)))]
+    return [maker(rng) for _ in range(rng.choice((0, 1, 1, 2, 3)))]
 
 
 def maker_of(kind: inspect.Type, name: str = "") -> Maker:
@@ -47,46 +47,46 @@ def maker_of(kind: inspect.Type, name: str = "") -> Maker:
             return _record_of(kind)
         case inspect.ListType(item_type) | inspect.VarTupleType(item_type):
             item = maker_of(item_type, name)
-            return lambda dice: some(dice, item)
+            return lambda rng: some(rng, item)
         case inspect.DictType(key_type, value_type):
             key = maker_of(key_type, name)
             value = maker_of(value_type, name)
-            return lambda dice: {key(dice): value(dice) for _ in range(dice.randrange(3))}
+            return lambda rng: {key(rng): value(rng) for _ in range(rng.randrange(3))}
         case inspect.TupleType(item_types):
             items = [maker_of(item_type, name) for item_type in item_types]
-            return lambda dice: [item(dice) for item in items]
+            return lambda rng: [item(rng) for item in items]
         case _:
             return _plain(kind, name)
 
 
 def _any_of(makers: list[Maker]) -> Maker:
-    return lambda dice: dice.choice(makers)(dice)
+    return lambda rng: rng.choice(makers)(rng)
 
 
 def _record_of(kind: inspect.StructType | inspect.NamedTupleType) -> Maker:
     makers = [maker_of(field.type, field.name) for field in kind.fields]
     tag = [kind.tag] if isinstance(kind, inspect.StructType) and kind.tag is not None else []
-    return lambda dice: [*tag, *(maker(dice) for maker in makers)]
+    return lambda rng: [*tag, *(maker(rng) for maker in makers)]
 
 
 def _between(low: int, high: int) -> Maker:
-    return lambda dice: dice.choice((low, high, dice.randint(low, high), number(dice)))
+    return lambda rng: rng.choice((low, high, rng.randint(low, high), number(rng)))
 
 
 def _plain(kind: inspect.Type, name: str) -> Maker:
     match kind:
         case inspect.BytesType():
             values = b"", b"x", b"value", b"\xff", bytes(300)
-            return lambda dice: dice.choice(KEYS if name in {"key", "prefix"} else values)
+            return lambda rng: rng.choice(KEYS if name in {"key", "prefix"} else values)
         case inspect.EnumType(cls):
-            return lambda dice: dice.choice(list(cls)).value
+            return lambda rng: rng.choice(list(cls)).value
         case inspect.StrType():
             known = _TEXTS.get(name, ("", "a"))
-            return lambda dice: dice.choice(known) if chance(dice, 0.9) else odd_text(dice)
+            return lambda rng: rng.choice(known) if chance(rng, 0.9) else odd_text(rng)
         case inspect.IntType(ge=low, le=high):
             return number if low is None or high is None else _between(low, high)
         case inspect.BoolType():
-            return lambda dice: chance(dice, 0.5)
+            return lambda rng: chance(rng, 0.5)
         case inspect.NoneType():
             return lambda _: None
         case _:

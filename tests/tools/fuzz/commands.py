@@ -30,10 +30,10 @@ _LEVELS = ((9, FIRST), (1, FEATURE_LEVEL))
 _DAMAGES = ((6, ""), (4, "value"), (2, "bytes"), (0.2, "depth"), (0.2, "level"))
 
 
-def make(dice: Random) -> Iterator[Input]:
+def make(rng: Random) -> Iterator[Input]:
     """Generate one command, or the command sequence for a restore."""
-    for tree in _restore(dice) if chance(dice, 0.05) else (_COMMAND(dice),):
-        yield Input(COMMAND, LEADER, _without_lock(_encoded(dice, tree)))
+    for tree in _restore(rng) if chance(rng, 0.05) else (_COMMAND(rng),):
+        yield Input(COMMAND, LEADER, _without_lock(_encoded(rng, tree)))
 
 
 def _without_lock(data: bytes) -> bytes:
@@ -49,36 +49,36 @@ def _without_lock(data: bytes) -> bytes:
     return data
 
 
-def _encoded(dice: Random, tree: Any) -> bytes:
+def _encoded(rng: Random, tree: Any) -> bytes:
     """Encode a command, corrupting it half of the time."""
-    how = weighted(dice, _DAMAGES)
+    how = weighted(rng, _DAMAGES)
     if how == "value":
-        tree = damaged_value(dice, tree)
+        tree = damaged_value(rng, tree)
     data = msgspec.msgpack.encode(tree)
     if how == "bytes":
-        data = damaged_bytes(dice, data)
+        data = damaged_bytes(rng, data)
     elif how == "depth":
-        data = b"\x9f" + data[1:] + b"\x91" * dice.choice(DEPTHS)
-    level = dice.randrange(256) if how == "level" else weighted(dice, _LEVELS)
+        data = b"\x9f" + data[1:] + b"\x91" * rng.choice(DEPTHS)
+    level = rng.randrange(256) if how == "level" else weighted(rng, _LEVELS)
     return bytes((level,)) + data
 
 
-def _restore(dice: Random) -> Iterator[Any]:
+def _restore(rng: Random) -> Iterator[Any]:
     """Generate the commands for a complete restore, in order."""
-    restore = dice.choice(RESTORES)
-    parts = dice.randrange(4)
+    restore = rng.choice(RESTORES)
+    parts = rng.randrange(4)
     yield [60, restore]
     for part in range(parts):
-        yield [61, restore, part, some(dice, _ROW), some(dice, _record)]
-    yield [62, restore, parts, number(dice), number(dice)]
+        yield [61, restore, part, some(rng, _ROW), some(rng, _record)]
+    yield [62, restore, parts, number(rng), number(rng)]
 
 
-def _record(dice: Random) -> Any:
+def _record(rng: Random) -> Any:
     """Generate a non-key snapshot record in its staged form."""
-    name = dice.choice(tuple(_KINDS))
-    tree = _KINDS[name](dice)
-    if chance(dice, 0.2):
-        tree = damaged_value(dice, tree)
+    name = rng.choice(tuple(_KINDS))
+    tree = _KINDS[name](rng)
+    if chance(rng, 0.2):
+        tree = damaged_value(rng, tree)
     return [name, msgspec.msgpack.encode(tree)]
 
 
@@ -88,7 +88,7 @@ def _command_maker() -> Maker:
     assert isinstance(union, inspect.UnionType)
     check = inspect.type_info(CheckState)
     makers = [maker_of(kind) for kind in union.types if kind != check]
-    return lambda dice: dice.choice(makers)(dice)
+    return lambda rng: rng.choice(makers)(rng)
 
 
 _COMMAND = _command_maker()

@@ -78,10 +78,10 @@ _LENGTHS = (b"99999999999", b"-1", b"%d" % 2**64, b"1x", b"0x10", b"+5", b"5, 5"
 _STATES = (b"", b"no state", b"SQLite format 3\0" + bytes(5_000))
 
 
-def make(dice: Random) -> Iterator[Input]:
+def make(rng: Random) -> Iterator[Input]:
     """Generate a peer port request."""
     makers = ((5, _far), (6, _malformed), (2, _piece), (2, _question), (1, _no_request))
-    yield weighted(dice, makers)(dice)
+    yield weighted(rng, makers)(rng)
 
 
 def _request(node: int, path: str, body: bytes, method: str = "POST") -> Input:
@@ -89,7 +89,7 @@ def _request(node: int, path: str, body: bytes, method: str = "POST") -> Input:
     return Input(PEER, node, head.encode() + body)
 
 
-def _envelope(dice: Random, node: int, sender: str, trees: list[Any]) -> list[Any]:
+def _envelope(rng: Random, node: int, sender: str, trees: list[Any]) -> list[Any]:
     """Wrap messages in a transport envelope.
 
     :param sender: the sender's ID, or empty to pick any other member.
@@ -98,29 +98,29 @@ def _envelope(dice: Random, node: int, sender: str, trees: list[Any]) -> list[An
     return [
         codec.PROTOCOL_VERSION,
         CLUSTER_ID,
-        sender or dice.choice(others),
+        sender or rng.choice(others),
         NODE_IDS[node],
         trees,
     ]
 
 
-def _far(dice: Random) -> Input:
+def _far(rng: Random) -> Input:
     """Generate a well-formed message with an impossibly high term or index."""
-    node = dice.randrange(NODES)
-    number = dice.choice(tuple(codec.KINDS))
+    node = rng.randrange(NODES)
+    number = rng.choice(tuple(codec.KINDS))
     kind = codec.KINDS[number]
     sender = ""
-    term = dice.choice(FAR)
-    if kind in OF_A_LEADER and chance(dice, 0.7):
+    term = rng.choice(FAR)
+    if kind in OF_A_LEADER and chance(rng, 0.7):
         sender = LEADER_ID
         term = TERM
-    elif kind in OF_ANYBODY and chance(dice, 0.7):
+    elif kind in OF_ANYBODY and chance(rng, 0.7):
         term = TERM
-    envelope = _envelope(dice, node, sender, [_message(dice, number, term, FAR)])
+    envelope = _envelope(rng, node, sender, [_message(rng, number, term, FAR)])
     return _request(node, MESSAGES_PATH, msgspec.msgpack.encode(envelope))
 
 
-def _message(dice: Random, number: int, term: int, numbers: tuple[int, ...]) -> list[Any]:
+def _message(rng: Random, number: int, term: int, numbers: tuple[int, ...]) -> list[Any]:
     """Generate a message in wire format.
 
     :param numbers: candidate values for its indexes.
@@ -128,35 +128,35 @@ def _message(dice: Random, number: int, term: int, numbers: tuple[int, ...]) -> 
     made: list[Any] = [number, term]
     kind = codec.KINDS[number]
     if kind is messages.AppendRequest:
-        previous = dice.choice(numbers)
-        count = dice.randrange(3)
-        entries = [[previous + at + 1, term, dice.randrange(3), b"x"] for at in range(count)]
-        return [*made, previous, 1, entries, dice.choice(numbers)]
+        previous = rng.choice(numbers)
+        count = rng.randrange(3)
+        entries = [[previous + at + 1, term, rng.randrange(3), b"x"] for at in range(count)]
+        return [*made, previous, 1, entries, rng.choice(numbers)]
     if kind is messages.InstallSnapshot:
-        return [*made, msgspec.to_builtins(Boundary(dice.choice(numbers), 1, _CONFIGURATION))]
-    return made + [_FIELDS[column](dice, numbers) for column in _columns(kind)]
+        return [*made, msgspec.to_builtins(Boundary(rng.choice(numbers), 1, _CONFIGURATION))]
+    return made + [_FIELDS[column](rng, numbers) for column in _columns(kind)]
 
 
-def _malformed(dice: Random) -> Input:
+def _malformed(rng: Random) -> Input:
     """Generate messages that the codec rejects."""
-    node = dice.randrange(NODES)
-    count = dice.choice((0, 1, 1, 1, 2, 5))
-    trees = [_message(dice, dice.choice(tuple(codec.KINDS)), 1, (1, 2, 3)) for _ in range(count)]
-    envelope = _envelope(dice, node, "", trees)
-    damage = weighted(dice, _DAMAGES)
+    node = rng.randrange(NODES)
+    count = rng.choice((0, 1, 1, 1, 2, 5))
+    trees = [_message(rng, rng.choice(tuple(codec.KINDS)), 1, (1, 2, 3)) for _ in range(count)]
+    envelope = _envelope(rng, node, "", trees)
+    damage = weighted(rng, _DAMAGES)
     if damage == "party":
         odd = (2, 0, "", SESSIONS[0], NODE_IDS[node])
-        envelope[dice.randrange(4)] = dice.choice(odd)
+        envelope[rng.randrange(4)] = rng.choice(odd)
     elif damage == "count":
         envelope[4] = trees * 5_000
     elif damage == "value":
-        envelope = damaged_value(dice, envelope)
+        envelope = damaged_value(rng, envelope)
     body = msgspec.msgpack.encode(envelope)
     if damage == "bytes":
-        body = damaged_bytes(dice, body)
+        body = damaged_bytes(rng, body)
     elif damage == "depth":
-        end = dice.choice((b"", b"\xdd\xff\xff\xff\xff"))
-        body = b"\x95\x01" + b"\x91" * dice.choice(DEPTHS) + end
+        end = rng.choice((b"", b"\xdd\xff\xff\xff\xff"))
+        body = b"\x95\x01" + b"\x91" * rng.choice(DEPTHS) + end
     try:
         codec.decode(body, CLUSTER_ID, NODE_IDS[node], BODY_BYTES_MAX)
     except MessageRejected:
@@ -164,92 +164,90 @@ def _malformed(dice: Random) -> Input:
     return _request(node, MESSAGES_PATH, body[:-1])  # truncate it in case it's valid
 
 
-def _piece(dice: Random) -> Input:
+def _piece(rng: Random) -> Input:
     """Generate a Raft snapshot chunk with invalid contents or an impossibly large declared size."""
-    node = dice.randrange(NODES)
-    data = dice.choice(_STATES)
-    size = len(data) + weighted(dice, ((5, 0), (1, 1), (2, 2**40), (1, 2**62)))
-    boundary = Boundary(dice.choice((NEXT, 2**50, 2**61)), 1, _CONFIGURATION)
+    node = rng.randrange(NODES)
+    data = rng.choice(_STATES)
+    size = len(data) + weighted(rng, ((5, 0), (1, 1), (2, 2**40), (1, 2**62)))
+    boundary = Boundary(rng.choice((NEXT, 2**50, 2**61)), 1, _CONFIGURATION)
     message = messages.InstallSnapshot(LEADER_ID, NODE_IDS[node], TERM, boundary)
-    checksum = hashlib.sha256(data).hexdigest() if chance(dice, 0.7) else "0" * 64
-    offset = dice.choice((0, 0, 0, size - len(data)))
+    checksum = hashlib.sha256(data).hexdigest() if chance(rng, 0.7) else "0" * 64
+    offset = rng.choice((0, 0, 0, size - len(data)))
     body = codec.encode_chunk(
         CLUSTER_ID, codec.SnapshotChunk(message, size, checksum, offset, data)
     )
-    return _request(node, SNAPSHOT_PATH, damaged_bytes(dice, body) if chance(dice, 0.4) else body)
+    return _request(node, SNAPSHOT_PATH, damaged_bytes(rng, body) if chance(rng, 0.4) else body)
 
 
-def _question(dice: Random) -> Input:
+def _question(rng: Random) -> Input:
     """Generate a JSON peer request that can't change the cluster."""
     question: Any
-    path, question = dice.choice(
+    path, question = rng.choice(
         (
             (bootstrap.PATH, {}),
-            (discovery.PATH, _announcement(dice)),
-            (status_poller.PATH, _survey(dice)),
-            (instances.PATH, _about_clients(dice)),
-            (state_comparison.PATH, {"cluster_id": CLUSTER_ID, "index": dice.choice(NUMBERS)}),
-            (member_requests.PATH, {"operation": {"type": "members", "stale": chance(dice, 0.5)}}),
+            (discovery.PATH, _announcement(rng)),
+            (status_poller.PATH, _survey(rng)),
+            (instances.PATH, _about_clients(rng)),
+            (state_comparison.PATH, {"cluster_id": CLUSTER_ID, "index": rng.choice(NUMBERS)}),
+            (member_requests.PATH, {"operation": {"type": "members", "stale": chance(rng, 0.5)}}),
             (member_requests.PATH, {"operation": {"type": "health"}}),
-            (member_requests.PATH, {"operation": _change(dice), "forwarded": chance(dice, 0.5)}),
+            (member_requests.PATH, {"operation": _change(rng), "forwarded": chance(rng, 0.5)}),
         )
     )
-    if chance(dice, 0.5):
-        question = damaged_value(dice, question)
+    if chance(rng, 0.5):
+        question = damaged_value(rng, question)
     body = json.dumps(question, default=repr).encode("utf-8", "surrogatepass")
-    if chance(dice, 0.2):
-        body = damaged_bytes(dice, body)
-    if chance(dice, 0.05):
-        body = b"[" * dice.choice(DEPTHS)
-    return _request(dice.choice((0, 1, 2, LEADER)), path, body)
+    if chance(rng, 0.2):
+        body = damaged_bytes(rng, body)
+    if chance(rng, 0.05):
+        body = b"[" * rng.choice(DEPTHS)
+    return _request(rng.choice((0, 1, 2, LEADER)), path, body)
 
 
-def _survey(dice: Random) -> dict[str, Any]:
+def _survey(rng: Random) -> dict[str, Any]:
     """Generate a request for events and traffic, starting at a random position."""
-    numbers = {name: dice.choice(NUMBERS) for name in ("cursor", "first_step")}
-    return {"cluster_id": CLUSTER_ID, "name": odd_text(dice), **numbers}
+    numbers = {name: rng.choice(NUMBERS) for name in ("cursor", "first_step")}
+    return {"cluster_id": CLUSTER_ID, "name": odd_text(rng), **numbers}
 
 
-def _about_clients(dice: Random) -> dict[str, Any]:
+def _about_clients(rng: Random) -> dict[str, Any]:
     """Generate a request for a page of instances, with one stopped and one unresponsive process."""
-    marks = {
-        field: [["", odd_text(dice), dice.choice(NUMBERS)]] for field in ("goodbyes", "silent")
-    }
-    recipient = dice.choice(NODE_IDS)
-    start = dice.choice(NUMBERS)
+    marks = {field: [["", odd_text(rng), rng.choice(NUMBERS)]] for field in ("goodbyes", "silent")}
+    recipient = rng.choice(NODE_IDS)
+    start = rng.choice(NUMBERS)
     return {"cluster_id": CLUSTER_ID, "recipient": recipient, "start": start, **marks}
 
 
-def _announcement(dice: Random) -> dict[str, Any]:
+def _announcement(rng: Random) -> dict[str, Any]:
     """Announce an invalid or unreachable address."""
-    address = dice.choice(("127.0.0.1:1", "127.0.0.1:99999", "[::1", ""))
-    node = dice.choice((*NODE_IDS, *STRANGERS))
-    return {"cluster_id": CLUSTER_ID, "id": node, "process": odd_text(dice), "address": address}
+    address = rng.choice(("127.0.0.1:1", "127.0.0.1:99999", "[::1", ""))
+    node = rng.choice((*NODE_IDS, *STRANGERS))
+    return {"cluster_id": CLUSTER_ID, "id": node, "process": odd_text(rng), "address": address}
 
 
-def _change(dice: Random) -> dict[str, Any]:
+def _change(rng: Random) -> dict[str, Any]:
     """Generate a membership change for an unknown name or unreachable address."""
-    kind = dice.choice(("remove", "promote", "demote", "transfer", "add"))
-    stranger = dice.choice(STRANGERS) if chance(dice, 0.5) else odd_text(dice) or STRANGERS[0]
+    kind = rng.choice(("remove", "promote", "demote", "transfer", "add"))
+    stranger = rng.choice(STRANGERS) if chance(rng, 0.5) else odd_text(rng) or STRANGERS[0]
     if kind != "add":
         return {"type": kind, "member": stranger}
-    address = dice.choice(("127.0.0.1:1", "127.0.0.1:99999", "127.0.0.1", "[::1", ""))
+    address = rng.choice(("127.0.0.1:1", "127.0.0.1:99999", "127.0.0.1", "[::1", ""))
     return {"type": kind, "name": stranger, "address": address}
 
 
-def _no_request(dice: Random) -> Input:
+def _no_request(rng: Random) -> Input:
     """Generate an incomplete request, or one that isn't part of the peer protocol."""
-    path = dice.choice(
+    path = rng.choice(
         (MESSAGES_PATH, SNAPSHOT_PATH, member_requests.PATH, PROOF_PATH, "/", "/raft/v1/")
     )
-    whole = _request(dice.randrange(NODES), path, b"{}", dice.choice(("GET", "POST", "PUT")))
+    whole = _request(rng.randrange(NODES), path, b"{}", rng.choice(("GET", "POST", "PUT")))
     head = b"POST " + path.encode() + b" HTTP/1.1\r\nHost: x\r\n"
-    data = dice.choice(
+    data = rng.choice(
         (
             whole.data,
-            damaged_bytes(dice, whole.data),
-            dice.randbytes(200),
-            head + b"Content-Length: " + dice.choice(_LENGTHS) + b"\r\n\r\nx",
+            damaged_bytes(rng, whole.data),
+            rng.randbytes(200),
+            head + b"Content-Length: " + rng.choice(_LENGTHS) + b"\r\n\r\nx",
             head + b"Transfer-Encoding: chunked\r\n\r\nffffffffffffffff\r\nx",
             head + b"X: " + b"x" * 20_000,
         )
@@ -267,9 +265,9 @@ def _columns(kind: type) -> list[tuple[str, Any]]:
 def _field(name: str, hint: Any) -> Any:
     """Return a generator for a message field, which takes the candidate index values."""
     if hint is int:
-        return lambda dice, numbers: dice.choice(numbers)
+        return lambda rng, numbers: rng.choice(numbers)
     maker = maker_of(inspect.type_info(hint), name)
-    return lambda dice, _: maker(dice)
+    return lambda rng, _: maker(rng)
 
 
 _FIELDS = {

@@ -50,9 +50,9 @@ class Plan(NamedTuple):
 
 def batch(plan: Plan, number: int, size: int) -> list[Input]:
     """Generate a batch's inputs deterministically."""
-    dice = Random(f"{plan.seed}:{number}")
+    rng = Random(f"{plan.seed}:{number}")
     makers = {
-        HTTP: web.Web(dice.getrandbits(64)).make,
+        HTTP: web.Web(rng.getrandbits(64)).make,
         ARCHIVE: archives.make,
         COMMAND: commands.make,
         PEER: peers.make,
@@ -62,7 +62,7 @@ def batch(plan: Plan, number: int, size: int) -> list[Input]:
     choices = [(mix.get(kind, 1), makers[kind]) for kind in kinds]
     found: list[Input] = []
     while len(found) < size:
-        found += weighted(dice, choices)(dice)
+        found += weighted(rng, choices)(rng)
     return found[:size]
 
 

@@ -62,83 +62,83 @@ ODD_TEXTS = (
 DEPTHS = (10, 33, 100, 1_000, 20_000)
 
 
-def chance(dice: Random, probability: float) -> bool:
+def chance(rng: Random, probability: float) -> bool:
     """Return True with the given probability."""
-    return dice.random() < probability
+    return rng.random() < probability
 
 
-def number(dice: Random) -> int:
+def number(rng: Random) -> int:
     """Return a small integer or a boundary value."""
-    return dice.randrange(20) if chance(dice, 0.5) else dice.choice(NUMBERS)
+    return rng.randrange(20) if chance(rng, 0.5) else rng.choice(NUMBERS)
 
 
-def odd_text(dice: Random) -> str:
+def odd_text(rng: Random) -> str:
     """Return a string that's likely to trigger edge cases."""
-    return dice.choice(ODD_TEXTS)
+    return rng.choice(ODD_TEXTS)
 
 
-def damaged_bytes(dice: Random, data: bytes) -> bytes:
+def damaged_bytes(rng: Random, data: bytes) -> bytes:
     """Change, duplicate, move, or delete some bytes."""
     found = bytearray(data)
-    for _ in range(dice.choice((1, 1, 1, 2, 5))):
-        at = dice.randrange(len(found) + 1)
-        length = dice.choice((1, 1, 2, 4, 16, 200))
-        match dice.randrange(6):
+    for _ in range(rng.choice((1, 1, 1, 2, 5))):
+        at = rng.randrange(len(found) + 1)
+        length = rng.choice((1, 1, 2, 4, 16, 200))
+        match rng.randrange(6):
             case 0:
-                found[at : at + 1] = bytes((dice.randrange(256),))
+                found[at : at + 1] = bytes((rng.randrange(256),))
             case 1:
                 del found[at : at + length]
             case 2:
                 found[at:at] = found[at : at + length]
             case 3:
-                found[at:at] = dice.randbytes(length)
+                found[at:at] = rng.randbytes(length)
             case 4:
-                found[at : at + length] = bytes((dice.choice((0, 0x7F, 0x80, 0xFF)),)) * length
+                found[at : at + length] = bytes((rng.choice((0, 0x7F, 0x80, 0xFF)),)) * length
             case _:
                 del found[at:]
     return bytes(found)
 
 
-def damaged_value(dice: Random, value: Any) -> Any:
+def damaged_value(rng: Random, value: Any) -> Any:
     """Mutate one element of a nested structure."""
-    if isinstance(value, dict | list) and value and chance(dice, 0.8):
-        return _damaged_inside(dice, value)
-    return odd_value(dice, value)
+    if isinstance(value, dict | list) and value and chance(rng, 0.8):
+        return _damaged_inside(rng, value)
+    return odd_value(rng, value)
 
 
-def _damaged_inside(dice: Random, value: dict[Any, Any] | list[Any]) -> Any:
+def _damaged_inside(rng: Random, value: dict[Any, Any] | list[Any]) -> Any:
     found = value.copy()
-    place = dice.choice(list(found)) if isinstance(found, dict) else dice.randrange(len(found))
-    match dice.randrange(12):
+    place = rng.choice(list(found)) if isinstance(found, dict) else rng.randrange(len(found))
+    match rng.randrange(12):
         case 0:
             del found[place]
         case 1 if isinstance(found, list):
             found.insert(place, found[place])
         case 2 if isinstance(found, list):
-            found.append(odd_value(dice, None))
+            found.append(odd_value(rng, None))
         case 3 if isinstance(found, list):
-            dice.shuffle(found)
+            rng.shuffle(found)
         case 4 if isinstance(found, dict):
-            found[_other_name(dice, place)] = found.pop(place)
+            found[_other_name(rng, place)] = found.pop(place)
         case _:
-            found[place] = damaged_value(dice, found[place])
+            found[place] = damaged_value(rng, found[place])
     return found
 
 
-def _other_name(dice: Random, name: Any) -> Any:
+def _other_name(rng: Random, name: Any) -> Any:
     if isinstance(name, bytes):
-        return dice.choice((name.lower(), name + b"x", b"", b"\xff", odd_text(dice).encode()))
-    return dice.choice((str(name).lower(), f"{name}x", odd_text(dice)))
+        return rng.choice((name.lower(), name + b"x", b"", b"\xff", odd_text(rng).encode()))
+    return rng.choice((str(name).lower(), f"{name}x", odd_text(rng)))
 
 
-def odd_value(dice: Random, instead_of: Any) -> Any:
+def odd_value(rng: Random, instead_of: Any) -> Any:
     """Return a replacement for a value, often of the same type."""
-    if isinstance(instead_of, int) and chance(dice, 0.7):
-        return dice.choice(NUMBERS)
-    if isinstance(instead_of, str) and chance(dice, 0.7):
-        return odd_text(dice)
-    if isinstance(instead_of, bytes) and chance(dice, 0.7):
-        return dice.choice((odd_text(dice).encode(), damaged_bytes(dice, instead_of), bytes(2_000)))
+    if isinstance(instead_of, int) and chance(rng, 0.7):
+        return rng.choice(NUMBERS)
+    if isinstance(instead_of, str) and chance(rng, 0.7):
+        return odd_text(rng)
+    if isinstance(instead_of, bytes) and chance(rng, 0.7):
+        return rng.choice((odd_text(rng).encode(), damaged_bytes(rng, instead_of), bytes(2_000)))
     plain: tuple[Any, ...] = (
         None,
         True,
@@ -151,9 +151,9 @@ def odd_value(dice: Random, instead_of: Any) -> Any:
         [None],
         "",
         b"",
-        number(dice),
+        number(rng),
     )
-    return nested(dice.choice(DEPTHS[:3])) if chance(dice, 0.1) else dice.choice(plain)
+    return nested(rng.choice(DEPTHS[:3])) if chance(rng, 0.1) else rng.choice(plain)
 
 
 def nested(depth: int) -> Any:
@@ -164,9 +164,9 @@ def nested(depth: int) -> Any:
     return found
 
 
-def weighted(dice: Random, choices: Sequence[tuple[float, Any]]) -> Any:
+def weighted(rng: Random, choices: Sequence[tuple[float, Any]]) -> Any:
     """Make a weighted random choice."""
-    at = dice.random() * sum(weight for weight, _ in choices)
+    at = rng.random() * sum(weight for weight, _ in choices)
     for weight, value in choices:
         at -= weight
         if at < 0:

@@ -150,20 +150,20 @@ class Web:
         self._number = 0
         self._sequence: Iterator[Operation] = iter(())
 
-    def make(self, dice: Random) -> Iterator[Input]:
+    def make(self, rng: Random) -> Iterator[Input]:
         """Generate a request."""
-        request = self._about_keys(dice) if chance(dice, 0.5) else any_route(dice)
-        if chance(dice, 0.3):
-            request = _with_odd_parts(dice, request)
+        request = self._about_keys(rng) if chance(rng, 0.5) else any_route(rng)
+        if chance(rng, 0.3):
+            request = _with_odd_parts(rng, request)
         request = _patient(request)
         data = request.encode("x")
         alone = request.method == "HEAD" or request.target.startswith(_ENDLESS)
-        if chance(dice, 0.1):
-            data = damaged_bytes(dice, data)
+        if chance(rng, 0.1):
+            data = damaged_bytes(rng, data)
             alone = True
-        yield Input(HTTP, dice.randrange(NODES), data, alone)
+        yield Input(HTTP, rng.randrange(NODES), data, alone)
 
-    def _about_keys(self, dice: Random) -> Request:
+    def _about_keys(self, rng: Random) -> Request:
         operation = next(self._sequence, None)
         if operation is None:
             self._number += 1
@@ -174,79 +174,79 @@ class Web:
             if found[1] == b"P":
                 return b"f/"
             if found[1] == b"S":
-                return dice.choice(SESSIONS).encode()
-            return b"%d" % dice.randrange(1, 50)
+                return rng.choice(SESSIONS).encode()
+            return b"%d" % rng.randrange(1, 50)
 
         target = REFERENCE.sub(resolve, operation.target.encode("utf-8", "surrogateescape"))
         body = None if operation.body is None else REFERENCE.sub(resolve, operation.body)
         return Request(operation.method, target, body, operation.headers, operation.chunked)
 
 
-def any_route(dice: Random) -> Request:
+def any_route(rng: Random) -> Request:
     """Generate a well-formed request for a random route."""
-    path = dice.choice(paths())
-    while path.rule in RARE and chance(dice, 0.95):
-        path = dice.choice(paths())
-    method = dice.choice(path.methods) if chance(dice, 0.95) else dice.choice(samples.METHODS)
+    path = rng.choice(paths())
+    while path.rule in RARE and chance(rng, 0.95):
+        path = rng.choice(paths())
+    method = rng.choice(path.methods) if chance(rng, 0.95) else rng.choice(samples.METHODS)
     about_members = path.rule.startswith(ABOUT_MEMBERS)
     names = STRANGERS if about_members else _NAMES
-    target = re.sub("<.*?>", lambda _: quote(dice.choice(names)), path.rule)
-    query = [_parameter(dice) for _ in range(dice.choice((0, 0, 1, 1, 2, 4)))]
-    query += [f"{name}={dice.choice(some)}" for name, some in _NEEDED.get(path.rule, {}).items()]
+    target = re.sub("<.*?>", lambda _: quote(rng.choice(names)), path.rule)
+    query = [_parameter(rng) for _ in range(rng.choice((0, 0, 1, 1, 2, 4)))]
+    query += [f"{name}={rng.choice(some)}" for name, some in _NEEDED.get(path.rule, {}).items()]
     if about_members:
-        query.append(f"{dice.choice(('id', 'address'))}={dice.choice(STRANGERS)}")
-    headers = tuple(dice.sample(_HEADERS, dice.choice((0, 0, 1, 2))))
+        query.append(f"{rng.choice(('id', 'address'))}={rng.choice(STRANGERS)}")
+    headers = tuple(rng.sample(_HEADERS, rng.choice((0, 0, 1, 2))))
     if path.rule == "/v1/ui/validate":
         headers = (("Content-Type", "application/json"),)
-    body = _body(dice, path.rule) if method in {"PUT", "POST"} else None
+    body = _body(rng, path.rule) if method in {"PUT", "POST"} else None
     return Request(method, f"{target}?{'&'.join(query)}".encode(), body, headers)
 
 
-def _parameter(dice: Random) -> str:
-    name = dice.choice(_PARAMETERS)
+def _parameter(rng: Random) -> str:
+    name = rng.choice(_PARAMETERS)
     if name == "index":
-        return f"index={weighted(dice, ((3, INDEX_DIGITS), (1, dice.choice(NUMBERS)), (1, 1)))}"
+        return f"index={weighted(rng, ((3, INDEX_DIGITS), (1, rng.choice(NUMBERS)), (1, 1)))}"
     kinds = (
-        (8, dice.choice(_TEXTS)),
-        (2, dice.choice(NUMBERS)),
-        (1, dice.choice(samples.UNSIGNED)),
+        (8, rng.choice(_TEXTS)),
+        (2, rng.choice(NUMBERS)),
+        (1, rng.choice(samples.UNSIGNED)),
     )
-    return f"{name}={quote(str(weighted(dice, kinds)))}" if chance(dice, 0.8) else name
+    return f"{name}={quote(str(weighted(rng, kinds)))}" if chance(rng, 0.8) else name
 
 
-def _body(dice: Random, rule: str) -> bytes:
+def _body(rng: Random, rule: str) -> bytes:
     wanted = next((body for start, body in _BODIES.items() if rule.startswith(start)), None)
     if wanted is None:
-        return dice.choice((b"", b"x", b"{}", b"null", dice.randbytes(30)))
-    if chance(dice, 0.4):
-        wanted = damaged_value(dice, wanted)
+        return rng.choice((b"", b"x", b"{}", b"null", rng.randbytes(30)))
+    if chance(rng, 0.4):
+        wanted = damaged_value(rng, wanted)
     return json.dumps(wanted, default=repr).encode("utf-8", "surrogatepass")
 
 
-def _with_odd_parts(dice: Random, request: Request) -> Request:
+def _with_odd_parts(rng: Random, request: Request) -> Request:
     """Mutate a request in a way that no well-behaved client would."""
     path, _, query = request.target.partition(b"?")
-    match weighted(dice, _ODD_PARTS):
+    match weighted(rng, _ODD_PARTS):
         case "parameter":
-            return replace(request, target=path + b"?" + query + b"&" + _odd_parameter(dice))
+            return replace(request, target=path + b"?" + query + b"&" + _odd_parameter(rng))
         case "many":
-            many = b"&".join([_odd_parameter(dice)] * dice.choice((100, 2_000)))
+            many = b"&".join([_odd_parameter(rng)] * rng.choice((100, 2_000)))
             return replace(request, target=path + b"?" + many + b"&" + query)
         case "path":
-            odd = quote(odd_text(dice), errors="surrogatepass", safe="/").encode()
+            odd = quote(odd_text(rng), errors="surrogatepass", safe="/").encode()
             return replace(request, target=path + odd + b"?" + query)
         case "json" if request.body is not None:
-            return replace(request, body=dice.choice((b"[", b'{"a":')) * dice.choice(DEPTHS))
+            return replace(request, body=rng.choice((b"[", b'{"a":')) * rng.choice(DEPTHS))
         case _:
-            name = dice.choice(_HEADERS)[0]
-            value = odd_text(dice).encode("utf-8", "surrogatepass")
+            name = rng.choice(_HEADERS)[0]
+            value = odd_text(rng).encode("utf-8", "surrogatepass")
             printable = value.decode("latin-1").translate({0: "?", 10: "?", 13: "?"})
             return replace(request, headers=(*request.headers, (name, printable)))
 
 
-def _odd_parameter(dice: Random) -> bytes:
-    odd = dice.choice((odd_text(dice), dice.choice(HUGE), dice.choice(NUMBERS), "(a|a)*" * 5 + "!"))
-    return f"{dice.choice(_PARAMETERS)}={quote(str(odd), errors='surrogatepass')}".encode()
+def _odd_parameter(rng: Random) -> bytes:
+    odd = rng.choice((odd_text(rng), rng.choice(HUGE), rng.choice(NUMBERS), "(a|a)*" * 5 + "!"))
+    return f"{rng.choice(_PARAMETERS)}={quote(str(odd), errors='surrogatepass')}".encode()
 
 
 def _patient(request: Request) -> Request:

@@ -288,25 +288,25 @@ def test_restoring_an_archive_without_history_keeps_the_clusters_own_history(
     assert revisions[0]["Index"] == restored
 
 
-def _random_command(dice: Random, index: int) -> Any:
-    key = b"k%d" % dice.randrange(8)
-    value = b"%d" % dice.randrange(3)
+def _random_command(rng: Random, index: int) -> Any:
+    key = b"k%d" % rng.randrange(8)
+    value = b"%d" % rng.randrange(3)
     operations = [
-        commands.TxnOperation(dice.choice(["set", "delete"]), b"k%d" % dice.randrange(3), value)
+        commands.TxnOperation(rng.choice(["set", "delete"]), b"k%d" % rng.randrange(3), value)
         for _ in range(3)
     ]
     usual = [commands.KvPut(key, value), commands.KvPut(b"busy", b"%d" % index)] * 6
-    return dice.choice(
+    return rng.choice(
         [
             *usual,
             commands.KvDelete(key),
             commands.Txn(operations),
             commands.KvExpiring(commands.KvPut(key, value), 60_000),
             commands.KvDeleteTree(b"k"),
-            Revert(index - dice.randrange(min(index, 9)), force=True),
+            Revert(index - rng.randrange(min(index, 9)), force=True),
             Purge(key),
-            SetRetention(dice.choice([0, 9, 9]), dice.choice([1_500, 4_000, 99_000]), {key: False}),
-            TrimHistory(dice.choice([0, 1 << 50])),
+            SetRetention(rng.choice([0, 9, 9]), rng.choice([1_500, 4_000, 99_000]), {key: False}),
+            TrimHistory(rng.choice([0, 1 << 50])),
         ]
     )
 
@@ -319,20 +319,20 @@ def test_any_random_history_can_be_restored(
     """Historical reads are correct or rejected, and batching doesn't affect the resulting state."""
     monkeypatch.setattr(table_rows, "CHUNK_BYTES", 200)
     monkeypatch.setattr(restoring, "PAGE_ROWS", 2)
-    dice = Random(seed)
+    rng = Random(seed)
     archives = []
     past: dict[int, bytes | int] = {}
     answers = []
     for _ in range(12):
-        for _ in range(dice.randrange(40)):
-            index = cluster.apply(_random_command(dice, cluster.machine.data_index))
+        for _ in range(rng.randrange(40)):
+            index = cluster.apply(_random_command(rng, cluster.machine.data_index))
             past[index] = (cluster.sql("SELECT value FROM kv WHERE key = x'6b30'") or [[404]])[0][0]
-        if dice.random() < 0.4:
-            cluster.lock_elsewhere(f"k{dice.randrange(3)}", "0")
-        archives.append(cluster.save(dice.choice([KVORUM, KVORUM, CONSUL])))
+        if rng.random() < 0.4:
+            cluster.lock_elsewhere(f"k{rng.randrange(3)}", "0")
+        archives.append(cluster.save(rng.choice([KVORUM, KVORUM, CONSUL])))
         cluster.check()
-        cluster.restore(dice.choice(archives[-3:]))
-        for index in dice.sample(sorted(past), min(len(past), 25)):
+        cluster.restore(rng.choice(archives[-3:]))
+        for index in rng.sample(sorted(past), min(len(past), 25)):
             answers.append(cluster.at("k0", index))
             assert answers[-1] in (past[index], 410)
     assert {404, 410} < set(answers)
@@ -340,7 +340,7 @@ def test_any_random_history_can_be_restored(
     start = 0
     node.apply(*[None] * (cluster.log[0][0] - 1))
     while start < len(cluster.log):
-        size = dice.randrange(1, 200)
+        size = rng.randrange(1, 200)
         node.machine.apply(cluster.log[start : start + size], awaited=False)
         start += size
     assert node.machine.digest() == cluster.machine.digest()

@@ -21,18 +21,18 @@ GAPS = """SELECT key FROM revisions JOIN heads USING (key) GROUP BY key
     HAVING count(*) != heads.number - min(revisions.number) + 1"""
 
 
-def random_command(dice: Random) -> Command:
+def random_command(rng: Random) -> Command:
     """Return a random token's write, an anonymous write, or an internal command."""
-    origin = Origin(dice.choice(["", "a", "b", "b", "c"]), reason="r" * dice.choice([0, 5, 200]))
-    key, *others = [b"k/%d" % (dice.random() ** 3 * 40) for _ in range(dice.randint(2, 12))]
-    value = dice.randbytes(dice.choice([0, 1, 9, 2_000 if origin.actor == "c" else 90]))
+    origin = Origin(rng.choice(["", "a", "b", "b", "c"]), reason="r" * rng.choice([0, 5, 200]))
+    key, *others = [b"k/%d" % (rng.random() ** 3 * 40) for _ in range(rng.randint(2, 12))]
+    value = rng.randbytes(rng.choice([0, 1, 9, 2_000 if origin.actor == "c" else 90]))
     put = KvPut(key, value, origin=origin)
     verbs = ["set"] * 9 + ["delete"]
-    txn = Txn([TxnOperation(dice.choice(verbs), other, value) for other in others], origin)
+    txn = Txn([TxnOperation(rng.choice(verbs), other, value) for other in others], origin)
     once = commands.Idempotent(
-        str(dice.randrange(300)), b"", dice.choice([put, txn]), b"", None, 500, 9000
+        str(rng.randrange(300)), b"", rng.choice([put, txn]), b"", None, 500, 9000
     )
-    usual: list[Command] = [put, txn, once, commands.IfAclUnchanged(dice.choice([0, 0, 1]), put)]
+    usual: list[Command] = [put, txn, once, commands.IfAclUnchanged(rng.choice([0, 0, 1]), put)]
     usual += [commands.KvExpiring(put, 1_000), TrimHistory(2**60)]
     rare: list[Command] = [
         commands.KvDeleteTree(b"k/1", origin),
@@ -40,10 +40,10 @@ def random_command(dice: Random) -> Command:
         commands.SessionCreate(SESSION),
         commands.KvLock(TxnOperation("lock", key, value, session=SESSION.id), origin),
         commands.SessionDestroy(SESSION.id),
-        Rollback(key, tree=False, to=dice.randrange(900), origin=origin),
+        Rollback(key, tree=False, to=rng.randrange(900), origin=origin),
         Purge(key, tree=False, origin=origin),
     ]
-    return dice.choice(usual * 3 + rare)
+    return rng.choice(usual * 3 + rare)
 
 
 def apply(node: Node, log: list[Command], batch_entries: int) -> None:
@@ -65,7 +65,7 @@ def test_shares_equal_a_recount_after_an_upgrade_under_load(
 ) -> None:
     """Writes and purges continue while the backlog is counted, and batch sizes don't matter."""
     monkeypatch.setattr(retention, "COUNTED_ROWS_MAX", 20)
-    dice = Random(seed)
+    rng = Random(seed)
     leader = make_node("leader")
     follower = make_node("follower")
     follower.machine._connection.execute("PRAGMA reverse_unordered_selects = 1")
@@ -76,7 +76,7 @@ def test_shares_equal_a_recount_after_an_upgrade_under_load(
         [commands.RestoreBegin("r"), commands.RestoreCommit("r", 0, 1, 1, last_index=5_000)],
     ]
     for beginning in beginnings:
-        log = [*beginning, *(random_command(dice) for _ in range(300)), *[TrimHistory(0)] * 50]
+        log = [*beginning, *(random_command(rng) for _ in range(300)), *[TrimHistory(0)] * 50]
         apply(leader, log, 1 + seed % 3)
         apply(follower, log, 100)
         assert leader.machine.digest() == follower.machine.digest()

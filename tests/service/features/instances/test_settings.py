@@ -24,19 +24,19 @@ def read(agents: Agents, query: str) -> tuple[int, list[tuple[str, bytes]]]:
 @pytest.mark.parametrize("seed", [27])
 def test_reads_at_every_revision_agree_with_a_model(agents: Agents, seed: int) -> None:
     """Keys are sorted and unique, and the revision is the index of their last change."""
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     query = "prefix=b/&prefix=a/&prefix=a/x"
     keys: dict[str, bytes] = {}
     moments = {}
     revision = 0
     for _ in range(80):
-        key = dice.choice(("a/x", "a/y", "b/x", "c/x"))
+        key = rng.choice(("a/x", "a/y", "b/x", "c/x"))
         before = dict(keys)
-        if dice.random() < 0.3:
+        if rng.random() < 0.3:
             agents.call("DELETE", f"/v1/kv/{key}")
             keys.pop(key, None)
         else:
-            keys[key] = dice.choice((b"", b"1", b"\xff"))
+            keys[key] = rng.choice((b"", b"1", b"\xff"))
             agents.put(key, keys[key])
         index = agents.worker.agent.machine.data_index
         revision = index if keys != before and key != "c/x" else revision

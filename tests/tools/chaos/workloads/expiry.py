@@ -101,15 +101,15 @@ class Expiry:
         run = self._run
         lease = None
         connection = run.connect(name)
-        dice = run.random(name)
+        rng = run.random(name)
         for number in run.paced(REQUESTS_PER_SECOND):
-            if lease and dice.random() > RENEWAL_SHARE:
+            if lease and rng.random() > RENEWAL_SHARE:
                 answer = connection.send("GET", f"/v1/kv/{lease.key}?consistent")
                 if answer.outcome is Outcome.ANSWERED:
                     self.judge_read(lease, answer.expect(200, 404))
                     lease = lease if answer.status == 200 else None
                 continue
-            key, ttl = lease[:2] if lease else (f"{PREFIX}{name}-{number}", dice.randint(2, 4))
+            key, ttl = lease[:2] if lease else (f"{PREFIX}{name}-{number}", rng.randint(2, 4))
             self._must_expire.pop(key, None)
             answer = connection.settle(f"/v1/kv/{key}?ttl={ttl}s", b"on", run.ended)
             if answer.outcome is Outcome.ANSWERED:

@@ -83,10 +83,10 @@ class Keys:
 
     def _work(self, name: str, per_second: float, request: Callable[..., Operation]) -> None:
         connection = self._run.connect(name)
-        dice = self._run.random(name)
+        rng = self._run.random(name)
         for _ in self._run.paced(per_second):
             with self._round() as round_:
-                operation = request(connection, round_, dice)
+                operation = request(connection, round_, rng)
                 if operation.saw or operation.writes:
                     round_.operations.append(operation)
                 round_.versions.update({key: index for key, (_, index) in operation.saw.items()})
@@ -127,57 +127,57 @@ class Keys:
         self._run.checked(Guarantee.LINEARIZABLE, answered)
 
 
-def _read(connection: Connection, round_: Round, dice: Random) -> Operation:
+def _read(connection: Connection, round_: Round, rng: Random) -> Operation:
     """Send a random type of read."""
-    query = dice.choice(("", "", "?consistent"))
+    query = rng.choice(("", "", "?consistent"))
     # Exercise cache invalidation by often requesting the same listing before and after a write.
-    request = dice.choices((_get, _list, _get_together), (6, 3, 1))[0]
-    return request(connection, round_, dice, query)
+    request = rng.choices((_get, _list, _get_together), (6, 3, 1))[0]
+    return request(connection, round_, rng, query)
 
 
 def _get(
-    connection: Connection, round_: Round, dice: Random, query: str = "", node: str | None = None
+    connection: Connection, round_: Round, rng: Random, query: str = "", node: str | None = None
 ) -> Operation:
-    key = dice.choice(KEYS)
+    key = rng.choice(KEYS)
     answer = connection.send("GET", f"/v1/kv/{round_.prefix}{key}{query}", node=node)
     return Operation(f"GET {key}{query}", answer, saw=_found(answer, [key]))
 
 
-def _list(connection: Connection, round_: Round, _dice: Random, query: str) -> Operation:
+def _list(connection: Connection, round_: Round, _rng: Random, query: str) -> Operation:
     query = f"{query}&recurse" if query else "?recurse"
     answer = connection.send("GET", f"/v1/kv/{round_.prefix}{query}")
     return Operation(f"GET {query}", answer, saw=_found(answer, KEYS))
 
 
-def _get_together(connection: Connection, round_: Round, dice: Random, query: str) -> Operation:
-    keys = dice.sample(KEYS, 3)
+def _get_together(connection: Connection, round_: Round, rng: Random, query: str) -> Operation:
+    keys = rng.sample(KEYS, 3)
     body = _transaction(round_, [("get-tree", key, "", 0) for key in keys])
     answer = connection.send("PUT", f"/v1/txn{query}", body, only_reads=True)
     saw = _results(answer, keys) if _answered(answer, 200) else {}
     return Operation(f"transaction{query} (get {', '.join(keys)})", answer, saw=saw)
 
 
-def _write(connection: Connection, round_: Round, dice: Random) -> Operation:
+def _write(connection: Connection, round_: Round, rng: Random) -> Operation:
     """Send a random type of write with a unique value."""
     requests = (_put, _cas, _delete, _delete_prefix, _write_together, _invalid)
-    request = dice.choices(requests, (7, 4, 2, 1, 6, 1))[0]
-    write = request(connection, round_, dice, f"{dice.getrandbits(48):012x}")
+    request = rng.choices(requests, (7, 4, 2, 1, 6, 1))[0]
+    write = request(connection, round_, rng, f"{rng.getrandbits(48):012x}")
     write.refused |= write.answer.outcome is Outcome.REJECTED
     if request is not _invalid and write.answer.outcome is Outcome.ANSWERED:
         write.index = int(write.answer.headers["x-kvorum-index"])
     return write
 
 
-def _put(connection: Connection, round_: Round, dice: Random, value: str) -> Operation:
-    key = dice.choice(KEYS)
+def _put(connection: Connection, round_: Round, rng: Random, value: str) -> Operation:
+    key = rng.choice(KEYS)
     answer = connection.send("PUT", f"/v1/kv/{round_.prefix}{key}", value.encode())
     return Operation(f"PUT {key} = {value}", answer, {key: value}, refused=_is_false(answer))
 
 
-def _cas(connection: Connection, round_: Round, dice: Random, value: str) -> Operation:
-    key = dice.choice(KEYS)
+def _cas(connection: Connection, round_: Round, rng: Random, value: str) -> Operation:
+    key = rng.choice(KEYS)
     index = round_.versions[key]
-    headers = {"If-Match": f'"{index}"'} if index and dice.random() < 0.5 else {}
+    headers = {"If-Match": f'"{index}"'} if index and rng.random() < 0.5 else {}
     target = key if headers else f"{key}?cas={index}"
     answer = connection.send("PUT", f"/v1/kv/{round_.prefix}{target}", value.encode(), headers)
     request = f"PUT {target} = {value}" + f" with If-Match: {index}" * bool(headers)
@@ -185,29 +185,29 @@ def _cas(connection: Connection, round_: Round, dice: Random, value: str) -> Ope
     return Operation(request, answer, {key: value}, {key: index}, refused=refused)
 
 
-def _delete(connection: Connection, round_: Round, dice: Random, _value: str) -> Operation:
-    key = dice.choice(DELETED)
+def _delete(connection: Connection, round_: Round, rng: Random, _value: str) -> Operation:
+    key = rng.choice(DELETED)
     answer = connection.send("DELETE", f"/v1/kv/{round_.prefix}{key}")
     return Operation(f"DELETE {key}", answer, {key: ""}, refused=_is_false(answer))
 
 
-def _delete_prefix(connection: Connection, round_: Round, _dice: Random, _value: str) -> Operation:
+def _delete_prefix(connection: Connection, round_: Round, _rng: Random, _value: str) -> Operation:
     target = f"{DELETED_PREFIX}?recurse"
     answer = connection.send("DELETE", f"/v1/kv/{round_.prefix}{target}")
     writes = dict.fromkeys(DELETED, "")
     return Operation(f"DELETE {target}", answer, writes, refused=_is_false(answer))
 
 
-def _write_together(connection: Connection, round_: Round, dice: Random, value: str) -> Operation:
+def _write_together(connection: Connection, round_: Round, rng: Random, value: str) -> Operation:
     """Write two keys. The condition comes last, so that its failure must undo the first write."""
-    first, second, other = dice.sample(KEYS, 3)
-    writes = {first: "" if first in DELETED and dice.random() < 0.2 else value, second: value}
-    expects = {second: round_.versions[second]} if dice.random() < 0.7 else {}
+    first, second, other = rng.sample(KEYS, 3)
+    writes = {first: "" if first in DELETED and rng.random() < 0.2 else value, second: value}
+    expects = {second: round_.versions[second]} if rng.random() < 0.7 else {}
     steps = [
         ("set" if writes[first] else "delete", first, writes[first], 0),
         ("cas" if expects else "set", second, value, expects.get(second, 0)),
     ]
-    reads = [("get-tree", other, "", 0)] if dice.random() < 0.5 else []
+    reads = [("get-tree", other, "", 0)] if rng.random() < 0.5 else []
     answer = connection.send("PUT", "/v1/txn", _transaction(round_, reads + steps))
     text = ", ".join(
         f"{verb} {key}" + f" = {new}" * bool(new) + f" if its index is {index}" * (verb == "cas")
@@ -220,9 +220,9 @@ def _write_together(connection: Connection, round_: Round, dice: Random, value: 
     return write
 
 
-def _invalid(connection: Connection, round_: Round, dice: Random, value: str) -> Operation:
-    key = dice.choice(KEYS)
-    target = key + dice.choice(("?cas=0&release=x", "?cas=0&acquire=x"))
+def _invalid(connection: Connection, round_: Round, rng: Random, value: str) -> Operation:
+    key = rng.choice(KEYS)
+    target = key + rng.choice(("?cas=0&release=x", "?cas=0&acquire=x"))
     answer = connection.send("PUT", f"/v1/kv/{round_.prefix}{target}", value.encode())
     _answered(answer, 400)
     return Operation(f"PUT {target} = {value}", answer, {key: value}, refused=True)

@@ -95,14 +95,14 @@ class Locks:
     def _compete(self, name: str) -> None:
         """Acquire ``client.lock`` repeatedly, connecting to the nodes through relays."""
         run = self.run
-        dice = self.run.random(name)
+        rng = self.run.random(name)
         with ExitStack() as stack:
             relays = [stack.enter_context(Relay(url)) for url in run.urls.values()]
-            addresses = [relay.address for relay in dice.sample(relays, len(relays))]
+            addresses = [relay.address for relay in rng.sample(relays, len(relays))]
             client = stack.enter_context(Client(addresses, retry_seconds=1, environ={}))
-            while not run.ended.wait(dice.uniform(0.1, 1)):
+            while not run.ended.wait(rng.uniform(0.1, 1)):
                 try:
-                    self._hold(client, name, relays if dice.random() < CUT_SHARE else [])
+                    self._hold(client, name, relays if rng.random() < CUT_SHARE else [])
                 except LockLost:
                     continue  # expected after a disconnection
                 except ClientError as error:
@@ -135,13 +135,13 @@ class Contender:
         self._locks = locks
         self._run = locks.run
         self._connection = locks.run.connect(name)
-        self._dice = locks.run.random(name)
+        self._rng = locks.run.random(name)
 
     def work(self) -> None:
         """Create and use sessions until the run ends."""
         while not self._run.ended.is_set():
-            behavior = self._dice.choice(("release", "delete"))
-            delay = self._dice.choice((0, 1, 3))
+            behavior = self._rng.choice(("release", "delete"))
+            delay = self._rng.choice((0, 1, 3))
             terms = {"TTL": f"{TTL_SECONDS}s", "Behavior": behavior, "LockDelay": f"{delay}s"}
             body = json.dumps({"Name": PREFIX, **terms}).encode()
             if answer := self._write("/v1/session/create", body):
@@ -151,12 +151,12 @@ class Contender:
 
     def _use(self, session: Session) -> None:
         """Acquire and release locks until the session ends or is abandoned."""
-        renew_after = self._dice.uniform(0.2, 0.8) * TTL_SECONDS
+        renew_after = self._rng.uniform(0.2, 0.8) * TTL_SECONDS
         while self._pause():
             if self._run.now() > session.renewed.called + renew_after and not self._renew(session):
                 return
-            key = self._dice.choice(KEYS)
-            fate = self._dice.random()
+            key = self._rng.choice(KEYS)
+            fate = self._rng.random()
             if not (attempt := self._acquire(session, key)):
                 return
             if not attempt.won:
@@ -230,4 +230,4 @@ class Contender:
         return None
 
     def _pause(self) -> bool:
-        return not self._run.ended.wait(self._dice.uniform(0.2, 1.8))
+        return not self._run.ended.wait(self._rng.uniform(0.2, 1.8))

@@ -95,17 +95,17 @@ class Logins:
     def _keep_logging_in(self, name: str, jwt: str) -> None:
         run = self._run
         connection = run.connect(name)
-        dice = run.random(name)
+        rng = run.random(name)
         expiring: list[Login] = []
         for _ in run.paced(LOGINS_PER_SECOND):
             if login := self._log_in(connection, jwt):
                 self._expect_access(connection, login)
-                if dice.random() < LOGOUT_SHARE:
+                if rng.random() < LOGOUT_SHARE:
                     self._log_out(connection, login)
                 elif login.is_on_time:
                     expiring.append(login)
             if expiring:
-                self._expect_access(connection, dice.choice(expiring), dice.choice(list(run.urls)))
+                self._expect_access(connection, rng.choice(expiring), rng.choice(list(run.urls)))
             while expiring and _has_expired(expiring[0], run.now()):
                 self._expect_expiry(connection, expiring.pop(0))
 

@@ -66,7 +66,7 @@ class Protection(RolloutSeries):
 
     def _tick(self) -> None:
         method, path, body = next(self._writes)
-        headers = self._dice.choice([None, {"Idempotency-Key": str(uuid4())}])
+        headers = self._rng.choice([None, {"Idempotency-Key": str(uuid4())}])
         answer = self._writer.send(method, path, body, headers)
         if answer.status == HTTPStatus.OK:
             step = answer.step(f"{method} {path} was acknowledged")
@@ -85,7 +85,7 @@ class Protection(RolloutSeries):
 
     def _should_withdraw(self, rollout: Rollout, kind: Kind) -> bool:
         if kind is Kind.UNDECIDED:  # it would be overdue only after two minutes
-            return "which last reported" in rollout["Waiting"] and self._dice.random() < 0.2
+            return "which last reported" in rollout["Waiting"] and self._rng.random() < 0.2
         return super()._should_withdraw(rollout, kind)
 
     def _judge_outcome(self, rollout: Rollout, kind: Kind, start: Step) -> None:

@@ -63,7 +63,7 @@ class RolloutSeries(ABC):
         self._name = self.PREFIX.split("/")[1]
         self._stack = ExitStack()
         self._connection = run.connect(f"{self._name}-operator")
-        self._dice = run.random(self._name)
+        self._rng = run.random(self._name)
         self._kinds: dict[int, Kind] = {}
         self._starts: dict[int, Answer] = {}
         self._seen_by: dict[int, set[str]] = defaultdict(set)
@@ -185,7 +185,7 @@ class RolloutSeries(ABC):
 
     def _should_withdraw(self, rollout: Rollout, kind: Kind) -> bool:
         if kind is Kind.ABORTED:
-            return self._dice.random() < 0.5
+            return self._rng.random() < 0.5
         return kind is Kind.REGRETTED and rollout["State"] == "confirming"
 
     def _judge(self, ended: list[Rollout], history: Answer, keys: Answer) -> None:

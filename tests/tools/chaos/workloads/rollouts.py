@@ -21,8 +21,8 @@ class Rollouts(RolloutSeries):
         self._stack.enter_context(self._fleet).start()
 
     def _tick(self) -> None:
-        if not self._run.ended.is_set() and self._dice.random() < TICK_SECONDS / RESTART_SECONDS:
-            name = self._dice.choice(list(self._fleet.instances))
+        if not self._run.ended.is_set() and self._rng.random() < TICK_SECONDS / RESTART_SECONDS:
+            name = self._rng.choice(list(self._fleet.instances))
             self._seen_by[self._fleet.restart(name).number].add(name)
 
     def _without(self, number: int) -> list[str]:

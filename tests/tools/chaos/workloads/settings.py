@@ -70,10 +70,10 @@ class Settings:
 
     def _write(self) -> None:
         """Retry each change until it completes, so that it can't overwrite a later one."""
-        dice = self._run.random("settings")
+        rng = self._run.random("settings")
         for _ in self._run.paced(CHANGES_PER_SECOND):
             if self._number in self._writes:
-                self._prepare(is_valid=dice.random() > INVALID_SHARE)
+                self._prepare(is_valid=rng.random() > INVALID_SHARE)
             if (answer := self._connection.send(*self._request)).outcome is Outcome.ANSWERED:
                 self._note(answer)
 

@@ -94,7 +94,7 @@ class Sidecars(RolloutSeries):
             super()._start(kind)
 
     def _should_withdraw(self, rollout: Rollout, kind: Kind) -> bool:
-        is_applied = "to apply" not in rollout["Waiting"] or self._dice.random() < 0.1
+        is_applied = "to apply" not in rollout["Waiting"] or self._rng.random() < 0.1
         return is_applied and super()._should_withdraw(rollout, kind)
 
     def _judge_outcome(self, rollout: Rollout, kind: Kind, start: Step) -> None:

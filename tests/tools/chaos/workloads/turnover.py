@@ -45,10 +45,10 @@ class Turnover(RolloutSeries):
             baking = [
                 name for name, instance in instances.items() if self._is_unbaked(instance.current)
             ]
-            name = self._dice.choice(baking or list(instances))
+            name = self._rng.choice(baking or list(instances))
             self._left.add(name)  # before the cluster can know it
             self._fleet.leave(name)
-            self._leave_at = self._run.now() + self._dice.uniform(*LEAVE_SECONDS)
+            self._leave_at = self._run.now() + self._rng.uniform(*LEAVE_SECONDS)
 
     def _without(self, number: int) -> list[str]:
         return self._fleet.without(number)
@@ -72,7 +72,7 @@ class Turnover(RolloutSeries):
         if kind is Kind.ABORTED:
             is_replaced = len(self._seen_by[int(rollout["Purpose"])]) > 1
             is_enough = is_replaced or (self._run.ended.is_set() and self._evidence[REPLACED])
-            return self._dice.random() < (0.3 if is_enough else 0.01)
+            return self._rng.random() < (0.3 if is_enough else 0.01)
         # If a fault drops the shutdown report, it looks like a crash and stalls us for minutes.
         return "to recover" in rollout["Waiting"]
 

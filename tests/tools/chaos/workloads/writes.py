@@ -85,11 +85,11 @@ class Writes:
     def _write(self, name: str, *, is_plain: bool) -> None:
         """Send random writes, retrying those with an idempotency key until acknowledged."""
         connection = self._run.connect(name)
-        dice = self._run.random(f"{name} writes")
+        rng = self._run.random(f"{name} writes")
         timeout = PLAIN_TIMEOUT_SECONDS if is_plain else REPEAT_AFTER_SECONDS
         for number in self._run.paced(WRITES_PER_SECOND / WRITERS):
             reason = f"{name}-{number}"
-            target, body = _choose(dice, reason)
+            target, body = _choose(rng, reason)
             write = Write(name, reason, _keys(target), body and _short(body))
             self._ledger.writes[reason] = write
             headers = {"X-Change-Author": name, "X-Change-Reason": reason}
@@ -101,8 +101,8 @@ class Writes:
             outcomes = {self._attempt(write, text, send())}
             while not (is_plain or write.at or self._run.ended.is_set()):
                 outcomes.add(self._attempt(write, text, send()))
-            if not is_plain and dice.random() < LOST_ANSWERS:
-                other = dice.choice(list(self._run.urls))
+            if not is_plain and rng.random() < LOST_ANSWERS:
+                other = rng.choice(list(self._run.urls))
                 outcomes.add(self._attempt(write, text, send(node=other)))
             if outcomes == {Outcome.REJECTED}:
                 write.outcome = Outcome.REJECTED
@@ -126,12 +126,12 @@ class Writes:
 
     def _follow(self, name: str, prefix: str, position: int) -> None:
         """Watch for changes, switching nodes periodically and after errors or timeouts."""
-        dice = self._run.random(name)
+        rng = self._run.random(name)
         before: list[Step] = []
         while not self._run.ended.wait(BACK_OFF_SECONDS):
-            node = dice.choice(list(self._run.urls))
+            node = rng.choice(list(self._run.urls))
             opened = self._run.now()
-            leave = opened + dice.uniform(*STREAM_SECONDS)
+            leave = opened + rng.uniform(*STREAM_SECONDS)
             text = f"the watch that resumed after {position} got"
             for kind, at, data in self._events(name, node, prefix, position):
                 now = self._run.now()
@@ -257,15 +257,15 @@ class Writes:
         )
 
 
-def _choose(dice: random.Random, reason: str) -> tuple[str, bytes | None]:
+def _choose(rng: random.Random, reason: str) -> tuple[str, bytes | None]:
     """Choose a key or prefix and a unique value, or None for a delete."""
-    key = dice.choice(KEYS)
-    if dice.random() < DELETED_FOLDERS:
+    key = rng.choice(KEYS)
+    if rng.random() < DELETED_FOLDERS:
         return key[: key.rindex("/") + 1], None
-    if dice.random() < DELETED_KEYS:
+    if rng.random() < DELETED_KEYS:
         return key, None
-    padding = dice.randint(*LARGE_BYTES) if dice.random() < LARGE_VALUES else 0
-    return key, reason.encode() + dice.randbytes(padding)
+    padding = rng.randint(*LARGE_BYTES) if rng.random() < LARGE_VALUES else 0
+    return key, reason.encode() + rng.randbytes(padding)
 
 
 def _keys(target: str) -> tuple[str, ...]:
