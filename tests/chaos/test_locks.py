@@ -4,8 +4,8 @@ import pytest
 
 from tests.tools.chaos.record import Step
 from tests.tools.chaos.workloads.lock_rules import (
+    AssumedHold,
     Attempt,
-    Belief,
     Session,
     judge_attempt,
     judge_beliefs,
@@ -52,4 +52,7 @@ def test_an_acquisition_that_conflicts_with_the_previous_holder_is_a_violation(
 def test_overlapping_lock_holders_or_non_rising_fencing_tokens_are_violations(
     token: int, second: float, violations: int
 ) -> None:
-    assert len(list(judge_beliefs([Belief(7, at(1)), Belief(token, at(second))]))) == violations
+    assert (
+        len(list(judge_beliefs([AssumedHold(7, at(1)), AssumedHold(token, at(second))])))
+        == violations
+    )

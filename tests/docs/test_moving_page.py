@@ -81,7 +81,7 @@ class Guide:
         return done.stderr + done.stdout
 
 
-class Company(NamedTuple):
+class Deployment(NamedTuple):
     """Both stores (using a management token) and the proxy (using the application token)."""
 
     guide: Guide
@@ -92,7 +92,7 @@ class Company(NamedTuple):
 
 
 @pytest.fixture
-def company(tmp_path: Path) -> Iterator[Company]:
+def company(tmp_path: Path) -> Iterator[Deployment]:
     """Start a populated Consul behind the guide's proxy, and an empty kvorum."""
     with ExitStack() as stack:
         server = ConsulServer(find_consul(), tmp_path, EU1)
@@ -120,7 +120,7 @@ def company(tmp_path: Path) -> Iterator[Company]:
         for api in (consul, kvorum, proxy):
             stack.enter_context(api.session)
         wait_until(lambda: len(proxy.call("GET", "catalog/services")) == 32, "services are listed")
-        yield Company(guide, consul, kvorum, proxy, Clients(url, token))
+        yield Deployment(guide, consul, kvorum, proxy, Clients(url, token))
 
 
 def fill(consul: Api, management: str) -> str:
@@ -146,7 +146,7 @@ def other_records(consul: Api) -> list[Any]:
     return [consul.call("GET", path) for path in [*paths.split(), "acl/policies"]]
 
 
-def move(company: Company, old: Api, new: Api, name: str) -> None:
+def move(company: Deployment, old: Api, new: Api, name: str) -> None:
     """Change and delete keys, follow steps 1 to 4, and check that all changes have arrived."""
     guide, _, _, proxy, clients = company
     binary = bytes(range(256)) + name.encode()
@@ -186,7 +186,7 @@ def move(company: Company, old: Api, new: Api, name: str) -> None:
     assert f"shop/txn-{name}" in guide.follow("Check for writes to the old store", code=1)
 
 
-def publish(company: Company, value: str) -> None:
+def publish(company: Deployment, value: str) -> None:
     """Write the watched keys, and wait until all watchers have the value."""
     for folder in FOLDERS:
         company.proxy.call("PUT", f"kv/{folder}/pool", data=value)
@@ -198,14 +198,14 @@ def index_of_pool(store: Api) -> int:
     return int(store.call("GET", "kv/shop/pool")[0]["ModifyIndex"])
 
 
-def test_export_and_import_copies_every_key(company: Company) -> None:
+def test_export_and_import_copies_every_key(company: Deployment) -> None:
     company.guide.type("CONSUL_HTTP_TOKEN=$(cat consul.token)")
     assert company.guide.follow("Export and import the keys").endswith("equal\n")
     assert company.kvorum.send("GET", "kv/shop/pool?raw").text == "8"
 
 
 @pytest.mark.parametrize("way", ["All at once", "One application at a time"])
-def test_a_company_moves_in_and_back_and_loses_nothing(company: Company, way: str) -> None:
+def test_a_company_moves_in_and_back_and_loses_nothing(company: Deployment, way: str) -> None:
     """No read fails, no acknowledged write is lost, and the lock never has two holders.
 
     Watchers handle the index going backward, and Consul's other records are preserved.

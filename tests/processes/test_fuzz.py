@@ -16,8 +16,8 @@ from service.domain.codec import decode, stamp
 from service.domain.commands import Command
 from service.errors import CommandInvalid, CommandUnknown
 from tests.tools.fuzz import commands, peers
-from tests.tools.fuzz.field import Field
-from tests.tools.fuzz.growth import BYTES_MAX, Look, grown
+from tests.tools.fuzz.field import FuzzCluster
+from tests.tools.fuzz.growth import BYTES_MAX, ResourceSample, grown
 from tests.tools.fuzz.inputs import (
     CLUSTER_ID,
     HTTP,
@@ -27,10 +27,10 @@ from tests.tools.fuzz.inputs import (
     TERM,
     Facts,
     Input,
-    Kept,
+    SavedFailure,
     read,
 )
-from tests.tools.fuzz.judge import Wrong
+from tests.tools.fuzz.judge import InvariantViolation
 from tests.tools.fuzz.run import Plan, batch
 from tests.tools.fuzz.smallest import smallest
 from tests.tools.fuzz.values import FAR
@@ -93,12 +93,12 @@ def test_placeholders_in_fuzz_input_are_filled_with_real_ids_term_and_index() ->
 
 
 def test_saved_inputs_are_read_back_unchanged(tmp_path: Path) -> None:
-    kept = Kept("why\n", acl=True, inputs=batch(plan(3), 0, 200))
+    kept = SavedFailure("why\n", acl=True, inputs=batch(plan(3), 0, 200))
     kept.write(tmp_path / "kept.json")
     assert read(tmp_path / "kept.json") == kept
 
 
-class Planted:
+class FakeRunner:
     """A fake cluster runner that fails when a specific set of inputs is present."""
 
     def __init__(self, *needed: Input) -> None:
@@ -111,7 +111,7 @@ class Planted:
         pass
 
     def breaks(self, inputs: Sequence[Input]) -> bool:
-        """See :class:`tests.tools.fuzz.smallest.Trials`."""
+        """See :class:`tests.tools.fuzz.smallest.Reproducer`."""
         return all(input_ in inputs for input_ in self._needed)
 
 
@@ -122,15 +122,15 @@ def test_failing_inputs_are_minimized(places: tuple[int, ...]) -> None:
     """
     inputs = [Input(HTTP, 0, b"%d" % number) for number in range(1_000)]
     needed = [inputs[place] for place in places]
-    assert smallest(inputs[-100:], inputs, Planted(*needed)) == needed
+    assert smallest(inputs[-100:], inputs, FakeRunner(*needed)) == needed
 
 
 def test_memory_and_file_growth_is_reported() -> None:
     """Brief spikes are ignored."""
-    steady = [{"n1's agent": Look(BYTES_MAX, 20)}] * 10
+    steady = [{"n1's agent": ResourceSample(BYTES_MAX, 20)}] * 10
     assert grown(steady) == ""
-    assert grown([*steady, {"n1's agent": Look(9 * BYTES_MAX, 900)}]) == ""
-    for more in (Look(3 * BYTES_MAX, 20), Look(BYTES_MAX, 900)):
+    assert grown([*steady, {"n1's agent": ResourceSample(9 * BYTES_MAX, 900)}]) == ""
+    for more in (ResourceSample(3 * BYTES_MAX, 20), ResourceSample(BYTES_MAX, 900)):
         assert "n1's agent" in grown([*steady, {"n1's agent": more}, {"n1's agent": more}])
 
 
@@ -138,8 +138,8 @@ def test_memory_and_file_growth_is_reported() -> None:
 @pytest.mark.timeout(180)
 def test_the_fuzzer_reports_a_node_whose_agent_process_has_died() -> None:
     """Harmless inputs pass, and the failure identifies the node."""
-    with Field(acl=False) as field:
+    with FuzzCluster(acl=False) as field:
         field.take(batch(plan(4), 0, 200))
         os.kill(field.cluster.nodes[1].agent_pid(), signal.SIGKILL)
-        with pytest.raises(Wrong, match=r"n2 has lost its .*agent"):
+        with pytest.raises(InvariantViolation, match=r"n2 has lost its .*agent"):
             field.take(batch(plan(4), 1, 200))

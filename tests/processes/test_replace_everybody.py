@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(600)]
 PATIENCE_SECONDS = 60.0
 
 
-class Changing:
+class ActiveNodes:
     """Tracks the active nodes as membership changes.
 
     :param urls: the nodes that clients use. New nodes are appended, and removed nodes stay listed.
@@ -94,7 +94,7 @@ def test_replacing_every_node_under_load_loses_no_acknowledged_write(cluster: Cl
     leader = cluster.leader()
     follower, last = cluster.followers()
     with running_workloads(cluster, Keys, Writes, Equal) as run:
-        changing = Changing(cluster, run.urls)
+        changing = ActiveNodes(cluster, run.urls)
         changing.grow("n4")
         changing.replace(follower, "r1")
         changing.replace(leader, "r2")

@@ -66,11 +66,11 @@ _LATER = re.compile(rb"HTTP/1\.[2-9] (?=[1-5][0-9]{2} )")
 _MAY_STOP_EARLY = ("/lazy", "/part")
 
 
-class Wrong(Exception):
+class CaseFailed(Exception):
     """Raised when a fuzz case fails."""
 
 
-class Noted(logging.Handler):
+class LogCapture(logging.Handler):
     """A log handler that captures the server's messages for one connection.
 
     :ivar refused: the response to a rejected request, and the reason.
@@ -110,7 +110,7 @@ class Noted(logging.Handler):
             self.refused = error_response(status, str(why)), str(why)
 
 
-class Served(NamedTuple):
+class ServerResult(NamedTuple):
     """One server's result for a case. ``connections`` has each request's Connection header."""
 
     answered: bytes
@@ -118,26 +118,26 @@ class Served(NamedTuple):
     connections: list[str]
 
 
-def check(case: Case, noted: Noted) -> str:
+def check(case: Case, noted: LogCapture) -> str:
     """Run a case against both servers.
 
     :returns: the name of a known difference, or an empty string if the results match.
-    :raises Wrong: on an error or unexpected difference.
+    :raises CaseFailed: on an error or unexpected difference.
     """
     ours = CachingApplication()
     theirs = Application()
     try:
         answered, stock = serve(case, KvorumServer(ours), GunicornServer(theirs), noted)
     except (Exception, gevent.Timeout) as error:
-        raise Wrong("".join(traceback.format_exception(error))) from error
+        raise CaseFailed("".join(traceback.format_exception(error))) from error
     if noted.failed or b"HTTP/1.1 500 " in answered:
-        raise Wrong(f"the server failed: {answered!r}\n{noted.failed}")
-    own = Served(answered, ours.seen, ours.connections)
-    other = Served(stock, theirs.seen, theirs.connections)
+        raise CaseFailed(f"the server failed: {answered!r}\n{noted.failed}")
+    own = ServerResult(answered, ours.seen, ours.connections)
+    other = ServerResult(stock, theirs.seen, theirs.connections)
     if own == other:
         return ""
     if not (case.mutated or case.breaks):
-        raise Wrong(f"differs from gunicorn: {told(own, other)}")
+        raise CaseFailed(f"differs from gunicorn: {told(own, other)}")
     spoken = other._replace(answered=_LATER.sub(b"HTTP/1.1 ", other.answered))
     if own == spoken:
         return "gunicorn speaks HTTP/1.2 and later, too"
@@ -145,7 +145,7 @@ def check(case: Case, noted: Noted) -> str:
 
 
 def serve(
-    case: Case, own: KvorumServer, stock: GunicornServer, noted: Noted
+    case: Case, own: KvorumServer, stock: GunicornServer, noted: LogCapture
 ) -> tuple[bytes, bytes]:
     """Return both servers' results for a case."""
     noted.clear()
@@ -156,7 +156,9 @@ def serve(
     ), exchange_in_memory(stock, FakeSocket([case.data]))
 
 
-def compare(own: Served, other: Served, refused: tuple[bytes, str] | None, *, breaks: bool) -> str:
+def compare(
+    own: ServerResult, other: ServerResult, refused: tuple[bytes, str] | None, *, breaks: bool
+) -> str:
     """Classify a difference between the two servers for :func:`check`.
 
     :param refused: kvorum's response to a rejected request, and the reason.
@@ -165,15 +167,17 @@ def compare(own: Served, other: Served, refused: tuple[bytes, str] | None, *, br
     if differs_in_keeping(own, other):
         return "a list in Connection"
     if not is_within(own.seen, other.seen):
-        raise Wrong(f"a request that gunicorn does not see: {told(own, other)}")
+        raise CaseFailed(f"a request that gunicorn does not see: {told(own, other)}")
     last, why = refused or (b"", "without a word")
     served = own.answered.removesuffix(last)
     if not own.answered.endswith(last) or not other.answered.startswith(served):
-        raise Wrong(f"response differs from gunicorn's: {told(own, other)}")
+        raise CaseFailed(f"response differs from gunicorn's: {told(own, other)}")
     more = other.seen[len(own.seen) :]
     name = name_of_end(more, other.answered[len(served) :], why) if refused or not more else ""
     if not name and (refused or not breaks or len(more) > 1):
-        raise Wrong(f"connection closed differently than with gunicorn ({why}): {told(own, other)}")
+        raise CaseFailed(
+            f"connection closed differently than with gunicorn ({why}): {told(own, other)}"
+        )
     return name or "an incomplete request"
 
 
@@ -193,7 +197,7 @@ def name_of_end(more: list[RecordedRequest], rest: bytes, why: str) -> str:
     return next((name for words, name in NAMED.items() if words in why), "")
 
 
-def differs_in_keeping(own: Served, other: Served) -> bool:
+def differs_in_keeping(own: ServerResult, other: ServerResult) -> bool:
     """Return whether the servers only differ in handling a multi-valued Connection header.
 
     gunicorn ignores such headers, so one server may close the connection earlier. Everything up to
@@ -215,7 +219,7 @@ def closing(answered: bytes) -> bytes:
     return answered.replace(b"\nConnection: keep-alive\r", b"\nConnection: close\r")
 
 
-def told(own: Served, other: Served) -> str:
+def told(own: ServerResult, other: ServerResult) -> str:
     """Format both results, starting just before the first difference."""
     at = next(
         (
@@ -245,7 +249,7 @@ def is_within(ours: Sequence[RecordedRequest], theirs: Sequence[RecordedRequest]
     )
 
 
-class Done(NamedTuple):
+class FuzzStats(NamedTuple):
     """Statistics from one fuzzing process.
 
     :ivar by_sockets: the number of requests sent over real sockets.
@@ -264,16 +268,18 @@ class Done(NamedTuple):
     wrong: str
 
 
-def run(first: int, step: int, requests: int, *, speaks: bool = True) -> Done:
+def run(first: int, step: int, requests: int, *, speaks: bool = True) -> FuzzStats:
     """Call :func:`run_noting` with the server's log captured."""
     try:
-        with Noted() as noted:
+        with LogCapture() as noted:
             return run_noting(noted, first, step, requests, speaks=speaks)
     finally:
         faulthandler.cancel_dump_traceback_later()
 
 
-def run_noting(noted: Noted, first: int, step: int, requests: int, *, speaks: bool) -> Done:
+def run_noting(
+    noted: LogCapture, first: int, step: int, requests: int, *, speaks: bool
+) -> FuzzStats:
     """Run cases until this process has sent the given number of requests.
 
     :param first: the first seed.
@@ -295,7 +301,7 @@ def run_noting(noted: Noted, first: int, step: int, requests: int, *, speaks: bo
         try:
             if difference := check(case, noted):
                 differences[difference] += 1
-        except Wrong as problem:
+        except CaseFailed as problem:
             wrong = (
                 f"{problem}\nsent: {case.pieces!r}\nagain: python -m tests.tools fuzz-http"
                 f" --requests 1 --seed {seed}"
@@ -310,7 +316,7 @@ def run_noting(noted: Noted, first: int, step: int, requests: int, *, speaks: bo
         if sent >= requests * (len(looks) + 1) / SAMPLE_COUNT:
             looks.append(sample_resources(sent))
     wrong = wrong or describe_leaks(looks)
-    return Done(sent, cases, malformed, by_sockets, cut, hindered, looks, differences, wrong)
+    return FuzzStats(sent, cases, malformed, by_sockets, cut, hindered, looks, differences, wrong)
 
 
 def main() -> int:
@@ -334,7 +340,7 @@ def main() -> int:
     return 1 if any(part.wrong for part in parts) else 0
 
 
-def report(parts: Sequence[Done], seed: int, seconds: float) -> None:
+def report(parts: Sequence[FuzzStats], seed: int, seconds: float) -> None:
     """Print the statistics and any failures."""
     requests, cases, malformed, by_sockets, cut, hindered = (
         sum(part[field] for part in parts) for field in range(6)

@@ -23,19 +23,19 @@ from tests.support.proposals import untraced_proposals
 Outcome = tuple[bytes, ...] | RaftError
 
 
-class Foreseeing(Servers):
+class PredictingServers(Servers):
     """Servers that predict the result of every command that doesn't start with ``?``.
 
     Predicted results differ from the state machine's, so tests can tell them apart.
 
     :ivar asked: each server's prediction calls, as the leader's term and the entry.
-    :ivar astray: any violations observed.
+    :ivar violations: any violations observed.
     """
 
     def __init__(self, names: str) -> None:
         super().__init__(names)
         self.asked: dict[str, list[tuple[int, Entry]]] = {name: [] for name in names}
-        self.astray: list[str] = []
+        self.violations: list[str] = []
 
     async def start(self, name: str) -> RaftServer:
         """Start a server with an empty state machine."""
@@ -55,7 +55,7 @@ class Foreseeing(Servers):
 
     def _predict(self, name: str, committed: Sequence[Entry]) -> list[bytes | None]:
         if not self.running[name].leads:
-            self.astray.append(f"{name} does not lead and is asked about {committed}")
+            self.violations.append(f"{name} does not lead and is asked about {committed}")
         self.asked[name] += [(self.running[name].driver.node.term, entry) for entry in committed]
         return [
             (
@@ -74,7 +74,7 @@ class Foreseeing(Servers):
         last = min(commit, node.state.log.durable)
         # A leader doesn't predict results for entries that it already applied as a follower.
         if last > known and node.state.log.term_at(last) == node.term:
-            self.astray.append(f"{name} tells of index {commit} and was asked up to {known}")
+            self.violations.append(f"{name} tells of index {commit} and was asked up to {known}")
 
 
 async def ask(servers: Servers, name: str, *commands: bytes) -> list[bytes]:
@@ -83,7 +83,7 @@ async def ask(servers: Servers, name: str, *commands: bytes) -> list[bytes]:
 
 
 async def test_a_predictable_result_is_returned_before_the_command_is_applied() -> None:
-    async with Foreseeing("abc") as servers:
+    async with PredictingServers("abc") as servers:
         leader = await servers.wait_for_leader()
         await servers[leader].barrier()
         servers.machines[leader].apply_gate.shut()
@@ -97,7 +97,7 @@ async def test_a_predictable_result_is_returned_before_the_command_is_applied() 
 
 
 async def test_a_result_that_depends_on_the_state_waits_for_the_state_machine() -> None:
-    async with Foreseeing("abc") as servers:
+    async with PredictingServers("abc") as servers:
         leader = await servers.wait_for_leader()
         follower = next(name for name in "abc" if name != leader)
         first = await servers[leader].barrier() + 1
@@ -130,7 +130,7 @@ async def test_a_result_that_depends_on_the_state_waits_for_the_state_machine() 
 
 
 async def test_a_read_barrier_waits_until_commands_with_predicted_results_are_applied() -> None:
-    async with Foreseeing("abc") as servers:
+    async with PredictingServers("abc") as servers:
         leader = await servers.wait_for_leader()
         await servers[leader].barrier()
         servers.machines[leader].apply_gate.shut()
@@ -155,7 +155,7 @@ async def test_queued_entries_are_applied_at_once_for_a_read_a_result_or_an_elec
     """The batching delay never expires in this test, so the timer can't be what applies the
     entry.
     """
-    async with Foreseeing("abc") as servers:
+    async with PredictingServers("abc") as servers:
         leader = await servers.wait_for_leader()
         other = next(name for name in "abc" if name != leader)
         for name in "abc":
@@ -184,7 +184,7 @@ async def test_queued_entries_are_applied_at_once_for_a_read_a_result_or_an_elec
 
 
 async def test_only_the_leader_predicts_results_and_only_once_per_committed_entry() -> None:
-    async with Foreseeing("abc") as servers:
+    async with PredictingServers("abc") as servers:
         for number in range(6):
             leader = await servers.wait_for_leader()
             await asyncio.gather(
@@ -205,11 +205,11 @@ async def test_only_the_leader_predicts_results_and_only_once_per_committed_entr
         for asked_ever in servers.asked.values():
             indexes = [entry.index for _, entry in asked_ever]
             assert indexes == sorted(set(indexes))
-        assert servers.astray == []
+        assert servers.violations == []
 
 
 async def test_a_command_acknowledged_before_being_applied_survives_a_leader_change() -> None:
-    async with Foreseeing("abc") as servers:
+    async with PredictingServers("abc") as servers:
         first = await servers.wait_for_leader()
         await servers[first].barrier()
         servers.machines[first].apply_gate.shut()
@@ -225,7 +225,7 @@ async def test_a_command_acknowledged_before_being_applied_survives_a_leader_cha
         servers.network.heal()
         servers.open_gates()
         await servers.applied([b"x", b"y"])
-        assert servers.astray == []
+        assert servers.violations == []
 
 
 def test_result_prediction_pauses_while_the_state_machine_is_far_behind(

@@ -14,7 +14,7 @@ from raft.transport.memory import MemoryTransport
 FAR_TOO_LONG = 10_000.0
 
 
-class Refusing:
+class FailingTransfers:
     """A stub that makes snapshot transfers fail, as if the receiver's disk were full.
 
     :ivar tried: the number of attempts.
@@ -57,7 +57,7 @@ async def test_the_leader_backs_off_after_two_failed_snapshot_transfers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(snapshotter, "backoff_seconds", lambda _failures: FAR_TOO_LONG)
-    refusing = Refusing(monkeypatch)
+    refusing = FailingTransfers(monkeypatch)
     async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
         leader, late = await behind(servers, [])
         await servers.start(late)
@@ -73,7 +73,7 @@ async def test_a_follower_catches_up_after_several_failed_snapshot_transfers(
     monkeypatch.setattr(
         snapshotter, "backoff_seconds", lambda failures: waited.append(failures) or 0.0
     )
-    refusing = Refusing(monkeypatch)
+    refusing = FailingTransfers(monkeypatch)
     async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
         commands: list[bytes] = []
         leader, late = await behind(servers, commands)

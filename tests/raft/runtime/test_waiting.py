@@ -28,7 +28,7 @@ from raft.testing.scripts.cluster import entries
 from tests.support.proposals import untraced_proposals
 
 
-class Told:
+class OutcomeRecorder:
     """A callback that records a caller's outcome and fails if it's called twice."""
 
     def __init__(self) -> None:
@@ -44,7 +44,7 @@ class Told:
         return type(self.outcomes[0])
 
 
-def batch(context: int, told: Told, deadline: float = 10.0, count: int = 1) -> Batch:
+def batch(context: int, told: OutcomeRecorder, deadline: float = 10.0, count: int = 1) -> Batch:
     return Batch(context, [b"x"] * count, told, deadline, 0.0)
 
 
@@ -54,7 +54,13 @@ def applied(found: tuple[Entry, ...]) -> Applied:
 
 
 def in_log(
-    proposals: Proposals, context: int, first: int, *, told: Told, term: int = 1, count: int = 1
+    proposals: Proposals,
+    context: int,
+    first: int,
+    *,
+    told: OutcomeRecorder,
+    term: int = 1,
+    count: int = 1,
 ) -> None:
     """Register a local batch that has been appended to the log."""
     proposals.submitted(batch(context, told, count=count))
@@ -72,7 +78,7 @@ def nobody_leads(_name: int) -> None:
 
 def test_a_batch_completes_when_its_last_entry_is_applied() -> None:
     proposals = untraced_proposals()
-    told = Told()
+    told = OutcomeRecorder()
     in_log(proposals, 1, 2, told=told, count=3)
     proposals.applied(applied(entries(1, 1, first=1)))
     assert told.outcomes == []
@@ -83,8 +89,8 @@ def test_a_batch_completes_when_its_last_entry_is_applied() -> None:
 
 def test_a_batch_overwritten_in_another_term_has_an_unknown_outcome() -> None:
     proposals = untraced_proposals()
-    lost = Told()
-    kept = Told()
+    lost = OutcomeRecorder()
+    kept = OutcomeRecorder()
     in_log(proposals, 1, 2, told=lost)
     in_log(proposals, 2, 3, told=kept, term=2)
     proposals.applied(applied(entries(2, 2, first=2)))
@@ -94,8 +100,8 @@ def test_a_batch_overwritten_in_another_term_has_an_unknown_outcome() -> None:
 
 def test_a_batch_for_any_leader_is_only_resent_if_none_of_it_has_committed() -> None:
     proposals = untraced_proposals()
-    told = Told()
-    partial, lost = batch(1, told, count=2), batch(2, Told(), count=2)
+    told = OutcomeRecorder()
+    partial, lost = batch(1, told, count=2), batch(2, OutcomeRecorder(), count=2)
     for first, pending in ((2, partial), (4, lost)):
         pending.any_leader = True
         proposals.appended(Appended("a", pending.context, first, 2, 1), pending)
@@ -106,9 +112,9 @@ def test_a_batch_for_any_leader_is_only_resent_if_none_of_it_has_committed() -> 
 
 def test_a_proposal_has_an_unknown_outcome_if_a_snapshot_replaces_its_entries() -> None:
     proposals = untraced_proposals()
-    told = Told()
+    told = OutcomeRecorder()
     in_log(proposals, 1, 2, told=told)
-    in_log(proposals, 2, 9, told=Told())
+    in_log(proposals, 2, 9, told=OutcomeRecorder())
     proposals.applied(applied(entries(1, first=9)))
     assert told.error is LeadershipLost
 
@@ -116,8 +122,8 @@ def test_a_proposal_has_an_unknown_outcome_if_a_snapshot_replaces_its_entries() 
 def test_a_pending_proposal_fails_when_a_later_one_takes_its_log_index() -> None:
     """This happens when the entry is truncated and the node later becomes leader again."""
     proposals = untraced_proposals()
-    told = Told()
-    later = Told()
+    told = OutcomeRecorder()
+    later = OutcomeRecorder()
     in_log(proposals, 1, 5, told=told)
     in_log(proposals, 2, 4, told=later, term=3)
     assert told.error is LeadershipLost
@@ -126,7 +132,7 @@ def test_a_pending_proposal_fails_when_a_later_one_takes_its_log_index() -> None
 
 def test_the_response_to_a_forwarded_batch_reaches_its_caller() -> None:
     proposals = untraced_proposals()
-    told = {context: Told() for context in range(1, 5)}
+    told = {context: OutcomeRecorder() for context in range(1, 5)}
     for context, outcome in told.items():
         proposals.forwarded(batch(context, outcome), "b")
     assert proposals.on_response(ProposeResponse("b", "a", 1, 1, (b"r",))) is None
@@ -143,11 +149,11 @@ def test_the_response_to_a_forwarded_batch_reaches_its_caller() -> None:
 
 def test_on_timeout_unsent_proposals_fail_and_sent_ones_have_an_unknown_outcome() -> None:
     proposals = untraced_proposals()
-    held = Told()
-    sent = Told()
-    handed = Told()
-    logged = Told()
-    proposals.hold(batch(1, Told(), deadline=99))
+    held = OutcomeRecorder()
+    sent = OutcomeRecorder()
+    handed = OutcomeRecorder()
+    logged = OutcomeRecorder()
+    proposals.hold(batch(1, OutcomeRecorder(), deadline=99))
     proposals.hold(batch(2, held))
     proposals.forwarded(batch(3, sent), "b")
     proposals.submitted(batch(4, handed))
@@ -166,7 +172,7 @@ def test_on_timeout_unsent_proposals_fail_and_sent_ones_have_an_unknown_outcome(
 def test_a_proposal_refused_by_the_old_leader_is_retried_with_its_full_deadline() -> None:
     """The shorter timeout after a leader change only applies to the attempt that was in flight."""
     proposals = untraced_proposals()
-    told = Told()
+    told = OutcomeRecorder()
     proposals.forwarded(refused := batch(1, told), "b")
     proposals.on_leader_change(5.0)
     assert proposals.on_response(ProposeResponse("b", "a", 1, 1, (), retry=True)) is refused
@@ -178,8 +184,8 @@ def test_a_proposal_refused_by_the_old_leader_is_retried_with_its_full_deadline(
 
 def test_a_broken_connection_fails_only_the_batches_forwarded_over_it() -> None:
     proposals = untraced_proposals()
-    gone = Told()
-    there = Told()
+    gone = OutcomeRecorder()
+    there = OutcomeRecorder()
     proposals.forwarded(batch(1, gone), "b")
     proposals.forwarded(batch(2, there), "c")
     proposals.unreachable("b")
@@ -190,14 +196,14 @@ def test_a_broken_connection_fails_only_the_batches_forwarded_over_it() -> None:
 def test_forwarded_batches_are_limited_in_number_and_bytes() -> None:
     proposals = untraced_proposals()
     assert proposals.may_forward(500, 100)
-    proposals.forwarded(Batch(1, (), Told(), 9.0, 0.0, size=60), "b")
+    proposals.forwarded(Batch(1, (), OutcomeRecorder(), 9.0, 0.0, size=60), "b")
     assert (proposals.may_forward(40, 100), proposals.may_forward(41, 100)) == (True, False)
-    proposals.hold(Batch(2, (), Told(), 9.0, 0.0, size=7))
+    proposals.hold(Batch(2, (), OutcomeRecorder(), 9.0, 0.0, size=7))
     assert proposals.pending_bytes == 67
     proposals.on_response(ProposeResponse("b", "a", 1, 1, (b"r",)))
     assert (proposals.pending_bytes, proposals.may_forward(500, 100)) == (7, True)
     for context in range(FORWARDED_MAX):
-        proposals.forwarded(batch(context, Told()), "b")
+        proposals.forwarded(batch(context, OutcomeRecorder()), "b")
     assert not proposals.may_forward(0, 100)
     proposals.unreachable("b")
     assert proposals.may_forward(0, 100)
@@ -208,7 +214,7 @@ def test_forwarded_batches_are_limited_in_number_and_bytes() -> None:
 def test_the_timeout_of_an_unsent_batch_names_its_cause() -> None:
     for leader, error in ((None, NotLeader), ("b", DeadlinePassed)):
         proposals = untraced_proposals()
-        told = Told()
+        told = OutcomeRecorder()
         proposals.hold(batch(1, told, deadline=1.0))
         proposals.expire(1.0, leader)
         assert told.error is error
@@ -216,10 +222,10 @@ def test_the_timeout_of_an_unsent_batch_names_its_cause() -> None:
 
 def test_on_shutdown_unsent_proposals_fail_and_sent_ones_have_an_unknown_outcome() -> None:
     proposals = untraced_proposals()
-    held = Told()
-    sent = Told()
-    handed = Told()
-    logged = Told()
+    held = OutcomeRecorder()
+    sent = OutcomeRecorder()
+    handed = OutcomeRecorder()
+    logged = OutcomeRecorder()
     proposals.hold(batch(1, held))
     proposals.forwarded(batch(2, sent), "b")
     proposals.submitted(batch(3, handed))
@@ -236,8 +242,8 @@ def test_on_shutdown_unsent_proposals_fail_and_sent_ones_have_an_unknown_outcome
 
 def test_a_read_completes_once_its_read_index_is_confirmed_and_applied() -> None:
     reads = Reads(1.0)
-    now = Told()
-    later = Told()
+    now = OutcomeRecorder()
+    later = OutcomeRecorder()
     reads.add(Read(now, 10.0))
     reads.request_index(asked, 1, 0.0)
     reads.add(Read(later, 10.0))
@@ -254,7 +260,7 @@ def test_a_read_completes_once_its_read_index_is_confirmed_and_applied() -> None
 
 def test_reads_are_retried_until_their_deadline() -> None:
     reads = Reads(1.0)
-    told = Told()
+    told = OutcomeRecorder()
     reads.add(Read(told, 10.0))
     reads.request_index(asked, 1, 0.0)
     reads.on_response(ReadState(1, 0), applied=5)
@@ -274,8 +280,8 @@ def test_reads_are_retried_until_their_deadline() -> None:
 
 def test_a_read_ends_at_its_own_deadline() -> None:
     reads = Reads(10.0)
-    early = Told()
-    late = Told()
+    early = OutcomeRecorder()
+    late = OutcomeRecorder()
     reads.add(Read(early, 2.0))
     reads.add(Read(late, 50.0))
     reads.request_index(asked, 1, 0.0)
@@ -288,8 +294,8 @@ def test_a_read_ends_at_its_own_deadline() -> None:
 
 def test_a_read_whose_index_is_never_reached_is_refused() -> None:
     reads = Reads(1.0)
-    early = Told()
-    late = Told()
+    early = OutcomeRecorder()
+    late = OutcomeRecorder()
     for context, (told, deadline) in enumerate(((early, 5.0), (late, 50.0))):
         reads.add(Read(told, deadline))
         reads.request_index(asked, context, 0.0)
@@ -331,7 +337,7 @@ def test_a_retried_read_gets_a_longer_timeout_than_its_first_attempt() -> None:
     timeout.
     """
     reads = Reads(1.0)
-    told = Told()
+    told = OutcomeRecorder()
     reads.add(Read(told, deadline=10.0))
     for context, asked in ((1, 0.0), (2, 1.5)):
         reads.requeue_held()

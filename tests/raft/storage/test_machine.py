@@ -43,7 +43,7 @@ class Random(Counter):
         self.total = Random.made
 
 
-class Meddling(Counter):
+class AppliesInternalEntries(Counter):
     """A broken state machine that treats Raft's internal entries as commands."""
 
     def apply(self, entries: object, *, awaited: bool = True) -> list[bytes]:
@@ -80,7 +80,7 @@ CONTRACTS = [
 ]
 
 
-@pytest.mark.parametrize("machine", [Forgetful, Random, Meddling, Additive, Merging])
+@pytest.mark.parametrize("machine", [Forgetful, Random, AppliesInternalEntries, Additive, Merging])
 def test_the_contract_tests_fail_for_each_broken_state_machine(
     machine: Callable[[], Counter],
 ) -> None:

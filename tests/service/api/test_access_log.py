@@ -18,7 +18,7 @@ from tests.support.acl_admin import ACL_ENABLED, AclAdmin
 VALUE = "zq7hidden"
 
 
-class Audited:
+class AuditedWorker:
     """A worker with the access log on, and a token that may write ``shop/``."""
 
     def __init__(self, worker: Any, caplog: pytest.LogCaptureFixture) -> None:
@@ -40,8 +40,8 @@ class Audited:
 
 
 @pytest.fixture
-def audited(make_worker: Callable[..., Any], caplog: pytest.LogCaptureFixture) -> Audited:
-    return Audited(make_worker(**ACL_ENABLED, access_log="true"), caplog)
+def audited(make_worker: Callable[..., Any], caplog: pytest.LogCaptureFixture) -> AuditedWorker:
+    return AuditedWorker(make_worker(**ACL_ENABLED, access_log="true"), caplog)
 
 
 def from_address(address: str, request: Callable[..., Any], *arguments: Any) -> Any:
@@ -53,7 +53,7 @@ def from_address(address: str, request: Callable[..., Any], *arguments: Any) -> 
 
 
 @pytest.mark.gate
-def test_each_way_to_read_is_logged_once_in_a_period(audited: Audited) -> None:
+def test_each_way_to_read_is_logged_once_in_a_period(audited: AuditedWorker) -> None:
     plan = {"Prefix": "shop/", "Keys": [{"Key": "shop/a", "New": "MQ=="}], "DryRun": True}
     for method, uri, body, subject in [
         ("GET", f"/v1/kv/shop/a?token={audited.secret}", b"", "shop/a"),
@@ -80,7 +80,7 @@ def test_each_way_to_read_is_logged_once_in_a_period(audited: Audited) -> None:
 
 
 @pytest.mark.gate
-def test_the_cache_hides_no_reader(audited: Audited) -> None:
+def test_the_cache_hides_no_reader(audited: AuditedWorker) -> None:
     """Cache hits are logged too, once per address and period."""
     worker = audited.acl.worker
     head = b"GET /v1/kv/shop/a HTTP/1.1\r\nHost: x\r\nX-Consul-Token: " + audited.secret.encode()
@@ -102,7 +102,9 @@ def test_the_cache_hides_no_reader(audited: Audited) -> None:
         audited.log.end_period()
 
 
-def test_no_client_crowds_another_out(audited: Audited, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_client_crowds_another_out(
+    audited: AuditedWorker, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Neither other clients nor a token's own reads can suppress the logging of its denials."""
     for name in ("TOKEN_LINES_MAX", "ADDRESS_LINES_MAX", "ADDRESSES_MAX"):
         monkeypatch.setattr(access_log, name, 2)
@@ -120,7 +122,7 @@ def test_no_client_crowds_another_out(audited: Audited, monkeypatch: pytest.Monk
     assert dict(audited.lines("client", "count")) == dropped
 
 
-def test_without_the_setting_only_denials_are_logged(audited: Audited) -> None:
+def test_without_the_setting_only_denials_are_logged(audited: AuditedWorker) -> None:
     for is_on, events in ((False, ["refused"]), (True, ["login", "read"])):
         audited.acl.worker.client.on_configured(Configured({"access_log": is_on}))
         audited.log.record_login({}, "login", audited.accessor)

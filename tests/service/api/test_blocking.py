@@ -227,7 +227,7 @@ MOMENTS = (
 )
 
 
-class Landing:
+class WriteInjector:
     """Injects a write at a random point in a blocking query.
 
     :ivar moment: One of :data:`MOMENTS`, or empty once the write has happened.
@@ -294,7 +294,7 @@ def test_write_racing_with_a_new_query_always_wakes_it(make_worker: Any) -> None
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"seed {seed}")  # noqa: T201 - needed to reproduce a failure
     rng = random.Random(seed)
-    landing = Landing(worker, rng)
+    landing = WriteInjector(worker, rng)
     index = worker.put("a")
     for number in range(INTERLEAVINGS):
         if rng.random() < 0.5:

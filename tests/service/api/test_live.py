@@ -135,7 +135,7 @@ def request(method: str, target: bytes, body: bytes = b"", *, close: bool = True
     return head + (b"Connection: close\r\n" if close else b"") + b"\r\n" + body
 
 
-class Hasty(Node):
+class EarlyRequestNode(Node):
     """A node whose settings are requested as soon as it accepts connections."""
 
     ready = b'"Settings"'
@@ -149,7 +149,7 @@ def test_a_worker_serves_nobody_before_it_knows_the_settings_in_force(
     agent = make_agent(tmp_path)
     agent.settings = {"kv_value_bytes_max": 4}
     agent.settings_delay_seconds = 0.5
-    node = Hasty(tmp_path, agent)
+    node = EarlyRequestNode(tmp_path, agent)
     try:
         assert b'"kv_value_bytes_max":4,' in node.first
     finally:

@@ -22,7 +22,7 @@ MANAGER = 'acl = "write"\noperator = "write"\nagent_prefix "" { policy = "read" 
 SNAPSHOT = "/v1/snapshot"
 
 
-class Doomed:
+class TokenToDelete:
     """A token with many permissions, which the test deletes."""
 
     def __init__(self, acl: AclAdmin) -> None:
@@ -57,8 +57,8 @@ class Doomed:
 
 
 @pytest.fixture
-def doomed(acl: AclAdmin) -> Doomed:
-    return Doomed(acl)
+def doomed(acl: AclAdmin) -> TokenToDelete:
+    return TokenToDelete(acl)
 
 
 def slowly(worker: Any, meanwhile: Callable[[], None]) -> Callable[..., Any]:
@@ -86,7 +86,7 @@ def slowly(worker: Any, meanwhile: Callable[[], None]) -> Callable[..., Any]:
     ],
 )
 def test_token_deleted_during_an_upload_stops_the_request(
-    acl: AclAdmin, doomed: Doomed, method: str, uri: str, body: bytes
+    acl: AclAdmin, doomed: TokenToDelete, method: str, uri: str, body: bytes
 ) -> None:
     body = body or acl.call("GET", SNAPSHOT).body
     worker = acl.worker
@@ -123,7 +123,7 @@ def test_acl_enabled_during_an_upload_requires_a_token(worker: Any) -> None:
     ],
 )
 def test_token_deleted_during_a_restore_stops_it(
-    acl: AclAdmin, doomed: Doomed, kind: type, lose: str, status: int
+    acl: AclAdmin, doomed: TokenToDelete, kind: type, lose: str, status: int
 ) -> None:
     """The restore only succeeds if it finished before the deletion, and reports which happened."""
     archive = acl.call("GET", SNAPSHOT).body
@@ -133,13 +133,15 @@ def test_token_deleted_during_a_restore_stops_it(
     assert acl.get("/v1/kv/later")[0] == (404 if status == 200 else 200)
 
 
-def test_deleted_token_cannot_create_another_in_a_race(acl: AclAdmin, doomed: Doomed) -> None:
+def test_deleted_token_cannot_create_another_in_a_race(
+    acl: AclAdmin, doomed: TokenToDelete
+) -> None:
     doomed.delete_at(commands.AclChange)
     assert acl.worker.call("PUT", "/v1/acl/token", b"{}", **doomed.header).status == 403
 
 
 def test_lagging_node_checks_the_backup_token_after_the_barrier(
-    acl: AclAdmin, doomed: Doomed
+    acl: AclAdmin, doomed: TokenToDelete
 ) -> None:
     client = acl.worker.client
     barrier = client.barrier
@@ -153,7 +155,9 @@ def test_lagging_node_checks_the_backup_token_after_the_barrier(
     assert acl.worker.call("GET", SNAPSHOT, **doomed.header).status == 403
 
 
-def test_download_is_aborted_when_its_token_is_deleted(acl: AclAdmin, doomed: Doomed) -> None:
+def test_download_is_aborted_when_its_token_is_deleted(
+    acl: AclAdmin, doomed: TokenToDelete
+) -> None:
     """The client can't mistake the part that it has received for a complete backup."""
     with closing(acl.worker.open("GET", SNAPSHOT, **doomed.header)) as pieces:
         next(pieces)
@@ -164,7 +168,7 @@ def test_download_is_aborted_when_its_token_is_deleted(acl: AclAdmin, doomed: Do
 
 @pytest.mark.parametrize("lines", [0, 1])
 def test_log_stream_ends_when_its_token_is_deleted(
-    acl: AclAdmin, doomed: Doomed, lines: int
+    acl: AclAdmin, doomed: TokenToDelete, lines: int
 ) -> None:
     """The stream sends no further line, and also ends while it is idle."""
     with closing(acl.worker.open("GET", "/v1/agent/monitor", **doomed.header)) as pieces:

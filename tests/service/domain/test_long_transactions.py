@@ -19,7 +19,7 @@ class Key(bytes):
         return super().startswith(*arguments)
 
 
-class Nothing:
+class EmptyState:
     """An empty state."""
 
     def row(self, _key: bytes) -> None:
@@ -46,7 +46,7 @@ def test_prefix_operation_does_not_scan_all_earlier_writes_of_its_transaction() 
     sets = [TxnOperation("set", Key(b"k%04d" % number), b"v") for number in range(COUNT)]
     deletes = [TxnOperation("delete-tree", Key(b"k%04d" % number)) for number in range(0, COUNT, 2)]
     trees = [TxnOperation("get-tree", Key(b"k%03d" % number)) for number in range(COUNT // 10)]
-    outcome = evaluate(Nothing(), 5, [*sets, *deletes, *trees])
+    outcome = evaluate(EmptyState(), 5, [*sets, *deletes, *trees])
     assert [row.key for row in outcome.rows[COUNT:]] == [
         b"k%04d" % number for number in range(1, COUNT, 2)
     ]

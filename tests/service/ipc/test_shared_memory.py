@@ -53,7 +53,7 @@ def test_reader_gets_no_lease_during_an_update(page: SharedMemoryWriter, words: 
 def test_reader_gets_no_lease_if_the_page_changes_during_the_read(page: SharedMemoryWriter) -> None:
     """An entire update happens between the reader's first and last access."""
 
-    class Watched:
+    class RacingMemory:
         """Fake shared memory that runs a full update after the second access."""
 
         looks = 0
@@ -67,7 +67,7 @@ def test_reader_gets_no_lease_if_the_page_changes_during_the_read(page: SharedMe
 
     view = SharedMemoryReader(page.path)
     page.publish(FAR, 7)
-    words, view._words = view._words, Watched()  # type: ignore[assignment]  # test double
+    words, view._words = view._words, RacingMemory()  # type: ignore[assignment]  # test double
     assert view.index() is None
     assert view.index() == 8
 

@@ -23,7 +23,7 @@ from service.ipc.shared_memory import SharedMemoryReader, SharedMemoryWriter, sl
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
 from tests.support.state_node import discard_machine, open_machine
-from tests.tools.record_log.author import BATCH_MS, KEYS, STAMP_MS, Author
+from tests.tools.record_log.author import BATCH_MS, KEYS, STAMP_MS, CommandGenerator
 
 NAMES = [*KEYS, b"a/b/", b"a/b/b", b"r", b"r/", b"r/b", b"s/c", b"restored/1"]
 
@@ -74,7 +74,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
 @pytest.mark.slow
 def test_every_command_invalidates_each_response_that_it_changes(node: Node) -> None:
     """Covers both the watermarks and the leader's key slots. Add new commands here."""
-    author = Author(node.reader, FEATURE_LEVEL, seed=1)
+    author = CommandGenerator(node.reader, FEATURE_LEVEL, seed=1)
     seen: set[type] = set()
     scripted: dict[int, Command] = {
         0: commands.RaiseLevel(FEATURE_LEVEL),

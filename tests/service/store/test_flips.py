@@ -29,7 +29,7 @@ KEYS = 160
 PREFIXES = (b"", b"key/", b"key/1", b"none/")
 
 
-class Answers(NamedTuple):
+class ReadResults(NamedTuple):
     """The results of every kind of read."""
 
     digest: Digest
@@ -60,7 +60,7 @@ def entries() -> list[tuple[int, int, bytes]]:
     ]
 
 
-def answers(directory: Path, machine: KvMachine) -> Answers:
+def answers(directory: Path, machine: KvMachine) -> ReadResults:
     """Read every key ever written, each kind of listing, and the digest."""
     with closing(Reader(directory)) as reader:
         keys: list[object] = [
@@ -73,7 +73,7 @@ def answers(directory: Path, machine: KvMachine) -> Answers:
             for prefix in PREFIXES
             for listed in (reader.list, reader.keys, lambda p: reader.keys(p, b"/"))
         ]
-    return Answers(machine.digest(), keys, listings)
+    return ReadResults(machine.digest(), keys, listings)
 
 
 @pytest.fixture(scope="module")
@@ -117,7 +117,7 @@ def flipped(content: bytes, bit: int) -> bytes:
     return bytes(changed)
 
 
-def look(directory: Path, sound: Answers) -> str:
+def look(directory: Path, sound: ReadResults) -> str:
     """Open the state and classify it as rejected, correct, or correct after log replay."""
     try:
         machine = open_machine(directory)

@@ -66,7 +66,7 @@ def lock(
     return KvLock(TxnOperation(verb, key, value, flags, session=id_))
 
 
-class Applying:
+class CommandApplier:
     """Applies commands one by one."""
 
     def __init__(self, node: Node, entry_of: EntryOf) -> None:
@@ -84,12 +84,12 @@ class Applying:
 
 
 @pytest.fixture
-def apply(node: Node, entry_of: EntryOf) -> Applying:
-    return Applying(node, entry_of)
+def apply(node: Node, entry_of: EntryOf) -> CommandApplier:
+    return CommandApplier(node, entry_of)
 
 
 def test_creating_and_destroying_sessions_updates_the_session_list_and_its_index(
-    node: Node, apply: Applying
+    node: Node, apply: CommandApplier
 ) -> None:
     full = session(
         name="é\0",
@@ -111,13 +111,13 @@ def test_creating_and_destroying_sessions_updates_the_session_list_and_its_index
     assert node.reader.sessions() == Sessions([kept], 4, 5)
 
 
-def test_duplicate_session_id_is_refused(node: Node, apply: Applying) -> None:
+def test_duplicate_session_id_is_refused(node: Node, apply: CommandApplier) -> None:
     apply(SessionCreate(session()))
     assert not apply(SessionCreate(session(name="other"))).ok
     assert node.reader.sessions().sessions == [session(create_index=1, modify_index=1)]
 
 
-def test_lock_without_a_valid_session_is_refused(node: Node, apply: Applying) -> None:
+def test_lock_without_a_valid_session_is_refused(node: Node, apply: CommandApplier) -> None:
     assert text_of(apply(lock(b"k", "")).error) == "missing session"
     assert text_of(apply(lock(b"k", "", verb="unlock")).error) == "missing session"
     assert text_of(apply(lock(b"k", ONE)).error) == f'invalid session "{ONE}"'
@@ -129,7 +129,7 @@ def test_lock_without_a_valid_session_is_refused(node: Node, apply: Applying) ->
     assert node.reader.list(b"").rows == []
 
 
-def test_session_id_is_found_in_any_letter_case(node: Node, apply: Applying) -> None:
+def test_session_id_is_found_in_any_letter_case(node: Node, apply: CommandApplier) -> None:
     """The lock holder is stored and compared verbatim, but destroying the session still finds
     it.
     """
@@ -141,7 +141,7 @@ def test_session_id_is_found_in_any_letter_case(node: Node, apply: Applying) -> 
     assert node.reader.get(b"k").row == Row(b"k", b"v", 0, 1, None, 2, 4)
 
 
-def test_puts_keep_the_lock_holder(node: Node, apply: Applying) -> None:
+def test_puts_keep_the_lock_holder(node: Node, apply: CommandApplier) -> None:
     """A put, CAS, or transactional set preserves the session but resets LockIndex to 0."""
     apply(SessionCreate(session()))
     puts: dict[bytes, Callable[[int], Command]] = {
@@ -162,7 +162,9 @@ def test_puts_keep_the_lock_holder(node: Node, apply: Applying) -> None:
 
 
 @pytest.mark.parametrize("ending", [SessionDestroy(ONE), SessionExpire(ONE, 1)])
-def test_ending_a_session_releases_its_keys(node: Node, apply: Applying, ending: Command) -> None:
+def test_ending_a_session_releases_its_keys(
+    node: Node, apply: CommandApplier, ending: Command
+) -> None:
     apply(SessionCreate(session(ttl_ns=TTL_NS)))
     apply(SessionCreate(session(TWO)))
     for key in (b"b", b"a", b"c"):
@@ -186,7 +188,7 @@ def test_ending_a_session_releases_its_keys(node: Node, apply: Applying, ending:
 
 
 def test_destroying_a_session_with_delete_behavior_deletes_its_locked_keys(
-    node: Node, apply: Applying
+    node: Node, apply: CommandApplier
 ) -> None:
     apply(SessionCreate(session(behavior="delete")))
     for key in (b"a", b"b"):
@@ -199,7 +201,7 @@ def test_destroying_a_session_with_delete_behavior_deletes_its_locked_keys(
 
 @pytest.mark.parametrize("behavior", ["release", "delete"])
 def test_lost_lock_cannot_be_taken_during_its_delay(
-    node: Node, apply: Applying, behavior: str
+    node: Node, apply: CommandApplier, behavior: str
 ) -> None:
     """Puts and deletes still work during the delay."""
     apply(SessionCreate(session(behavior=behavior, lock_delay_ns=DELAY_NS)))
@@ -227,7 +229,7 @@ def test_lost_lock_cannot_be_taken_during_its_delay(
     assert node.machine.take_changes().timers[-1] == Timer(TimerKind.LOCK_DELAY, b"k", 14, 0)
 
 
-def test_released_or_deleted_key_has_no_lock_delay(apply: Applying) -> None:
+def test_released_or_deleted_key_has_no_lock_delay(apply: CommandApplier) -> None:
     apply(SessionCreate(session(lock_delay_ns=DELAY_NS)))
     apply(SessionCreate(session(TWO, lock_delay_ns=-5)))
     apply(lock(b"released"))
@@ -241,7 +243,9 @@ def test_released_or_deleted_key_has_no_lock_delay(apply: Applying) -> None:
     assert [apply(lock(key)).ok for key in (b"released", b"deleted", b"without")] == [True] * 3
 
 
-def test_renewal_keeps_the_index_and_voids_a_pending_expiry(node: Node, apply: Applying) -> None:
+def test_renewal_keeps_the_index_and_voids_a_pending_expiry(
+    node: Node, apply: CommandApplier
+) -> None:
     apply(SessionCreate(session(ttl_ns=TTL_NS)))
     assert node.machine.take_changes().timers == (
         Timer(TimerKind.SESSION, ONE.encode(), 1, TTL_NS),
@@ -265,14 +269,14 @@ def test_renewal_keeps_the_index_and_voids_a_pending_expiry(node: Node, apply: A
     assert node.reader.sessions().index == 4
 
 
-def test_session_without_a_ttl_never_expires(node: Node, apply: Applying) -> None:
+def test_session_without_a_ttl_never_expires(node: Node, apply: CommandApplier) -> None:
     apply(SessionCreate(session()))
     assert results.decode_session(apply.raw(SessionRenew(ONE))).session is not None
     assert node.machine.timers() == []
     assert node.machine.take_changes().timers == ()
 
 
-def test_transaction_can_lock_write_and_unlock(node: Node, apply: Applying) -> None:
+def test_transaction_can_lock_write_and_unlock(node: Node, apply: CommandApplier) -> None:
     apply(SessionCreate(session()))
     operations = [
         TxnOperation("lock", b"k", b"1", 3, session=ONE),

@@ -28,7 +28,7 @@ from tests.support.worker.serving import (
 )
 
 
-class Watched(KvorumServer):
+class MonitoredServer(KvorumServer):
     """A server whose connection monitor is driven by the test.
 
     :ivar told: The greenlets whose clients have disconnected.
@@ -51,9 +51,9 @@ class Watched(KvorumServer):
 
 
 @pytest.fixture
-def watched() -> Iterator[Watched]:
+def watched() -> Iterator[MonitoredServer]:
     """Return a server that records its requests."""
-    made = Watched(Application())
+    made = MonitoredServer(Application())
     made.watch.start()
     yield made
     made.watch.close()
@@ -77,7 +77,7 @@ def watched() -> Iterator[Watched]:
     ],
 )
 def test_slow_clients_are_cut_off(
-    watched: Watched, sent: bytes, state: State, answered: bytes
+    watched: MonitoredServer, sent: bytes, state: State, answered: bytes
 ) -> None:
     """A client that has sent part of a request gets an error response first."""
     with connected(watched.serve) as client:
@@ -93,7 +93,7 @@ def test_slow_clients_are_cut_off(
 
 @pytest.mark.gate
 def test_a_client_that_does_not_read_is_cut_off() -> None:
-    watched = Watched(wsgi("200 OK", [("Content-Length", "90000000")], [b"x" * 90_000_000]))
+    watched = MonitoredServer(wsgi("200 OK", [("Content-Length", "90000000")], [b"x" * 90_000_000]))
     with connected(watched.serve) as client, closing(watched.watch):
         client.sendall(GET)
         watched.until(State.SENDING)
@@ -101,7 +101,7 @@ def test_a_client_that_does_not_read_is_cut_off() -> None:
         assert len(receive_all(client)) < 90_000_000
 
 
-def test_steady_upload_may_exceed_the_timeout(watched: Watched) -> None:
+def test_steady_upload_may_exceed_the_timeout(watched: MonitoredServer) -> None:
     size = 1_000_000
     with connected(watched.serve) as client:
         client.sendall(
@@ -123,13 +123,13 @@ def test_application_learns_of_a_disconnect_while_it_waits(ends: str) -> None:
     gate = gevent.event.Event()
     waiting = []
 
-    class Waiting(Application):
+    class BlockingApplication(Application):
         def fast(self, *_: Any) -> Any:
             waiting.append(gevent.getcurrent())
             gate.wait(WAIT_TIMEOUT_SECONDS)
             return EncodedResponse("200 OK", [("Content-Length", "2")], b"ok")
 
-    watched = Watched(Waiting())
+    watched = MonitoredServer(BlockingApplication())
     watched.watch.start()
     with closing(watched.watch), connected(watched.serve) as client:
         client.sendall(GET)
@@ -156,7 +156,7 @@ def test_application_learns_of_a_disconnect_while_it_waits(ends: str) -> None:
 
 def test_connection_is_reused_after_a_long_request() -> None:
     """The connection stays registered, which saves a system call per response."""
-    watched = Watched(Application())
+    watched = MonitoredServer(Application())
     gate = gevent.event.Event()
     plain = watched.service.application.fast
     assert plain is not None
@@ -184,7 +184,7 @@ def test_pipelined_request_is_not_read_before_its_turn(monkeypatch: pytest.Monke
     monkeypatch.setattr(
         Connection, "_data_arrived", lambda self: told.append(self.state) or arrived(self)
     )
-    watched = Watched(Application())
+    watched = MonitoredServer(Application())
     gate = gevent.event.Event()
     plain = watched.service.application.fast
     assert plain is not None
@@ -205,7 +205,7 @@ def test_pipelined_request_is_not_read_before_its_turn(monkeypatch: pytest.Monke
         assert receive_all(client).count(b"HTTP/1.1 200 OK") == 3
 
 
-def test_stopping_worker_sends_connection_close(watched: Watched) -> None:
+def test_stopping_worker_sends_connection_close(watched: MonitoredServer) -> None:
     """This includes requests already in progress. Later pipelined requests aren't started."""
     for target in (b"/", b"/part"):
         watched.last = True
@@ -217,7 +217,7 @@ def test_stopping_worker_sends_connection_close(watched: Watched) -> None:
 
 @pytest.mark.parametrize("sent", [LAST, GET])
 def test_extra_bytes_after_the_last_request_cause_no_connection_reset(
-    watched: Watched, sent: bytes
+    watched: MonitoredServer, sent: bytes
 ) -> None:
     """The server drains unread data, because the kernel would otherwise send a TCP reset."""
     watched.last = True

@@ -24,7 +24,7 @@ PLACES = 8
 GET = b"GET %b HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
-class Waiting(Application):
+class BlockingApplication(Application):
     """An application that holds ``/wait`` requests until the test releases them."""
 
     is_essential = staticmethod(FastPath.is_essential)
@@ -41,13 +41,13 @@ class Waiting(Application):
         return super().fast(method, target, variables, body, looked_up)
 
 
-class Serving:
+class InProcessWorker:
     """An in-process worker with a listening socket."""
 
     def __init__(self) -> None:
         cfg = Config()
         cfg.set("worker_connections", PLACES)
-        self.application = Waiting()
+        self.application = BlockingApplication()
         self.worker = Worker(0, os.getppid(), [], None, 30, cfg, cfg.logger_class(cfg))
         self.worker.wsgi = self.application
         listener = gevent.socket.socket()
@@ -105,15 +105,15 @@ def is_refused(client: Any) -> bool:
 
 
 @pytest.fixture
-def serving(monkeypatch: pytest.MonkeyPatch) -> Iterator[Serving]:
+def serving(monkeypatch: pytest.MonkeyPatch) -> Iterator[InProcessWorker]:
     """Return a worker with a low connection limit."""
     monkeypatch.setattr(timeouts, "EVICTION_GRACE_SECONDS", 0.0)
-    made = Serving()
+    made = InProcessWorker()
     yield made
     made.close()
 
 
-def test_a_new_client_takes_the_place_of_the_longest_idle_one(serving: Serving) -> None:
+def test_a_new_client_takes_the_place_of_the_longest_idle_one(serving: InProcessWorker) -> None:
     """Connections that are waiting for a response aren't evicted."""
     waiting = serving.connect(GET % b"/wait")
     idle = [serving.connect() for _ in range(PLACES - 1)]
@@ -127,7 +127,7 @@ def test_a_new_client_takes_the_place_of_the_longest_idle_one(serving: Serving) 
     assert waiting.recv(9000).startswith(b"HTTP/1.1 200 OK\r\n")
 
 
-def test_unfinished_requests_are_evicted_at_the_limit(serving: Serving) -> None:
+def test_unfinished_requests_are_evicted_at_the_limit(serving: InProcessWorker) -> None:
     """If no connection is idle, the oldest incomplete request is evicted with an error."""
     body = serving.connect(b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\na")
     heads = [serving.connect(b"GET / HTTP/1.1\r\n") for _ in range(PLACES - 1)]
@@ -137,7 +137,7 @@ def test_unfinished_requests_are_evicted_at_the_limit(serving: Serving) -> None:
     assert body.recv(9000).startswith(b"HTTP/1.1 200 OK\r\n")
 
 
-def test_client_with_the_most_connections_is_evicted_first(serving: Serving) -> None:
+def test_client_with_the_most_connections_is_evicted_first(serving: InProcessWorker) -> None:
     """Others keep their connections, even if they have been idle for longer."""
     quiet = serving.connect(host="127.0.0.2")
     assert answers(quiet)
@@ -153,7 +153,7 @@ def test_client_with_the_most_connections_is_evicted_first(serving: Serving) -> 
     [(b"GET /", 429), (b"GET /readyz", 200), (b"GET /metrics?a", 200), (b"DELETE /v1/kv/a", 200)],
 )
 def test_busy_connections_can_be_evicted_at_the_limit(
-    serving: Serving, monkeypatch: pytest.MonkeyPatch, line: bytes, status: int
+    serving: InProcessWorker, monkeypatch: pytest.MonkeyPatch, line: bytes, status: int
 ) -> None:
     """The client with the most connections loses one even if they're all busy.
 
@@ -170,7 +170,7 @@ def test_busy_connections_can_be_evicted_at_the_limit(
     assert b"\r\nConnection: close\r\n" in response
 
 
-def test_oldest_blocking_query_is_ended_at_the_limit(serving: Serving) -> None:
+def test_oldest_blocking_query_is_ended_at_the_limit(serving: InProcessWorker) -> None:
     quiet = serving.connect(host="127.0.0.2")
     released: list[Any] = []
     serving.worker._timeouts._on_disconnect = released.append
@@ -182,7 +182,7 @@ def test_oldest_blocking_query_is_ended_at_the_limit(serving: Serving) -> None:
 
 
 def test_new_connection_is_not_evicted_before_it_can_send_a_request(
-    serving: Serving, monkeypatch: pytest.MonkeyPatch
+    serving: InProcessWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(timeouts, "EVICTION_GRACE_SECONDS", 3600.0)
     new = [serving.connect() for _ in range(serving.worker.connection_limit())]
@@ -190,7 +190,7 @@ def test_new_connection_is_not_evicted_before_it_can_send_a_request(
 
 
 def test_new_client_waits_at_the_connection_limit_if_no_connection_can_be_evicted(
-    serving: Serving, monkeypatch: pytest.MonkeyPatch
+    serving: InProcessWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(timeouts, "EVICTION_GRACE_SECONDS", 3600.0)
     waiting = [serving.connect(GET % b"/wait") for _ in range(serving.worker.connection_limit())]
@@ -207,7 +207,7 @@ def test_new_client_waits_at_the_connection_limit_if_no_connection_can_be_evicte
 
 
 def test_accept_is_retried_if_file_descriptors_run_out(
-    serving: Serving, monkeypatch: pytest.MonkeyPatch
+    serving: InProcessWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The worker closes idle connections to free up descriptors."""
     idle = [serving.connect() for _ in range(PLACES)]

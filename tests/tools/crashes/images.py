@@ -49,7 +49,7 @@ Files = dict[str, bytes | None]
 """File contents by path, with None for directories."""
 
 
-class Place(NamedTuple):
+class CrashPoint(NamedTuple):
     """A crash point in a recording.
 
     :param event: the number of events before the crash.
@@ -65,7 +65,7 @@ class Place(NamedTuple):
 class Image(NamedTuple):
     """The files after a crash, and the number of operations that were acknowledged before it."""
 
-    place: Place
+    place: CrashPoint
     files: Files
     marks: int
 
@@ -248,45 +248,47 @@ class Playback:
         self._pending_names.append(dict(self._names))
 
 
-def places(events: Sequence[Event]) -> dict[str, list[Place]]:
+def places(events: Sequence[Event]) -> dict[str, list[CrashPoint]]:
     """List crash points by kind, skipping those that produce the same image as an adjacent one."""
-    found: dict[str, list[Place]] = {kind: [] for kind in CLASSES}
+    found: dict[str, list[CrashPoint]] = {kind: [] for kind in CLASSES}
     playback = Playback()
     changed = True
     for number, event in enumerate(events):
         if changed or isinstance(event, Marked):
-            found[KILL].append(Place(KILL, number))
+            found[KILL].append(CrashPoint(KILL, number))
         if isinstance(event, Wrote):
             found[TORN] += [
-                Place(TORN, number, size)
+                CrashPoint(TORN, number, size)
                 for size in range(SECTOR_BYTES, len(event.data), SECTOR_BYTES)
             ]
         if (changed or isinstance(event, Marked | Synced)) and playback.unsynced:
             found[POWER] += [
-                Place(POWER, number, variant) for variant in range(len(POWER_VARIANTS))
+                CrashPoint(POWER, number, variant) for variant in range(len(POWER_VARIANTS))
             ]
         changed = not isinstance(event, Closed | Synced) and not (
             isinstance(event, Opened) and not event.creates
         )
         playback.play(event)
-    found[KILL].append(Place(KILL, len(events)))
+    found[KILL].append(CrashPoint(KILL, len(events)))
     return found
 
 
-def choose(found: dict[str, list[Place]], count: int, chosen: random.Random) -> list[Place]:
+def choose(
+    found: dict[str, list[CrashPoint]], count: int, chosen: random.Random
+) -> list[CrashPoint]:
     """Sample ``count`` crash points evenly across kinds, or return them all if ``count`` is 0."""
     if not count:
         return sorted(
             (place for kind in CLASSES for place in found[kind]), key=lambda place: place.event
         )
-    picked: list[Place] = []
+    picked: list[CrashPoint] = []
     for position, kind in enumerate(sorted(CLASSES, key=lambda kind: len(found[kind]))):
         share = (count - len(picked)) // (len(CLASSES) - position)
         picked += chosen.sample(found[kind], min(share, len(found[kind])))
     return sorted(picked, key=lambda place: place.event)
 
 
-def images(events: Sequence[Event], wanted: Sequence[Place], seed: int) -> Iterator[Image]:
+def images(events: Sequence[Event], wanted: Sequence[CrashPoint], seed: int) -> Iterator[Image]:
     """Build an image for each crash point. The points must be sorted.
 
     Each power loss has its own random generator, so an image depends only on the seed and the

@@ -32,8 +32,8 @@ from tests.tools.crashes.images import (
     CLASSES,
     POWER,
     POWER_VARIANTS,
+    CrashPoint,
     Image,
-    Place,
     choose,
     images,
     places,
@@ -269,7 +269,7 @@ class Summary:
     failures: list[str] = field(default_factory=list)
 
 
-def places_inside(recording: Recording, kind: type[Operation]) -> dict[str, list[Place]]:
+def places_inside(recording: Recording, kind: type[Operation]) -> dict[str, list[CrashPoint]]:
     """Return the crash points within one type of operation, for use with :func:`crash`."""
     done = [0]
     for event in recording.events:
@@ -294,7 +294,7 @@ def crash(
     seed: int,
     failures_max: int,
     only: Sequence[str] = CLASSES,
-    among: dict[str, list[Place]] | None = None,
+    among: dict[str, list[CrashPoint]] | None = None,
 ) -> None:
     """Build and check a sample of crash images from one recording.
 

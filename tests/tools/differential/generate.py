@@ -16,7 +16,7 @@ LENGTH = (15, 60)
 KV_BYTES_MAX = 524_288
 
 
-class _Maker:
+class _SequenceGenerator:
     """Generates the operations for one sequence."""
 
     def __init__(self, choice: random.Random) -> None:
@@ -390,7 +390,7 @@ class _Maker:
 
 def sequence(seed: int, number: int) -> Sequence:
     """Generate the deterministic sequence for a seed and number."""
-    maker = _Maker(random.Random(f"{seed}:{number}"))
+    maker = _SequenceGenerator(random.Random(f"{seed}:{number}"))
     return Sequence(
         maker.keys,
         (maker.session_create(), *(maker.next() for _ in range(maker.random.randint(*LENGTH)))),

@@ -22,8 +22,15 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 
 from tests.tools.explore.legs import Leg, Report
-from tests.tools.explore.search import Fingerprints, Found, Outcome, after, breadth_first, walk
-from tests.tools.explore.space import Bounds, Broken, Move, Space, State
+from tests.tools.explore.search import (
+    Counterexample,
+    Fingerprints,
+    Outcome,
+    after,
+    breadth_first,
+    walk,
+)
+from tests.tools.explore.space import Bounds, Move, MoveViolation, Space, State
 from tests.tools.explore.starts import PARTS, enter
 from tests.tools.mutants.core import MUTANTS
 
@@ -44,8 +51,8 @@ def run(leg: Leg) -> Report:
     with planted(leg.mutant):
         try:
             space, starts = enter(leg.part, leg.bounds)
-        except Broken as broken:
-            outcome.found = Found(broken.violation.rule, broken.violation.detail, "")
+        except MoveViolation as broken:
+            outcome.found = Counterexample(broken.violation.rule, broken.violation.detail, "")
         else:
             outcome = _search(space, starts, leg, began + leg.seconds)
             tried = space.tried
@@ -77,7 +84,7 @@ class Total:
     looked_at: int = 0
     depth: int = 0
     exhausted: bool = True
-    found: tuple[Leg, Found] | None = None
+    found: tuple[Leg, Counterexample] | None = None
 
     def failed(self) -> bool:
         """Whether an invariant was violated."""
@@ -146,7 +153,7 @@ def plan(
 # -- violations --
 
 
-def described(leg: Leg, found: Found) -> str:
+def described(leg: Leg, found: Counterexample) -> str:
     """Format a violation with its trace and a command to replay it."""
     numbers = []
     if found.moves:
@@ -206,7 +213,7 @@ def replay(text: str, bounds: dict[str, int], mutant: str) -> int:
                     )
                 sys.stdout.write(space.text(moves[number]) + "\n")
                 state = after(space, state, moves[number])
-        except Broken as broken:
+        except MoveViolation as broken:
             sys.stdout.write(f"{broken}\n")
             return 1
     sys.stdout.write("no rule was broken\n")

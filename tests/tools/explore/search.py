@@ -14,7 +14,7 @@ from random import Random
 from typing import NamedTuple
 
 from raft.testing.sim.trace import Violation
-from tests.tools.explore.space import Broken, Move, Space, State
+from tests.tools.explore.space import Move, MoveViolation, Space, State
 
 WALK_STEPS = 120
 """Number of steps before a random walk restarts."""
@@ -69,7 +69,7 @@ class Fingerprints:
         self._count = 0
 
 
-class Found(NamedTuple):
+class Counterexample(NamedTuple):
     """A violation and the trace that leads to it.
 
     :param rule: the name of the invariant.
@@ -96,7 +96,7 @@ class Outcome:
     states: int = 0
     depth: int = 0
     exhausted: bool = False
-    found: Found | None = None
+    found: Counterexample | None = None
     seen: Fingerprints = field(default_factory=Fingerprints)
 
 
@@ -109,7 +109,7 @@ def breadth_first(
     :param deadline_s: stop at this ``time.monotonic`` value.
     """
     outcome = Outcome()
-    ways = _Ways(list(starts))
+    ways = _ParentPointers(list(starts))
     queue: deque[bytes] = deque()
     for state in starts.values():
         if outcome.seen.add(space.fingerprint(state)):
@@ -131,7 +131,7 @@ def breadth_first(
         for code, move in enumerate(space.moves(state)):
             try:
                 reached = space.follow(state, print_, move, outcome.seen.add)
-            except Broken as broken:
+            except MoveViolation as broken:
                 outcome.found = ways.found(space, starts, broken.violation, (number, code))
                 break
             if reached is not None:
@@ -144,7 +144,7 @@ def breadth_first(
     return outcome
 
 
-class _Ways:
+class _ParentPointers:
     """Parent pointers and move numbers for reconstructing paths, indexed in discovery order."""
 
     def __init__(self, starts: list[str]) -> None:
@@ -159,7 +159,7 @@ class _Ways:
 
     def found(
         self, space: Space, starts: Mapping[str, State], violation: Violation, last: tuple[int, int]
-    ) -> Found:
+    ) -> Counterexample:
         """Reconstruct the path to a violation.
 
         :param last: the final state and the move that caused the violation.
@@ -177,7 +177,7 @@ class _Ways:
             texts.append(space.text(move))
             if len(texts) < len(codes):
                 state = after(space, state, move)
-        return Found(violation.rule, violation.detail, name, tuple(texts))
+        return Counterexample(violation.rule, violation.detail, name, tuple(texts))
 
 
 def walk(
@@ -224,8 +224,8 @@ def _walk_once(
             for move in moves:
                 if (next_ := space.follow(state, print_, move, outcome.seen.add)) is not None:
                     reached.append((move, *next_))  # noqa: PERF401  # a comprehension would lose partial results on a violation
-        except Broken as broken:
-            found = Found(
+        except MoveViolation as broken:
+            found = Counterexample(
                 broken.violation.rule,
                 broken.violation.detail,
                 name,
@@ -244,7 +244,7 @@ def _walk_once(
         outcome.depth = max(outcome.depth, len(way))
 
 
-def shortened(space: Space, start: State, found: Found) -> Found:
+def shortened(space: Space, start: State, found: Counterexample) -> Counterexample:
     """Minimize a trace by removing moves one at a time while the violation still reproduces."""
     position = 0
     while position < len(found.moves):
@@ -257,7 +257,7 @@ def shortened(space: Space, start: State, found: Found) -> Found:
     return found
 
 
-def attempt(space: Space, start: State, texts: Iterable[str]) -> Found | None:
+def attempt(space: Space, start: State, texts: Iterable[str]) -> Counterexample | None:
     """Replay moves by description, skipping impossible ones. Return any violation and its trace."""
     state = start
     made: list[str] = []
@@ -268,15 +268,15 @@ def attempt(space: Space, start: State, texts: Iterable[str]) -> Found | None:
         made.append(text)
         try:
             state = after(space, state, move)
-        except Broken as broken:
-            return Found(broken.violation.rule, broken.violation.detail, "", tuple(made))
+        except MoveViolation as broken:
+            return Counterexample(broken.violation.rule, broken.violation.detail, "", tuple(made))
     return None
 
 
 def after(space: Space, state: State, move: Move) -> State:
     """Return the state after a move.
 
-    :raises Broken: if the move violates an invariant.
+    :raises MoveViolation: if the move violates an invariant.
     """
     return _certain(space, state, 0, move)[1]
 

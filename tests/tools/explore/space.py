@@ -114,7 +114,7 @@ class Move(NamedTuple):
     left: int
 
 
-class Broken(Exception):
+class MoveViolation(Exception):
     """Raised when a move violates an invariant."""
 
     def __init__(self, move: Move, violation: Violation) -> None:
@@ -282,7 +282,7 @@ class Space:
         :param print_: the fingerprint of the state.
         :param is_new: gets the fingerprint of the next state, and returns whether it is new.
         :returns: the next state and its fingerprint; None if that state is known.
-        :raises Broken: if the move violates a rule.
+        :raises MoveViolation: if the move violates a rule.
         """
         left, history, sites, net = state
         name, what, position, taken, rest, left_after = move
@@ -290,7 +290,7 @@ class Space:
         before = sites[position]
         step = self._steps.get(before << 32 | taken) or self._carry_out(before, taken)
         if step.violation is not None:
-            raise Broken(move, step.violation)
+            raise MoveViolation(move, step.violation)
         prints = self._packet_prints
         after = step.site
         history_after = history
@@ -318,7 +318,7 @@ class Space:
             )
             self._check(next_)
         except Violation as violation:
-            raise Broken(move, violation) from violation
+            raise MoveViolation(move, violation) from violation
         return print_, next_
 
     def fingerprint(self, state: State) -> int:

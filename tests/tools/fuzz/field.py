@@ -9,8 +9,8 @@ from typing import Self
 from tests.support.cluster import Cluster
 from tests.support.polling import WaitTimeout
 from tests.tools.fuzz.inputs import Input
-from tests.tools.fuzz.judge import Judge, Wrong
-from tests.tools.fuzz.sender import Sender, Sent
+from tests.tools.fuzz.judge import ClusterChecker, InvariantViolation
+from tests.tools.fuzz.sender import BatchResult, Sender
 
 MANAGEMENT = "99999999-0000-4000-8000-000000000000"
 """The management token's secret."""
@@ -20,7 +20,7 @@ SETTINGS = {"KVORUM_RAFT_SNAPSHOT_THRESHOLD_ENTRIES": "4096", "KVORUM_RAFT_TRAIL
 """Low thresholds that make nodes compact their logs between restarts."""
 
 
-class Field:
+class FuzzCluster:
     """Three nodes on loopback, in a temporary directory.
 
     :param acl: whether to enable ACLs.
@@ -39,7 +39,7 @@ class Field:
             )
             stack.callback(self.cluster.stop_all)
             self.cluster.start_all()
-            self.judge = Judge(self.cluster)
+            self.judge = ClusterChecker(self.cluster)
             self.sender = Sender(self.cluster, self.judge.facts, lambda: self.judge.lives)
             self._stack = stack.pop_all()
         return self
@@ -47,10 +47,10 @@ class Field:
     def __exit__(self, *_: object) -> None:
         self._stack.close()
 
-    def take(self, inputs: Sequence[Input]) -> Sent:
+    def take(self, inputs: Sequence[Input]) -> BatchResult:
         """Send inputs, then check the cluster.
 
-        :raises Wrong: if an invariant is violated.
+        :raises InvariantViolation: if an invariant is violated.
         """
         sent = self.sender.send(inputs)
         self.judge.check()
@@ -60,7 +60,7 @@ class Field:
         """Restart all nodes simultaneously, then check the cluster.
 
         :param kill: whether to skip the graceful shutdown.
-        :raises Wrong: if the cluster doesn't recover.
+        :raises InvariantViolation: if the cluster doesn't recover.
         """
         for node in self.cluster.nodes:
             if kill:
@@ -72,6 +72,6 @@ class Field:
         try:
             self.cluster.start_all()
         except WaitTimeout as error:
-            raise Wrong(f"after a restart: {error}") from error
+            raise InvariantViolation(f"after a restart: {error}") from error
         self.judge.begin()
         self.judge.check()

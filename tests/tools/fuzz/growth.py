@@ -15,7 +15,7 @@ BYTES_MAX = 96 * 1024 * 1024
 FILES_MAX = 64
 
 
-class Look(NamedTuple):
+class ResourceSample(NamedTuple):
     """A sample of a process's resource usage.
 
     :ivar bytes: resident memory.
@@ -26,7 +26,7 @@ class Look(NamedTuple):
     files: int
 
 
-Looks = dict[str, Look]
+Looks = dict[str, ResourceSample]
 
 
 def look(cluster: Cluster) -> Looks:
@@ -36,7 +36,9 @@ def look(cluster: Cluster) -> Looks:
         for name, pid in processes(node).items():
             status = re.search(r"VmRSS:\s+([0-9]+)", Path(f"/proc/{pid}/status").read_text())
             files = len(list(Path(f"/proc/{pid}/fd").iterdir()))
-            found[f"{node.name}'s {name}"] = Look(int(status[1]) * 1024 if status else 0, files)
+            found[f"{node.name}'s {name}"] = ResourceSample(
+                int(status[1]) * 1024 if status else 0, files
+            )
     return found
 
 
@@ -58,6 +60,8 @@ def grown(looks: Sequence[Looks]) -> str:
     return ", ".join(found)
 
 
-def _least(looks: Sequence[Looks], name: str) -> Look:
+def _least(looks: Sequence[Looks], name: str) -> ResourceSample:
     """Return a process's minimum usage of each resource."""
-    return Look(min(look[name].bytes for look in looks), min(look[name].files for look in looks))
+    return ResourceSample(
+        min(look[name].bytes for look in looks), min(look[name].files for look in looks)
+    )

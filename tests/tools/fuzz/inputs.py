@@ -73,7 +73,7 @@ class Facts(NamedTuple):
         return _STAND_IN.sub(lambda found: places.get(found[0], found[0]), data)
 
 
-class Kept(NamedTuple):
+class SavedFailure(NamedTuple):
     """A saved set of inputs that reproduces a failure.
 
     :param told: a description of where the inputs came from and how they fail.
@@ -93,8 +93,8 @@ class Kept(NamedTuple):
         path.write_text("".join(json.dumps(line) + "\n" for line in lines))
 
 
-def read(path: Path) -> Kept:
-    """The inverse of :meth:`Kept.write`."""
+def read(path: Path) -> SavedFailure:
+    """The inverse of :meth:`SavedFailure.write`."""
     (told, acl), *lines = map(json.loads, path.read_text().splitlines())
     inputs = [Input(kind, node, data.encode("latin-1"), alone) for kind, node, data, alone in lines]
-    return Kept(told, acl, inputs)
+    return SavedFailure(told, acl, inputs)

@@ -14,11 +14,11 @@ _SEVERE = re.compile(r'"level": ?"(?:error|critical)"')
 _CHANGING = re.compile(r"0x[0-9a-f]+|[0-9]+")
 
 
-class Wrong(Exception):
+class InvariantViolation(Exception):
     """A cluster invariant was violated."""
 
 
-class Judge:
+class ClusterChecker:
     """Checks the cluster after each batch.
 
     :ivar noted: nonfatal errors, with one entry per distinct traceback in the logs.
@@ -58,7 +58,7 @@ class Judge:
     def check(self) -> None:
         """Check all invariants.
 
-        :raises Wrong: with the failing node and the violation.
+        :raises InvariantViolation: with the failing node and the violation.
         """
         self._read_logs()
         self._check_lives()
@@ -68,14 +68,16 @@ class Judge:
             self._compare()
         except WaitTimeout as error:
             self._check_lives()  # report a crash as the root cause
-            raise Wrong(str(error)) from error
+            raise InvariantViolation(str(error)) from error
         self._check_lives()
 
     def _check_lives(self) -> None:
         for node in self._cluster.nodes:
             gone = [name for name, pid in self._pids[node.name].items() if not alive(pid)]
             if gone:
-                raise Wrong(f"{node.name} has lost its {', '.join(gone)}: {last_words(node)}")
+                raise InvariantViolation(
+                    f"{node.name} has lost its {', '.join(gone)}: {last_words(node)}"
+                )
 
     def _write_and_read(self, node: Node) -> None:
         """Check that a node accepts a write and reads it back."""
@@ -114,7 +116,7 @@ class Judge:
 
         told = wait_until(compared, "the nodes compare their states", 2 * WAIT_TIMEOUT_SECONDS)
         if told["verdict"] != "equal":
-            raise Wrong(f"the nodes differ: {told}")
+            raise InvariantViolation(f"the nodes differ: {told}")
 
     def _read_logs(self) -> None:
         """Record any tracebacks, since no input should cause one."""

@@ -8,12 +8,12 @@ from time import monotonic
 from typing import NamedTuple
 
 from tests.tools.fuzz import archives, commands, peers, web
-from tests.tools.fuzz.field import Field
+from tests.tools.fuzz.field import FuzzCluster
 from tests.tools.fuzz.growth import Looks, grown, look
-from tests.tools.fuzz.inputs import ARCHIVE, COMMAND, HTTP, PEER, Input, Kept
-from tests.tools.fuzz.judge import Wrong
-from tests.tools.fuzz.sender import Sent
-from tests.tools.fuzz.smallest import Trials, smallest
+from tests.tools.fuzz.inputs import ARCHIVE, COMMAND, HTTP, PEER, Input, SavedFailure
+from tests.tools.fuzz.judge import InvariantViolation
+from tests.tools.fuzz.sender import BatchResult
+from tests.tools.fuzz.smallest import Reproducer, smallest
 from tests.tools.fuzz.values import weighted
 
 BATCH = 5_000
@@ -94,7 +94,7 @@ class Report:
         self._answers: Counter[tuple[str, int]] = Counter()
         self._began = monotonic()
 
-    def add(self, number: int, came: Sent, taken: Looks) -> None:
+    def add(self, number: int, came: BatchResult, taken: Looks) -> None:
         """Record a finished batch.
 
         :param taken: each process's current resource usage.
@@ -124,7 +124,7 @@ def _live(plan: Plan, numbers: range, report: Report, *, acl: bool) -> str:
     :returns: a description of what failed, or empty on success.
     """
     looks: list[Looks] = []
-    with Field(acl=acl) as field:
+    with FuzzCluster(acl=acl) as field:
         for number in numbers:
             inputs = batch(plan, number, plan.batch_size)
             restarts = number == numbers[-1] or number % RESTART_EVERY == RESTART_EVERY - 1
@@ -136,19 +136,21 @@ def _live(plan: Plan, numbers: range, report: Report, *, acl: bool) -> str:
                         return f"seed {plan.seed}, up to batch {number}: it takes more: {more}"
                     looks.clear()
                     field.restart(kill=number % 2 == 0)
-            except Wrong as wrong:
+            except InvariantViolation as wrong:
                 field.cluster.stop_all()
                 told = f"seed {plan.seed}, batch {number}, the first was {numbers[0]}: {wrong}"
                 print(told, flush=True)
-                trials = Trials(acl=acl, restarts=restarts)
+                trials = Reproducer(acl=acl, restarts=restarts)
                 found = smallest(list(field.sender.latest), inputs, trials)
-                return _keep(plan.out / f"fuzz-{plan.seed}-{number}.json", Kept(told, acl, found))
+                return _keep(
+                    plan.out / f"fuzz-{plan.seed}-{number}.json", SavedFailure(told, acl, found)
+                )
             report.add(number, came, looks[-1] if looks else {})
         report.noted |= field.judge.noted
     return ""
 
 
-def _keep(path: Path, kept: Kept) -> str:
+def _keep(path: Path, kept: SavedFailure) -> str:
     """Save failing inputs, and return a message that explains how to reproduce the failure."""
     kept.write(path)
     return (
@@ -156,15 +158,15 @@ def _keep(path: Path, kept: Kept) -> str:
     )
 
 
-def replay(kept: Kept) -> str:
+def replay(kept: SavedFailure) -> str:
     """Send saved inputs to a new cluster, then restart it.
 
     :returns: a description of what failed, or empty on success.
     """
-    with Field(acl=kept.acl) as field:
+    with FuzzCluster(acl=kept.acl) as field:
         try:
             noted: Sequence[str] = list(field.take(kept.inputs).noted)
             field.restart(kill=False)
-        except Wrong as wrong:
+        except InvariantViolation as wrong:
             return str(wrong)
         return "\n".join([*noted, *field.judge.noted.values()])

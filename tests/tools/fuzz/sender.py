@@ -33,7 +33,7 @@ _INTERNAL = b"internal error"
 
 
 @dataclass
-class Sent:
+class BatchResult:
     """The results of a batch.
 
     :ivar answers: response counts by input kind and status. Status 0 means no response.
@@ -71,14 +71,14 @@ class Sender:
         self._stopped = False
         self.latest: deque[Input] = deque(maxlen=LATEST)
 
-    def send(self, inputs: Sequence[Input]) -> Sent:
+    def send(self, inputs: Sequence[Input]) -> BatchResult:
         """Send all inputs, in no particular order."""
         return asyncio.run(self._send(inputs))
 
-    async def _send(self, inputs: Sequence[Input]) -> Sent:
+    async def _send(self, inputs: Sequence[Input]) -> BatchResult:
         self._facts: Facts = wait_until(self._look, "a leader is known")
         self._stopped = False
-        sent = Sent()
+        sent = BatchResult()
         queues: dict[tuple[str, int], deque[Input]] = {}
         for input_ in inputs:
             queues.setdefault((input_.kind, input_.node), deque()).append(input_)
@@ -101,7 +101,7 @@ class Sender:
                 found = await asyncio.to_thread(self._look)
                 self._facts = found or self._facts
 
-    async def _work(self, queue: deque[Input], sent: Sent) -> None:
+    async def _work(self, queue: deque[Input], sent: BatchResult) -> None:
         """Drain a queue over one connection, reconnecting when the leader changes."""
         while queue and not self._stopped:
             first = queue[0]
@@ -114,7 +114,9 @@ class Sender:
                 await self._send_next(queue, connection, sent)
             connection.close()
 
-    async def _send_next(self, queue: deque[Input], connection: Connection, sent: Sent) -> None:
+    async def _send_next(
+        self, queue: deque[Input], connection: Connection, sent: BatchResult
+    ) -> None:
         count = min(len(queue), COMMANDS_AT_ONCE if queue[0].kind == COMMAND else 1)
         taken = [queue.popleft() for _ in range(count)]
         self.latest.extend(taken)

@@ -4,14 +4,16 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from typing import Self
 
-from tests.tools.fuzz.field import Field
+from tests.tools.fuzz.field import FuzzCluster
 from tests.tools.fuzz.inputs import Input
-from tests.tools.fuzz.judge import Wrong
+from tests.tools.fuzz.judge import InvariantViolation
 
 PARTS_MAX = 8
 
 
-def smallest(latest: Sequence[Input], inputs: Sequence[Input], trials: "Trials") -> Sequence[Input]:
+def smallest(
+    latest: Sequence[Input], inputs: Sequence[Input], trials: "Reproducer"
+) -> Sequence[Input]:
     """Return a minimal failing subset, or all inputs if the failure depends on earlier batches.
 
     :param latest: the most recently sent inputs, which are tried first.
@@ -42,7 +44,7 @@ def _parts(inputs: Sequence[Input], parts: int) -> Iterator[Sequence[Input]]:
         yield from ([*inputs[:start], *inputs[start + size :]] for start in starts)
 
 
-class Trials:
+class Reproducer:
     """Tests inputs against a cluster, reusing it until it breaks.
 
     :param acl: whether to enable ACLs.
@@ -52,7 +54,7 @@ class Trials:
     def __init__(self, *, acl: bool, restarts: bool) -> None:
         self._acl = acl
         self._restarts = restarts
-        self._field: Field | None = None
+        self._field: FuzzCluster | None = None
         self._stack = ExitStack()
 
     def __enter__(self) -> Self:
@@ -64,12 +66,12 @@ class Trials:
     def breaks(self, inputs: Sequence[Input]) -> bool:
         """Return whether the inputs cause an invariant violation."""
         if self._field is None:
-            self._field = self._stack.enter_context(Field(acl=self._acl))
+            self._field = self._stack.enter_context(FuzzCluster(acl=self._acl))
         try:
             self._field.take(inputs)
             if self._restarts:
                 self._field.restart(kill=False)
-        except Wrong:
+        except InvariantViolation:
             self._stack.close()
             self._field = None
             return True

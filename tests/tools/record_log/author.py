@@ -59,7 +59,7 @@ from service.domain.origin import Origin
 from service.features.backup import record_kinds
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
-from tests.tools.record_log.rollout_author import ORIGINS, PREFIXES, UUID_END, RolloutAuthor
+from tests.tools.record_log.rollout_author import ORIGINS, PREFIXES, UUID_END, RolloutGenerator
 from tests.tools.record_log.texts import DIGITS, ODD_BYTES, RECENT
 
 STAMP_MS = 1_700_000_000_000
@@ -96,7 +96,7 @@ REPEATABLE = Idempotent.__annotations__["command"]
 """The union of the commands that can have an idempotency key."""
 
 
-class Author:
+class CommandGenerator:
     """Generates commands that are meaningful for the current state.
 
     :param reader: a reader for that state.
@@ -110,7 +110,7 @@ class Author:
         self.level = level
         self._random = random.Random(seed)
         self._restore: tuple[str, int] = ("", 0)
-        self._rollouts = RolloutAuthor(reader, self._random, self._acl_index)
+        self._rollouts = RolloutGenerator(reader, self._random, self._acl_index)
         self._kinds: list[tuple[int, Callable[[], Command]]] = [
             (20, self._put),
             (6, lambda: KvDelete(self._key(), self._maybe(self._index()))),

@@ -18,7 +18,7 @@ from service.domain.acl.login import LogIn, SetAuthRecord
 from service.domain.commands import Command, KvDelete, KvPut, RaiseLevel
 from service.domain.levels import BASELINE, FEATURE_LEVEL
 from service.domain.origin import Origin
-from tests.tools.record_log.author import BATCH_MS, STAMP_MS, Author
+from tests.tools.record_log.author import BATCH_MS, STAMP_MS, CommandGenerator
 from tests.tools.record_log.rare_cases import RareCases
 from tests.tools.record_log.recorder import Batch, Recorder
 from tests.tools.record_log.rollout_author import UUID_END
@@ -68,7 +68,7 @@ def add_random(recorder: Recorder, levels: list[int], seed: int, digest_every: i
 
     :param levels: the feature level of each batch.
     """
-    author = Author(recorder.reader, levels[0], seed)
+    author = CommandGenerator(recorder.reader, levels[0], seed)
     variants = Variants(seed)
     for number, level in enumerate(levels):
         if level > author.level:

@@ -73,7 +73,7 @@ CAUSES = [
 ]
 
 
-class RolloutAuthor:
+class RolloutGenerator:
     """Generates mostly valid commands, so that rollouts reach every possible outcome.
 
     :param acl_index: returns an ACL index, usually the current one.

@@ -49,7 +49,7 @@ class Attempt:
     released: tuple[int, Step] | None = None
 
 
-class Belief(NamedTuple):
+class AssumedHold(NamedTuple):
     """The period during which a ``client.lock`` user believed that it held the lock."""
 
     token: int
@@ -77,7 +77,7 @@ def judge_attempt(holder: Attempt, attempt: Attempt) -> Iterator[Finding]:
             yield f"A new holder has the LockIndex {attempt.lock_index}, not {expected}.", steps
 
 
-def judge_beliefs(beliefs: list[Belief]) -> Iterator[Finding]:
+def judge_beliefs(beliefs: list[AssumedHold]) -> Iterator[Finding]:
     """Check that each holder stopped before the one with the next fencing token started."""
     for belief, following in pairwise(sorted(beliefs, key=lambda belief: belief.token)):
         if belief.token == following.token:

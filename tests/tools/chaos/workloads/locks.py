@@ -19,7 +19,7 @@ from tests.tools.chaos.connection import RETRY_SECONDS, Answer, Outcome
 from tests.tools.chaos.record import Guarantee, Step
 from tests.tools.chaos.run import NothingChecked, Run
 from tests.tools.chaos.workloads import lock_rules
-from tests.tools.chaos.workloads.lock_rules import TTL_SECONDS, Attempt, Belief, Session
+from tests.tools.chaos.workloads.lock_rules import TTL_SECONDS, AssumedHold, Attempt, Session
 
 PREFIX = "chaos/locks/"
 KEYS = [f"{PREFIX}{letter}" for letter in "abcd"]
@@ -42,7 +42,7 @@ class Locks:
         self.run = run
         self.doubt = math.inf
         self.attempts: dict[str, list[Attempt]] = {key: [] for key in KEYS}
-        self.beliefs: list[Belief] = []
+        self.beliefs: list[AssumedHold] = []
 
     def clients(self) -> Iterable[Callable[[], None]]:
         """Return the clients."""
@@ -125,7 +125,7 @@ class Locks:
             for relay in cut:
                 relay.silent = False
             text = f"held {key} with the token {lock.token}{', cut off' if cut else ''}"
-            self.beliefs.append(Belief(lock.token, Step(name, text, began, believed)))
+            self.beliefs.append(AssumedHold(lock.token, Step(name, text, began, believed)))
 
 
 class Contender:
