@@ -16,7 +16,8 @@ from service.domain.codec import decode, stamp
 from service.domain.commands import Command
 from service.errors import CommandInvalid, CommandUnknown
 from tests.tools.fuzz import commands, peers
-from tests.tools.fuzz.field import FuzzCluster
+from tests.tools.fuzz.checker import InvariantViolation
+from tests.tools.fuzz.cluster import FuzzCluster
 from tests.tools.fuzz.growth import BYTES_MAX, ResourceSample, grown
 from tests.tools.fuzz.inputs import (
     CLUSTER_ID,
@@ -30,9 +31,8 @@ from tests.tools.fuzz.inputs import (
     SavedFailure,
     read,
 )
-from tests.tools.fuzz.judge import InvariantViolation
+from tests.tools.fuzz.minimize import smallest
 from tests.tools.fuzz.run import Plan, batch
-from tests.tools.fuzz.smallest import smallest
 from tests.tools.fuzz.values import FAR
 
 pytestmark = pytest.mark.slow
@@ -111,7 +111,7 @@ class FakeRunner:
         pass
 
     def breaks(self, inputs: Sequence[Input]) -> bool:
-        """See :class:`tests.tools.fuzz.smallest.Reproducer`."""
+        """See :class:`tests.tools.fuzz.minimize.Reproducer`."""
         return all(input_ in inputs for input_ in self._needed)
 
 

@@ -13,7 +13,7 @@ from service.agent.membership import bootstrap
 from service.agent.membership.bootstrap import VERSION, Bootstrap, Hello, NotAMember, Search
 from service.agent.membership.identity import FORMAT, Cluster, Identity
 from service.domain.levels import FEATURE_LEVEL
-from tests.support.agent.forming_world import NAME, World
+from tests.support.agent.bootstrap_simulation import NAME, World
 
 SEEDS = 100
 STEPS = 600

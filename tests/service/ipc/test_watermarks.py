@@ -23,7 +23,7 @@ from service.ipc.shared_memory import SharedMemoryReader, SharedMemoryWriter, sl
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
 from tests.support.state_node import discard_machine, open_machine
-from tests.tools.record_log.author import BATCH_MS, KEYS, STAMP_MS, CommandGenerator
+from tests.tools.record_log.generator import BATCH_MS, KEYS, STAMP_MS, CommandGenerator
 
 NAMES = [*KEYS, b"a/b/", b"a/b/b", b"r", b"r/", b"r/b", b"s/c", b"restored/1"]
 

@@ -24,7 +24,7 @@ from tests.tools.chaos.faults import KINDS
 from tests.tools.chaos.nemesis import Nemesis, NotRecovered
 from tests.tools.chaos.observer import Leaders
 from tests.tools.chaos.record import Record
-from tests.tools.chaos.report import document, page, words
+from tests.tools.chaos.report import document, formatting, page
 from tests.tools.chaos.run import Run
 from tests.tools.chaos.schedule import episodes
 from tests.tools.chaos.workloads import WORKLOADS
@@ -137,9 +137,9 @@ def _publish(record: Record, folder: Path) -> None:
     (folder / "record.json").write_bytes(msgspec.json.encode(record))
     firsts = {violation.promise: violation for violation in reversed(record.violations)}
     for violation in sorted(firsts.values(), key=lambda violation: violation.at):
-        print(f"\nViolation at {words.clock(violation.at)}: {violation.sentence}")
+        print(f"\nViolation at {formatting.clock(violation.at)}: {violation.sentence}")
         for step in violation.steps:
             place = step.node and f" at {step.node}"
-            print(f"  {words.clock(step.called, 3)}  {step.client}{place}: {step.text}")
+            print(f"  {formatting.clock(step.called, 3)}  {step.client}{place}: {step.text}")
     (folder / "report.html").write_text(page.render(record), encoding="utf-8")
     print(f"\n{page.verdict(record)}\nReport: {(folder / 'report.html').absolute().as_uri()}")

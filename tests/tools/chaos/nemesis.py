@@ -9,7 +9,7 @@ from tests.tools.chaos import observer
 from tests.tools.chaos.cluster import Cluster
 from tests.tools.chaos.faults import FaultTarget
 from tests.tools.chaos.record import Fault, Guarantee, Step
-from tests.tools.chaos.report.words import clock
+from tests.tools.chaos.report.formatting import clock
 from tests.tools.chaos.run import Run
 from tests.tools.chaos.schedule import Planned
 

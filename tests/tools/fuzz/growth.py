@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.support.cluster import Cluster
-from tests.tools.fuzz.judge import processes
+from tests.tools.fuzz.checker import processes
 
 WARM_LOOKS = 3
 """The number of warm-up samples, taken while caches and the log are still filling."""

@@ -8,12 +8,12 @@ from time import monotonic
 from typing import NamedTuple
 
 from tests.tools.fuzz import archives, commands, peers, web
-from tests.tools.fuzz.field import FuzzCluster
+from tests.tools.fuzz.checker import InvariantViolation
+from tests.tools.fuzz.cluster import FuzzCluster
 from tests.tools.fuzz.growth import Looks, grown, look
 from tests.tools.fuzz.inputs import ARCHIVE, COMMAND, HTTP, PEER, Input, SavedFailure
-from tests.tools.fuzz.judge import InvariantViolation
+from tests.tools.fuzz.minimize import Reproducer, smallest
 from tests.tools.fuzz.sender import BatchResult
-from tests.tools.fuzz.smallest import Reproducer, smallest
 from tests.tools.fuzz.values import weighted
 
 BATCH = 5_000

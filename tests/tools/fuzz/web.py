@@ -23,7 +23,7 @@ from service.settings import load
 from tests.tools.differential import generate, samples
 from tests.tools.differential.operations import REFERENCE, Operation
 from tests.tools.differential.wire import Request
-from tests.tools.fuzz.field import MANAGEMENT
+from tests.tools.fuzz.cluster import MANAGEMENT
 from tests.tools.fuzz.inputs import HTTP, INDEX_DIGITS, NODES, Input
 from tests.tools.fuzz.values import (
     DEPTHS,

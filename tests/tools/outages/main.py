@@ -24,7 +24,7 @@ import requests
 from tests.support.cluster import REQUEST_SECONDS, running
 from tests.support.polling import wait_until
 from tests.tools.chaos.report import document
-from tests.tools.chaos.report.words import clock, count
+from tests.tools.chaos.report.formatting import clock, count
 from tests.tools.outages import rows
 from tests.tools.outages.fleet import Fleet
 from tests.tools.outages.replay import good_change, replay

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from http import HTTPStatus
 from itertools import count
 
-from tests.support.links import Connection, Reply
+from tests.support.http_client import Connection, Reply
 
 PREFIX = "own/"
 FAILURE = 500

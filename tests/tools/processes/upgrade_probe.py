@@ -9,7 +9,7 @@ from http import HTTPStatus
 from itertools import count, pairwise
 
 from tests.support.cluster import Node
-from tests.support.links import Connection
+from tests.support.http_client import Connection
 
 INTERVAL_SECONDS = 0.1
 

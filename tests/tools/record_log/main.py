@@ -18,10 +18,10 @@ from service.domain.acl.login import LogIn, SetAuthRecord
 from service.domain.commands import Command, KvDelete, KvPut, RaiseLevel
 from service.domain.levels import BASELINE, FEATURE_LEVEL
 from service.domain.origin import Origin
-from tests.tools.record_log.author import BATCH_MS, STAMP_MS, CommandGenerator
+from tests.tools.record_log.generator import BATCH_MS, STAMP_MS, CommandGenerator
 from tests.tools.record_log.rare_cases import RareCases
 from tests.tools.record_log.recorder import Batch, Recorder
-from tests.tools.record_log.rollout_author import UUID_END
+from tests.tools.record_log.rollout_generator import UUID_END
 from tests.tools.record_log.texts import Variants
 
 BATCHES = 600

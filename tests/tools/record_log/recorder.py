@@ -13,7 +13,7 @@ from service.features.backup.save import write_state
 from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 from service.store.reader import Reader
-from tests.tools.record_log.author import STAMP_MS
+from tests.tools.record_log.generator import STAMP_MS
 
 BATCHES_PER_TERM = 50
 

@@ -11,7 +11,7 @@ from statistics import median
 import jinja2
 
 from tests.support.containers import TOP
-from tests.tools.chaos.report.words import clock, count, duration
+from tests.tools.chaos.report.formatting import clock, count, duration
 
 UI = TOP / "service/features/ui/static"
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from tests.tools.chaos.record import Fault, Guarantee, Record
 from tests.tools.chaos.report import document, story, timeline
-from tests.tools.chaos.report.words import count
+from tests.tools.chaos.report.formatting import count
 
 HERE = Path(__file__).resolve().parent
 STRIP_MINUTES = 3

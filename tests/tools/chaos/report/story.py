@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from tests.tools.chaos.record import Fault, Record
-from tests.tools.chaos.report.words import clock, count, duration
+from tests.tools.chaos.report.formatting import clock, count, duration
 
 MIN_LISTED_PAUSE_SECONDS = 0.5
 """Shorter write pauses are common on a busy machine, so they only appear in the table."""

@@ -59,7 +59,7 @@ from service.domain.origin import Origin
 from service.features.backup import record_kinds
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
-from tests.tools.record_log.rollout_author import ORIGINS, PREFIXES, UUID_END, RolloutGenerator
+from tests.tools.record_log.rollout_generator import ORIGINS, PREFIXES, UUID_END, RolloutGenerator
 from tests.tools.record_log.texts import DIGITS, ODD_BYTES, RECENT
 
 STAMP_MS = 1_700_000_000_000

@@ -8,8 +8,8 @@ from typing import Self
 
 from tests.support.cluster import Cluster
 from tests.support.polling import WaitTimeout
+from tests.tools.fuzz.checker import ClusterChecker, InvariantViolation
 from tests.tools.fuzz.inputs import Input
-from tests.tools.fuzz.judge import ClusterChecker, InvariantViolation
 from tests.tools.fuzz.sender import BatchResult, Sender
 
 MANAGEMENT = "99999999-0000-4000-8000-000000000000"

@@ -4,9 +4,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from typing import Self
 
-from tests.tools.fuzz.field import FuzzCluster
+from tests.tools.fuzz.checker import InvariantViolation
+from tests.tools.fuzz.cluster import FuzzCluster
 from tests.tools.fuzz.inputs import Input
-from tests.tools.fuzz.judge import InvariantViolation
 
 PARTS_MAX = 8
 
