@@ -78,10 +78,11 @@ def test_compare_does_not_offer_to_delete_keys_that_acls_hide(tab: Tab, api: Api
     tab.expect_text("Only the keys that your token can read in api/prod/")
     expect(tab.page.locator(".sides label code")).to_have_text(["pool"])
 
+    api.put({"api/staging/new": b"1"})
     tab.open("applications/api/prod/?do=compare&with=api/staging/")
     tab.expect_text("Compare api/prod/")
     tab.expect_text("Only the keys that your token can read in api/prod/")
-    expect(tab.page.locator(".sides label code")).to_have_text(["pool"])
+    expect(tab.page.locator(".sides label code")).to_have_text(["new", "pool"])
 
 
 def test_folders_with_unusual_names_can_be_opened(tab: Tab, api: Api) -> None:
