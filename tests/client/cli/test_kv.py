@@ -297,10 +297,11 @@ def test_get_asks_for_the_cache_only_with_cached(node: Any, kvorum: Any) -> None
     assert "1 key under it" in kvorum("kv", "get", "app", "--cached").err
 
 
-def test_delete_only_reads_a_folder_that_has_a_first_item(node: Any, kvorum: Run) -> None:
+@pytest.mark.parametrize("other", ["users/0", "users/124"])
+def test_delete_only_reads_the_values_of_a_real_list(node: Any, kvorum: Run, other: str) -> None:
     """Deleting one of many numbered keys must not download the rest."""
     node.store("users/123", b"a")
-    node.store("users/124", b"b")
+    node.store(other, b"b")
     assert kvorum("kv", "delete", "users/123").err == "deleted: users/123\n"
     assert not any("recurse" in target for _method, target in node.requests)
 

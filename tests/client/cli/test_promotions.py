@@ -108,19 +108,26 @@ def test_a_shape_that_either_prefix_already_has_is_allowed() -> None:
     assert promote(untyped("f"), untyped("f", "f/percent"), untyped("f"))
 
 
-def test_a_gap_in_the_source_is_only_copied_to_the_same_list_and_with_a_warning(
+def test_a_gap_that_the_source_has_too_only_gets_a_warning(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    whole, broken = untyped("h/0", "h/1", "h/2"), untyped("h/0", "h/2")
-    assert promote(whole, broken, whole) == broken
+    """Numeric IDs that start at 0 look just like a list."""
+    ids = untyped("t/0", "t/7")
+    assert promote(ids, ids | untyped("t/9"), untyped("t/0")) == untyped("t/0", "t/9")
     assert "will no longer be a list" in capsys.readouterr().err
-    with pytest.raises(ImportInvalid, match="gap"):
-        promote(broken, broken | untyped("h/3"), untyped("h/0"))
 
 
-def test_an_older_change_can_be_promoted() -> None:
-    before, after = flatten("h: [a]"), flatten("h: {first: a}")
-    assert promote(before, after, before, now=flatten("h: {second: a}")) == after
+@pytest.mark.parametrize(
+    "history",
+    [
+        ("h: [a]", "h: {first: a}", "h: {second: a}"),
+        ("h: [a]", "h: {first: a}", "h: [a]"),
+        ("a: 1", "{a: 1, pages: {404: x}}", "a: 1"),
+    ],
+)
+def test_an_older_change_can_be_promoted(history: tuple[str, ...]) -> None:
+    before, after, now = map(flatten, history)
+    assert promote(before, after, before, now) == after
 
 
 def test_editing_an_item_that_differs_in_other_fields_gets_a_warning(

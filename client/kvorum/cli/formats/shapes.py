@@ -7,7 +7,6 @@ map, or leave keys that don't load at all. The web UI has the same warning in ``
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum, auto
-from itertools import islice
 
 from kvorum import Client, ClientError, Content, Entry, PermissionDenied
 from kvorum.cli.console import print_message, printable
@@ -27,8 +26,7 @@ Writes = Mapping[str, Content | None]
 """The new content of each key, or None to delete it."""
 
 _LISTS_MAX = 20
-_LIST_KEYS_MAX = 10_000
-"""How much :func:`warn_about_stored_lists` reads, so that it doesn't hold up an urgent revert."""
+"""How many lists :func:`warn_about_stored_lists` reads, so that it can't hold up an urgent revert."""
 
 
 class Shape(Enum):
@@ -96,20 +94,19 @@ def warn_about_stored_lists(client: Client, writes: Writes) -> None:
     stored: dict[str, bytes] = {}
     with suppress(ClientError):
         for path in sorted(paths)[:_LISTS_MAX]:
-            stored |= _read_list(client, path)
+            stored |= _read_list(client, path, writes)
     for warning in list_warnings(stored, writes):
         print_message(printable(f"warning: {warning}"))
 
 
-def _read_list(client: Client, path: str) -> Keys:
-    """Return the keys that make up a list, or nothing if it's too large or hidden by ACLs."""
-    # Look for the first item, so that we don't read all of "users/" to delete "users/123".
+def _read_list(client: Client, path: str, writes: Writes) -> Keys:
+    """Return the keys that make up a list, or nothing if their names show that it won't break."""
     with suppress(PermissionDenied):
-        if client.keys(f"{path}/0"):
-            entries = list(islice(client.entries(f"{path}/"), _LIST_KEYS_MAX + 1))
-            return as_keys(entries) if len(entries) <= _LIST_KEYS_MAX else {}
-        if entry := client.get(path):
-            return as_keys([entry])
+        # Look for the first item, so that we don't list all of "users/" to delete "users/123".
+        if f"{path}/0" not in with_ancestors(client.keys(f"{path}/0")):
+            return as_keys(filter(None, [client.get(path)]))  # it may be an empty list
+        if any(list_warnings(dict.fromkeys(client.keys(f"{path}/"), b""), writes)):
+            return as_keys(client.entries(f"{path}/"))  # a type tag may show that it's a map
     return {}
 
 
@@ -131,18 +128,17 @@ def check_promotion(
     # A number in the prefix itself, as in "shards/0/", isn't a list index.
     paths = sorted(path for path in new if path.startswith(prefix))
     for path in paths:
-        shape = _shape(new[path])
-        if _shape(old[path]) is not Shape.LIST or shape not in {Shape.MAP, *_NUMBERED_MAPS}:
-            similar = _NUMBERED_MAPS if shape in _NUMBERED_MAPS else {shape}
-            is_valid = shape not in _BROKEN or bool(
-                similar & {_shape(old[path]), _shape(sources[path])}
-            )
-        elif path in source_lists:  # allowed only if the source's list is broken in the same way
-            is_valid = shape is _shape(sources[path]) and (
-                shape is Shape.MIXED or _names(new[path]) == _names(sources[path])
-            )
-        else:  # allowed only if the change replaces a list with a map, and leaves no items behind
-            is_valid = path in replaced_lists and _names(kept[path]) <= _names(sources[path])
+        shape, old_shape, source_shape = (_shape(side[path]) for side in (new, old, sources))
+        if old_shape is not Shape.LIST or shape not in {Shape.MAP, *_NUMBERED_MAPS}:
+            is_valid = _has_precedent(shape, {old_shape, source_shape})
+        elif path in source_lists and source_shape is not Shape.LIST:
+            is_valid = shape is source_shape  # these are probably IDs that happen to start at 0
+        elif path not in replaced_lists:
+            is_valid = False
+        elif shape is Shape.MAP and not kept[path].keys:  # the change replaces the list with a map
+            is_valid = True
+        else:  # likewise, but the map has numeric names, and must not inherit other items
+            is_valid = path not in source_lists and _names(kept[path]) <= _names(sources[path])
         if not is_valid:
             raise ImportInvalid(
                 f"this change {_PROBLEMS[shape].format(repr(path))}, so nothing was changed; edit"
@@ -157,6 +153,14 @@ def check_promotion(
     ]
     for warning in warnings:
         print_message(printable(f"warning: {warning}"))
+
+
+def _has_precedent(shape: Shape, existing: set[Shape]) -> bool:
+    """Return whether a shape is valid, or is intentional judging by the two prefixes' shapes."""
+    if shape in _NUMBERED_MAPS:
+        # If neither prefix has the folder anymore, nothing suggests that it's a list.
+        return bool(existing & _NUMBERED_MAPS) or existing == {Shape.MISSING}
+    return shape is not Shape.CONFLICT or shape in existing
 
 
 def _updated(stored: Keys, writes: Writes) -> Keys:
