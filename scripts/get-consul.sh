@@ -3,7 +3,7 @@
 # comes from your apt mirror, or from Debian's archive if the mirror has dropped Debian 11. It's
 # verified with Debian's keys and unpacked without being installed. Prints the path to the binary.
 #
-# usage: tests/tools/get-consul.sh DIRECTORY
+# usage: scripts/get-consul.sh DIRECTORY
 set -euo pipefail
 folder=$(realpath -m "${1:?the folder to unpack into}")
 program=$folder/usr/bin/consul

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Create a virtual environment with the locked dependencies, using uv if possible.
 #
-# usage: tests/tools/setup-venv.sh [--check] DIRECTORY [LOCK_FILE]
+# usage: scripts/setup-venv.sh [--check] DIRECTORY [LOCK_FILE]
 #
 # With --check, only verify that this machine can run kvorum. That part must work with Bash 3.2.
 # The exit code is 1 if it can't, or 2 if DIRECTORY holds an environment that's unusable. That may be
@@ -10,13 +10,13 @@
 # Set PYTHON to choose the interpreter. By default, we prefer the distribution's python3 to the one
 # on PATH, because builds without profile-guided optimization (pyenv's default) take 50% longer.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/.."
 check_only=
 if [[ ${1:-} == --check ]]; then
   check_only=yes
   shift
 fi
-readonly directory=${1:?usage: tests/tools/setup-venv.sh [--check] DIRECTORY [LOCK_FILE]}
+readonly directory=${1:?usage: scripts/setup-venv.sh [--check] DIRECTORY [LOCK_FILE]}
 readonly lock_file=${2:-requirements/dev.lock}
 
 # The locked packages have wheels for these versions; tests/test_platforms.py checks this.

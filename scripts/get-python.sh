@@ -2,10 +2,10 @@
 # Install the newest supported Python with the server's locked dependencies and both SQLite drivers.
 # Requires micromamba.
 #
-# usage: tests/tools/get-python.sh DIRECTORY
+# usage: scripts/get-python.sh DIRECTORY
 set -euo pipefail
 folder=$(realpath -m "${1:?the folder to install into}")
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/.."
 
 if [[ ! -x $folder/bin/python ]]; then
   micromamba create --yes --quiet --prefix "$folder" --channel conda-forge python=3.14 pip >&2

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Regenerate the lock files from pyproject.toml: tests/tools/lock.sh VIRTUAL_ENVIRONMENT
+# Regenerate the lock files from pyproject.toml: scripts/lock.sh VIRTUAL_ENVIRONMENT
 #   requirements/run.lock      server dependencies
 #   requirements/extras.lock   the age and s3 extras, included in the image
 #   requirements/dev.lock      both of the above, plus test tools
@@ -10,8 +10,8 @@
 #   requirements/installer.lock  uv, which installs the others
 # They contain hashes for every supported Python version and platform, and no index URLs.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
-readonly environment=${1:?usage: tests/tools/lock.sh VIRTUAL_ENVIRONMENT}
+cd "$(dirname "$0")/.."
+readonly environment=${1:?usage: scripts/lock.sh VIRTUAL_ENVIRONMENT}
 export UV_PYTHON=$environment/bin/python
 readonly uv=$environment/bin/uv
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Lint the web UI with Biome (biome.json) and type-check it with TypeScript (jsconfig.json).
 set -euo pipefail
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/.."
 
 for program in biome tsc node; do
   if ! command -v "$program" >/dev/null; then

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Install an earlier kvorum commit for the upgrade test, and print the path to its interpreter.
 #
-# usage: tests/tools/get-release.sh COMMIT DIRECTORY VIRTUAL_ENVIRONMENT
+# usage: scripts/get-release.sh COMMIT DIRECTORY VIRTUAL_ENVIRONMENT
 #   COMMIT               the full hash, so that a shallow clone can fetch it
 #   VIRTUAL_ENVIRONMENT  provides the Python used to create the new environment
 set -euo pipefail
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/.."
 readonly commit=${1:?the commit} environment=${3:?a virtual environment}
 folder=$(realpath -m "${2:?the folder to install into}")/$commit
 export PIP_DISABLE_PIP_VERSION_CHECK=1
