@@ -26,7 +26,7 @@ Writes = Mapping[str, Content | None]
 """The new content of each key, or None to delete it."""
 
 _LISTS_MAX = 20
-"""How many lists :func:`warn_about_stored_lists` reads, so that it can't hold up an urgent revert."""
+"""How many lists :func:`warn_about_stored_lists` reads, so that reverts stay fast."""
 
 
 class Shape(Enum):
