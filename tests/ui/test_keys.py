@@ -135,7 +135,7 @@ def test_edit_is_validated_and_reviewed_before_saving(tab: Tab, api: Api) -> Non
     assert (entry["Value"], entry["Flags"]) == (changed.encode(), FLAGS_MAX)
 
 
-@pytest.mark.parametrize("key", ["locked/key", "locked//key"])
+@pytest.mark.parametrize("key", ["locked/note", "locked//note"])
 def test_saving_changes_only_what_was_edited(tab: Tab, api: Api, key: str) -> None:
     """Flags, the lock, a BOM, and mixed line endings are preserved, even without the editor."""
     api.lock(key, "holder", b"\xef\xbb\xbfa\r\nb\nc\r\nd\re", FLAGS_MAX)
