@@ -1,6 +1,7 @@
 """Tokens and policies in a real browser."""
 
 import re
+from importlib.resources import files
 
 import pytest
 from playwright.sync_api import expect
@@ -15,6 +16,37 @@ AWAIT_REFUSAL = """async () => {
   const { cluster, watch } = await import(`${document.baseURI}static/cluster/connection.js`);
   await new Promise((resolve) => watch(undefined, () => cluster.streamError && resolve()));
 }"""
+SUBPAGES = [
+    "keys/shop/",
+    "keys/shop/?do=new",
+    "keys/shop/?do=delete",
+    "keys/shop/prod/database",
+    *(f"keys/shop/prod/database?do={action}" for action in ("edit", "delete", "restore")),
+    "applications/shop/prod/",
+    *(
+        f"applications/shop/prod/?do={action}"
+        for action in ("compare", "review", "drill", "schema", "protect")
+    ),
+    "changes/1",
+    "rollouts/1",
+    "search?q=shop",
+    *(f"access/{page}" for page in ("team", "revoke", "tokens/new", "policies/new")),
+]
+
+
+def test_every_route_renders_for_a_signed_out_visitor(tab: Tab) -> None:
+    source = files("service.features.ui").joinpath("static/app.js").read_text(encoding="utf-8")
+    sections = re.findall(r'\["([\w-]*)", \{ title:', source)
+    assert "keys" in sections
+    for address in sections + SUBPAGES:
+        tab.open(address)
+        assert "[object " not in tab.page.locator("main").inner_text(), address
+        expect(tab.page.locator("h1"), address).not_to_have_text("Couldn't load this page")
+    for address in ("applications", "keys/", "keys/shop/"):
+        tab.open(address)
+        tab.expect_text("Sign in with a token", "h1")
+    tab.sign_in(MANAGEMENT)
+    tab.expect_text("prod/", "table.keys")
 
 
 def test_limited_token_sees_only_what_it_may_read(tab: Tab, api: Api) -> None:
