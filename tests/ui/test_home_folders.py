@@ -3,6 +3,7 @@
 import pytest
 from playwright.sync_api import expect
 
+from kvorum import Client
 from tests.support.ui.shop import MANAGEMENT, WITH_ACL, Api
 from tests.support.ui.tab import SCRIPT, Tab
 
@@ -83,6 +84,23 @@ def test_compare_does_not_offer_to_delete_keys_that_acls_hide(tab: Tab, api: Api
     tab.expect_text("Compare api/prod/")
     tab.expect_text("Only the keys that your token can read in api/prod/")
     expect(tab.page.locator(".sides label code")).to_have_text(["new", "pool"])
+
+
+@pytest.mark.parametrize(("own", "other"), [("prod", "staging"), ("staging", "prod")])
+def test_compare_says_when_it_stops_checking_missing_keys(
+    tab: Tab, api: Api, own: str, other: str
+) -> None:
+    api.put({"api/staging/pool": b"5", "api/prod/pool": b"5"})
+    with Client(api.url, token=MANAGEMENT) as client:
+        client.apply("api/", {f"api/staging/flag{number}": b"1" for number in range(1002)})
+    rules = 'key_prefix "api/" { policy = "write" } key "api/prod/host" { policy = "deny" }'
+    api.call("PUT", "acl/policy", {"Name": f"compare-{own}", "Rules": rules})
+    token = api.call("PUT", "acl/token", {"Policies": [{"Name": f"compare-{own}"}]})
+    tab.preset_token(token["SecretID"])
+    tab.open(f"applications/api/{own}/?do=compare&with=api/{other}/")
+    expect(tab.page.locator(".sides label code")).to_have_count(1000)
+    tab.expect_text("2 keys in api/staging/ couldn't be compared")
+    assert sum("/ui/access" in url and "flag" in url for url in tab.requested) == 1000
 
 
 def test_folders_with_unusual_names_can_be_opened(tab: Tab, api: Api) -> None:
