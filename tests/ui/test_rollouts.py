@@ -203,3 +203,19 @@ def test_unregistered_processes_are_named_before_and_after_a_rollout(tab: Tab, a
             tab.follow("mixed/size")
             tab.expect_text("2 are unregistered")
             tab.audit()
+
+
+def test_the_review_warns_that_a_failing_group_gets_no_canary(tab: Tab, api: Api) -> None:
+    api.put({"groups/size": b"1"})
+    tab.preset_token(MANAGEMENT)
+    failing = {"Failing": True, "Problem": "no broker"}
+    with (
+        Fleet(api, "groups/", ["web"], Group="web").running(),
+        Fleet(api, "groups/", ["worker"], Group="workers", Check=failing).running(),
+    ):
+        tab.open("keys/groups/size?do=edit")
+        tab.type("Value", "2")
+        tab.press("Review change")
+        tab.expect_text("A group with no healthy instance gets the change untested")
+        expect(tab.button("Start rollout")).to_be_enabled()
+        tab.audit()
