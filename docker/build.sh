@@ -2,6 +2,7 @@
 # Build the release artifacts in dist/ (see docs/install.md): docker/build.sh VIRTUAL_ENVIRONMENT
 # The image is built for the host's architecture. Everything else is architecture-independent.
 set -euo pipefail
+unset CDPATH
 shopt -s inherit_errexit
 cd "$(dirname "$0")/.."
 umask 022

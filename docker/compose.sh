@@ -2,6 +2,7 @@
 # Run Docker Compose from the repository root: docker/compose.sh ARGUMENT...
 # Prefers "docker compose" to "docker-compose". Set COMPOSE to override.
 set -euo pipefail
+unset CDPATH
 cd "$(dirname "$0")/.."
 
 if [[ -n ${COMPOSE:-} ]]; then

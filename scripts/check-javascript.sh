@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Lint the web UI with Biome (biome.json) and type-check it with TypeScript (jsconfig.json).
 set -euo pipefail
+unset CDPATH
 cd "$(dirname "$0")/.."
 
 for program in biome tsc node; do

@@ -5,6 +5,7 @@
 #
 # usage: scripts/get-consul.sh DIRECTORY
 set -euo pipefail
+unset CDPATH
 folder=$(realpath -m "${1:?the folder to unpack into}")
 program=$folder/usr/bin/consul
 readonly archive=http://archive.debian.org/debian

@@ -4,6 +4,7 @@
 #
 # usage: scripts/get-python.sh DIRECTORY
 set -euo pipefail
+unset CDPATH
 folder=$(realpath -m "${1:?the folder to install into}")
 cd "$(dirname "$0")/.."
 

@@ -5,6 +5,7 @@
 #   COMMIT               the full hash, so that a shallow clone can fetch it
 #   VIRTUAL_ENVIRONMENT  provides the Python used to create the new environment
 set -euo pipefail
+unset CDPATH
 cd "$(dirname "$0")/.."
 readonly commit=${1:?the commit} environment=${3:?a virtual environment}
 folder=$(realpath -m "${2:?the folder to install into}")/$commit
