@@ -12,6 +12,15 @@ def is_utf8(text: str) -> bool:
     return True
 
 
+def common_prefix(strings: Collection[str]) -> str:
+    """Return the longest prefix that all of the strings share, or "" if there are no strings."""
+    first, last = min(strings, default=""), max(strings, default="")
+    for position, character in enumerate(first):
+        if character != last[position]:
+            return first[:position]
+    return first
+
+
 def counted(count: int, noun: str, plural: str = "") -> str:
     """Format a count, such as "1 key" or "1,200 keys". Pass ``plural`` for irregular nouns."""
     return f"{count:,} {noun if count == 1 else plural or noun + 's'}"

@@ -15,6 +15,14 @@ def upper_bound(prefix: bytes) -> bytes | None:
     return stem[:-1] + bytes([stem[-1] + 1])
 
 
+def common_prefix(first: bytes, second: bytes) -> bytes:
+    """Return the longest prefix that two keys share. Replicated state depends on the result."""
+    for position, (left, right) in enumerate(zip(first, second, strict=False)):
+        if left != right:
+            return first[:position]
+    return first[: len(second)]
+
+
 def truncate_at_separator(key: bytes, prefix: bytes, separator: bytes) -> bytes:
     """Truncate a key after the first separator that follows ``prefix``.
 

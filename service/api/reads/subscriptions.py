@@ -10,13 +10,12 @@ reveal writes to hidden keys.
 from collections import Counter
 from collections.abc import Container, Iterable
 from dataclasses import dataclass, field
-from os.path import commonprefix
 from typing import Protocol
 
 from service.api.reads.queries import KEY, KEYS_TABLE, Query, StateReads
 from service.domain.acl.authorizer import Authorizer, Range
 from service.domain.acl.rules import READ
-from service.domain.keys import Prefixes, upper_bound
+from service.domain.keys import Prefixes, common_prefix, upper_bound
 from service.ipc.client import AgentClient
 from service.ipc.protocol import Interest
 
@@ -176,4 +175,4 @@ def _stem(key_range: Range) -> bytes | None:
         return None
     if key_range.end == upper_bound(key_range.start):
         return key_range.start[:STEM_BYTES_MAX]
-    return commonprefix([key_range.start[:STEM_BYTES_MAX], key_range.end or b""]) or b""  # noqa: RUF071 - these are keys, not paths
+    return common_prefix(key_range.start[:STEM_BYTES_MAX], key_range.end or b"")

@@ -15,12 +15,12 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby
 from operator import itemgetter
-from os.path import commonprefix
 from sqlite3 import Connection
 from typing import NamedTuple
 
 from msgspec import json
 
+from service.domain.keys import common_prefix
 from service.features.history.rows import CHANGE_BYTES, RECORD_BYTES
 
 FORGOTTEN_MAX, FORGOTTEN_BYTES_MAX = 512, 256
@@ -221,13 +221,11 @@ def _merge_prefixes(
     """
     if len(keys) <= limit:
         return [(key, indexes[key]) for key in keys]
-    common_prefix = commonprefix([keys[0], keys[-1]]) or b""  # noqa: RUF071 - keys are not paths
+    shared = common_prefix(keys[0], keys[-1])
     # Group the keys by the first byte after their common prefix.
-    branches = [
-        list(group) for _, group in groupby(keys, itemgetter(slice(len(common_prefix) + 1)))
-    ]
+    branches = [list(group) for _, group in groupby(keys, itemgetter(slice(len(shared) + 1)))]
     if len(branches) > limit:
-        return [(common_prefix, max(indexes[key] for key in keys))]
+        return [(shared, max(indexes[key] for key in keys))]
     watermarks: list[tuple[bytes, int]] = []
     for position, branch in enumerate(sorted(branches, key=len)):
         watermarks += _merge_prefixes(

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from service.domain.keys import Prefixes, next_listing_key, truncate_at_separator, upper_bound
+from service.domain.keys import (
+    Prefixes,
+    common_prefix,
+    next_listing_key,
+    truncate_at_separator,
+    upper_bound,
+)
 
 
 @given(prefix=st.binary(max_size=3), key=st.binary(max_size=5))
@@ -53,3 +61,10 @@ def test_prefix_search_agrees_with_a_linear_scan(prefixes: list[bytes], key: byt
     assert deleted.overlaps(key) == any(
         prefix.startswith(key) or key.startswith(prefix) for prefix in prefixes
     )
+
+
+def test_common_prefix_is_the_longest_prefix_of_both_keys() -> None:
+    keys = [bytes(key) for size in range(4) for key in product(b"\x00/\xff", repeat=size)]
+    for first, second in product(keys, keys):
+        shared = (key for key in keys if first.startswith(key) and second.startswith(key))
+        assert common_prefix(first, second) == max(shared, key=len)
