@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Install the newest supported Python with the server's locked dependencies and both SQLite drivers.
-# Requires micromamba.
+# Install Python 3.14 with the server's locked dependencies. It's the newest version that has wheels
+# for both SQLite drivers. Requires micromamba.
 #
 # usage: scripts/get-python.sh DIRECTORY
 set -euo pipefail
