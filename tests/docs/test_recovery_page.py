@@ -1,5 +1,6 @@
 """Runs the procedures in ``docs/operations/recovery.md`` against real, broken clusters."""
 
+import os
 import re
 import subprocess
 import sys
@@ -150,9 +151,11 @@ class Reader:
     def run(self, node: Node, commands: str) -> subprocess.CompletedProcess[str]:
         """Run commands as if on a node's machine."""
         for name, other in self.nodes.items():
-            told = f"scp -pr {name}:/var/lib/kvorum"
-            commands = commands.replace(told, f"cp -pr {other.data_dir}")
+            remote = f"ssh {name} ('.*?)/var/lib/kvorum"
+            commands = re.sub(remote, rf"sh -c \g<1>{other.data_dir}", commands)
         for told, here in (
+            ("sudo ", ""),
+            ("chown -R kvorum", f"chown -R {os.getuid()}"),
             ("/var/lib/kvorum", str(node.data_dir)),
             ("/var/tmp/copies", f"{node.data_dir}-copies"),
             ("--skip-entry 57", f"--skip-entry {self.entry}"),
@@ -251,8 +254,8 @@ def test_the_guide_recovers_from_the_loss_of_most_nodes(cluster: Cluster, page: 
     cluster.nodes[2].data_dir.mkdir()
     reader = Reader(cluster)
     copying = page[COPYING][0]
-    lines = [line for line in copying.text.splitlines() if "node3" not in line]
-    commands = "\n".join(lines).removesuffix("&&")
+    lines = [line for line in copying.text.splitlines() if "ssh node3" not in line]
+    commands = "\n".join(lines)
     reader.recover({COPYING: [Block("sh", commands)]}, page["Recover from a lost quorum"])
     reader.start(page)
     check(cluster)
@@ -279,6 +282,17 @@ def test_setting_aside_the_last_copy_loses_nothing(cluster: Cluster, page: Page)
     reader.recover(page, page["Recover from a lost quorum"])
     reader.start(page)
     check(cluster)
+
+
+def test_the_copy_step_fails_if_an_archive_is_incomplete(tmp_path: Path, page: Page) -> None:
+    """The sender skips a file that it can't read, and the receiver sees a valid archive."""
+    cluster = Cluster(tmp_path)
+    for node in cluster.nodes:
+        node.data_dir.mkdir(exist_ok=True)
+    commands = page[COPYING][0].text.replace(" .'", " . unreadable'", 1)
+    done = Reader(cluster).run(cluster.nodes[0], commands)
+    assert done.returncode != 0
+    assert "unreadable" in done.stderr
 
 
 def test_pasted_commands_stop_at_the_first_failure(page: Page) -> None:
