@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from service.store.disk import wal
 from tests.tools.crashes.images import CLASSES
 from tests.tools.crashes.main import (
     Summary,
@@ -31,6 +32,12 @@ def library(tmp_path_factory: pytest.TempPathFactory) -> Path:
         return build(tmp_path_factory.mktemp("recorder"))
     except NoRecorder as error:
         pytest.skip(str(error))
+
+
+@pytest.fixture(autouse=True)
+def _restore_wal_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Restore the WAL limit, which the subject lowers for the whole process."""
+    monkeypatch.setattr(wal, "FRAMES_MAX", wal.FRAMES_MAX)
 
 
 def around(library: Path, role: str, kind: type[Operation], mutant: str = "") -> list[str]:
