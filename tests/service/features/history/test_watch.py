@@ -2,9 +2,11 @@
 
 import base64
 import json
+import math
 import random
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 import gevent
@@ -158,8 +160,13 @@ def test_change_is_read_once_for_all_streams_that_watch_the_same_keys(
 
 
 @pytest.mark.slow
-def test_stream_resumed_within_a_multipart_change_resends_all_parts(server: Server) -> None:
+def test_stream_resumed_within_a_multipart_change_resends_all_parts(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Only the last part carries the event ID. A single revert restores all the keys."""
+    # On a busy machine, reverting this many keys can take longer than the default write timeout.
+    client = server.worker.client
+    monkeypatch.setattr(client, "propose", partial(client.propose, timeout=math.inf))
     count = 10
     keys = [f"tree/{number:05}" for number in range(count * 10_000)]
     before = server.apply(*(commands.KvPut(key.encode(), b"v", 0) for key in keys))
@@ -175,7 +182,9 @@ def test_stream_resumed_within_a_multipart_change_resends_all_parts(server: Serv
     assert [(part.id, "More" in part.data) for part in parts] == [(None, True)] * (count - 1) + [
         (before + 1, False)
     ]
-    done = json.loads(server.worker.call("POST", "/v1/revert", b'{"Index":%d}' % (before + 1)).body)
+    reply = server.worker.call("POST", "/v1/revert", b'{"Index":%d}' % (before + 1))
+    assert reply.status == 200, reply.body
+    done = json.loads(reply.body)
     assert (done["Count"], len(done["Keys"]), server.worker.reader.totals().keys) == (
         len(keys),
         1_000,
