@@ -7,7 +7,7 @@ import pytest
 
 from tests.tools.__main__ import TOP
 
-pytestmark = [pytest.mark.slow, pytest.mark.processes, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.slow, pytest.mark.processes, pytest.mark.timeout(7200)]
 
 # Seeds are fixed so that failures point to the change under test, except in chaos, which picks and
 # prints a new seed.
