@@ -1,4 +1,4 @@
-"""A fixture that runs a temporary Redis server."""
+"""Fixtures that run temporary Redis servers."""
 
 import shutil
 import signal
@@ -69,9 +69,19 @@ class RedisServer:
 @pytest.fixture
 def redis_server(tmp_path: Path) -> Iterator[RedisServer]:
     """Run Redis, or skip the test if it isn't installed."""
+    yield from _run_redis(tmp_path / "redis")
+
+
+@pytest.fixture
+def new_primary(tmp_path: Path) -> Iterator[RedisServer]:
+    """Run a second Redis to fail over to."""
+    yield from _run_redis(tmp_path / "new-primary")
+
+
+def _run_redis(directory: Path) -> Iterator[RedisServer]:
     if shutil.which("redis-server") is None:
         pytest.skip("redis-server is not installed")
-    server = RedisServer(tmp_path / "redis")
+    server = RedisServer(directory)
     server.start()
     yield server
     server.thaw()
