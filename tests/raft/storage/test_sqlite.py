@@ -48,6 +48,21 @@ def test_every_new_connection_has_the_required_sqlite_pragmas(tmp_path: Path) ->
         engine.dispose()
 
 
+@pytest.mark.parametrize(
+    "name", ["My%20Project", "feature%2Fx", "what?", "a?mode=ro", "a b", "c#", "100%", "a:b@é"]
+)
+def test_any_directory_can_hold_the_log(tmp_path: Path, name: str) -> None:
+    """Characters that are special in a URL don't change where the log is stored."""
+    directory = tmp_path / name
+    directory.mkdir()
+    entries = make_entries(1, 1)
+    with closing(SqliteLog(directory)) as log:
+        log.write(WriteBatch(HardState(1, None, 0), entries))
+    with closing(SqliteLog(directory)) as log:
+        assert list(log.load().entries) == list(entries)
+    assert list(tmp_path.iterdir()) == [directory]
+
+
 def test_only_the_owner_can_use_the_files(tmp_path: Path) -> None:
     """The files are created with mode 0600 regardless of the umask."""
     before = os.umask(0)
