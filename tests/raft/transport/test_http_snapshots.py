@@ -15,6 +15,9 @@ from raft.testing.contracts.transport_doubles import (
     snapshot_message,
     until,
 )
+from raft.transport.codec import SnapshotChunk
+from raft.transport.http_client import HttpClient
+from raft.transport.http_snapshot import SnapshotSender
 from raft.transport.limits import HttpLimits
 
 OpenWorld = Callable[..., AbstractAsyncContextManager[Any]]
@@ -114,3 +117,36 @@ async def test_older_snapshot_does_not_replace_a_newer_one(
         assert "409" in str(outcome)
         assert world.recorder("b").messages == [newer]
         assert len(world.recorder("b").sinks) == 1
+
+
+async def test_losing_the_final_response_does_not_repeat_the_transfer(
+    open_http_world: OpenWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    send_chunk = SnapshotSender._send_chunk
+
+    async def lose_final_response(
+        sender: SnapshotSender, client: HttpClient, version: int, chunk: SnapshotChunk
+    ) -> tuple[int, bool]:
+        offset, done = await send_chunk(sender, client, version, chunk)
+        if done and chunk.data:
+            monkeypatch.setattr(SnapshotSender, "_send_chunk", send_chunk)
+            raise ConnectionResetError
+        return offset, done
+
+    monkeypatch.setattr(SnapshotSender, "_send_chunk", lose_final_response)
+    async with open_http_world() as world:
+        message = snapshot_message("a", "b")
+        source = MemorySource(message.boundary, bytes(120_000))
+        await world.transport("a").send_snapshot(message, source)
+        assert world.recorder("b").messages == [message, message]
+        assert len(world.recorder("b").sinks) == 1
+
+
+async def test_a_snapshot_that_keeps_being_sent_is_stored_again(open_http_world: OpenWorld) -> None:
+    """A node that declined the snapshot, as it does during startup, needs a new transfer."""
+    async with open_http_world() as world:
+        message = snapshot_message("a", "b")
+        source = MemorySource(message.boundary, bytes(120_000))
+        for _ in range(3):  # the second attempt looks like a retry after a lost response
+            await world.transport("a").send_snapshot(message, source)
+        assert [sink.size for sink in world.recorder("b").sinks] == [source.size] * 2
