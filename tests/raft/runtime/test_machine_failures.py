@@ -1,14 +1,17 @@
-"""A bug in a state machine is logged, and never blamed on the wrong entry."""
+"""A bug in a state machine is logged, never blamed on the wrong entry, and never hangs a caller."""
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 
 import pytest
 
 from raft import EntryUnknown, LeadershipLost, MachineFailed, NodeStopped, RaftConfig, RaftError
+from raft.core.membership import AddLearner
+from raft.core.model import Member
 from raft.storage.machine import MemoryMachine
 from raft.testing.local import LocalCluster
-from raft.testing.servers import FAST_CONFIG, until
+from raft.testing.servers import FAST_CONFIG, TIMEOUT_SECONDS, Servers, outcome, until
 
 
 class Numbers(MemoryMachine):
@@ -96,3 +99,46 @@ async def test_an_unknown_entry_is_logged_and_explained(caplog: pytest.LogCaptur
         await until(lambda: "entry 2 is an unknown command" in caplog.text, "the error is logged")
         with pytest.raises(NodeStopped, match="needs an upgrade: entry 2 is an unknown command"):
             await cluster["a"].barrier()
+
+
+@pytest.mark.parametrize("broken", ["state machine", "disk"])
+async def test_every_call_on_a_failed_node_returns(broken: str) -> None:
+    async with Servers("a", keeps=True) as servers, asyncio.timeout(TIMEOUT_SECONDS):
+        server = servers[await servers.wait_for_leader()]
+        await server.propose([b"good"])
+        servers.machines["a"].poison = b"bad"
+        servers.logs["a"].failing = broken == "disk"
+        await outcome(server.propose([b"bad"]))
+        await server.failure()
+
+        for call in (
+            server.snapshot,
+            lambda: server.erase(server.status().applied_index),
+            lambda: server.propose([b"more"]),
+            server.barrier,
+            lambda: server.read(list),
+            lambda: server.change(AddLearner(Member("b", "b", "b"))),
+            lambda: server.transfer("b"),
+        ):
+            with pytest.raises(NodeStopped):
+                await call()
+        assert await server.hand_over(TIMEOUT_SECONDS)
+        assert not await server.retire(TIMEOUT_SECONDS)
+
+
+async def test_a_snapshot_that_is_waiting_for_a_failing_command_raises() -> None:
+    async with Servers("a") as servers, asyncio.timeout(TIMEOUT_SECONDS):
+        server = servers[await servers.wait_for_leader()]
+        await server.propose([b"good"])
+        machine = servers.machines["a"]
+        machine.poison = b"bad"
+        machine.apply_gate.shut()
+        proposal = asyncio.create_task(outcome(server.propose([b"bad"])))
+        await until(lambda: machine.apply_gate.waiting, "the command is being applied")
+        snapshot = asyncio.create_task(outcome(server.snapshot()))
+        await servers.ticks("a", 1)
+        machine.apply_gate.open()
+        await proposal
+        assert isinstance(await snapshot, NodeStopped)
+        assert isinstance(await server.failure(), MachineFailed)
+        assert servers.snapshots["a"].latest() is None
