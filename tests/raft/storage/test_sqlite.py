@@ -153,6 +153,31 @@ def test_a_batch_is_written_with_one_sql_statement(store: SqliteLog) -> None:
     assert not statements
 
 
+def test_sqlalchemy_sees_every_statement_except_pragmas(store: SqliteLog) -> None:
+    executed: list[str] = []
+    seen: list[str] = []
+    store._driver.set_trace_callback(executed.append)
+    event.listen(
+        store._connection,
+        "before_cursor_execute",
+        lambda _connection, _cursor, statement, *_: seen.append(statement),
+    )
+    store.write(WriteBatch(HardState(1, "a")))
+    store.write(WriteBatch(None, make_entries(1, 600)))
+    store.write(WriteBatch(HardState(2), make_entries(500, 510, term=2)))
+    store.write(WriteBatch(None, (Entry(511, 2, EntryKind.COMMAND, bytes(100_000)),)))
+    store.put("name", b"value")
+    store.compact(Boundary(400, 1))
+    store.load()
+    store.reset(Boundary(900, 3), HardState(3))
+
+    def verbs(statements: list[str]) -> list[str]:
+        return [text.split()[0] for text in statements if not text.startswith(("PRAGMA", "--"))]
+
+    assert {"INSERT", "SELECT", "UPDATE", "DELETE"} <= set(verbs(executed))
+    assert verbs(seen) == verbs(executed)
+
+
 def test_no_call_leaves_a_transaction_open(store: SqliteLog) -> None:
     driver = store._connection.connection.driver_connection
     assert driver is not None
