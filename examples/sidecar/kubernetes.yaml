@@ -20,7 +20,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: sidecar
-          image: kvorum:2.4.1
+          image: kvorum:2.4.2
           restartPolicy: Always
           args:
             - sidecar
