@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from raft.core.messages import AppendRequest
+from raft.core.messages import AppendRequest, Message
 from raft.testing.servers import FAST_CONFIG, Servers, until
 from service.agent.membership import changes
 from service.agent.membership.changes import Admission
@@ -68,6 +68,20 @@ async def test_losing_a_needed_voter_is_rejected_and_changes_nothing(
         assert await voters_after_a_write(cluster) == set("abc")
 
 
+@pytest.mark.parametrize("operation", [ask.Remove, ask.Demote])
+async def test_losing_the_last_voter_is_rejected_and_changes_nothing(
+    operation: Build, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    revoke = AsyncMock(return_value="")
+    monkeypatch.setattr(Admission, "revoke", revoke)
+    async with led_by_a("a") as cluster:
+        reply = await cluster.ask("a", operation("a"))
+        revoke.assert_not_called()
+        assert kind(reply) == ask.REFUSED
+        assert reply[1]["detail"] == "no voter would remain; the voters are a"
+        assert await voters_after_a_write(cluster) == {"a"}
+
+
 @pytest.mark.parametrize(
     "operation", [ask.Remove("b"), ask.Demote("b"), ask.Keep(["a", "c"])], ids=repr
 )
@@ -87,6 +101,37 @@ async def test_a_voter_counts_only_once_it_has_caught_up(operation: ask.Operatio
         assert await voters_after_a_write(cluster) == set("ac")
 
 
+async def test_a_voter_need_not_keep_up_with_writes_that_arrive_during_the_check(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Under steady writes, a healthy voter may always trail the latest commit index."""
+    monkeypatch.setattr(changes, "CONTACT_SECONDS", 5)
+    async with led_by_a("abc") as cluster:
+        servers = cluster.servers
+        delayed: list[Message] = []
+
+        def delay_appends_to_c(sent: Message) -> bool:
+            if is_delayed := isinstance(sent, AppendRequest) and sent.to == "c":
+                delayed.append(sent)
+            return is_delayed
+
+        async def revoke(*_: object) -> str:
+            servers.network.drop = lambda _: False  # the check has passed
+            return ""
+
+        monkeypatch.setattr(Admission, "revoke", revoke)
+        servers.network.drop = delay_appends_to_c
+        await servers["a"].propose([b"second"])
+        removal = asyncio.create_task(cluster.ask("a", ask.Remove("b")))
+        while not removal.done():  # keep c one write behind
+            earlier_appends = tuple(delayed)
+            delayed.clear()
+            await servers["a"].propose([b"next"])
+            servers["c"].driver.receive(earlier_appends)
+        assert removal.result()[0] == 200
+        assert await voters_after_a_write(cluster) == set("ac")
+
+
 @pytest.mark.parametrize("operation", [ask.Remove, ask.Demote])
 async def test_concurrent_changes_cannot_share_a_spare_voter(operation: Build) -> None:
     """With one of five voters down, any two of these changes are safe, but all three aren't."""
@@ -94,6 +139,24 @@ async def test_concurrent_changes_cannot_share_a_spare_voter(operation: Build) -
         replies = await asyncio.gather(*(cluster.ask("a", operation(name)) for name in "bcd"))
         assert sorted(status for status, _ in replies) == [200, 200, 409]
         assert len(await voters_after_a_write(cluster)) == 3
+
+
+async def test_keep_waits_for_a_removal_that_has_passed_its_check(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each change is safe by itself, but together they'd leave only ``a`` and the dead ``e``."""
+    async with led_by_a("abcde", down="e") as cluster:
+
+        async def revoke(*_: object) -> str:
+            await cluster.servers["a"].propose([b"revocation"])  # as it does with TLS
+            return ""
+
+        monkeypatch.setattr(Admission, "revoke", revoke)
+        removed, kept = await asyncio.gather(
+            cluster.ask("a", ask.Remove("b")), cluster.ask("a", ask.Keep(["a", "b", "e"]))
+        )
+        assert (removed[0], kind(kept)) == (200, ask.MEMBER_SILENT)
+        assert await voters_after_a_write(cluster) == set("acde")
 
 
 @pytest.mark.parametrize("operation", [ask.Remove, ask.Demote])
