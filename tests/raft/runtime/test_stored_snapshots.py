@@ -7,6 +7,7 @@ import pytest
 
 from raft.core.messages import InstallSnapshot
 from raft.core.model import NodeId
+from raft.errors import StorageFailed
 from raft.ports.storage import SnapshotSink, SnapshotSource
 from raft.testing.servers import FAST_CONFIG, Servers, fake_startup_check, until
 
@@ -62,6 +63,30 @@ async def test_a_follower_catches_up_although_the_leaders_snapshot_is_older(
         await servers.applied(commands)
         assert servers.machines["c"].restored == [stored_index]
         await write(servers, await servers.wait_for_leader(), commands, 1)
+
+
+async def test_a_stored_snapshot_cannot_be_replaced_while_it_is_being_installed() -> None:
+    async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
+        commands: list[bytes] = []
+        await leave_c_behind(servers, commands)
+        (await servers["b"].snapshot()).close()
+        await write(servers, "a", commands, 1)
+        stored_index = await store_on_c(servers, "a")
+        await servers["a"].transfer("b")
+        await write(servers, "b", commands, 1)
+
+        gate = servers.machines["c"].restore_gate
+        gate.shut()
+        follower = await servers.start("c")
+        await until(lambda: gate.waiting > 0, "c installs its own snapshot in place of b's")
+        newer = await servers["b"].snapshot()
+        message = InstallSnapshot("b", "c", newer.boundary.term, newer.boundary)
+        with pytest.raises(StorageFailed, match="another snapshot is being installed"):
+            copy(newer, follower.driver.begin_snapshot(message))
+
+        gate.open()
+        await servers.applied(commands)
+        assert servers.machines["c"].restored == [stored_index]
 
 
 async def test_a_deposed_leader_cannot_install_a_stored_snapshot_from_a_later_term() -> None:
