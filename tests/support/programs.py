@@ -39,6 +39,11 @@ class Run:
             assert line, seen
             seen += line.decode()
 
+    def discard_errors(self) -> None:
+        """Skip the lines that have been written to stderr so far."""
+        while select.select([self.process.stderr], [], [], 0)[0]:
+            assert self.process.stderr.readline(), "the command has exited"
+
     def end(self) -> tuple[int, str]:
         """Wait for the command to exit, and return its exit code and remaining output."""
         output, errors = self.process.communicate(timeout=WAIT_TIMEOUT_SECONDS)
