@@ -348,6 +348,26 @@ def test_data_survive_losing_all_containers_and_one_volume(cluster: Cluster) -> 
     assert requests.get(f"{node.url}/v1/kv/outlives?raw&stale", timeout=30).content == value
 
 
+@with_one_compose
+@pytest.mark.parametrize("is_removed", [False, True], ids=["member", "removed"])
+def test_replacement_recipes_keep_every_key(cluster: Cluster, *, is_removed: bool) -> None:
+    key = f"replaced/{uuid4()}"
+    node = cluster.nodes["node3"]
+    assert requests.put(f"{node.url}/v1/kv/{key}", b"intact", timeout=30).json() is True
+    before = cluster.incarnation(node)
+    page = TOP / "docs/operations/docker-compose.md"
+    recipe, recipe_after_removal, verify = shell_blocks(page, "Replace a node")
+    if is_removed:
+        run_example("docker compose exec node1 kvorum member remove node3 --yes", cluster)
+        recipe = recipe_after_removal
+    run_example(recipe.replace("kvorum_", f"{os.environ['COMPOSE_PROJECT_NAME']}_"), cluster)
+    cluster.nodes = Cluster().nodes  # node3 has a new container
+    cluster.wait_ready([node])
+    run_example(verify, cluster)
+    assert cluster.incarnation(node) not in {None, before}
+    assert requests.get(f"{node.url}/v1/kv/{key}?raw&stale", timeout=30).text == "intact"
+
+
 def lose_quorum(cluster: Cluster, survivor: str) -> str:
     """Write a new key, delete every volume but the survivor's, and return the key."""
     key = f"recovered/{uuid4()}"
