@@ -44,16 +44,21 @@ async def store_on_c(servers: Servers, leader: NodeId) -> int:
     return source.boundary.index
 
 
+async def give_c_a_newer_snapshot_than_b(servers: Servers, commands: list[bytes]) -> int:
+    """Leave ``c`` stopped with a snapshot that it hasn't installed, and return its index."""
+    await leave_c_behind(servers, commands)
+    (await servers["b"].snapshot()).close()
+    await write(servers, "a", commands, 1)
+    return await store_on_c(servers, "a")
+
+
 @pytest.mark.parametrize("is_needed_for_quorum", [False, True])
 async def test_a_follower_catches_up_although_the_leaders_snapshot_is_older(
     *, is_needed_for_quorum: bool
 ) -> None:
     async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
         commands: list[bytes] = []
-        await leave_c_behind(servers, commands)
-        (await servers["b"].snapshot()).close()
-        await write(servers, "a", commands, 1)
-        stored_index = await store_on_c(servers, "a")
+        stored_index = await give_c_a_newer_snapshot_than_b(servers, commands)
 
         if is_needed_for_quorum:
             await servers.stop("a")
@@ -68,10 +73,7 @@ async def test_a_follower_catches_up_although_the_leaders_snapshot_is_older(
 async def test_a_stored_snapshot_cannot_be_replaced_while_it_is_being_installed() -> None:
     async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
         commands: list[bytes] = []
-        await leave_c_behind(servers, commands)
-        (await servers["b"].snapshot()).close()
-        await write(servers, "a", commands, 1)
-        stored_index = await store_on_c(servers, "a")
+        stored_index = await give_c_a_newer_snapshot_than_b(servers, commands)
         await servers["a"].transfer("b")
         await write(servers, "b", commands, 1)
 
