@@ -97,17 +97,26 @@ class LockSession:
         }
         sent_at = now()
         response = self._write("/v1/session/create", body=json.dumps(fields).encode())
-        self.session = str(self._node.json(response, dict).get("ID"))
+        self.session = str(self._node.write_json(response, dict).get("ID"))
         self.renewed_at = sent_at
 
     def renew(self) -> bool:
-        """Renew the session, or return False if it no longer exists."""
+        """Renew the session, or return False if it no longer exists.
+
+        :raises ClientError: if no node confirms the renewal.
+        """
         sent_at = now()
         path = f"/v1/session/renew/{self.session}"
         # Renewals are idempotent, so they can be retried like reads.
         request = Request("PUT", path, reads=True, timeout_seconds=self._timeout_seconds)
-        if self._send(request).status_code == 404:
+        response = self._send(request)
+        if response.status_code == 404:
             return False
+        if _session_id(response) != self.session:
+            # This may be a proxy's maintenance page, so callers should retry at the next address.
+            # The error omits the status because one with status 200 wouldn't be retryable.
+            self._node.avoid(self._node.url)
+            raise ClientError(f"{self._node.url} did not confirm the renewal")
         self.renewed_at = sent_at
         return True
 
@@ -140,7 +149,7 @@ class LockSession:
 
     def destroy(self) -> None:
         """Destroy the session, which also causes any in-flight acquire request to fail."""
-        self._write(f"/v1/session/destroy/{self.session}")
+        self._node.write_result(self._write(f"/v1/session/destroy/{self.session}"))
 
     def _write(
         self, path: str, query: Parameters = NOTHING, body: bytes = b"", *, retry: bool = False
@@ -154,3 +163,11 @@ class LockSession:
         if response.status_code not in {200, 404}:
             raise self._node.response_error(request, response)
         return response
+
+
+def _session_id(response: requests.Response) -> str | None:
+    """Return the session ID in a renewal's response, or None if the body is something else."""
+    try:
+        return str(response.json()[0]["ID"])
+    except (ValueError, LookupError, TypeError):
+        return None

@@ -62,7 +62,13 @@ def operation(
 
 def write(node: Connection, operations: Sequence[Operation], headers: Headers) -> bool:
     """Send a write transaction, returning False if a CAS check fails."""
-    return _send(node, operations, _CAS_FAILED_SUFFIX, NOTHING, headers) is not None
+    response = _send(node, operations, _CAS_FAILED_SUFFIX, NOTHING, headers)
+    if response is None:
+        return False
+    # The field is always present, but it's empty or null if the transaction only deletes keys.
+    if "Results" not in node.write_json(response, dict):
+        raise node.unconfirmed_error(response, "the transaction's results")
+    return True
 
 
 def get(node: Connection, key: str, consistency: Parameters) -> Entry | None:
