@@ -6,7 +6,8 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ import pytest
 from kvorum.errors import KvorumError
 from service.supervisor.dev_cluster import ClusterFailed, PlanInvalid, plan_cluster
 from service.supervisor.listening import AddressInUse
+from service.supervisor.processes import child_pids
 from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.processes
@@ -24,9 +26,14 @@ WAIT_SECONDS = 60.0
 
 
 class Cluster:
-    """A running loopback cluster and the nodes that it printed."""
+    """A running loopback cluster and the nodes that it printed.
 
-    def __init__(self, directory: Path, port: int, nodes: int = 2, **environ: str) -> None:
+    :param before: a wrapper command to prepend.
+    """
+
+    def __init__(
+        self, directory: Path, port: int, nodes: int, before: Sequence[str], **environ: str
+    ) -> None:
         self.directory = directory
         self.events = directory / "events"
         stand_ins = [
@@ -35,6 +42,7 @@ class Cluster:
         ]
         self.process = subprocess.Popen(
             [
+                *before,
                 sys.executable,
                 str(STAND_INS / "cluster.py"),
                 str(directory / "cluster"),
@@ -76,8 +84,8 @@ def start_cluster(tmp_path: Path, port: int) -> Iterator[Callable[..., Cluster]]
     """Return a cluster factory, and kill leftover processes after the test."""
     started: list[Cluster] = []
 
-    def start(nodes: int = 2, **environ: str) -> Cluster:
-        started.append(Cluster(tmp_path, port, nodes, **environ))
+    def start(nodes: int = 2, before: Sequence[str] = (), **environ: str) -> Cluster:
+        started.append(Cluster(tmp_path, port, nodes, before, **environ))
         return started[-1]
 
     yield start
@@ -111,6 +119,49 @@ def test_cluster_prints_its_nodes_and_cleans_up_at_the_stop(
     code, told = cluster.finish()
     assert code == 0, told
     assert not any(alive(pid) for pid in cluster.pids())
+
+
+def test_a_hangup_does_not_stop_a_cluster_under_nohup(
+    start_cluster: Callable[..., Cluster], alive: Alive
+) -> None:
+    """SIGHUP is delivered before SIGUSR1, so a response to SIGUSR1 shows that it had no effect."""
+    cluster = start_cluster(before=["nohup"])
+    cluster.wait_ready()
+    cluster.process.send_signal(signal.SIGHUP)
+    cluster.process.send_signal(signal.SIGUSR1)
+    assert cluster.process.stderr is not None
+    assert any("nothing to restart" in line for line in cluster.process.stderr)
+    assert all(alive(pid) for pid in cluster.pids())
+    cluster.process.terminate()
+    assert cluster.finish()[0] == 0
+    assert not any(alive(pid) for pid in cluster.pids())
+
+
+@pytest.mark.parametrize("stream", ["1", "2"], ids=["stdout", "stderr"])
+def test_the_nodes_keep_running_if_the_command_cannot_print(
+    start_cluster: Callable[..., Cluster], alive: Alive, stream: str
+) -> None:
+    """Every write to /dev/full fails, as it does to a closed terminal or pipe."""
+    cluster = start_cluster(before=["sh", "-c", f'exec "$@" {stream}>/dev/full', "sh"])
+    if stream == "2":
+        cluster.wait_ready()
+    else:
+        assert cluster.process.stderr is not None
+        ready = (line for line in cluster.process.stderr if line.endswith(" is ready\n"))
+        assert len(list(islice(ready, 2))) == 2
+    first, second = child_pids(cluster.process.pid)
+    os.kill(first, signal.SIGKILL)
+
+    def is_restarted() -> bool:
+        assert cluster.process.poll() is None
+        cluster.process.send_signal(signal.SIGUSR1)
+        return cluster.events.read_text().count("web pid") == 3
+
+    wait_until(is_restarted, "the restarted node")
+    assert alive(second)
+    cluster.process.terminate()
+    cluster.finish()
+    assert "the node has stopped" in (cluster.directory / "cluster/n2/node.log").read_text()
 
 
 def test_the_printed_command_restarts_a_node(
