@@ -1,4 +1,4 @@
-"""The port checks that run before the supervisor starts."""
+"""The port checks and the environment that are prepared before the supervisor starts."""
 
 import socket
 from collections.abc import Iterator
@@ -11,6 +11,7 @@ import pytest
 from service.settings import Settings
 from service.supervisor import dev_cluster, launch
 from service.supervisor.listening import AddressInUse
+from service.supervisor.node import environ_with
 
 
 @pytest.fixture
@@ -43,6 +44,14 @@ def test_busy_http_port_blocks_startup(settings: Settings) -> None:
 
 def test_busy_http_port_is_ignored_when_http_is_disabled(settings: Settings) -> None:
     launch.prepare(replace(settings, api_http=False))
+
+
+def test_a_node_ignores_gunicorn_arguments(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They would override the node's own address and worker class."""
+    monkeypatch.setenv("GUNICORN_CMD_ARGS", "--bind=127.0.0.1:8000 -k gthread")
+    monkeypatch.setenv("TZ", "UTC")
+    environ = environ_with(Settings())
+    assert ("GUNICORN_CMD_ARGS" in environ, environ["TZ"]) == (False, "UTC")
 
 
 def test_dev_cluster_skips_http_port_when_http_is_disabled(tmp_path: Path) -> None:
