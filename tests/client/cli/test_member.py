@@ -103,6 +103,31 @@ def test_each_change_sends_one_request_and_prints_the_members(
 
 
 @pytest.mark.parametrize(
+    ("command", "suffrage", "promotion", "description"),
+    [
+        ("add", "voter", None, "voter"),
+        ("add --learner", "voter", None, "voter"),
+        ("add", "learner", None, "learner"),
+        ("add", "learner", {"replaces": None}, "learner; it will become a voter"),
+        ("add", "learner", {"replaces": "i1"}, "learner; it will become a voter"),
+        ("replace --yes n1", "voter", None, "voter"),
+        ("replace --yes n1", "learner", {"replaces": None}, "learner; it will become a voter"),
+        ("replace --yes n1", "learner", {"replaces": "i1"}, "learner; it will replace n1"),
+    ],
+)
+def test_adding_a_node_describes_the_resulting_member(
+    node: Any, kvorum: Run, *, command: str, suffrage: str, promotion: Any, description: str
+) -> None:
+    """The node may already be a member, or share its name with the member that it replaces."""
+    namesake = MEMBERS["members"][0]
+    added = {**namesake, "id": "i9", "suffrage": suffrage, "promotion": promotion}
+    node.members = {"id": "i9", "members": [namesake, added, namesake | {"id": "i0"}]}
+    ran = kvorum("member", *command.split(), "n1", "h1:8300")
+    ending = " once it catches up" if promotion else ""
+    assert (ran.code, ran.err) == (0, f"added: n1 as a {description}{ending}\n")
+
+
+@pytest.mark.parametrize(
     ("arguments", "query", "ends"),
     [
         ((), "", (0, "n1 is now the leader\n")),

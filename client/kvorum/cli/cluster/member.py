@@ -93,12 +93,7 @@ def add(
     """
     with nodes.writer() as client:
         result = client.add_member(name, peer_address, voter=not learner)
-    _print_result(
-        result,
-        f"added: {name} as a learner"
-        + ("" if learner else "; it will become a voter once it catches up"),
-        output,
-    )
+    _print_result(result, _describe_addition(result, name), output)
 
 
 @member.command(examples=["n3 n4 10.0.0.4:8300", "n3 n4 node4:8300 -o json"])
@@ -121,9 +116,7 @@ def replace(
         if not yes:
             _confirm_change(client, "replace", old)
         result = client.add_member(name, peer_address, replaces=old)
-    _print_result(
-        result, f"added: {name} as a learner; it will replace {old} once it catches up", output
-    )
+    _print_result(result, _describe_addition(result, name, old), output)
 
 
 @member.command(examples=["n4", "n4 -o json"])
@@ -259,6 +252,21 @@ def _confirm_change(client: Client, action: str, name: str) -> None:
     ]
     print_message(format_table([("EFFECT", "NOW", "AFTER"), *rows]))
     confirm(f"{action} {printable(name)}")
+
+
+def _describe_addition(result: Mapping[str, Any], name: str, old: str = "") -> str:
+    """Describe the member as it is now, since adding an existing member changes nothing.
+
+    :param old: the member that it was asked to replace, if any.
+    """
+    # A node can share its name with the member that it's replacing, so find it by ID.
+    members = {member["id"]: member for member in result.get("members", ())}
+    added = members.get(result.get("id"), {})
+    text = f"added: {name} as a {added.get('suffrage', 'learner')}"
+    if promotion := added.get("promotion"):
+        change = f"replace {old}" if old and promotion["replaces"] else "become a voter"
+        text += f"; it will {change} once it catches up"
+    return text
 
 
 def _print_result(result: Mapping[str, Any], text: str, output: str) -> None:
