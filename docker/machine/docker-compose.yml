@@ -3,7 +3,7 @@
 
 services:
   node:
-    image: ${NODE_IMAGE:-kvorum:2.4.2}
+    image: ${NODE_IMAGE:-kvorum:2.4.3}
     pull_policy: never
     env_file: .env
     environment:

@@ -20,7 +20,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: sidecar
-          image: kvorum:2.4.2
+          image: kvorum:2.4.3
           restartPolicy: Always
           args:
             - sidecar
