@@ -7,6 +7,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -23,6 +24,7 @@ pytestmark = pytest.mark.processes
 Alive = Callable[[int], bool]
 STAND_INS = Path(__file__).parent / "stand_ins"
 WAIT_SECONDS = 60.0
+NONE_PENDING = "ShdPnd:\t0000000000000000"
 
 
 class Cluster:
@@ -72,6 +74,18 @@ class Cluster:
             for node in self.nodes
             for pid in (node["pids"]["supervisor"], node["pids"]["agent"], *node["pids"]["workers"])
         ]
+
+    def deliver(self, name: str, sender: str) -> None:
+        """Send a signal from the command's parent or another process, and wait for its receipt."""
+        if sender == "parent":
+            self.process.send_signal(signal.Signals[f"SIG{name}"])
+        else:
+            subprocess.run(["sh", "-c", f"kill -{name} {self.process.pid}"], check=True)
+        status = Path(f"/proc/{self.process.pid}/status")
+        wait_until(
+            lambda: self.process.poll() is not None or NONE_PENDING in status.read_text(),
+            "the signal's receipt",
+        )
 
     def finish(self) -> tuple[int, str]:
         """Wait for the command to exit, and return its exit code and messages."""
@@ -162,6 +176,32 @@ def test_the_nodes_keep_running_if_the_command_cannot_print(
     cluster.process.terminate()
     cluster.finish()
     assert "the node has stopped" in (cluster.directory / "cluster/n2/node.log").read_text()
+
+
+@pytest.mark.parametrize(
+    ("name", "senders", "ending"),
+    [
+        pytest.param("TERM", "other parent", "stopped", id="make forwards kill %1"),
+        pytest.param("TERM", "parent other", "stopped", id="the forwarded signal is first"),
+        pytest.param("HUP", "other other", "stopped", id="the terminal closes"),
+        pytest.param("INT", "other other", "killing the remaining nodes", id="Ctrl-C twice"),
+        pytest.param("TERM", "parent parent", "killing the remaining nodes", id="kill twice"),
+    ],
+)
+def test_only_a_deliberate_second_signal_kills_the_nodes(
+    start_cluster: Callable[..., Cluster], name: str, senders: str, ending: str
+) -> None:
+    """The node is frozen, so that it's still running when the second signal arrives."""
+    cluster = start_cluster(nodes=1)
+    cluster.wait_ready()
+    supervisor = cluster.nodes[0]["pids"]["supervisor"]
+    os.kill(supervisor, signal.SIGSTOP)
+    for sender in senders.split():
+        cluster.deliver(name, sender)
+    with suppress(ProcessLookupError):
+        os.kill(supervisor, signal.SIGCONT)
+    code, told = cluster.finish()
+    assert (code, told.splitlines()[-1]) == (0, ending)
 
 
 def test_the_printed_command_restarts_a_node(
