@@ -18,6 +18,7 @@ class DiskRollbacks:
     """Backs up simulated disks and sometimes restores a stale backup after a crash.
 
     :ivar lost: each rolled-back node's disk contents just before the rollback.
+    :ivar reported: the nodes that have reported their latest rollback.
     """
 
     def __init__(self, cluster: Cluster, network: Network) -> None:
@@ -25,6 +26,7 @@ class DiskRollbacks:
         self._network = network
         self._backups: dict[str, DiskBackup] = {}
         self.lost: dict[str, DiskBackup] = {}
+        self.reported: set[str] = set()
 
     def begin(self) -> None:
         """Schedule backups of random nodes' disks, if this fault is enabled for this run."""
@@ -61,6 +63,7 @@ class DiskRollbacks:
         cluster.counts["disk rollbacks"] += 1
         cluster.trace.record(cluster.now, node.id, "gets an older copy", copy.position)
         self.lost[node.id] = node.disk.copy()
+        self.reported.discard(node.id)
         node.disk.roll_back(copy)
 
     def _is_detectable(self, node: str, copy: DiskBackup) -> bool:
@@ -86,6 +89,7 @@ class DiskRollbacks:
         """
         if node not in self.lost:
             fail("older copy", node, "falsely reported a disk rollback")
+        self.reported.add(node)
         self._cluster.counts[marker] += 1
 
     def had(self, node: str, index: int, term: int) -> bool:

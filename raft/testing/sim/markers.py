@@ -132,6 +132,7 @@ MARKERS: tuple[Marker, ...] = (
         "disk rollbacks detected",
         "disk rollbacks with distant witnesses",
         "disk rollbacks with stopped witnesses",
+        "disk rollbacks with an isolated witness",
         "disk rollbacks detected too late",
     ),
     # Leaders that can't commit

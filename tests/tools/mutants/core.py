@@ -197,6 +197,11 @@ MUTANTS: tuple[Mutant, ...] = (
         ((startup, "on_response", core_faults.stop_listening_at_a_quorum),),
     ),
     Mutant(
+        "silent rollback",
+        "doesn't report a disk rollback that it detects after catching up",
+        ((State, "observe", core_faults.hide_late_rollbacks),),
+    ),
+    Mutant(
         "outdated quorum",
         "waits at startup for a quorum of an outdated configuration",
         ((startup, "on_vote_request", lambda *_: None),),

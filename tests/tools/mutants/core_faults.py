@@ -28,6 +28,7 @@ from raft.core.model import Boundary, Configuration, Entry, EntryKind, HardState
 from raft.core.node import RaftNode
 from raft.core.progress import Progress
 from raft.core.reads import ReadQueue, ReadRound
+from raft.core.ready import DiskRollbackDetected, Observation
 from raft.core.roles import Role
 from raft.core.state import State
 
@@ -337,3 +338,12 @@ def stop_listening_at_a_quorum(state: State, message: PositionResponse) -> None:
     present = [] if start is None else [state.node_id, *start.answered]
     if voting.voters and quorum.is_quorum(voting.voter_ids, voting.outgoing_ids, present):
         state.startup = None
+
+
+_observe = State.observe
+
+
+def hide_late_rollbacks(state: State, observation: Observation) -> None:
+    """Don't tell the application about a disk rollback that was detected too late."""
+    if not isinstance(observation, DiskRollbackDetected):
+        _observe(state, observation)
