@@ -151,6 +151,31 @@ def test_a_hangup_does_not_stop_a_cluster_under_nohup(
     assert not any(alive(pid) for pid in cluster.pids())
 
 
+@pytest.mark.parametrize("unbuffered", ["", "1"], ids=["buffered", "unbuffered"])
+def test_the_real_command_stops_cleanly_after_failing_to_print(
+    tmp_path: Path, port: int, unbuffered: str
+) -> None:
+    """The failed write isn't attempted again at exit, which would change the exit code."""
+    options = ["--nodes", "1", "--port", str(port), "--data-dir", str(tmp_path)]
+    with (
+        Path("/dev/full").open("wb") as full,
+        subprocess.Popen(
+            [sys.executable, "-m", "kvorum", "dev", *options],
+            env=os.environ | {"PYTHONUNBUFFERED": unbuffered},
+            stdout=full,
+            stderr=subprocess.PIPE,
+            text=True,
+        ) as process,
+    ):
+        try:
+            assert process.stderr is not None
+            assert any(line.endswith(" is ready\n") for line in process.stderr)
+        finally:
+            process.terminate()
+        _output, messages = process.communicate(timeout=WAIT_SECONDS)
+    assert process.returncode == 0, messages
+
+
 @pytest.mark.parametrize("stream", ["1", "2"], ids=["stdout", "stderr"])
 def test_the_nodes_keep_running_if_the_command_cannot_print(
     start_cluster: Callable[..., Cluster], alive: Alive, stream: str

@@ -11,6 +11,7 @@ from socketserver import ThreadingTCPServer
 from urllib.parse import parse_qsl
 
 from kvorum.cli.console import print_message, printable
+from kvorum.cli.streams import BlockingReader
 from kvorum.errors import KvorumError
 
 WAIT_SECONDS = 600
@@ -73,8 +74,8 @@ class CallbackServer(ThreadingTCPServer):
 
     def _read_pasted(self) -> None:
         # Bypass sys.stdin, because Python aborts at exit if a thread holds its buffer lock.
-        with suppress(OSError), open(0, "rb", buffering=0, closefd=False) as lines:
-            for line in lines:
+        with suppress(OSError), open(0, "rb", buffering=0, closefd=False) as stdin:
+            for line in BlockingReader(stdin):
                 if result := self.parse_redirect(line.decode(errors="replace")):
                     self.results.put(result)
                     return

@@ -16,12 +16,12 @@ from kvorum.cli.commands import Command
 from kvorum.cli.console import (
     ConnectionOptions,
     address_option,
-    output_file,
     output_option,
     print_message,
     print_result,
     printable,
 )
+from kvorum.cli.streams import output_file
 from kvorum.errors import ClientError, KvorumError
 from kvorum.history.records import decoding
 from kvorum.operations.base import json_request

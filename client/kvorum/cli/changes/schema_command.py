@@ -23,6 +23,7 @@ from kvorum.cli.console import (
     printable,
     write_options,
 )
+from kvorum.cli.streams import BlockingReader
 from kvorum.formats.schema_secrets import dropped_secrets, with_secrets
 from kvorum.live.fixed import until_settings
 from kvorum.live.models.exported import export_schema
@@ -57,7 +58,7 @@ def set_schema(*, prefix: str, file: str, mode: str, output: str, nodes: Connect
     """
     try:
         with click.open_file(file, "rb") as stream:
-            content = json.load(stream)
+            content = json.load(BlockingReader(stream))
     except (ValueError, RecursionError) as error:
         raise ClientError(f"{file} is not valid JSON: {error}") from None
     with nodes.writer() as client:
