@@ -2,15 +2,18 @@
 
 import io
 import json
+import os
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
 from kvorum import Client, ClientError, PermissionDenied
+from kvorum.cli.main import run
 
 Run = Callable[..., Any]
 
@@ -85,6 +88,18 @@ def test_put_and_delete_send_the_idempotency_key(node: Any, kvorum: Run) -> None
         True,
         sent,
     )
+
+
+@pytest.mark.usefixtures("kvorum")  # restores the signal handler
+@pytest.mark.parametrize("value", ["$PATH", "~/data", "*"])
+def test_put_does_not_expand_its_value_on_windows(
+    node: Any, monkeypatch: pytest.MonkeyPatch, value: str
+) -> None:
+    """Only Click is told that this is Windows, and it only expands ``sys.argv``."""
+    monkeypatch.setattr("click.core.os", SimpleNamespace(**vars(os) | {"name": "nt"}))
+    monkeypatch.setattr(sys, "argv", ["kvorum", "kv", "put", "k", value])
+    assert run() == 0
+    assert node.data[b"k"].value == value.encode()
 
 
 @pytest.mark.parametrize("source", ["argument", "file", "standard input"])
