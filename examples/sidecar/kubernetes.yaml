@@ -20,7 +20,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: sidecar
-          image: kvorum:2.4.3
+          image: kvorum:2.4.4
           restartPolicy: Always
           args:
             - sidecar

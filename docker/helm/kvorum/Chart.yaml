@@ -2,6 +2,6 @@ apiVersion: v2
 name: kvorum
 description: A replicated, Consul-compatible configuration store with canary rollouts.
 type: application
-version: 2.4.3
-appVersion: 2.4.3
+version: 2.4.4
+appVersion: 2.4.4
 kubeVersion: ">=1.30.0-0" # required for the preStop `sleep` action
