@@ -2,6 +2,7 @@
 
 import errno
 import os
+import shutil
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -17,8 +18,8 @@ from service.domain.codec import encode, stamp
 from service.domain.commands import KvPut
 from service.errors import StateUnreadable
 from service.store.dbapi import dbapi2
-from service.store.disk import files
-from tests.support.small_disk import small_disk
+from service.store.disk import files, wal
+from tests.support.small_disk import fill, small_disk
 from tests.support.state_node import open_machine
 
 
@@ -74,6 +75,33 @@ def test_running_out_of_inodes_is_recognized_as_a_full_disk(tmp_path: Path) -> N
             (disk / f"ballast-{number}").touch()
         with pytest.raises(StorageFull), translate_errors("open the state", disk):
             open_machine(disk)
+
+
+@pytest.mark.gate
+def test_full_disk_is_recognized_after_a_crash(tmp_path: Path) -> None:
+    """A crash keeps the WAL at its full size, but SQLite rebuilds its index from one block."""
+
+    def put_until_checkpoint_is_due(machine: ObservedMachine) -> None:
+        while not machine.store.checkpoint_due():
+            put(machine, machine.store.applied_index + 1, b"small")
+
+    running = tmp_path / "running"
+    running.mkdir()
+    before = ObservedMachine(open_machine(running), running)
+    with closing(before.store), small_disk(tmp_path / "disk", 32) as disk:
+        put_until_checkpoint_is_due(before)
+        before.store.checkpoint()
+        put(before, before.store.applied_index + 1, b"restarts the WAL")
+        shutil.copytree(running, disk, dirs_exist_ok=True)
+        after = ObservedMachine(open_machine(disk), disk)
+        with closing(after.store):
+            wal_path = wal.path_of(files.state_path(disk, 1))
+            assert wal_path.stat().st_size == wal.size_of(wal.FRAMES_MAX)
+            ballast = fill(disk)
+            with pytest.raises(StorageFull):
+                put_until_checkpoint_is_due(after)
+            ballast.unlink()
+            put_until_checkpoint_is_due(after)
 
 
 def test_other_io_errors_are_not_reported_as_a_full_disk(

@@ -15,7 +15,11 @@ from service.store.disk.page_checksums import PageChecksums
 from service.store.machine import KvMachine
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from tests.support.state_node import Node
+
+LIMIT_MIB = wal.size_of(wal.FRAMES_MAX) / 2**20
 
 
 def test_checkpoint_blocked_by_a_reader_reports_no_progress(node: Node) -> None:
@@ -107,12 +111,27 @@ def test_write_during_the_first_checkpoint_after_a_reopen(
         node.machine.scrub_all()
 
 
+def test_wal_of_the_maximum_size_fits_in_the_first_index_block(tmp_path: Path) -> None:
+    """Otherwise, the index could be the first file to grow on a full disk."""
+    path, index = tmp_path / "state.db", tmp_path / "state.db-shm"
+    with closing(engine.open_new(path)) as connection:
+        connection.execute("PRAGMA user_version = 1")
+        block_bytes = index.stat().st_size
+        frames = 0
+        while index.stat().st_size == block_bytes:
+            frames += 1
+            assert wal.path_of(path).stat().st_size == wal.size_of(frames)
+            connection.execute("PRAGMA user_version = 1")  # commits exactly one frame
+    assert frames == 4_062
+    assert frames > wal.FRAMES_MAX
+
+
 def write_until_due(node: Node, value_bytes: int) -> float:
     """Write until a checkpoint is due, and return the size of the WAL in MiB."""
     path = wal.path_of(files.state_path(node.directory, 1))
     while not node.machine.checkpoint_due():
         node.apply(KvPut(b"%d" % node.machine.applied_index, bytes(value_bytes)))
-        assert path.stat().st_size < 32 * 2**20
+        assert path.stat().st_size < 2 * LIMIT_MIB * 2**20
     return path.stat().st_size / 2**20
 
 
@@ -121,17 +140,17 @@ def write_until_due(node: Node, value_bytes: int) -> float:
 def test_checkpoint_is_due_when_the_wal_reaches_its_limit(node: Node, value_bytes: int) -> None:
     """The limit doesn't depend on how many rows changed, and applies again after a checkpoint."""
     for _ in range(2):
-        assert 16 < write_until_due(node, value_bytes) < 17
+        assert LIMIT_MIB < write_until_due(node, value_bytes) < LIMIT_MIB + 1
         node.machine.checkpoint()
         assert not node.machine.checkpoint_due()
 
 
 @pytest.mark.gate
 def test_wal_shrinks_after_a_reader_blocked_checkpoints(node: Node) -> None:
-    """A blocked checkpoint is retried after 4 MiB instead of after every write."""
+    """A blocked checkpoint is retried after another quarter of the limit, not on every write."""
     with closing(node.machine.pin_state()):
         write_until_due(node, 200_000)
         node.machine.checkpoint()
-        assert 20 < write_until_due(node, 200_000) < 22
+        assert 1.25 * LIMIT_MIB < write_until_due(node, 200_000) < 1.25 * LIMIT_MIB + 2
     node.machine.checkpoint()
-    assert 16 < write_until_due(node, 200_000) < 17
+    assert LIMIT_MIB < write_until_due(node, 200_000) < LIMIT_MIB + 1
