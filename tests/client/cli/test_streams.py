@@ -252,6 +252,21 @@ def test_output_waits_for_a_slow_reader(start: Start, pipe: Pipe, line: str) -> 
         assert output == expected
 
 
+@pytest.mark.parametrize("file_format", ["consul", "json", "yaml", "toml", "env"])
+def test_a_small_export_is_a_single_write(node: Any, start: Start, file_format: str) -> None:
+    """A reader such as ``grep -q`` could exit between two writes, which would fail the export."""
+    for number in range(20):
+        node.store(f"few/key{number}", b"value")
+    # Unlike a pipe, this type of socket delivers each write separately.
+    ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    with ours, theirs:
+        assert finish(start(f"kv export few/ --format {file_format}", stdout=theirs))[0] == 0
+        theirs.close()
+        writes = list(iter(lambda: ours.recv(len(VALUE)), b""))
+    assert len(writes) == 1
+    assert all(b"key%d" % number in writes[0] for number in range(20))
+
+
 def test_many_small_writes_wait_for_a_nonblocking_socket(start: Start) -> None:
     """Node.js gives its children sockets instead of pipes."""
     ours, theirs = socket.socketpair()
