@@ -20,7 +20,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: sidecar
-          image: kvorum:2.4.4
+          image: kvorum:2.4.5
           restartPolicy: Always
           args:
             - sidecar
