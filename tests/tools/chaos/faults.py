@@ -60,7 +60,7 @@ def kill(aim: FaultTarget) -> Iterator[str]:
 
 def pause(aim: FaultTarget) -> Iterator[str]:
     """A node is paused."""
-    aim.cluster.control("pause", aim.node)
+    aim.cluster.pause(aim.node)
     yield f"{aim.node} is paused"
     aim.cluster.control("unpause", aim.node)
 
@@ -197,7 +197,7 @@ def deleted_data(aim: FaultTarget) -> Iterator[str]:
 
 def older_copy(aim: FaultTarget) -> Iterator[str]:
     """A disk is replaced by an older copy."""
-    aim.cluster.control("pause", aim.node)
+    aim.cluster.pause(aim.node)
     aim.cluster.on_machine(aim.node, "rm -rf /copy; cp -a /data /copy")
     aim.cluster.control("unpause", aim.node)
     yield f"{aim.node}'s disk is copied, and the node later restarts from the outdated copy"
