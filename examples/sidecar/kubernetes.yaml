@@ -20,7 +20,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: sidecar
-          image: kvorum:2.4.5
+          image: kvorum:2.4.6
           restartPolicy: Always
           args:
             - sidecar

@@ -2,6 +2,6 @@ apiVersion: v2
 name: kvorum
 description: A replicated, Consul-compatible configuration store with canary rollouts.
 type: application
-version: 2.4.5
-appVersion: 2.4.5
+version: 2.4.6
+appVersion: 2.4.6
 kubeVersion: ">=1.30.0-0" # required for the preStop `sleep` action
