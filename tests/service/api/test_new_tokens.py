@@ -1,6 +1,7 @@
 """A node only calls a token unknown after it has caught up with the leader."""
 
 import re
+from unittest import mock
 from uuid import uuid4
 
 import gevent
@@ -55,7 +56,18 @@ def test_no_route_denies_a_token_that_it_cannot_check(acl: AclAdmin, leader_know
 
 @pytest.mark.gate
 def test_invalid_tokens_share_their_barriers(acl: AclAdmin) -> None:
-    acl.worker.agent.frames.clear()
-    reads = [gevent.spawn(acl.get, "/v1/kv/a?stale", str(uuid4())) for _ in range(200)]
+    """The reads that miss the in-flight barriers all share the next one."""
+    agent, client = acl.worker.agent, acl.worker.client
+    agent.frames.clear()
+    # Each response makes room for another barrier, so withhold them until every read is waiting.
+    agent.mute = True
+    with mock.patch.object(client, "begin_barrier", wraps=client.begin_barrier) as begin_barrier:
+        reads = [gevent.spawn(acl.get, "/v1/kv/a?stale", str(uuid4())) for _ in range(200)]
+        acl.worker.until(lambda: begin_barrier.call_count == len(reads))
+
+    agent.mute = False
+    machine = agent.machine
+    for barrier in agent.received(protocol.Barrier):
+        agent.send(protocol.BarrierPassed(barrier.id, machine.applied_index, machine.generation))
     assert {read.get() for read in reads} == {(403, "ACL not found")}
-    assert 1 <= len(acl.worker.agent.received(protocol.Barrier)) <= IN_FLIGHT_BARRIERS_MAX
+    assert 1 <= len(agent.received(protocol.Barrier)) <= IN_FLIGHT_BARRIERS_MAX + 1
