@@ -87,3 +87,45 @@ def test_recycled_workers_do_not_inherit_a_connection(
         assert result == parameter
         assert owners.setdefault(backend, pid) == pid
     assert len(owners) > 2
+
+
+FORKING_APP = """
+import dataclasses, os, threading, kvorum, sqlalchemy
+
+engine = sqlalchemy.create_engine("postgresql+psycopg://", pool_pre_ping=True)
+in_memory = sqlalchemy.create_engine("sqlite://")
+settings = kvorum.settings(dataclasses.make_dataclass("Shop", [("pool_size", int)]), "shop/")
+backends, checked = [], threading.Event()
+
+def run(engine, statement):
+    with engine.begin() as connection:
+        return connection.exec_driver_sql(statement).scalar()
+
+@settings.health_check
+def healthy():
+    if not checked.is_set():
+        backends.append(run(engine, "SELECT pg_backend_pid()"))
+        checked.set()
+
+kvorum.register()
+checked.wait()
+in_memory.connect().exec_driver_sql("CREATE VIEW answers AS SELECT 42").connection.close()
+if not os.fork():
+    print(run(engine, "SELECT pg_backend_pid()") in backends, flush=True)
+    print(run(in_memory, "SELECT * FROM answers"), flush=True)
+    os._exit(0)
+os.wait()
+print(run(engine, "SELECT pg_backend_pid()") in backends)
+"""
+
+
+def test_a_forked_child_does_not_use_the_connection_that_a_check_opened(
+    postgres: dict[str, str], tmp_path: Path
+) -> None:
+    """The parent's connection stays open, and an in-memory database survives the fork."""
+    with FakeSettingsNode(pool_size=1) as node:
+        environ = postgres | {"KVORUM_HTTP_ADDR": node.url, "HOME": str(tmp_path)}
+        output = subprocess.check_output(
+            [sys.executable, "-c", FORKING_APP], env=environ, timeout=WAIT_TIMEOUT_SECONDS
+        )
+    assert output.split() == [b"False", b"42", b"True"]
