@@ -118,6 +118,12 @@ class _Handler(BaseHTTPRequestHandler):
         if self.path.startswith("/v1/watch") and not self.path.startswith(node.refused):
             self._stream(int(self.path.rpartition("since=")[2]))
             return
+        if self.path.startswith("/v1/status/leader?dc="):
+            if self.path.endswith("=dc1"):
+                self._respond('"127.0.0.1:8300"')
+            else:
+                self.send_error(500, "No path to datacenter")
+            return
         if self.path.startswith("/v1/kv/"):
             self._list(int(parse_qs(urlsplit(self.path).query).get("index", ["0"])[0]))
             return

@@ -23,10 +23,9 @@ def read_rules(text: str, *, strict: bool = False) -> tuple[Rule, ...]:
 
 @offload_large_input
 def skipped_rules_headers(text: str) -> Headers:
-    """Return a warning header if the rules refer to unknown resource types.
+    """Return a warning header if the rules refer to resource types that kvorum ignores.
 
-    Like Consul, kvorum accepts and ignores such rules, so a misspelled ``deny`` rule would
-    otherwise go unnoticed.
+    These are ``identity`` rules, and any unknown ones in a stored policy's unchanged rules.
     """
     names = ", ".join(map(quote, unknown_resources(text)))
     return [(SKIPPED, header_text(f"rules for unknown resources: {names}"))] if names else []

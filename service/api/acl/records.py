@@ -57,14 +57,14 @@ def write_params() -> Params:
     :raises ApiError: if a parameter is invalid or ``?dc`` names another datacenter.
     """
     params = local_params(parameters.parse_for_write)
-    parameters.check_headers(request.environ, params)
+    parameters.check_cache_control(request.environ)
     return params
 
 
 def read_params() -> Params:
     """Parse the query parameters of an ACL read."""
     params = request_params()
-    parameters.check_headers(request.environ, params)
+    parameters.check_cache_control(request.environ)
     return params
 
 

@@ -8,7 +8,7 @@ from flask import Blueprint, Response, jsonify, request
 from service.api.acl.guard import OPEN, permission, requires_read, requires_write
 from service.api.cluster.gossip import CONSUL_VERSION, COORDINATE, member
 from service.api.http.errors import ApiError
-from service.api.http.params import check_headers
+from service.api.http.params import check_cache_control
 from service.api.http.responses import json, json_response
 from service.api.http.types import ResponseTuple
 from service.api.services import local_params, services
@@ -42,7 +42,8 @@ def list_peers() -> Response:
 @permission(requires_read("operator"))
 def show_configuration() -> Response:
     """List the members."""
-    check_headers(request.environ, local_params())
+    local_params()
+    check_cache_control(request.environ)
     return jsonify(Servers=[_server(member) for member in services().report().members], Index=0)
 
 

@@ -45,6 +45,15 @@ def is_not_modified(environ: Mapping[str, Any], modify_index: int) -> bool:
     return tags is not None and any(opaque == str(modify_index) for _, opaque in tags)
 
 
+def require_match(environ: Mapping[str, Any], modify_index: int) -> None:
+    """Reject a read with 412 unless ``If-Match`` matches the key."""
+    if not _if_match(environ[IF_MATCH]).holds(modify_index):
+        text = f"precondition failed: the key's ModifyIndex is {modify_index}"
+        raise Problem(
+            _PRECONDITION_FAILED, text, [entity_tag(modify_index)], modify_index=modify_index
+        )
+
+
 def with_preconditions(
     environ: Mapping[str, Any], command: KvPut | KvDelete | KvLock, cas: int | None
 ) -> KvPut | KvDelete | KvLock | KvConditional:

@@ -8,7 +8,7 @@ COMMON_PARAMETERS = (
     query("dc", "Fail unless the cluster's datacenter has this name."),
     query("token", "An ACL token. Prefer the X-Consul-Token header, since URLs often get logged."),
 )
-NAMESPACE = query("ns", "Must be empty, because kvorum doesn't support Consul's namespaces.")
+NAMESPACE = query("ns", "Must be empty or `default`, because there are no other namespaces.")
 CONSISTENCY_PARAMETERS = (
     flag("stale", "Read the node's local data without checking with the leader."),
     flag("consistent", "Have the leader confirm its leadership with a quorum before reading."),

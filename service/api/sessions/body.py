@@ -5,6 +5,7 @@ from typing import Any
 from service.api.go import json as gojson
 from service.api.go.json import JsonError, Number, Pairs
 from service.api.go.numbers import parse_duration
+from service.api.http import narrowing
 from service.api.http.errors import ApiError
 from service.api.http.long_input import offload_large_input
 from service.api.http.responses import sessions
@@ -37,6 +38,7 @@ _FIELDS = (
     "CreateIndex",
     "ModifyIndex",
     "Checks",
+    *narrowing.SCOPE_FIELDS,
 )
 
 
@@ -63,6 +65,8 @@ class _Body:
     def _set(self, field: str, value: Any) -> None:
         target = f"Go struct field .{field}"
         match field:
+            case _ if field in narrowing.SCOPE_FIELDS:
+                narrowing.check_field(field, value, target)
             case "LockDelay":
                 self.lock_delay = value
             case "NodeChecks":

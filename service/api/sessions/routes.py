@@ -233,15 +233,13 @@ def _with_write_headers(
 def _read_params() -> Params:
     """Parse the parameters of a read, or of a renewal, which also returns the session."""
     params = request_params()
-    parameters.check_headers(request.environ, params)
+    parameters.check_cache_control(request.environ)
     return params
 
 
 def _write_params() -> Params:
     """Parse the parameters of a write, ignoring ``Cache-Control`` and the consistency mode."""
-    params = request_params(parameters.parse_for_write)
-    parameters.check_namespace(request.environ, params)
-    return params
+    return request_params(parameters.parse_for_write)
 
 
 def _required(name: bytes, error_message: str) -> str:

@@ -18,6 +18,7 @@ from service.api.acl.guard import (
 )
 from service.api.cluster.gossip import member
 from service.api.http.errors import TEXT, ApiError
+from service.api.http.narrowing import reject_filter
 from service.api.http.params import Params, parse_for_write
 from service.api.http.responses import JSON, json, json_response
 from service.api.http.types import ResponseTuple
@@ -49,6 +50,7 @@ def list_members() -> ResponseTuple:
     """List the members."""
     params = request_params(parse_for_write)
     settings = services().settings
+    reject_filter(params)
     if params.query.get("segment", ("",))[0] not in ("", "_all"):
         raise ApiError(500, "Network segments are not supported in this version of Consul")
     authorizer = local_permissions()

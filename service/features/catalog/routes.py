@@ -13,6 +13,7 @@ from service.api.acl.guard import OPEN, checked_in_view, permission
 from service.api.acl.permissions import PLACEHOLDER_INDEX_HEADERS
 from service.api.acl.resolver import permission_denied
 from service.api.http.errors import ApiError
+from service.api.http.narrowing import reject_filter
 from service.api.http.params import Params, check_cache_control
 from service.api.http.responses import JSON, json, pretty
 from service.api.http.types import ResponseTuple
@@ -48,12 +49,7 @@ class _CatalogView:
         check_cache_control(request.environ)
         if self.params.datacenter not in ("", self.datacenter):
             raise ApiError(500, "No path to datacenter", PLACEHOLDER_INDEX_HEADERS)
-        if self.params.query.get("filter", ("",))[0]:
-            text = (
-                "Failed to create boolean expression evaluator: this server does not support"
-                " ?filter"
-            )
-            raise ApiError(500, text, PLACEHOLDER_INDEX_HEADERS)
+        reject_filter(self.params, PLACEHOLDER_INDEX_HEADERS)
         self.result = services().access.read(Query(source), self.params)
         self.authorizer = services().permissions.for_read(request.environ)
         self.servers: list[Server] = [
@@ -66,6 +62,10 @@ class _CatalogView:
     def named(self, name: str) -> list[Server]:
         """Return the servers with this name."""
         return [server for server in self.servers if server.name == name]
+
+    def in_segment(self, servers: list[Server]) -> list[Server]:
+        """Filter servers by ``?segment``. They're all in the default one, which has no name."""
+        return [] if self.params.query.get("segment", ("",))[0] else servers
 
     def has_meta(self) -> bool:
         """Return whether the servers match every ``?node-meta=name:value`` filter."""
@@ -211,7 +211,7 @@ def list_checks_in_state(name: str) -> ResponseTuple:
     _require(name, "Missing check state")
     view = _CatalogView(CHECKS)
     servers = [server for server in view.servers if name in ("any", catalog.status(server))]
-    return view.response(list(map(catalog.check, servers)))
+    return view.response(list(map(catalog.check, servers if view.has_meta() else [])))
 
 
 @blueprint.get("/v1/coordinate/nodes")
@@ -219,7 +219,8 @@ def list_checks_in_state(name: str) -> ResponseTuple:
 def list_coordinates() -> ResponseTuple:
     """List the network coordinates of all nodes."""
     view = _CatalogView(NODES)
-    return view.response(list(map(catalog.coordinate, view.servers)), with_consistency=False)
+    servers = view.in_segment(view.servers)
+    return view.response(list(map(catalog.coordinate, servers)), with_consistency=False)
 
 
 @blueprint.get("/v1/coordinate/node/<text:name>")
@@ -230,7 +231,7 @@ def show_coordinate(name: str) -> ResponseTuple:
     view = _CatalogView(NODES)
     if not view.authorizer.allows(READ, "node", name):
         raise permission_denied(PLACEHOLDER_INDEX_HEADERS)
-    if not (servers := view.named(name)):
+    if not (servers := view.in_segment(view.named(name))):
         return b"", 404, []
     return view.response(list(map(catalog.coordinate, servers)), with_consistency=False)
 

@@ -16,6 +16,7 @@ from service.api.acl.guard import checked_in_view, permission
 from service.api.acl.resolver import permission_denied
 from service.api.http import params as parameters
 from service.api.http.errors import ApiError, Denial
+from service.api.http.narrowing import reject_filter
 from service.api.http.responses import JSON, json_response, json_string, pretty
 from service.api.http.types import Environ, ResponseTuple
 from service.api.reads.queries import Query, Result, Source
@@ -75,6 +76,7 @@ def fire(name: bytes) -> ResponseTuple:
 def list_events() -> ResponseTuple:
     """List recent events, oldest first."""
     params = request_params(parameters.parse_local_query)
+    reject_filter(params)
     name = params.query.get("name", ("",))[0].encode("utf-8", "surrogateescape")
     token = services().permissions.token(request.environ)
     query = Query(_EVENTS, name, node=services().settings.name, token=token)

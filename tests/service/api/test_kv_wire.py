@@ -86,9 +86,8 @@ REFUSED_READS = [
     ("?keys&wait=10", 400, "Invalid wait time"),
     ("?raw", 400, "Missing key name; to list keys, use /v1/kv/?keys"),
     ("?dc=nope", 400, "Missing key name; to list keys, use /v1/kv/?keys"),
-    ("?ns=a", 400, "Missing key name; to list keys, use /v1/kv/?keys"),
     ("a?dc=nope", 500, "No path to datacenter"),
-    ("a?ns=default", 400, f'Bad request: Invalid query parameter: "ns" - {NO_NAMESPACES}'),
+    ("a?ns=a", 400, f'Bad request: Invalid query parameter: "ns" - {NO_NAMESPACES}'),
 ]
 
 

@@ -75,7 +75,7 @@ def test_new_session_has_consuls_fields_and_defaults(worker: Any) -> None:
         "null",
         "{}",
         "{} x",
-        '{"Bogus":1,"ID":"x","LockDelay":null,"Name":null,"TTL":null,"Namespace":5}',
+        '{"Bogus":1,"ID":"x","LockDelay":null,"Name":null,"TTL":null,"Namespace":"default"}',
     ],
 )
 def test_empty_body_creates_a_default_session(worker: Any, body: str | None) -> None:

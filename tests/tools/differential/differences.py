@@ -104,6 +104,10 @@ def rejects_made_up_parameter(body: bytes) -> bool:
     return match is not None and match[1].decode() not in _CLIENT_PARAMETERS
 
 
+def _scope(_operation: Operation, replies: Replies, _messages: Messages) -> bool:
+    return any(reply.body.endswith(b"a Consul Enterprise feature") for reply in replies)
+
+
 DIFFERENCES: tuple[Difference, ...] = (
     Difference(
         "write to a malformed path",
@@ -118,6 +122,14 @@ DIFFERENCES: tuple[Difference, ...] = (
         "Returns 400.",
         "Ignoring it [can destroy data](#safer-writes).",
         _unknown_parameter,
+        ends=True,
+    ),
+    Difference(
+        "namespace or partition",
+        "Rejects every namespace on some endpoints, and ignores it on others. Ignores partitions.",
+        "Accepts `default`, and returns 400 for any other name.",
+        "Ignoring it [can destroy data](#safer-writes).",
+        _scope,
         ends=True,
     ),
     Difference(

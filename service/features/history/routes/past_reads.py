@@ -57,7 +57,7 @@ def get_at(shared: Services, key: bytes, params: Params, environ: Environ) -> Lo
     try:
         point = PointInTime.parse("at", params.query["at"][0])
         if params.keys or params.recurse:
-            parameters.check_headers(environ, params)
+            parameters.check_cache_control(environ)
             shared.access.check_datacenter(params)
         else:
             shared.kv.check_read(key, params, environ)

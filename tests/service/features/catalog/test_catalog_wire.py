@@ -77,6 +77,7 @@ def record(worker: Any, *servers: ServerRecord) -> None:
         ("catalog/node-services/n1", '{"Node":' + NODE + ',"Services":[' + SERVICE + "]}"),
         ("catalog/services", '{"consul":[]}'),
         ("catalog/services?node-meta=a:b", "{}"),
+        ("health/state/any?node-meta=a:b", "[]"),
         ("catalog/service/consul", f"[{SERVICE_NODE}]"),
         ("catalog/service/consul?tag=x", "[]"),
         ("catalog/service/none", "[]"),
@@ -282,3 +283,9 @@ def test_registering_services_or_checks_is_refused(worker: Any) -> None:
         reply = worker.call("GET", f"/v1/{path}")
         if path != "agent/service/register":
             assert (reply.status, reply.headers["Allow"]) == (405, "OPTIONS,PUT")
+
+
+def test_coordinates_are_filtered_by_segment(worker: Any) -> None:
+    record(worker, ONE)
+    assert worker.call("GET", "/v1/coordinate/nodes?segment=").body != b"[]"
+    assert worker.call("GET", "/v1/coordinate/nodes?segment=a").body == b"[]"

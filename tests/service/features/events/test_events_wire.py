@@ -68,7 +68,7 @@ def test_events_are_listed_in_firing_order(worker: Any) -> None:
         event_index(first["ID"])
     )
     assert worker.call("GET", f"{LIST}?name=none").headers["X-Consul-Index"] == "1"
-    assert names(worker, "?stale&consistent&dc=nope&ns=x&node=other") == ["a", "b"]
+    assert names(worker, "?stale&consistent&dc=nope&node=other") == ["a", "b"]
 
 
 def test_event_index_is_derived_from_its_id_as_in_consul() -> None:
