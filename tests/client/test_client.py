@@ -240,13 +240,15 @@ def test_the_client_remembers_the_highest_index_of_all_responses(node: Any) -> N
 
 
 @pytest.mark.parametrize("key", ["plain", "a//b"])
-def test_a_redirected_write_is_reported_as_rejected_and_not_retryable(node: Any, key: str) -> None:
+def test_a_redirected_write_has_an_unknown_outcome_and_is_not_retryable(
+    node: Any, key: str
+) -> None:
     node.fail(301)
     with Client() as client:
         for write in (lambda: client.put(key, b""), lambda: client.put_all([(key, b"", 0)])):
             with pytest.raises(ClientError) as caught:
                 write()
-            assert (caught.value.outcome, caught.value.retryable) == ("rejected", False)
+            assert (caught.value.outcome, caught.value.retryable) == ("unknown", False)
 
 
 def test_read_only_transaction_is_reported_as_rejected_if_the_connection_breaks(node: Any) -> None:

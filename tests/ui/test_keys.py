@@ -247,6 +247,17 @@ def test_editing_after_a_conflict_keeps_both_changes(tab: Tab, api: Api) -> None
     expect(tab.page.locator("textarea:visible")).to_have_value("theirs\nb\nmine\n")
 
 
+@pytest.mark.parametrize("status", [200, 405])
+def test_a_proxys_page_is_shown_as_an_unknown_outcome(tab: Tab, status: int) -> None:
+    def serve_page(route: Route) -> None:
+        route.fulfill(status=status, body="<html>Back soon</html>")
+
+    tab.page.route(lambda url: "cas=0" in url, serve_page)
+    tab.open("keys/proxied?do=edit")
+    save(tab, "once")
+    tab.expect_text("Couldn't confirm that your change was saved")
+
+
 def test_lost_response_is_shown_as_an_unknown_outcome(tab: Tab, api: Api) -> None:
     """The outcome stays unknown until a retry resolves it."""
 

@@ -6,7 +6,7 @@ from datetime import datetime
 from typing import Any, Self, TypeVar
 
 from kvorum import responses
-from kvorum.errors import REJECTED, UNKNOWN, ClientError
+from kvorum.errors import REJECTED, UNKNOWN
 from kvorum.history.records import decoding
 from kvorum.transport.connection import NOTHING, Connection, Headers, Request
 from kvorum.transport.credentials import Credentials
@@ -100,7 +100,7 @@ class Base:
         response = self._node.send(request)
         if response.status_code in {404, 405} and not responses.problem(response):
             problem = f"{self.url} does not support {feature}; this requires a kvorum server"
-            raise ClientError(problem, status=404)
+            raise self._node.unsupported_error(problem, response, is_write=request.writes)
         if response.status_code != 200:
             raise self._node.response_error(request, response)
         with decoding(UNKNOWN if request.writes else REJECTED):

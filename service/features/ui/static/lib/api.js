@@ -68,8 +68,11 @@ export async function open(method, path, options = {}) {
 /** Like `open`, but return the parsed `body` and the `headers`. */
 export async function request(method, path, options = {}) {
   const response = await open(method, path, options);
-  const text = await response.text().catch(() => throwNoResponse(options.changes ?? method !== "GET"));
-  return { body: text ? parseJson(text) : null, headers: response.headers };
+  const body = await response
+    .text()
+    .then((text) => (text ? parseJson(text) : null)) // This fails on a proxy's maintenance page.
+    .catch(() => throwNoResponse(options.changes ?? method !== "GET"));
+  return { body, headers: response.headers };
 }
 
 /** Like `open`, but return only the parsed body. */
@@ -111,7 +114,9 @@ async function parseError(response, changes) {
   const keepsBody = !reason || status === 403 || text === NO_LEADER;
   const parts = [keepsBody && text, reason].filter(Boolean);
   // A proxy's errors have no outcome header, but the request may still have reached the node.
-  const outcome = headers.get("X-Kvorum-Outcome") ?? (status >= 500 ? "unknown" : "rejected");
+  // That includes the 404 or 405 of a proxy that can't serve its own error page.
+  const mayHaveArrived = status >= 500 || status === 404 || status === 405;
+  const outcome = headers.get("X-Kvorum-Outcome") ?? (mayHaveArrived ? "unknown" : "rejected");
   return new ApiError(parts.join(": ") || `Request failed with HTTP ${status}.`, {
     status,
     problem,
