@@ -51,6 +51,7 @@ class Monitor:
     def check(self) -> None:
         """Clear the cache if there's been a purge, probe Redis, and log status changes."""
         try:
+            self._entries.check_standalone()
             if (purge := self.purge) != self._handled_purge:
                 self._entries.remove_all()
                 self._handled_purge = purge

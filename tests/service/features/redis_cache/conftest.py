@@ -24,7 +24,7 @@ class RedisServer:
         self.process: subprocess.Popen[bytes] | None = None
         self.client = redis.Redis.from_url(self.url)
 
-    def start(self) -> None:
+    def start(self, *options: str) -> None:
         """Start the server with any saved data, and wait until it responds."""
         command = [
             "redis-server",
@@ -36,6 +36,7 @@ class RedisServer:
             str(self.directory),
             "--save",
             "",
+            *options,
         ]
         self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
         wait_until(self._answers, "redis-server answers")
