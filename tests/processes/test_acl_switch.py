@@ -80,3 +80,20 @@ def test_enabling_the_acl_applies_to_every_node(tmp_path: Path) -> None:
         run(first, "disable", token=secret)
         for node in cluster.nodes:
             wait_until(lambda node=node: status(node) == 200, f"{node.name} needs no token")
+
+
+def test_tightened_settings_protect_a_node_and_its_advice_works(tmp_path: Path) -> None:
+    with running(tmp_path, 1) as cluster:
+        [node] = cluster.nodes
+        assert node.put("app/a", b"v").ok
+        run(node, "disable")  # otherwise, a cluster this new may not have stored a mode yet
+        node.terminate()
+        node.environ |= {"KVORUM_ACL_ENABLED": "true", "KVORUM_ACL_DEFAULT_POLICY": "deny"}
+        node.start()
+        wait_until(lambda: "'kvorum acl enable'" in node.unready_reason(), "the node says why")
+        assert status(node) == node.put("app/a", b"w").status_code == 403
+
+        secret = run(node, "bootstrap", "-o", "json")["SecretID"]
+        run(node, "enable", token=secret)
+        wait_until(node.ready, "the node is ready")
+        assert (status(node), status(node, secret)) == (403, 200)

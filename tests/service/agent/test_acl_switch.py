@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -12,6 +13,7 @@ import pytest
 
 from raft.core.model import Configuration, Member
 from raft.errors import NotLeader
+from raft.storage.sqlite import SqliteLog
 from service.agent.membership.bootstrap import VERSION, Hello
 from service.agent.tasks import acl_switch
 from service.agent.tasks.acl_switch import AclSwitch
@@ -21,6 +23,9 @@ from service.settings import load
 from service.store.rows.acl import AclMode
 from tests.support.state_node import open_machine
 
+STRICT = {"acl_enabled": "true", "acl_default_policy": "deny"}
+DENYING = AclMode(enabled=True, denies=True)
+
 
 class Node:
     """A fake node that applies proposals immediately.
@@ -28,11 +33,12 @@ class Node:
     :ivar others: Each peer's response, or None if the peer is unreachable.
     """
 
-    def __init__(self, directory: Path, *, enabled: bool) -> None:
+    def __init__(self, directory: Path, **settings: str) -> None:
         self.machine = open_machine(directory)
-        environ = {"KVORUM_DATA_DIR": str(directory), "KVORUM_ACL_ENABLED": str(enabled).lower()}
+        self.log = SqliteLog(directory)
         self.told: list[AclMode] = []
-        self.switch = AclSwitch(load(environ), self.told.append)
+        flags = {"data_dir": str(directory), **settings}
+        self.switch = AclSwitch(load({}, flags=flags), self.told.append, self.log)
         self.others: dict[str, bool | None] = {"n2": False, "n3": False}
         self.node_id = "n1"
         self.leads = True
@@ -73,21 +79,29 @@ class Node:
 
         async def ask() -> None:
             task = asyncio.create_task(self.switch.run(self, self.call))  # type: ignore[arg-type]  # test double
+            saving = asyncio.create_task(self.switch.save_settings(self.log))
             for _ in range(20 * passes):
                 await asyncio.sleep(0)
             task.cancel()
+            saving.cancel()
 
         asyncio.run(ask())
+
+
+@contextmanager
+def started(directory: Path, **settings: str) -> Iterator[Node]:
+    """Start a node on a new or existing data directory."""
+    made = Node(directory, **settings)
+    with closing(made.machine), closing(made.log), closing(made.switch):
+        yield made
 
 
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
     """Return a leader whose own settings disable ACLs."""
     monkeypatch.setattr(acl_switch, "POLL_SECONDS", 0)
-    made = Node(tmp_path, enabled=False)
-    yield made
-    made.switch.close()
-    made.machine.close()
+    with started(tmp_path) as made:
+        yield made
 
 
 def test_acl_is_on_if_any_member_has_it_on(node: Node) -> None:
@@ -146,3 +160,38 @@ def test_node_with_an_outdated_state_takes_the_acl_mode_from_its_peers(node: Nod
     node.run()
     assert not node.switch.enabled
     assert node.proposed == []
+
+
+@pytest.mark.parametrize("was_enabled", [False, True])
+def test_tightened_settings_are_enforced_until_the_cluster_follows(
+    tmp_path: Path, *, was_enabled: bool
+) -> None:
+    """Another restart doesn't end the wait, and a later command still overrides the settings."""
+    with started(tmp_path, acl_enabled=str(was_enabled).lower()) as node:
+        node.run()
+    for _ in range(2):
+        with started(tmp_path, **STRICT) as node:
+            node.run()
+            assert set(node.told) == {DENYING}
+            assert "'kvorum acl enable'" in node.switch.waits_for()
+    with started(tmp_path, **STRICT) as node:
+        node.apply(SwitchAcl(enabled=True, denies=True))
+        assert not node.switch.waits_for()
+        node.run()
+        node.apply(SwitchAcl(enabled=False))
+    with started(tmp_path, **STRICT) as node:
+        assert (node.switch.enabled, node.switch.waits_for()) == (False, "")
+
+
+def test_restoring_the_previous_settings_ends_the_wait(tmp_path: Path) -> None:
+    for settings in ({}, STRICT, {}):
+        with started(tmp_path, **settings) as node:
+            node.run()
+            assert node.switch.enabled == bool(node.switch.waits_for()) == bool(settings)
+
+
+def test_a_new_or_upgraded_node_follows_the_cluster(tmp_path: Path) -> None:
+    """It has no record of earlier settings, and waiting would stop an upgrade or a join."""
+    with started(tmp_path, **STRICT) as node:
+        node.apply(SwitchAcl(enabled=False, denies=False, initial=True))
+        assert (node.switch.enabled, node.switch.waits_for()) == (False, "")
