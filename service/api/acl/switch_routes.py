@@ -9,8 +9,9 @@ from service.api.native.requests import Body
 from service.api.native.views import NativeBlueprint
 from service.api.services import local_permissions, request_origin, services
 from service.domain.codec import encode
-from service.domain.commands import SwitchAcl
+from service.domain.commands import SetInternalValue, SwitchAcl
 from service.domain.results import decode
+from service.store.rows.internal_values import ACL_MODE_CHOSEN
 
 PATH = "/v1/cluster/acl"
 BODY_BYTES_MAX = 1024
@@ -48,5 +49,8 @@ def switch(body: Annotated[AclSwitch, Body(BODY_BYTES_MAX)]) -> AclSwitched:
     # If the request omits the policy, this is None, which leaves it unchanged.
     denies = body.default_policy and body.default_policy == "deny"
     command = SwitchAcl(body.enabled, denies, origin=request_origin(local_permissions().accessor))
+    if not (body.enabled and denies):
+        # Tell `kvorum status` that this is deliberate, even if the nodes' settings are stricter.
+        services().backend.propose(encode(SetInternalValue(ACL_MODE_CHOSEN, b"")))
     result = decode(services().backend.propose(encode(command)))
     return {"enabled": body.enabled, "index": result.index}

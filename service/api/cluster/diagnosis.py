@@ -197,6 +197,21 @@ def failed_task(name: str, warning: str) -> Problem:
     return Problem("task", BEHIND, name, title, detail, f"Reason: {warning}.")
 
 
+def ignored_acl_settings(names: Sequence[str], policy: str) -> Problem:
+    """Describe nodes whose ACL settings are stricter than the cluster's mode."""
+    return Problem(
+        "acl",
+        BEHIND,
+        None,
+        f"The ACL settings on {join_names(names)} aren't in effect",
+        "Clients without a token can read and change keys.",
+        "To keep it that way, confirm the current mode with 'kvorum acl disable' or 'kvorum acl"
+        " enable --default-policy allow'. To apply the settings, give your applications tokens"
+        " (see docs/operations/acls.md) and run this command.",
+        f"kvorum acl enable --default-policy {policy}",
+    )
+
+
 def wrong_clock(warning: str) -> Problem:
     """Wrap a clock skew warning."""
     return Problem(

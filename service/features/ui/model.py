@@ -52,6 +52,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     :param raft_warnings: messages about recent replication problems.
     :param task_warnings: messages about failed background tasks.
     :param log_terms: the terms of the latest log entries, keyed by index.
+    :param ignored_acl_policy: the default policy of ACL settings that aren't in effect, if any.
     """
 
     at_ms: int
@@ -73,6 +74,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     raft_warnings: list[str] = []
     log_terms: dict[int, int] = {}
     task_warnings: list[str] = []
+    ignored_acl_policy: str = ""
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
@@ -101,6 +103,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     :param clock_warnings: messages about clock skew between this node and other members.
     :param events: events from the last 24 hours, oldest first.
     :param empty_nodes: the names of nodes that are waiting to join with no data.
+    :param is_paused: whether the collecting node is a member but isn't running Raft.
     """
 
     own: NodeStatus
@@ -110,6 +113,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     clock_warnings: list[str] = []
     events: list[Event] = []
     empty_nodes: list[str] = []
+    is_paused: bool = False
 
 
 class TrafficReport(msgspec.Struct, frozen=True):

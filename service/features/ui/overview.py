@@ -200,6 +200,10 @@ class Overview:
                 yield diagnosis.replication(name, warning)
             for warning in vitals.task_warnings:
                 yield diagnosis.failed_task(name, warning)
+        policies = {name: vitals.ignored_acl_policy for name, vitals in responding}
+        if names := [name for name, policy in policies.items() if policy]:
+            strictest = "deny" if "deny" in policies.values() else "allow"
+            yield diagnosis.ignored_acl_settings(names, strictest)
         yield from map(diagnosis.wrong_address, self._status.warnings)
         yield from map(diagnosis.wrong_clock, self._status.clock_warnings)
         versions = {vitals.version for _, vitals in responding}
@@ -234,8 +238,12 @@ class Overview:
         spare = self.margin.spare_voters
         count = len(self.members)
         if not self.margin.voters:
-            summary = f"{self._settings.name} isn't part of a cluster."
-            return "starting", summary, "It can't accept writes."
+            state = (
+                "is paused and can't check the other nodes"
+                if self._status.is_paused
+                else "isn't part of a cluster"
+            )
+            return "starting", f"{self._settings.name} {state}.", "It can't accept writes."
         if spare < 0:
             return "no-quorum", *self._summarize_lost_quorum()
         if self.leader is None:

@@ -1,10 +1,12 @@
 """The agent's status report, as decoded by web workers."""
 
 import asyncio
+import time
 from importlib.metadata import version
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import MagicMock
 
 import msgspec
 import pytest
@@ -25,8 +27,11 @@ from service.agent.node_context import NodeContext
 from service.agent.report import create_report
 from service.domain.codec import encode, stamp
 from service.domain.commands import KvPut
-from service.features.ui.status_poller import node_status
+from service.features.ui.model import UpdateRequest, now_ms
+from service.features.ui.overview import Overview
+from service.features.ui.status_poller import StatusPoller, node_status
 from service.ipc import protocol, report
+from service.ipc.condition import Condition
 from service.settings import load
 from tests.support.state_node import open_machine
 
@@ -207,3 +212,38 @@ def test_warnings_about_certificates_are_reported(tmp_path: Path) -> None:
     assert create_report(found, {})["warnings"] == ["it expires; renew it"]
     assert node_status(found, "http://n1").certificate_warnings == ["it expires; renew it"]
     found.machine.store.close()
+
+
+@pytest.mark.parametrize(
+    ("state_seconds", "leader_seconds", "is_behind"),
+    [(600, 600, True), (-600, 600, False), (600, -600, False)],
+)
+def test_a_follower_with_an_old_state_is_not_ready_unless_its_leader_is_new(
+    tmp_path: Path, state_seconds: int, leader_seconds: int, *, is_behind: bool
+) -> None:
+    """A node that's receiving a snapshot has a leader and no other problem, but can't serve."""
+    node = context(tmp_path, cluster=Cluster("c1", []))
+    node.server = MagicMock(leads=False, silence_seconds=0.0, status=lambda: LEADING)
+    node.leader_since_ms = now_ms() - leader_seconds * 1000
+    node.staleness.current_at = time.clock_gettime(time.CLOCK_BOOTTIME) - state_seconds
+    assert ("behind the leader" in node_status(node, "http://n1").waits_for) is is_behind
+    node.machine.store.close()
+
+
+@pytest.mark.parametrize(
+    ("cluster", "condition", "summary"),
+    [
+        (Cluster("c1", []), Condition.DISK_FULL, "n1 is paused and can't check the other nodes."),
+        (Cluster("c1", []), Condition.REMOVED, "n1 isn't part of a cluster."),
+        (None, Condition.JOINING, "n1 isn't part of a cluster."),
+    ],
+)
+def test_a_paused_node_is_still_part_of_its_cluster(
+    tmp_path: Path, cluster: Cluster | None, condition: Condition, summary: str
+) -> None:
+    node = context(tmp_path, cluster=cluster)
+    node.conditions.report(condition, "the reason")
+    update = asyncio.run(StatusPoller(node, "http://n1").get_update(UpdateRequest(0, 1)))
+    assert update.survey
+    assert Overview(update.survey, load({"KVORUM_NAME": "n1"})).document()["summary"] == summary
+    node.machine.store.close()
