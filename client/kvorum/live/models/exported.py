@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Any
 
-from kvorum.live.models.fields import SPLIT_DEFAULT
+from kvorum.live.models import defaults
 from kvorum.live.models.model import Model
 
 _SCHEMA_MAP_KEYWORDS = frozenset({"properties", "patternProperties", "$defs"})
@@ -23,7 +23,7 @@ def export_schema(model: type, *, required: bool = False, strict: bool = False) 
         "default",
         "uniqueItems",
         "discriminator",
-        SPLIT_DEFAULT,
+        defaults.RULES,
         *(() if required else ["required"]),
     }
     result: dict[str, Any] = _adapt_schema(Model(model).schema, omitted, strict=strict)
