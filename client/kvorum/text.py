@@ -14,6 +14,7 @@ def is_utf8(text: str) -> bool:
 
 def common_prefix(strings: Collection[str]) -> str:
     """Return the longest prefix that all of the strings share, or "" if there are no strings."""
+    # Python 3.15 deprecates os.path.commonprefix, and commonpath only compares whole segments.
     first, last = min(strings, default=""), max(strings, default="")
     for position, character in enumerate(first):
         if character != last[position]:

@@ -17,6 +17,7 @@ def upper_bound(prefix: bytes) -> bytes | None:
 
 def common_prefix(first: bytes, second: bytes) -> bytes:
     """Return the longest prefix that two keys share. Replicated state depends on the result."""
+    # Python 3.15 deprecates os.path.commonprefix, and commonpath only compares whole segments.
     for position, (left, right) in enumerate(zip(first, second, strict=False)):
         if left != right:
             return first[:position]

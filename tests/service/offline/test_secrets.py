@@ -144,7 +144,7 @@ def test_inspect_shows_values_only_on_request_and_no_secrets(
         log.write(WriteBatch(None, (entry,)))
     log.write(WriteBatch(HardState(1, None, 0), ()))
     log.close()
-    for form in ("table", "json"):
+    for form in ("text", "json"):
         asked = ["data", "inspect", str(tmp_path), "--entries", "1:", "--output", form]
         assert run(asked) == 0
         told = capsys.readouterr().out

@@ -202,7 +202,7 @@ def _require_unchanged(field: str, requested: str, current: str) -> None:
 
 
 def _with_pem_keys(config: model.MethodConfig) -> model.MethodConfig:
-    """Convert any JWKS in ``JWTValidationPubKeys`` to PEM, the only format kvorum 1.3 reads."""
+    """Convert any JWKS in ``JWTValidationPubKeys`` to PEM, which is the stored format."""
     from service.features.login import signatures  # noqa: PLC0415 - loads PyJWT; see new_provider
 
     keys = signatures.expand_key_sets(config.JWTValidationPubKeys)

@@ -21,7 +21,6 @@ const SPANS_MS = [
 const MARKER_SPACING_PX = 30;
 /** Minimum bar height, so that one failure among thousands of instances is still visible. */
 const HEIGHT_MIN_PERCENT = 4;
-const UNAVAILABLE_STATUSES = [403, 404, 501];
 
 /** Render a prefix's timeline and keep it updated until `signal` aborts. */
 export async function timeline(path, signal) {
@@ -37,7 +36,7 @@ export async function timeline(path, signal) {
     try {
       draw({ day: await get(`applications/timeline?prefix=${path}`), isStale: false });
     } catch (error) {
-      draw(UNAVAILABLE_STATUSES.includes(error.status) ? { day: null } : { isStale: true });
+      draw(error.status === 403 ? { day: null } : { isStale: true });
     }
     return POLL_INTERVAL_MS;
   }

@@ -7,7 +7,7 @@ import { untrusted } from "../history/parts.js";
 import { formatSince, incidentDetails } from "../instances/incident.js";
 import { readFolder } from "../keys/outline.js";
 import { encodeExactKey } from "../keys/paths.js";
-import { get, nullIf } from "../lib/api.js";
+import { get } from "../lib/api.js";
 import { h, patch } from "../lib/dom.js";
 import { formatList, formatNumber, pluralize } from "../lib/format.js";
 import { poll, sleep } from "../lib/poll.js";
@@ -54,7 +54,7 @@ export async function homePage(route) {
   async function update() {
     const hadApplications = hasApplications();
     try {
-      list = await get("applications?exact-keys").catch(nullIf(501));
+      list = await get("applications?exact-keys");
       isStale = false;
     } catch (error) {
       if (!isShown && !context.may.operator_read) throw error;

@@ -231,7 +231,7 @@ function rolloutDetails(rollout) {
     ...(Ended && { Ended: [changeTime({ Time: Ended }, "medium"), token(rollout.Cause?.Actor)] }),
     ...(rollout.Repair && { Type: "Repair" }),
     "Bake time": formatSeconds(parseDurationMs(rollout.Bake) / 1000),
-    ...(!Drill && { "Confirmation period": formatSeconds(parseDurationMs(rollout.Confirm ?? rollout.Bake) / 1000) }),
+    ...(!Drill && { "Confirmation period": formatSeconds(parseDurationMs(rollout.Confirm) / 1000) }),
     ...(rollout.ErrorRates && { "Error rates": rollout.ErrorRates.Summary }),
     Keys: wasWritten(rollout) ? ["written in ", written] : `${Ended || Drill ? "never" : "not yet"} written`,
   });
