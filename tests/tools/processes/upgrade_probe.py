@@ -57,14 +57,15 @@ class UniqueWrites(WriteProbe):
     :ivar keys: the keys whose writes were acknowledged.
     """
 
-    def __init__(self, ports: Sequence[int]) -> None:
+    def __init__(self, ports: Sequence[int], prefix: str) -> None:
         super().__init__(ports)
+        self._prefix = prefix
         self.keys: set[str] = set()
         self._numbers = count()
 
     def check(self, node: Node) -> None:
         """Check that a node has every acknowledged write, and applied no write twice."""
-        rows = node.get("once/", "recurse").json()
+        rows = node.get(self._prefix, "recurse").json()
         lost = self.keys - {row["Key"] for row in rows}
         assert not lost, f"{node.name} lost {lost}"
         duplicated = [row["Key"] for row in rows if row["CreateIndex"] != row["ModifyIndex"]]
@@ -73,7 +74,7 @@ class UniqueWrites(WriteProbe):
     def _write(self, port: int) -> None:
         with closing(Connection([port], 0)) as connection:
             while not self._stopping.is_set():
-                key = f"once/{next(self._numbers)}"
+                key = f"{self._prefix}{next(self._numbers)}"
                 # Repeating a single write would be a no-op, which leaves the index unchanged.
                 steps = [{"KV": {"Verb": "set", "Key": key, "Flags": flags}} for flags in (1, 2)]
                 reply = connection.ask("PUT", "/v1/txn", json.dumps(steps).encode())
