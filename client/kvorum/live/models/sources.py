@@ -63,7 +63,7 @@ def with_arguments(model: type, content: dict[str, Any]) -> dict[str, Any]:
     """Add the values that depend on the constructor's arguments, which a trial doesn't get."""
     if (trial := current_trial(model)) is None or trial.lower is None:
         return content
-    from pydantic_settings import sources  # noqa: PLC0415
+    from pydantic_settings import sources  # noqa: PLC0415 - an extra
 
     kinds = sources.EnvSettingsSource, sources.SecretsSettingsSource, sources.InitSettingsSource
     lower = [source for source in trial.lower if isinstance(source, kinds)]
@@ -86,7 +86,7 @@ def ignores_arguments(model: type, names: Iterable[str]) -> bool:
 
 
 def _create_sources(model: Any, arguments: dict[str, Any]) -> Sequence[Source]:
-    from pydantic_settings import sources  # noqa: PLC0415
+    from pydantic_settings import sources  # noqa: PLC0415 - an extra
 
     result: Sequence[Source] = model.settings_customise_sources(
         model,
