@@ -282,7 +282,7 @@ def test_previews_and_comparisons_mask_secrets(admin: Tab, api: Api) -> None:
 
 
 def test_changes_that_break_a_list_get_a_warning(admin: Tab, api: Api) -> None:
-    """Reverts, drafts, and deletions all warn, and none of them is blocked."""
+    """Drafts and deletions warn. A revert is rejected."""
     warning = "lists/hosts will no longer be a list"
     api.put({"lists/hosts/0": b"a"})
     api.by("jonas", "the second host").put({"lists/hosts/1": b"b"})
@@ -300,10 +300,29 @@ def test_changes_that_break_a_list_get_a_warning(admin: Tab, api: Api) -> None:
 
     admin.open("changes")
     revert(admin, "the second host")
-    admin.expect_text(warning)
-    admin.press("Revert 1 key")
+    admin.expect_text("would leave a gap in the list")
+    expect(admin.page.get_by_role("button", name="Revert 1 key")).to_have_count(0)
+
+
+def test_a_revert_never_edits_the_item_that_has_moved_into_a_position(admin: Tab, api: Api) -> None:
+    """Once the item is back in place, an edit to its other fields only needs a confirmation."""
+    api.put({"team/users/0/user": b"eve", "team/users/0/admin": b"false"})
+    api.by("jonas", "promote eve").put({"team/users/0/admin": b"true"})
+    api.put(
+        {"team/users/0/user": b"ada", "team/users/1/user": b"eve", "team/users/1/admin": b"true"}
+    )
+    admin.open("changes")
+    revert(admin, "promote eve")
+    admin.expect_text("could affect the wrong list item")
+    expect(admin.page.get_by_role("button", name="Revert 1 key")).to_have_count(0)
+
+    api.call("DELETE", "kv/team/users/1/?recurse")
+    api.put({"team/users/0/user": b"eve", "team/users/0/desk": b"7"})
+    admin.page.reload()
+    admin.expect_text("edited or replaced later")
+    admin.press("Revert 1 key anyway")
     admin.expect_text("you can undo it")
-    assert values(api, "lists/hosts/1") == [None]
+    assert values(api, "team/users/0/admin") == [b"false"]
 
 
 def test_deleting_from_a_numbered_map_gets_no_list_warning(admin: Tab, api: Api) -> None:

@@ -37,15 +37,23 @@ export async function revertPage(change) {
 
 async function revertOptions(change) {
   let changedSince = /** @type {string[] | null} */ (null);
+  let doubts = "";
   const plan = await planRevert(change.Index, false).catch((error) => {
-    if (!isProblem(error, "changed-since")) throw error;
-    changedSince = error.problem.keys.map(encodeExactKey);
+    if (isProblem(error, "needs-force")) doubts = error.problem.detail;
+    else if (isProblem(error, "changed-since")) changedSince = error.problem.keys.map(encodeExactKey);
+    else throw error;
     return planRevert(change.Index, true);
   });
   if (plan.Count === 0) {
     return notice("good", "Nothing to revert", "The keys already have their previous values.");
   }
-  if (!changedSince) return revertForm(change, plan, false);
+  if (doubts) {
+    return [
+      notice("warning", "Check this revert before you continue", doubts),
+      await revertForm(change, plan, " anyway"),
+    ];
+  }
+  if (!changedSince) return revertForm(change, plan, "");
   const [later, mergedDiffs] =
     await Promise.all([Promise.all(changedSince.map(laterChange)), mergeRevert(change, plan)]);
   return [
@@ -56,7 +64,7 @@ async function revertOptions(change) {
       later),
     mergedDiffs && section("Revert only this change", null, await mergedForm(change, mergedDiffs)),
     section(mergedDiffs ? "Or discard later changes too" : "Revert anyway", null,
-      await revertForm(change, plan, true)),
+      await revertForm(change, plan, " and discard later changes")),
   ];
 }
 
@@ -107,22 +115,24 @@ function describeRevert({ Index }, diffs, count) {
     : `This restores ${keys} to ${count === 1 ? "its" : "their"} state before change ${Index}.`;
 }
 
-function revertForm(change, plan, isForced) {
+/** Render the form. `forcedSuffix` ends the button's label if the revert overrides a conflict. */
+function revertForm(change, plan, forcedSuffix) {
+  const isForced = Boolean(forcedSuffix);
   const { Count, Emergency } = plan;
   const diffs = plan.Keys.map(parseDiff);
   const options = {
     undo: describeRevert(change, diffs, Count),
     diffs: diffs.length === Count ? diffs : [],
-    label: `Revert ${pluralize(Count, "key")}${isForced ? " and discard later changes" : ""}`,
+    label: `Revert ${pluralize(Count, "key")}${forcedSuffix}`,
     isDangerous: isForced,
     needsEmergency: Boolean(Emergency),
     warnings: plan.Warnings,
   };
   return confirmation(change, diffList(diffs, TITLES, Count), options, async (reason) => {
-    // A forced revert skips conflict checks, so make sure the user has seen the latest diff.
-    const current = isForced ? await planRevert(change.Index, true) : plan;
-    if (JSON.stringify(current.Keys) !== JSON.stringify(plan.Keys)) return null;
     try {
+      // A forced revert skips conflict checks, so make sure the user has seen the latest diff.
+      const current = isForced ? await planRevert(change.Index, true) : plan;
+      if (JSON.stringify(current.Keys) !== JSON.stringify(plan.Keys)) return null;
       const done = await revert({ Index: change.Index, Force: isForced, Emergency }, reason);
       return done.Count > 0 ? done.Index : null;
     } catch (error) {
