@@ -162,14 +162,14 @@ def _diff_indexes(
 ) -> Iterator[Difference]:
     for index in sorted(indexes):
         past.check_readable(connection, ranges, index)
-    remaining_ranges = past.starting_at(ranges, start)
-    sides = (past.keys_at(connection, remaining_ranges, index, min(indexes)) for index in indexes)
-    for old, new in past.join_by_key(*sides):
-        # Skip keys with the same revision on both sides, even if the value has been purged.
-        if not (old and new and old.modify_index == new.modify_index):
-            # Consume the iterator so that it raises if either value is missing.
-            list(past.require_values(connection, ranges, filter(None, (old, new))))
-            yield from past.differences([(old, new)])
+    for window in past.windows(connection, past.starting_at(ranges, start)):
+        sides = (past.keys_at(connection, [window], index, min(indexes)) for index in indexes)
+        for old, new in past.join_by_key(*sides):
+            # Skip keys with the same revision on both sides, even if the value has been purged.
+            if not (old and new and old.modify_index == new.modify_index):
+                # Consume the iterator so that it raises if either value is missing.
+                list(past.require_values(connection, ranges, filter(None, (old, new))))
+                yield from past.differences([(old, new)])
 
 
 def _diff_prefixes(
