@@ -63,7 +63,7 @@ class Directory:
         """
         with self._open_versions() as tree:
             if (version := digest(files)) not in tree.names():
-                tree.fill(_DRAFT, files)
+                tree.fill(_DRAFT, files, self._current_target())
                 if self._validate:
                     self._validate(self._root / _VERSIONS / _DRAFT)
                 tree.rename(_DRAFT, version)
@@ -82,7 +82,8 @@ class Directory:
         """
         version = digest(files)
         with self._open_versions() as tree:
-            tree.fill(version, files)  # repair any edits made through hard links in "current"
+            # Repair any edits made through hard links in "current".
+            tree.fill(version, files, self._current_target())
             for target in (_SPARE, _LIVE) if self._current_target() == _LIVE else (_LIVE,):
                 tree.mirror(version, target)
                 if (

@@ -55,9 +55,10 @@ class VersionTree:
         """Return whether a directory contains these files, ignoring any extra ones."""
         return all(self._has_content(directory, name, content) for name, content in files.items())
 
-    def fill(self, directory: str, files: Keys) -> None:
-        """Write and fsync any missing or modified files, and reset permissions on the rest.
+    def fill(self, directory: str, files: Keys, previous: str) -> None:
+        """Create any missing or modified files durably, and reset permissions on the rest.
 
+        :param previous: a directory whose identical files are linked instead of written, or "".
         :raises Invalid: if a file can't be written.
         """
         self._ensure_directory(directory)
@@ -65,15 +66,20 @@ class VersionTree:
         for name, content in files.items():
             if self._has_content(directory, name, content):
                 if not name.endswith("/"):
-                    with open_fd(f"{directory}/{name}", parent=self._root_fd) as descriptor:
-                        self._set_permissions(descriptor, self._access.file_mode(name))
+                    self._reset_permissions(directory, name)
                 continue
             *parents, path = with_ancestors([f"{directory}/{name}"])
-            changed_directories.update(parents)
             try:
                 for parent in parents:
-                    self._ensure_directory(parent)
-                if not name.endswith("/"):
+                    if parent not in changed_directories:
+                        self._ensure_directory(parent)
+                        changed_directories.add(parent)
+                if name.endswith("/"):
+                    continue
+                if previous and self._has_content(previous, name, content):
+                    self._link(f"{previous}/{name}", path, self._access.file_mode(name))
+                    self._reset_permissions(directory, name)
+                else:
                     self._write(path, content, self._access.file_mode(name))
             except OSError as error:
                 raise Invalid(name, f"can't be written as a file: {error.strerror}") from error
@@ -146,6 +152,12 @@ class VersionTree:
             os.fsync(descriptor)
 
     def _link(self, source: str, target: str, mode: int) -> None:
+        """Atomically make ``target`` a hard link to ``source`` unless it already is one."""
+        with suppress(FileNotFoundError):
+            if os.path.samestat(
+                *(os.lstat(path, dir_fd=self._root_fd) for path in (source, target))
+            ):
+                return
         self.remove(_TEMP_FILE)
         try:
             os.link(source, _TEMP_FILE, src_dir_fd=self._root_fd, dst_dir_fd=self._root_fd)
@@ -153,7 +165,10 @@ class VersionTree:
             with open_fd(source, parent=self._root_fd) as descriptor:
                 self._write(_TEMP_FILE, os.read(descriptor, os.fstat(descriptor).st_size), mode)
         self.rename(_TEMP_FILE, target)
-        self.remove(_TEMP_FILE)  # rename is a no-op if both are the same inode
+
+    def _reset_permissions(self, directory: str, name: str) -> None:
+        with open_fd(f"{directory}/{name}", parent=self._root_fd) as descriptor:
+            self._set_permissions(descriptor, self._access.file_mode(name))
 
     def _set_permissions(self, descriptor: int, mode: int) -> None:
         status = os.fstat(descriptor)
