@@ -6,6 +6,9 @@ from urllib.parse import quote
 from kvorum.errors import ClientError
 from kvorum.text import is_utf8
 
+KEY_BYTES_MAX = 64 * 1024
+KEY_SLASHES_MAX = 256
+"""The limits for new keys. Stored keys may exceed them."""
 PATH_CHARACTERS_MAX = 8_000
 """Many proxies reject request lines longer than 8 KiB."""
 _REDIRECTED = re.compile(r"//|/\.\.?(/|\Z)")

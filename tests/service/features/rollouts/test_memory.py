@@ -85,7 +85,7 @@ def test_size_of_a_client_report_accounts_for_wide_characters() -> None:
 def test_a_body_with_too_many_items_is_refused(fleet: Fleet) -> None:
     """Commas inside strings aren't counted."""
     assert fleet.request({"app/\\": b""}, Steps=[1] * 100_001)[0] == 413
-    assert fleet.request({'app/"' + "," * 100_001: b""})[0] == 200
+    assert fleet.request({f'app/"{name}' + "," * 60_000: b"" for name in "ab"})[0] == 200
 
 
 def test_worker_loads_trial_values_only_for_instances_in_the_trial(
