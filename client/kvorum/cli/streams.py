@@ -15,6 +15,8 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import IO, Any
 
+from kvorum.formats.limits import read_stream
+
 
 class BlockingReader(io.RawIOBase):
     """An unbuffered reader that waits for data, even if its stream is nonblocking.
@@ -66,9 +68,9 @@ def replace_stdout() -> None:
     sys.stdout = sys.__stdout__ = stdout  # type: ignore[misc]  # final only in the type stubs
 
 
-def read_data() -> bytes:
-    """Read standard input to its end."""
-    return BlockingReader(sys.stdin.buffer).readall()
+def read_data(bytes_max: int) -> bytes:
+    """Read standard input to its end, raising ``OSError`` if it's too large."""
+    return read_stream(BlockingReader(sys.stdin.buffer), "standard input", bytes_max)
 
 
 def write_data(data: bytes) -> None:

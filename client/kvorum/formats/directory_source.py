@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from pathlib import Path, PurePath
 from typing import NamedTuple
 
+from kvorum.formats.limits import VALUE_BYTES_MAX, read_file
+
 _VERSION_CONTROL = frozenset({".git", ".hg", ".svn", ".bzr", ".jj"})
 
 
@@ -26,7 +28,7 @@ class DirectoryEntry(NamedTuple):
 
     def read(self) -> bytes:
         """Return the file's contents, or empty bytes for a directory."""
-        return b"" if self.key.endswith("/") else self.path.read_bytes()
+        return b"" if self.key.endswith("/") else read_file(self.path, VALUE_BYTES_MAX)
 
 
 def find_files(root: Path, everything: bool) -> Iterator[DirectoryEntry]:

@@ -6,15 +6,16 @@ their line and column.
 
 import json
 import math
-from collections.abc import Callable
-from functools import partial
-from typing import Any, NamedTuple, NoReturn
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Any
 
 import yaml
 
-from kvorum.formats.sources import reject_constant, without_duplicates
+from kvorum.formats.json_source import reject_constant, without_duplicates
+from kvorum.formats.limits import TOO_DEEP
 from kvorum.formats.values import DEPTH_MAX, decode_value, literal
-from kvorum.formats.yaml_source import Loader, to_data
+from kvorum.formats.yaml_source import TAG_DIRECTIVE, compose, to_data
 from service.features.schemas.limits import Budget
 
 ALIASED_CHARACTERS_MAX = 1_000_000
@@ -63,9 +64,12 @@ def _parse_json(text: str | bytes, _budget: Budget) -> list[Any]:
 
 
 def _parse_yaml(text: str | bytes, budget: Budget) -> list[Any]:
-    loader: Any = partial(_LimitedLoader, budget=budget)
     try:
-        roots = yaml.compose_all(text if isinstance(text, str) else text.decode(), loader)
+        text = text if isinstance(text, str) else text.decode()
+        if TAG_DIRECTIVE.search(text):
+            raise ContentError("must not have a %TAG directive")
+        roots = compose(text, lambda events: _check_limits(events, budget))
+        budget.spend()
         documents = [to_data(root, _scalar) for root in roots if not _is_empty(root)]
     except (yaml.YAMLError, ValueError, OverflowError) as error:
         mark = getattr(error, "problem_mark", None)
@@ -93,64 +97,48 @@ def _scalar(text: str) -> Any:
     return text if isinstance(value, float) and not math.isfinite(value) else value
 
 
-class _Extent(NamedTuple):
+@dataclass(slots=True)
+class _Extent:
     """The size of a YAML node with its aliases expanded."""
 
-    characters: int
-    levels: int
+    characters: int = _NODE_CHARACTERS
+    levels: int = 0
+    is_open: bool = False
 
 
-class _LimitedLoader(Loader):
-    """YAML loader that limits parsing time, nesting depth, and alias expansion."""
-
-    def __init__(self, text: str, budget: Budget) -> None:
-        super().__init__(text)
-        self._budget = budget
-        self._extents: dict[yaml.Node, _Extent] = {}
-        self._aliased_characters = 0
-        self._depth = 0
-
-    def fetch_more_tokens(self) -> Any:
-        self._budget.spend()
-        return super().fetch_more_tokens()
-
-    def scan_tag_directive_value(self, _start_mark: Any) -> NoReturn:
-        """Reject ``%TAG``, because the parser would copy a huge tag prefix for every value."""
-        raise ContentError("must not have a %TAG directive")
-
-    def compose_node(self, parent: Any, index: Any) -> Any:
-        is_alias = self.check_event(yaml.AliasEvent)
-        self._check_depth(0)
-        self._depth += 1
-        node: Any = super().compose_node(parent, index)
-        self._depth -= 1
-        if is_alias:
-            self._count_alias(node)
+def _check_limits(events: Iterator[Any], budget: Budget) -> None:
+    """Limit a YAML stream's parsing time, nesting depth, and alias expansion."""
+    anchors: dict[str | None, _Extent] = {}
+    parents: list[_Extent] = []
+    aliased_characters = 0
+    for event in events:
+        budget.spend()
+        if isinstance(event, yaml.ScalarEvent):
+            extent = anchors[event.anchor] = _Extent(_NODE_CHARACTERS + len(event.value))
+        elif isinstance(event, yaml.CollectionStartEvent):
+            extent = anchors[event.anchor] = _Extent(is_open=True)
+        elif isinstance(event, yaml.CollectionEndEvent):
+            extent = parents.pop()
+            extent.is_open = False
+        elif isinstance(event, yaml.AliasEvent):
+            extent = anchors.get(event.anchor, _Extent())  # the parser reports an undefined one
+            if extent.is_open:
+                raise ContentError("must not have an alias inside its own anchor")
+            aliased_characters += extent.characters
         else:
-            self._extents[node] = self._measure(node)
-        return node
+            continue
+        _check_extent(len(parents) + extent.levels, aliased_characters)
+        if extent.is_open:
+            parents.append(extent)
+        elif parents:
+            parents[-1].characters += extent.characters
+            parents[-1].levels = max(parents[-1].levels, extent.levels + 1)
 
-    def _measure(self, node: yaml.Node) -> _Extent:
-        if isinstance(node, yaml.ScalarNode):
-            return _Extent(_NODE_CHARACTERS + len(node.value), 0)
-        is_map = isinstance(node, yaml.MappingNode)
-        children = [child for pair in node.value for child in pair] if is_map else node.value
-        extents = [self._extents[child] for child in children]
-        return _Extent(
-            _NODE_CHARACTERS + sum(extent.characters for extent in extents),
-            max((extent.levels + 1 for extent in extents), default=0),
+
+def _check_extent(levels: int, aliased_characters: int) -> None:
+    if levels > DEPTH_MAX:
+        raise ContentError(f"must not be {TOO_DEEP}")
+    if aliased_characters > ALIASED_CHARACTERS_MAX:
+        raise ContentError(
+            f"must not expand aliases to more than {ALIASED_CHARACTERS_MAX:,} characters"
         )
-
-    def _count_alias(self, target: yaml.Node) -> None:
-        if (extent := self._extents.get(target)) is None:
-            raise ContentError("must not have an alias inside its own anchor")
-        self._check_depth(extent.levels)
-        self._aliased_characters += extent.characters
-        if self._aliased_characters > ALIASED_CHARACTERS_MAX:
-            raise ContentError(
-                f"must not expand aliases to more than {ALIASED_CHARACTERS_MAX:,} characters"
-            )
-
-    def _check_depth(self, levels_below: int) -> None:
-        if self._depth + levels_below > DEPTH_MAX:
-            raise ContentError(f"must not be nested more than {DEPTH_MAX} levels deep")

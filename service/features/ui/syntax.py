@@ -20,14 +20,14 @@ from typing import Any, NamedTuple
 
 import yaml
 
-from kvorum.formats.sources import reject_constant, without_duplicates
+from kvorum.formats.json_source import reject_constant, without_duplicates
+from kvorum.formats.limits import TOO_DEEP
+from kvorum.formats.toml_source import find_deep_key
 from kvorum.formats.yaml_source import Loader, check_maps
 
 CHARACTERS_MAX = {"json": 512 * 1024, "yaml": 64 * 1024, "toml": 64 * 1024}
 YAML_SECONDS_MAX = 1.0
 """CPU time limit, since PyYAML is slow on deeply nested brackets."""
-TOML_DOTS_MAX = 64
-"""Maximum dots per line. tomllib's memory use is quadratic in the number of dots in a key."""
 
 _TOML_POSITION = re.compile(r" \(at line (\d+), column (\d+)\)\Z")
 _JSON_MISSING = {
@@ -113,11 +113,8 @@ def _yaml(text: str) -> SyntaxResult:
 
 
 def _toml(text: str) -> SyntaxResult:
-    for number, line in enumerate(text.split("\n"), 1):
-        if (dots := line.count(".")) > TOML_DOTS_MAX:
-            return SyntaxResult(
-                None, f"the line has {dots} dots; the limit is {TOML_DOTS_MAX}", number
-            )
+    if line := find_deep_key(text):
+        return SyntaxResult(None, f"a key is {TOO_DEEP}", line)
     try:
         tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:

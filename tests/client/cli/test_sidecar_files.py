@@ -17,6 +17,7 @@ from kvorum.cli.sidecar.directory import Directory
 from kvorum.cli.sidecar.files import Access, build_files
 from kvorum.cli.sidecar.shell import Shell
 from kvorum.errors import KvorumError
+from kvorum.formats.limits import Limits
 from kvorum.formats.properties_file import read_properties
 from kvorum.live.errors import Invalid
 
@@ -204,7 +205,7 @@ def test_rendered_documents_keep_lists_and_special_characters() -> None:
     assert build_files({"db/ports/0": b"1"}, ["a.yaml"])["a.yaml"] == b"db:\n  ports:\n  - 1\n"
     value = ' \\b\b"\né😀'.encode()
     text = build_files({"#a b=/0/c": value}, ["a.properties"])["a.properties"].decode("ascii")
-    assert list(read_properties(text, "")) == [("#a b=[0].c", value, 0)]
+    assert list(read_properties(text, Limits())) == [("#a b=[0].c", value.decode())]
 
 
 def test_command_that_hangs_counts_as_failed() -> None:

@@ -18,6 +18,7 @@ from kvorum.cli.console import (
     print_message,
     printable,
 )
+from kvorum.cli.history.common import shell_quote
 from kvorum.operations.keys import SCAN_PAGE
 
 PAGE_MAX = 10_000
@@ -67,7 +68,7 @@ def scan_command(
         if client.filtered:
             print_message(f"warning: {FILTERED_WARNING}")
     if next_key is not None:
-        print_message(f"more keys remain; continue with --start {printable(next_key)}")
+        print_message(f"more keys remain; continue with --start {shell_quote(next_key)}")
 
 
 def _print_table(pages: Iterable[Page]) -> str | None:

@@ -100,9 +100,9 @@ def test_random_documents_are_unchanged_after_apply_and_export(cli: CommandLine,
 
 
 FIELDS = [
-    (Any, ["[no, 007, 0x10, True, 1e3, 1_0]"], ["no", 7, 16, True, 1000.0, "1_0"]),
+    (Any, ["['no', 007, 0x10, True, 1e3, '1_0']"], ["no", 7, 16, True, 1000.0, "1_0"]),
     (list[bool | str], ['[false, "false"]'], [False, "false"]),
-    (list[str], ["[1.10, no, 007]"], ["1.10", "no", "007"]),
+    (list[str], ["[1.10, 'no', 007]"], ["1.10", "no", "007"]),
     (list[str | None], ["['', null]"], ["", None]),
     (list[int], ["['5', 1e23, 9007199254740993.0]\t# tab"], [5, 10**23, 2**53 + 1]),
     (dict[str, list[int]], ["{10.0.0.0/8: [1]}"], {"10.0.0.0/8": [1]}),
@@ -126,7 +126,7 @@ VERDICTS = [
     ({"maximum": 32}, "32", "500"),
     ({"anyOf": [{"type": "integer"}, {"type": "string", "pattern": "%$"}]}, "5", "'5'"),
     ({"type": "string"}, "'5'", "5"),
-    ({"type": "boolean"}, "True", "yes"),
+    ({"type": "boolean"}, "True", "'yes'"),
     ({"type": "array"}, "[a]", "{0: a}"),
     ({"additionalProperties": {"items": {"maximum": 9}}}, "{/a: [9]}", "{/a: [10]}"),
 ]
@@ -180,3 +180,14 @@ def test_value_type_is_preserved_in_change_events_rollout_trials_and_the_disk_ca
     receipts.receive({"Trial": {"Rollout": "1", "Keys": [key]}}, "")
     for version in (after, copy.load()[0], receipts.candidate):
         assert decode_value(version.keys["app/v"]) == "5"
+
+
+@pytest.mark.gate
+def test_unchanged_keys_do_not_count_toward_the_log_entry_limit(cli: CommandLine) -> None:
+    document = dict.fromkeys("abc", "x" * 400_000)
+    for name, value in document.items():
+        cli.worker.put(f"app/{name}", value.encode())
+    assert not cli.apply(json.dumps(document | {"v": 1}), form="json")
+    assert cli.field(Any) == 1
+    rewritten = json.dumps(dict.fromkeys(document, "y" * 400_000))
+    assert "exceeds the log entry limit" in cli.apply(rewritten, form="json")

@@ -143,3 +143,10 @@ def test_an_earlier_schema_keeps_its_meaning_until_it_is_bound_again(worker: Any
     ]:
         assert worker.call("PUT", "/v1/snapshot", archive).status == 200
         assert is_checked() is expected
+
+
+def test_ordinary_yaml_does_not_need_the_slow_parser(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only tabs that libyaml rejects do. A large value could exhaust the time limit that way."""
+    assert judged(field(YAML), "a", b"size: 1\n\t\nshare: 1") == ""
+    monkeypatch.setattr("yaml.scanner.Scanner.__init__", Mock(side_effect=AssertionError))
+    assert judged(field(YAML), "a", b"size: 10") == "a/size must be at most 9"

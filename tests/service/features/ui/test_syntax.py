@@ -30,6 +30,7 @@ CASES = (
     ("toml", "a = 1\na = 2\n", False, 2),
     ("toml", "a = 1\nb = [", False, 2),
     ("toml", "a." * 500 + "a = 1", None, 1),
+    ("toml", f"a = '{'10.0.0.1;' * 50}'", True, None),
     ("toml", "a = " + "[" * 30_000, None, None),
 )
 
