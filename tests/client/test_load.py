@@ -32,6 +32,10 @@ def test_load_tells_missing_keys_from_hidden_ones(node: Any, client: Client) -> 
     node.extra["X-Consul-Results-Filtered-By-ACLs"] = "true"
     with pytest.raises(PermissionDenied):
         client.load("app/")
+    node.store("app/a", b"1")
+    with pytest.raises(PermissionDenied, match="pass allow_partial=True"):
+        client.load("app/")
+    assert client.load("app/", allow_partial=True) == {"a": 1}
 
 
 def test_load_rejects_a_key_that_is_also_a_folder(node: Any, client: Client) -> None:
