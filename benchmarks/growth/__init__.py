@@ -1,0 +1,1 @@
+"""The growth benchmark: how each feature's cost grows with its input."""
