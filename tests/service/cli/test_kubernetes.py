@@ -15,6 +15,8 @@ from typing import Any
 import pytest
 import trustme
 from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
+from urllib3.util import create_urllib3_context
 
 from service.certificates.node_dir import subject_alt_names
 from service.cli import kubernetes, kubernetes_api
@@ -22,6 +24,22 @@ from service.cli import kubernetes, kubernetes_api
 Objects = dict[str, Any]
 """The namespace's objects by ``kind/name``. An integer is an HTTP error status to return."""
 SECRETS = ("kubernetes", "secrets", "--token=token", "--authority=authority", "--tls=tls")
+
+
+def without_key_usage(authority: trustme.CA) -> bytes:
+    """Return a CA's certificate in PEM format, but with no key usage, as MicroK8s issues it."""
+    old = x509.load_pem_x509_certificate(authority.cert_pem.bytes())
+    builder = x509.CertificateBuilder(
+        old.issuer,
+        old.subject,
+        old.public_key(),
+        old.serial_number,
+        old.not_valid_before_utc.replace(tzinfo=None),
+        old.not_valid_after_utc.replace(tzinfo=None),
+        [extension for extension in old.extensions if extension.oid != x509.KeyUsage.oid],
+    )
+    key = load_pem_private_key(authority.private_key_pem.bytes(), None)
+    return builder.sign(key, old.signature_hash_algorithm).public_bytes(Encoding.PEM)
 
 
 @pytest.fixture
@@ -50,7 +68,7 @@ def objects(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Objects
     authority = trustme.CA()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(context)
-    authority.cert_pem.write_to_path(tmp_path / "ca.crt")
+    (tmp_path / "ca.crt").write_bytes(without_key_usage(authority))
     (tmp_path / "token").write_text("account")
     (tmp_path / "namespace").write_text("shop")
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
@@ -61,6 +79,24 @@ def objects(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Objects
         threading.Thread(target=server.serve_forever, args=[0.01]).start()
         yield stored
         server.shutdown()
+
+
+def test_the_api_server_is_not_held_to_stricter_rules_than_kubectl_has(
+    objects: Objects, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """On Python 3.13, urllib3's default context rejects a CA that has no key usage."""
+
+    def strict_context(**options: Any) -> ssl.SSLContext:
+        context = create_urllib3_context(**options)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    monkeypatch.setattr("urllib3.connection.create_urllib3_context", strict_context)
+    objects["secrets/a"] = {"data": {}}
+    assert kubernetes_api.Api().get("secrets", "a") == {"data": {}}
+    trustme.CA().cert_pem.write_to_path(kubernetes_api.ACCOUNT / "ca.crt")
+    with pytest.raises(kubernetes_api.KubernetesError, match="CERTIFICATE_VERIFY_FAILED"):
+        kubernetes_api.Api().get("secrets", "a")
 
 
 def changed(before: Objects, after: Objects) -> set[str]:
