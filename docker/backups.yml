@@ -17,6 +17,7 @@ x-node-with-backups: &node
     AWS_SESSION_TOKEN:
     AWS_REGION:
     AWS_ENDPOINT_URL:
+    AWS_CHECKSUM_ALGORITHM:
 
 services:
   node1: *node
