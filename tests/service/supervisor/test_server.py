@@ -4,6 +4,9 @@ import json
 import os
 import signal
 import socket
+import subprocess
+import sys
+import textwrap
 import time
 from collections.abc import Callable
 from typing import Any
@@ -29,6 +32,23 @@ def test_stop_signal_ends_the_web_server_before_the_agent(
     # SIGUSR2 and the first SIGTERM go to different processes, so their order can vary.
     assert [event for event in node.signals() if event != "agent SIGUSR2"] == STOPPED_IN_ORDER
     assert node.signals().index("agent SIGUSR2") < node.signals().index("agent SIGTERM")
+
+
+def test_sighup_stays_pending_while_the_command_imports_its_modules() -> None:
+    program = textwrap.dedent("""
+        import atexit, os, signal, sys
+        from kvorum.__main__ import main
+        def hang_up(event, arguments):
+            if event == "import" and arguments[0] == "click":
+                os.kill(os.getpid(), signal.SIGHUP)
+        signal.signal(signal.SIGHUP, signal.SIG_DFL)
+        sys.addaudithook(hang_up)
+        atexit.register(lambda: print(signal.SIGHUP in signal.sigpending()))
+        main()
+    """)
+    argv = [sys.executable, "-c", program, "server", "--help"]
+    done = subprocess.run(argv, capture_output=True, text=True, check=True)
+    assert done.stdout.endswith("True\n")
 
 
 def test_early_sighup_is_delivered_once_the_agent_is_ready(start_node: Start) -> None:
