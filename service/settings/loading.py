@@ -13,6 +13,8 @@ from service.settings.sources import RawValue, collect, truncated_repr
 from service.settings.table import SETTINGS, Settings
 from service.settings.values import convert, format_value
 
+_KEY_MATERIAL = re.compile("AGE-SECRET-KEY-|-----BEGIN |LS0tLS1CRUdJTi")
+"""The start of an age key, a PEM file, or a PEM file in Base64, as in a Kubernetes Secret."""
 _BY_NAME = {row.name: row for row in SETTINGS}
 _SECRETS = {row.name: row.secret for row in SETTINGS}
 
@@ -50,6 +52,9 @@ def load_with_origins(
     values: dict[str, Any] = {}
     for name, (raw, origin) in raw_values.items():
         setting = _BY_NAME[name]
+        if setting.kind is Path and isinstance(raw, str) and _KEY_MATERIAL.search(raw):
+            problems.append(f"{name}: {origin} must have the path of a file, not its contents")
+            continue
         try:
             values[name] = convert(setting, raw)
         except ValueError as error:

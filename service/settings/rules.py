@@ -242,10 +242,6 @@ def _backup_rules(settings: Settings) -> Iterator[Rule]:
         "backup_key_file: requires the age extra, which is not installed; install it with: pip"
         " install pyrage",
     )
-    yield _rule(
-        "AGE-SECRET-KEY-" not in str(settings.backup_key_file),
-        "backup_key_file: must be the path of a file, not the key itself",
-    )
 
 
 def _log_rules(settings: Settings) -> Iterator[Rule]:

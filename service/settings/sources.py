@@ -115,7 +115,11 @@ def _read_secret(
     try:
         values[name] = RawValue(_read_file(Path(environ[variable])).strip(), variable)
     except (OSError, ValueError) as error:
-        problems.append(f"{variable}: {environ[variable]!r} can't be read ({_reason(error)})")
+        # Don't quote the path, in case it's the secret itself.
+        problems.append(
+            f"{variable}: the file can't be read ({_reason(error)}); set this to a path, or put the"
+            f" secret itself in {PREFIX}{name.upper()}"
+        )
 
 
 def _from_file(known: Known, file: Path | None, problems: list[str]) -> dict[str, RawValue]:

@@ -1,6 +1,7 @@
 """The client's requests, configuration, and error outcomes."""
 
 import socket
+import traceback
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -301,14 +302,15 @@ def test_put_raises_if_its_ttl_cannot_be_applied(node: Any) -> None:
 def test_token_is_read_from_a_file(
     node: Any, tmp_path: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If CONSUL_HTTP_TOKEN_FILE is unreadable, the error names it."""
+    """An error names the variable, but not its value, which may be the token itself."""
     (tmp_path / "token").write_text("from-file\n")
     monkeypatch.setenv("CONSUL_HTTP_TOKEN_FILE", str(tmp_path / "token"))
     with Client() as client:
         client.get("k")
     assert node.headers[0]["X-Consul-Token"] == "from-file"
-    monkeypatch.setenv("CONSUL_HTTP_TOKEN_FILE", str(tmp_path / "absent"))
-    with pytest.raises(AddressInvalid, match="absent"):
+    monkeypatch.setenv("CONSUL_HTTP_TOKEN_FILE", "hunter2")
+    with pytest.raises(AddressInvalid, match="CONSUL_HTTP_TOKEN_FILE can't be read") as caught:
         Client()
+    assert "hunter2" not in "".join(traceback.format_exception(caught.value))
     with pytest.raises(AddressInvalid, match="invalid in an HTTP header"):
         Client(token="a\nb")

@@ -337,3 +337,19 @@ def test_variables_of_kubernetes_are_ignored(service: str) -> None:
     (problem,) = problems_of(environ | {f"{service}_PORT": "8500"})
     assert problem.startswith(f"{service}_PORT: no such setting")
     assert load(environ) == load({})
+
+
+@pytest.mark.parametrize(
+    ("variable", "value"),
+    [
+        ("KVORUM_ACL_INITIAL_MANAGEMENT_FILE", "hunter2"),
+        ("KVORUM_REDIS_URL_FILE", "redis://:hunter2@cache/0"),
+        ("KVORUM_PEER_TLS_KEY", "-----BEGIN PRIVATE KEY-----\nhunter2"),
+        ("KVORUM_API_TLS_KEY", "LS0tLS1CRUdJTihunter2"),
+        ("KVORUM_BACKUP_KEY_FILE", "AGE-SECRET-KEY-1hunter2"),
+    ],
+)
+def test_a_credential_in_place_of_a_path_is_not_quoted(variable: str, value: str) -> None:
+    (problem,) = problems_of({variable: value})
+    assert variable in problem
+    assert "hunter2" not in problem
