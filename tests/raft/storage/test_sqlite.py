@@ -63,6 +63,17 @@ def test_any_directory_can_hold_the_log(tmp_path: Path, name: str) -> None:
     assert list(tmp_path.iterdir()) == [directory]
 
 
+def test_dots_after_a_symlink_do_not_move_the_log(tmp_path: Path) -> None:
+    for name in "disk/target", "disk/data", "data":
+        (tmp_path / name).mkdir(parents=True)
+    (tmp_path / "link").symlink_to("disk/target")
+    with closing(SqliteLog(tmp_path / "link/../data")) as log:
+        log.write(WriteBatch(HardState(1, None, 0), make_entries(1, 1)))
+    assert not list((tmp_path / "data").iterdir())
+    with closing(SqliteLog(tmp_path / "disk/data")) as log:
+        assert len(log.load().entries) == 1
+
+
 def test_only_the_owner_can_use_the_files(tmp_path: Path) -> None:
     """The files are created with mode 0600 regardless of the umask."""
     before = os.umask(0)
