@@ -75,17 +75,29 @@ def test_settings_read_is_refused_if_any_key_under_its_prefix_is_forbidden(
         ("", 400, "prefix is missing"),
         ("prefix=a&" * 17, 400, "17 prefixes; the limit is 16"),
         ("prefix=a&at=999", 400, "in the future"),
-        ("prefix=large", 413, "limit of 100 bytes"),
     ],
 )
 def test_refused_settings_read_says_what_is_wrong(
-    agents: Agents, monkeypatch: pytest.MonkeyPatch, query: str, status: int, detail: str
+    agents: Agents, query: str, status: int, detail: str
 ) -> None:
-    monkeypatch.setattr(settings, "BYTES_MAX", 100)
-    agents.put("large", b"x" * 100)
     found, problem = agents.call("GET", f"/v1/settings?{query}")
     assert found == status
     assert detail in problem["detail"]
+
+
+@pytest.mark.parametrize("uses_flask", [False, True])
+def test_large_settings_are_spooled_to_disk(
+    agents: Agents, monkeypatch: pytest.MonkeyPatch, uses_flask: bool
+) -> None:
+    """The response is the same as one that's built in memory."""
+    for number in range(3):
+        agents.put(f"large/{number}", b"x" * 400_000)
+    worker, uri = agents.worker, "/v1/settings?prefix=large/"
+    options = {"app": worker.app} if uses_flask else {}
+    in_memory = worker.call("GET", uri, **options).body
+    monkeypatch.setattr(settings, "IN_MEMORY_BYTES_MAX", 100)
+    assert worker.call("GET", uri, **options).body == in_memory
+    assert [key for key, _ in read(agents, "prefix=large/")[1]] == [f"large/{n}" for n in range(3)]
 
 
 def test_transaction_across_watched_prefixes_produces_one_event(agents: Agents) -> None:
