@@ -43,37 +43,38 @@ def test_different_configurations_use_separate_files(tmp_path: Path) -> None:
     assert DiskCache(tmp_path, ["http://a:1"], ["shop/", "b/"], ("App", "1")).load() == []
     assert DiskCache(tmp_path, ["http://a:1"], ["shop/"], ("Other", "1")).load() == []
     assert copy_in(tmp_path, "2").load() == [snapshot(5)]
-    copy_in(tmp_path, "2").store(snapshot(6))
+    copy_in(tmp_path, "2").store(snapshot(4))
     assert snapshot(5) in copy_in(tmp_path).load()
 
 
 def test_loading_prefers_the_newest_revision_of_the_most_recently_cached_cluster(
-    tmp_path: Path,
+    tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     """An old application version that started from history may cache an old revision last."""
     for second, stored in enumerate([snapshot(99, "replaced"), snapshot(14), snapshot(10)]):
         copy = copy_in(tmp_path, str(second))
+        copy.claim()
+        request.addfinalizer(copy.close)
         copy.store(stored)
         os.utime(copy.path, (second, second))
     assert copy_in(tmp_path).load() == [snapshot(14), snapshot(10), snapshot(99, "replaced")]
 
 
-def test_a_pending_cache_write_is_postponed_only_if_the_settings_change(
+def test_constant_changes_do_not_postpone_a_cache_write(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A revision with identical values replaces the pending write without delaying it."""
+    """A burst takes one write, and closing the cache finishes a pending one."""
     copy = copy_in(tmp_path)
     timers = []
     monkeypatch.setattr(disk_cache, "in_background", lambda _name, timer: timers.append(timer))
-    for index, value in [(1, "a"), (2, "b"), (4, "b"), (3, "late")]:
-        copy.store_after(0, snapshot(index), value)
-    replaced, kept = timers
-    replaced()
+    for index in 1, 2, 4, 3:
+        copy.store_after(0, snapshot(index))
+    (timer,) = timers
     assert copy.load() == []
-    kept()
+    timer()
     assert copy.load() == [snapshot(4)]
-    copy.store_after(0, snapshot(5), "b")
-    timers[2]()
+    copy.store_after(3600, snapshot(5))
+    copy.close()
     assert copy.load() == [snapshot(5)]
 
 
@@ -82,7 +83,7 @@ def test_a_closed_cache_schedules_no_write(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.setattr(disk_cache, "in_background", lambda _name, timer: timer())
     cache = copy_in(tmp_path)
     cache.close()
-    cache.store_after(0, snapshot(1), "value")
+    cache.store_after(0, snapshot(1))
     assert cache.load() == []
 
 
@@ -153,18 +154,15 @@ def test_killed_writers_leave_a_valid_file(tmp_path: Path) -> None:
     assert len(list(tmp_path.iterdir())) <= 3
 
 
-def test_outdated_cache_files_of_stopped_application_versions_are_removed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A version's file is retained while it's running or if it has newer keys."""
-    monkeypatch.setattr(disk_cache, "in_background", lambda _name, timer: timer())
-    for index, version in [(1, "ended"), (2, "running"), (9, "ahead")]:
-        copy_in(tmp_path, version).store(snapshot(index))
-    copy = copy_in(tmp_path)
+def test_outdated_cache_files_of_stopped_application_versions_are_removed(tmp_path: Path) -> None:
+    """A version's file is retained while it's running or if its keys aren't older."""
     running = copy_in(tmp_path, "running")
     running.claim()
-    for kept in ([9, 5, 2], [9, 5]):
-        copy.store_after(0, snapshot(5), "value")
+    for index, version in [(9, "ahead"), (5, "level"), (2, "running"), (1, "ended")]:
+        copy_in(tmp_path, version).store(snapshot(index))
+    copy = copy_in(tmp_path)
+    for kept in ([9, 5, 5, 2], [9, 5, 5]):
+        copy.store(snapshot(5))
         running.close()
         assert [stored.index for stored in copy.load()] == kept
 

@@ -1,0 +1,129 @@
+"""What a forked child uses after its parent, or another child, rejects or accepts a change."""
+
+import os
+import time
+from collections.abc import Callable
+
+import pytest
+
+from kvorum import Invalid
+from kvorum.live.application import Application
+from kvorum.live.canary import Candidate
+from kvorum.live.models.fields import Keys
+from kvorum.live.prefixes import Prefixes, Snapshot
+from kvorum.live.start import State
+from kvorum.live.switch import SettingsSwitcher
+
+pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork.*:DeprecationWarning")
+
+
+class Database(Application[str]):
+    """An application with one setting and one callback."""
+
+    def __init__(self) -> None:
+        self.callback: Callable[[str, str], object] = connect
+
+    def parse(self, keys: Keys) -> str:
+        return keys["database"].decode()
+
+    def apply(self, old: str, new: str) -> None:
+        if not self.defers_callbacks:
+            self.callback(old, new)
+
+
+def connect(_old: str, new: str) -> None:
+    """Reject one value."""
+    if new == "bad":
+        raise Invalid("database", "is unreachable")
+
+
+def stored(revision: int, value: str) -> Snapshot:
+    """Return the keys at a revision."""
+    return Snapshot("c", revision, revision, {"shop/database": value.encode()})
+
+
+def start(application: Database) -> SettingsSwitcher[str]:
+    """Return a process that's running the first revision."""
+    first = State("first", {"database": b"first"}, "cluster", stored(1, "first"))
+    return SettingsSwitcher(Prefixes("shop/"), application, first, None)
+
+
+def fork(function: Callable[[], object]) -> Callable[[], str]:
+    """Fork now. Return a function that has the child call ``function``, and returns the result."""
+    (wait, resume), (receive, send) = os.pipe(), os.pipe()
+    if not (pid := os.fork()):
+        try:
+            os.close(resume)
+            os.read(wait, 1)
+            os.write(send, str(function()).encode())
+        finally:
+            os._exit(0)
+
+    def finish() -> str:
+        os.write(resume, b".")
+        os.waitpid(pid, 0)
+        for descriptor in wait, resume, send:
+            os.close(descriptor)
+        with os.fdopen(receive) as result:
+            return result.read()
+
+    return finish
+
+
+@pytest.mark.parametrize(
+    ("ending", "expected"),
+    [("none", "canary"), ("promoted", "canary"), ("aborted", "first"), ("parent died", "first")],
+)
+def test_a_child_keeps_canary_values_only_while_they_stand(ending: str, expected: str) -> None:
+    switch = start(Database())
+    candidate = Candidate("7", 1, {"shop/database": b"canary"})
+    candidate.lease.renew(time.monotonic() + 3600)
+    switch.offer(stored(1, "first"), candidate)
+    child = fork(lambda: switch.inherited_state.value)
+    if ending == "parent died":
+        candidate.lease.renew(time.monotonic() - 1)
+    elif ending != "none":
+        switch.offer(stored(2, expected), None)
+    assert child() == expected
+
+
+@pytest.mark.parametrize(("value", "expected"), [("good", "good"), ("bad", "first")])
+def test_a_child_forked_during_a_callback_follows_its_verdict(value: str, expected: str) -> None:
+    switch, children = start(application := Database()), []
+
+    def callback(old: str, new: str) -> None:
+        children.append(fork(lambda: switch.inherited_state.value))
+        connect(old, new)
+
+    application.callback = callback
+    switch.offer(stored(2, value), None)
+    assert children[0]() == expected
+
+
+def test_a_new_worker_goes_back_to_the_last_settings_that_a_worker_accepted() -> None:
+    """Callbacks that saw the rejected value undo it, and the others catch up without it."""
+    switch = start(application := Database())
+    application.defers_callbacks = True
+
+    def start_worker() -> object:
+        application.defers_callbacks = False
+        before: list[str] = []
+        after: list[str] = []
+        switch.catch_up(
+            lambda _, new: before.append(new), connect, lambda _, new: after.append(new)
+        )
+        return switch.state.value, switch.status.rejected is not None, before, after
+
+    switch.offer(stored(2, "second"), None)
+    assert fork(start_worker)() == str(("second", False, ["second"], ["second"]))
+    for revision in range(3, 30):
+        switch.offer(stored(revision, "bad"), None)
+    assert switch.accepted.last.value == "second"
+    assert fork(start_worker)() == str(("second", True, ["bad", "second"], ["second"]))
+
+
+def test_a_late_callback_cannot_undo_settings_that_are_already_in_use() -> None:
+    switch = start(Database())
+    switch.offer(stored(2, "second"), None)
+    switch.catch_up(lambda old, _new: connect(old, "bad"))
+    assert (switch.state.value, switch.status.rejected is not None) == ("second", True)
