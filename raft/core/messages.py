@@ -105,7 +105,7 @@ class AppendRequest(_Base):
 
     An empty request probes for a matching entry or announces the commit index.
 
-    :param labels: each entry's :data:`~raft.core.model.Label`, or None if the leader predates them.
+    :param labels: each entry's :data:`~raft.core.model.Label`.
     :sent by: leader
     :acted on by: follower, pre-candidate, candidate
     :after: nothing; the leader writes the entries to its own disk at the same time
@@ -115,11 +115,11 @@ class AppendRequest(_Base):
     previous_term: int
     entries: tuple[Entry, ...]
     commit: int
-    labels: tuple[Label, ...] | None = None
+    labels: tuple[Label, ...]
 
     def __post_init__(self) -> None:
         _Base.__post_init__(self)
-        if self.labels is not None and len(self.labels) != len(self.entries):
+        if len(self.labels) != len(self.entries):
             raise MalformedMessage(
                 f"the AppendRequest has {len(self.labels)} labels for {len(self.entries)} entries"
             )
@@ -186,8 +186,7 @@ class Heartbeat(_Base):
     a sequence number. Pending reads are served once a quorum acknowledges their round.
 
     :param lease_ms: how long the recipient must withhold its vote if it responds, even if the
-        leader then seems dead. It's 0 if the leader predates this field, and so relies on a whole
-        election timeout.
+        leader then seems dead.
     :sent by: leader
     :acted on by: follower, pre-candidate, candidate
     :after: nothing
@@ -195,7 +194,7 @@ class Heartbeat(_Base):
 
     commit: int
     round: int
-    lease_ms: int = 0
+    lease_ms: int
 
     def __post_init__(self) -> None:
         _Base.__post_init__(self)

@@ -41,12 +41,11 @@ class Tracer:
         return context in self._traces
 
     def begin(self, context: int) -> None:
-        """Trace a batch that was just forwarded, unless the leader is too old to label it."""
+        """Trace a batch that was just forwarded."""
         state = self._node.state
-        if state.has_fast_failover:
-            checked = max(state.log.commit, state.verified)  # these entries predate the batch
-            cancel_at_tick = state.tick_count + state.config.election_ticks
-            self._traces[context] = _Trace(state.term, checked, cancel_at_tick)
+        checked = max(state.log.commit, state.verified)  # these entries predate the batch
+        cancel_at_tick = state.tick_count + state.config.election_ticks
+        self._traces[context] = _Trace(state.term, checked, cancel_at_tick)
 
     def end(self, context: int) -> None:
         """Stop tracing a batch, if it's still being traced."""

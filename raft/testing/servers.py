@@ -69,7 +69,7 @@ def fake_startup_check(server: RaftServer, leader: NodeId, term: int) -> None:
     The server receives a heartbeat from ``leader``, and position responses that show no data loss.
     """
     node = server.driver.node
-    server.driver.receive((Heartbeat(leader, node.node_id, term, 0, 1),))
+    server.driver.receive((Heartbeat(leader, node.node_id, term, 0, 1, 0),))
     startup = node.state.startup
     if startup is not None:
         for peer in sorted(startup.asked):

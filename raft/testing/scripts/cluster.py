@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 from raft.config import RaftConfig
 from raft.core.membership import AddLearner, AddVoter, Change
-from raft.core.messages import InstallSnapshot, Message, ProposeResponse
+from raft.core.messages import AppendRequest, InstallSnapshot, Message, ProposeResponse
 from raft.core.model import (
     Boundary,
     Configuration,
@@ -57,6 +57,20 @@ def entry(index: int, term: int, data: bytes | None = None) -> Entry:
 def entries(*terms: int, first: int = 1) -> tuple[Entry, ...]:
     """Return consecutive command entries from index ``first`` on, one for each given term."""
     return tuple(entry(first + offset, term) for offset, term in enumerate(terms))
+
+
+def append_request(  # noqa: PLR0917 - the message's fields, in their order
+    sender: NodeId,
+    to: NodeId,
+    term: int,
+    previous_index: int,
+    previous_term: int,
+    sent: tuple[Entry, ...],
+    commit: int,
+) -> AppendRequest:
+    """Return a request to append entries that no follower forwarded."""
+    labels = (0,) * len(sent)
+    return AppendRequest(sender, to, term, previous_index, previous_term, sent, commit, labels)
 
 
 @dataclass(slots=True)

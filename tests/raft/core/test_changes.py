@@ -18,7 +18,15 @@ from raft.core.model import Entry, EntryKind, HardState
 from raft.core.ready import ConfigurationChanged
 from raft.core.roles import Role
 from raft.errors import ChangeOutdated, ChangePending, ChangeRejected, MalformedMessage, NotLeader
-from raft.testing.scripts.cluster import QUICK, Cluster, configuration, entries, entry, member
+from raft.testing.scripts.cluster import (
+    QUICK,
+    Cluster,
+    append_request,
+    configuration,
+    entries,
+    entry,
+    member,
+)
 
 T = QUICK.election_ticks
 H = QUICK.heartbeat_ticks
@@ -155,7 +163,7 @@ def test_a_configuration_is_undone_when_its_entry_is_truncated() -> None:
 
 def test_a_configuration_that_overwrites_another_takes_effect() -> None:
     cluster = Cluster("abc", logs={"b": ((entry(1, 1), configured(2, 1, "abcd")), HardState(1))})
-    cluster.hand_over(AppendRequest("a", "b", 2, 1, 1, (entry(2, 2), configured(3, 2, "ab")), 0))
+    cluster.hand_over(append_request("a", "b", 2, 1, 1, (entry(2, 2), configured(3, 2, "ab")), 0))
     assert (voters(cluster, "b"), cluster["b"].status().configuration_index) == ("ab", 3)
 
 
@@ -218,7 +226,7 @@ def test_a_server_grants_votes_even_if_it_is_not_in_its_own_member_list() -> Non
     cluster.hand_over(VoteRequest("x", "d", 3, 0, 0))
     cluster.pump("d")
     assert cluster.sent == [VoteResponse("d", "x", 3, granted=True)]
-    cluster.hand_over(AppendRequest("x", "d", 3, 0, 0, entries(3), 1))
+    cluster.hand_over(append_request("x", "d", 3, 0, 0, entries(3), 1))
     assert (cluster["d"].status().commit_index, cluster["d"].leader) == (1, "x")
 
 
@@ -296,7 +304,7 @@ def test_a_malformed_configuration_is_refused_before_anything_changes() -> None:
     before = (cluster["b"].status(), state.election_elapsed, state.verified)
     broken = Entry(2, 9, EntryKind.CONFIGURATION, b"{")
     with pytest.raises(MalformedMessage, match="the configuration can't be decoded"):
-        cluster["b"].step(AppendRequest("c", "b", 9, 1, 1, (broken,), 0))
+        cluster["b"].step(append_request("c", "b", 9, 1, 1, (broken,), 0))
     assert (cluster["b"].status(), state.election_elapsed, state.verified) == before
 
 

@@ -96,14 +96,6 @@ def test_a_learner_does_not_campaign_early() -> None:
     assert not cluster.sent_since(0, PreVoteRequest)
 
 
-def test_a_leader_that_does_not_state_its_lease_gets_an_election_timeout() -> None:
-    cluster = after_a_heartbeat()
-    for node in "bc":
-        cluster.hand_over(Heartbeat("a", node, 1, 0, round=99))
-    fake_crash(cluster)
-    assert ticks_until_replaced(cluster) > T
-
-
 @pytest.mark.parametrize("seems_dead", [True, False])
 def test_followers_honor_a_lease_longer_than_their_election_timeout(seems_dead: bool) -> None:
     cluster = after_a_heartbeat()

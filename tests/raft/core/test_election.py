@@ -30,7 +30,7 @@ from raft.core.reads import ReadQueue
 from raft.core.roles import Role
 from raft.core.state import State
 from raft.errors import MalformedMessage, WrongRecipient
-from raft.testing.scripts.cluster import QUICK, Cluster, configuration, entries
+from raft.testing.scripts.cluster import QUICK, Cluster, append_request, configuration, entries
 
 T = QUICK.election_ticks
 
@@ -39,10 +39,10 @@ STALE: tuple[Message, ...] = (
     PreVoteResponse("b", "a", 2, granted=False),
     VoteRequest("b", "a", 2, 9, 9, transfer=True),
     VoteResponse("b", "a", 2, granted=True),
-    AppendRequest("b", "a", 2, 0, 0, entries(2), 1),
+    append_request("b", "a", 2, 0, 0, entries(2), 1),
     AppendAccepted("b", "a", 2, 9),
     AppendRejected("b", "a", 2, 1, 0, 0),
-    Heartbeat("b", "a", 2, 1, 1),
+    Heartbeat("b", "a", 2, 1, 1, 0),
     HeartbeatResponse("b", "a", 2, 9),
     InstallSnapshot("b", "a", 2, Boundary(9, 2, configuration("abc"))),
     TimeoutNow("b", "a", 2),
@@ -188,9 +188,9 @@ def test_a_returning_old_leader_does_not_replace_its_successor() -> None:
 def test_a_candidate_follows_the_leader_of_its_own_term(role: Role, kind: str) -> None:
     cluster = in_role(role)
     term, vote = cluster["a"].term, cluster["a"].status().vote
-    message: Message = Heartbeat("b", "a", term, 0, 1)
+    message: Message = Heartbeat("b", "a", term, 0, 1, 0)
     if kind == "append":
-        message = AppendRequest("b", "a", term, 0, 0, entries(term), 0)
+        message = append_request("b", "a", term, 0, 0, entries(term), 0)
     elif kind == "snapshot":
         message = InstallSnapshot("b", "a", term, Boundary(5, term, configuration("abc")))
         cluster.snapshots[5, term] = []
@@ -289,7 +289,7 @@ def test_a_message_for_another_node_is_refused() -> None:
     node: RaftNode = Cluster("abc")["a"]
     before = node.status()
     with pytest.raises(WrongRecipient, match="the message is for b; this node is a"):
-        node.step(Heartbeat("c", "b", 9, 0, 0))
+        node.step(Heartbeat("c", "b", 9, 0, 0, 0))
     with pytest.raises(MalformedMessage, match="not to the core"):
         node.step(ProposeResponse("c", "a", 9, 1, ()))
     assert node.status() == before

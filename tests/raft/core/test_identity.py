@@ -14,7 +14,7 @@ from raft.core.messages import (
 )
 from raft.core.roles import Role
 from raft.errors import WrongRecipient
-from raft.testing.scripts.cluster import QUICK, Cluster, entries, member
+from raft.testing.scripts.cluster import QUICK, Cluster, append_request, entries, member
 
 T = QUICK.election_ticks
 H = QUICK.heartbeat_ticks
@@ -38,8 +38,8 @@ def wiped() -> Cluster:
 @pytest.mark.parametrize(
     "message",
     [
-        AppendRequest("a", "c", 1, 3, 1, entries(1, first=4), 3),
-        Heartbeat("a", "c", 1, 3, 9),
+        append_request("a", "c", 1, 3, 1, entries(1, first=4), 3),
+        Heartbeat("a", "c", 1, 3, 9, 0),
         VoteRequest("b", "c", 2, 3, 1),
     ],
     ids=lambda message: type(message).__name__,

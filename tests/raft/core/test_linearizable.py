@@ -115,7 +115,7 @@ def test_a_read_sent_to_a_former_leader_is_refused_at_once(loss: str) -> None:
     if loss == "later term":
         cluster.hand_over(VoteResponse("c", "b", 9, granted=False))
     elif loss == "another leader":
-        cluster.hand_over(Heartbeat("c", "b", 9, 0, 1))
+        cluster.hand_over(Heartbeat("c", "b", 9, 0, 1, 0))
     else:
         cluster.tick("b", 2 * T)
     cluster.pump("b")

@@ -51,7 +51,9 @@ def test_the_config_of_a_node_can_be_replaced() -> None:
 
 def test_messages_and_already_committed_entries_require_no_disk_write() -> None:
     boundary = Boundary(1, 1)
-    assert not Ready(1, messages=(Heartbeat("a", "b", 1, 0, 1),), committed=entries(1)).must_persist
+    assert not Ready(
+        1, messages=(Heartbeat("a", "b", 1, 0, 1, 0),), committed=entries(1)
+    ).must_persist
     for ready in (
         Ready(1, hard_state=HardState(1, None, 0)),
         Ready(1, entries=entries(1)),

@@ -160,7 +160,7 @@ def test_a_follower_refuses_entries_whose_predecessor_does_not_match() -> None:
     cluster = Cluster("abc", logs={"b": (entries(1, 2), HardState(2))})
     for index, term, accepted in ((3, 2, False), (2, 1, False), (2, 2, True), (0, 0, True)):
         mark = len(cluster.sent)
-        cluster.hand_over(AppendRequest("a", "b", 3, index, term, (), 0))
+        cluster.hand_over(AppendRequest("a", "b", 3, index, term, (), 0, ()))
         cluster.pump("b")
         assert len(cluster.sent_since(mark, AppendAccepted)) == accepted, (index, term)
 

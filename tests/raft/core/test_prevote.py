@@ -114,7 +114,7 @@ def test_voters_refuse_candidates_while_they_hear_from_a_leader() -> None:
 
 def test_voters_grant_pre_votes_after_a_timeout_without_a_leader() -> None:
     cluster = led()
-    cluster.hand_over(Heartbeat("a", "b", 1, 0, 0))
+    cluster.hand_over(Heartbeat("a", "b", 1, 0, 0, 0))
     cluster.tick("b", T - 1)
     cluster.hand_over(PreVoteRequest("c", "b", 2, 9, 9))
     cluster.servers["b"].running.state.election_deadline = 2 * T
@@ -202,4 +202,4 @@ def test_a_majority_that_lost_contact_with_the_leader_elects_a_new_one() -> None
 def test_a_second_leader_in_the_same_term_raises_an_error() -> None:
     cluster = led()
     with pytest.raises(InvariantViolation, match="b and this node are both leaders in term 1"):
-        cluster["a"].step(Heartbeat("b", "a", 1, 0, 0))
+        cluster["a"].step(Heartbeat("b", "a", 1, 0, 0, 0))

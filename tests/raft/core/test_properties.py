@@ -16,7 +16,7 @@ from raft.core.membership import (
     Remove,
     encode_configuration,
 )
-from raft.core.messages import Message
+from raft.core.messages import AppendRequest, Message
 from raft.core.model import Boundary, Entry, EntryKind, Position
 from raft.core.node import RaftNode
 from raft.core.progress import Progress
@@ -48,6 +48,8 @@ def dump(value: Any) -> Any:
 
 def build(kind: type[Message], sender: str, to: str, term: int, rest: list[Any]) -> Message | None:
     """Build a message, or return None if the fields are invalid."""
+    if kind is AppendRequest:
+        rest[-1] = (0,) * len(rest[2])  # one label for each entry
     try:
         return kind(sender, to, term, *rest)
     except MalformedMessage:
@@ -56,7 +58,7 @@ def build(kind: type[Message], sender: str, to: str, term: int, rest: list[Any])
 
 FIELDS: dict[str, some.SearchStrategy[Any]] = {
     "entries": LOG_ENTRIES,
-    "labels": some.none(),
+    "labels": some.just(()),  # replaced in build()
     "boundary": BOUNDARIES,
     "commands": some.lists(some.binary(max_size=20), max_size=2).map(tuple),
     "results": some.just(()),

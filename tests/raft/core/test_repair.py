@@ -16,7 +16,15 @@ from raft.core.model import Boundary, HardState
 from raft.core.progress import ProgressState
 from raft.core.roles import Role
 from raft.errors import InvariantViolation, LogDiverged
-from raft.testing.scripts.cluster import QUICK, Cluster, configuration, entries, entry, member
+from raft.testing.scripts.cluster import (
+    QUICK,
+    Cluster,
+    append_request,
+    configuration,
+    entries,
+    entry,
+    member,
+)
 
 T = QUICK.election_ticks
 H = QUICK.heartbeat_ticks
@@ -77,14 +85,14 @@ def test_a_divergent_log_is_repaired_with_one_round_trip_per_term() -> None:
 def test_an_append_that_conflicts_with_a_committed_entry_raises_an_error() -> None:
     cluster = Cluster("abc", logs={"b": (entries(1, 1, 1), HardState(1, None, 2))})
     with pytest.raises(LogDiverged, match="entry 2 in term 1, but a has entry 2 in term 5"):
-        cluster.hand_over(AppendRequest("a", "b", 5, 1, 1, entries(5, 5, 5, first=2), 0))
+        cluster.hand_over(append_request("a", "b", 5, 1, 1, entries(5, 5, 5, first=2), 0))
     assert cluster.log_terms("b") == [1, 1, 1]
 
 
 def test_an_append_with_an_implausible_index_does_not_stop_the_node() -> None:
     """If it were processed, its old term would conflict with the committed entries."""
     cluster = Cluster("abc", logs={"b": (entries(1, 2), HardState(2, None, 2))})
-    cluster.hand_over(AppendRequest("a", "b", 2, 2**50, 1, (), 0))
+    cluster.hand_over(AppendRequest("a", "b", 2, 2**50, 1, (), 0, ()))
     assert cluster.log_terms("b") == [1, 2]
 
 
@@ -251,11 +259,11 @@ def test_no_append_is_acknowledged_while_a_snapshot_is_installed() -> None:
     cluster.hold_disk("c")
     cluster.run(H, "a")
     mark = len(cluster.sent)
-    cluster.hand_over(AppendRequest("a", "c", 1, 18, 1, (entry(19, 1, b"16"),), 18))
+    cluster.hand_over(append_request("a", "c", 1, 18, 1, (entry(19, 1, b"16"),), 18))
     cluster.settle()
     assert cluster.sent_since(mark, AppendAccepted, AppendRejected) == []
     assert cluster["c"].status().last_index == 18
-    cluster.hand_over(Heartbeat("a", "c", 1, 18, 9))
+    cluster.hand_over(Heartbeat("a", "c", 1, 18, 9, 0))
     cluster.settle()
     assert cluster["c"].leader == "a"
 
@@ -312,7 +320,7 @@ def test_the_applied_index_can_advance_while_a_snapshot_is_being_installed() -> 
     cluster = behind_compaction()
     cluster.servers["c"].apply_held = True
     cluster.restart("c")
-    cluster.hand_over(AppendRequest("b", "c", 1, 2, 1, (), 2))
+    cluster.hand_over(AppendRequest("b", "c", 1, 2, 1, (), 2, ()))
     cluster.pump("c")
     cluster.heal()
     cluster.hold_disk("c")

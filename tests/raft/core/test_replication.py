@@ -17,7 +17,7 @@ from raft.core.messages import (
 )
 from raft.core.model import Entry, HardState
 from raft.errors import EmptyProposal, NotLeader, ProposalTooLarge
-from raft.testing.scripts.cluster import QUICK, Cluster, entries, entry
+from raft.testing.scripts.cluster import QUICK, Cluster, append_request, entries, entry
 
 T = QUICK.election_ticks
 
@@ -78,7 +78,7 @@ def test_a_follower_acknowledges_no_entry_beyond_the_end_of_the_append_request(
 ) -> None:
     """Later entries haven't been compared with the leader's log and may conflict with it."""
     cluster = Cluster("abc", logs={"b": (entries(1, 1, 2, 2), HardState(2))})
-    cluster.hand_over(AppendRequest("a", "b", 3, 1, 1, sent, 0))
+    cluster.hand_over(append_request("a", "b", 3, 1, 1, sent, 0))
     cluster.pump("b")
     assert cluster.log_terms("b") == [1, 1, 2, 2]
     assert cluster.sent == [AppendAccepted("b", "a", 3, 1 + len(sent))]
@@ -137,7 +137,7 @@ def test_nothing_commits_without_a_quorum(successor: str, expected: list[bytes])
 
 def test_reordered_and_duplicated_appends_build_the_same_log() -> None:
     appends = [
-        AppendRequest(
+        append_request(
             "a",
             "b",
             1,
@@ -153,7 +153,7 @@ def test_reordered_and_duplicated_appends_build_the_same_log() -> None:
         seen = (0, 0)
         for position in (*order, *order, *range(4), *order):
             cluster.hand_over(appends[position])
-            cluster.hand_over(Heartbeat("a", "b", 1, max(0, position - 1), 0))
+            cluster.hand_over(Heartbeat("a", "b", 1, max(0, position - 1), 0, 0))
             cluster.pump("b")
             now = (cluster["b"].status().last_index, cluster["b"].status().commit_index)
             assert now >= seen
@@ -167,12 +167,12 @@ def test_reordered_and_duplicated_appends_build_the_same_log() -> None:
 def test_a_follower_commits_only_entries_known_to_match_the_leader(kind: str) -> None:
     cluster = Cluster("abc", logs={"b": (entries(1, 1, 2, 2), HardState(2))})
     if kind == "heartbeat":
-        cluster.hand_over(AppendRequest("a", "b", 5, 1, 1, (), 0))
-        cluster.hand_over(Heartbeat("a", "b", 5, 4, 1))
+        cluster.hand_over(AppendRequest("a", "b", 5, 1, 1, (), 0, ()))
+        cluster.hand_over(Heartbeat("a", "b", 5, 4, 1, 0))
     else:
-        cluster.hand_over(AppendRequest("a", "b", 5, 1, 1, (), 4))
+        cluster.hand_over(AppendRequest("a", "b", 5, 1, 1, (), 4, ()))
     assert cluster["b"].status().commit_index == 1
-    cluster.hand_over(AppendRequest("a", "b", 5, 1, 1, (entry(2, 5),), 9))
+    cluster.hand_over(append_request("a", "b", 5, 1, 1, (entry(2, 5),), 9))
     assert cluster["b"].status().commit_index == 2
     assert cluster.log_terms("b") == [1, 5]
 
@@ -240,7 +240,9 @@ def test_a_majority_alone_does_not_commit_an_entry_of_an_earlier_term() -> None:
     """If the leader crashes, its successor can still overwrite the entry (Raft paper, figure 8)."""
     cluster = figure_8()
     for node in "bc":
-        cluster.hand_over(AppendRequest("a", node, cluster["a"].term, 1, 1, entries(2, first=2), 0))
+        cluster.hand_over(
+            append_request("a", node, cluster["a"].term, 1, 1, entries(2, first=2), 0)
+        )
         cluster.settle()
     assert [cluster.log_terms(node) for node in "abc"] == [
         [1, 2, cluster["a"].term],
@@ -252,7 +254,7 @@ def test_a_majority_alone_does_not_commit_an_entry_of_an_earlier_term() -> None:
     cluster.drop = lambda _message: False
     cluster.heal()
     cluster.wire.clear()
-    cluster["e"].step(Heartbeat("d", "e", cluster["b"].term, 0, 0))  # it learns of the term
+    cluster["e"].step(Heartbeat("d", "e", cluster["b"].term, 0, 0, 0))  # it learns of the term
     cluster.elect("e")
     cluster.run(2 * QUICK.heartbeat_ticks)
     term = cluster["e"].term

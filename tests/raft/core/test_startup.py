@@ -30,7 +30,7 @@ from raft.core.startup import SKIPPED_TERMS_MIN
 from raft.errors import AcknowledgedDataLost, LogDiverged, MalformedMessage
 from raft.ports.storage import WriteBatch
 from raft.storage.memory import MemoryLog
-from raft.testing.scripts.cluster import QUICK, Cluster
+from raft.testing.scripts.cluster import QUICK, Cluster, append_request
 
 T = QUICK.election_ticks
 HEARTBEAT = QUICK.heartbeat_ticks
@@ -215,7 +215,7 @@ def test_entries_acknowledged_after_the_start_are_not_reported_as_lost() -> None
 def test_a_node_stores_no_newer_term_before_its_data_loss_check_ends() -> None:
     """Persisting a newer term would hide the rollback from the next startup check."""
     cluster = restored_beside_a_lagging_node()
-    cluster.hand_over(Heartbeat("c", "b", 2, 0, 1))
+    cluster.hand_over(Heartbeat("c", "b", 2, 0, 1, 0))
     cluster.settle()
     cluster.heal()
     cluster.restart("b")
@@ -263,8 +263,8 @@ def test_a_node_with_entries_that_the_cluster_has_lost_stops_at_its_start() -> N
 @pytest.mark.parametrize(
     "message",
     [
-        AppendRequest("c", "a", 9, 2, 1, (Entry(3, 9, EntryKind.NOOP, b""),), 3),
-        AppendRequest("c", "a", 9, 4, 9, (), 4),
+        append_request("c", "a", 9, 2, 1, (Entry(3, 9, EntryKind.NOOP, b""),), 3),
+        AppendRequest("c", "a", 9, 4, 9, (), 4, ()),
         InstallSnapshot("c", "a", 9, Boundary(4, 9)),
     ],
     ids=["entry", "previous entry", "snapshot"],
@@ -307,8 +307,8 @@ def test_a_node_neither_votes_nor_appends_until_its_data_loss_check_ends() -> No
     assert (node.role, node.term) == (Role.FOLLOWER, 1)
     mark = len(cluster.sent)
     node.step(VoteRequest("c", "b", 2, 9, 1, transfer=True))
-    node.step(Heartbeat("c", "b", 2, 0, 1))
-    node.step(AppendRequest("c", "b", 2, 2, 1, (), 0))
+    node.step(Heartbeat("c", "b", 2, 0, 1, 0))
+    node.step(AppendRequest("c", "b", 2, 2, 1, (), 0, ()))
     node.step(InstallSnapshot("c", "b", 2, Boundary(9, 1, node.configuration)))
     node.step(TimeoutNow("c", "b", 2))
     cluster.settle()
@@ -353,7 +353,7 @@ def test_a_starting_node_that_knows_no_members_asks_the_leader_if_it_has_lost_da
     cluster.add_server("d", first=Boundary())
     node = cluster["d"]
     assert node.state.startup is not None
-    node.step(Heartbeat("a", "d", 1, 0, 1))
+    node.step(Heartbeat("a", "d", 1, 0, 1, 0))
     assert node.state.startup.asked == {"a"}
     cluster.settle()
     assert not node.state.is_starting
@@ -364,7 +364,7 @@ def test_the_startup_data_loss_check_completes_when_the_leader_is_reachable_agai
     cluster = with_entries(1)
     cluster.add_server("d", first=Boundary())
     node = cluster["d"]
-    node.step(Heartbeat("a", "d", 1, 0, 1))
+    node.step(Heartbeat("a", "d", 1, 0, 1, 0))
     cluster.cut("d")
     cluster.run(3 * T, "d")
     assert node.state.startup is not None
@@ -372,7 +372,7 @@ def test_the_startup_data_loss_check_completes_when_the_leader_is_reachable_agai
     node.step(PositionResponse("a", "d", 1, node.state.startup.context, 0, 0))
     assert node.state.is_starting
     cluster.heal()
-    node.step(Heartbeat("a", "d", 1, 0, 2))
+    node.step(Heartbeat("a", "d", 1, 0, 2, 0))
     cluster.run(HEARTBEAT, "d")
     assert not node.state.is_starting
 

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from raft.core.messages import AppendRequest, Heartbeat, Message, ProposeRequest
+from raft.core.messages import AppendRequest, Message, ProposeRequest
 from raft.core.model import Entry
 from raft.runtime.tracing import Tracer
 from raft.testing.scripts.cluster import QUICK, Cluster
@@ -75,12 +75,12 @@ def test_a_batch_is_not_declared_lost_if_a_restart_erased_its_label() -> None:
     assert forwarding.context not in forwarding.tracer
 
 
-def test_a_batch_is_not_declared_lost_if_an_older_node_dropped_its_label() -> None:
+def test_a_batch_is_not_declared_lost_if_its_label_is_unknown() -> None:
     forwarding = Forwarding()
 
     def strip_labels(message: Message) -> bool:
         if isinstance(message, AppendRequest):
-            forwarding.cluster.wire.append(replace(message, labels=None))
+            forwarding.cluster.wire.append(replace(message, labels=(None,) * len(message.entries)))
         return isinstance(message, AppendRequest)
 
     forwarding.commit_without_the_follower()
@@ -94,15 +94,6 @@ def test_a_batch_is_not_declared_lost_if_a_snapshot_may_contain_it() -> None:
     forwarding.cluster.compact("b", 3)
     assert forwarding.fail_over() == {}
     assert forwarding.context not in forwarding.tracer
-
-
-def test_a_batch_forwarded_to_an_older_leader_is_not_traced() -> None:
-    cluster = Cluster("abc")
-    cluster.hand_over(Heartbeat("a", "c", 1, 0, 1))
-    tracer = Tracer(cluster["c"])
-    context = cluster.propose("c", b"x")
-    tracer.begin(context)
-    assert context not in tracer
 
 
 def test_a_canceled_batch_is_not_appended_if_it_arrives_later() -> None:

@@ -17,9 +17,9 @@ from raft import (
     Remove,
 )
 from raft.core.membership import encode_configuration
-from raft.core.messages import AppendRequest
 from raft.runtime.peers import Addresses, Contact
 from raft.storage.memory import MemorySnapshots
+from raft.testing.scripts.cluster import append_request
 from raft.testing.servers import (
     FAST_CONFIG,
     ListMachine,
@@ -189,7 +189,7 @@ async def test_a_joining_node_keeps_the_given_leader_address_until_the_leader_co
             previous: int, previous_term: int, commit: int, *entries: Entry
         ) -> tuple[int, str]:
             joined.driver.receive(
-                (AppendRequest("a", "d", 2, previous, previous_term, entries, commit),)
+                (append_request("a", "d", 2, previous, previous_term, entries, commit),)
             )
             return (
                 joined.status().commit_index,

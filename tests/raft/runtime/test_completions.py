@@ -9,11 +9,12 @@ from pathlib import Path
 import pytest
 
 from raft import Boundary, Configuration, Entry, EntryKind, HardState, Member, Ports, RaftServer
-from raft.core.messages import AppendAccepted, AppendRequest, InstallSnapshot, Message, VoteRequest
+from raft.core.messages import AppendAccepted, InstallSnapshot, Message, VoteRequest
 from raft.ports.storage import SnapshotSource, WriteBatch
 from raft.ports.transport import TransportHandler
 from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
+from raft.testing.scripts.cluster import append_request
 from raft.testing.servers import FAST_CONFIG, Gate, ListMachine, fake_startup_check, until
 
 VOTERS = Configuration(voters=tuple(Member(name, name, name) for name in "abcde"))
@@ -93,7 +94,7 @@ async def open_follower(directory: Path) -> tuple[RaftServer, GatedLog, Wire, Li
     server = RaftServer(node_id="a", config=FAST_CONFIG, ports=ports, jitter=lambda n: n - 1)
     await server.start()
     fake_startup_check(server, "b", 1)
-    server.driver.receive((AppendRequest("b", "a", 1, 0, 0, commands(1, 1, b"one"), 0),))
+    server.driver.receive((append_request("b", "a", 1, 0, 0, commands(1, 1, b"one"), 0),))
     await until(lambda: wire.accepted(1) == [1], "the first entry is durable")
     return server, log, wire, machine
 
@@ -111,11 +112,11 @@ async def test_entries_replaced_during_a_disk_write_are_not_acknowledged(
     log.hold(3)
     first = len(log.begun)
     server.driver.receive(
-        (AppendRequest("b", "a", 1, 1, 1, commands(1, 2, b"old-2", b"old-3"), 1),)
+        (append_request("b", "a", 1, 1, 1, commands(1, 2, b"old-2", b"old-3"), 1),)
     )
     await until(lambda: len(log.begun) == first + 1, "the old entries are being written")
     new = commands(2, 2, b"new-2", b"new-3") if same_length else commands(2, 2, b"new-2")
-    server.driver.receive((AppendRequest("c", "a", 2, 1, 1, new, new[-1].index),))
+    server.driver.receive((append_request("c", "a", 2, 1, 1, new, new[-1].index),))
     await until(lambda: state.log.last_term == 2, "the new entries are in memory")
     log.gates[first].open()
     await until(lambda: len(log.begun) == first + 2, "the old write has ended, the new one waits")
@@ -144,7 +145,7 @@ async def test_a_vote_is_sent_only_after_its_own_disk_write(tmp_path: Path) -> N
     state.election_elapsed = state.config.election_ticks
     log.hold(2)
     first = len(log.begun)
-    server.driver.receive((AppendRequest("b", "a", 1, 1, 1, commands(1, 2, b"two"), 1),))
+    server.driver.receive((append_request("b", "a", 1, 1, 1, commands(1, 2, b"two"), 1),))
     await until(lambda: len(log.begun) == first + 1, "an entry is being written")
     server.driver.receive((VoteRequest("c", "a", 7, 9, 6, transfer=True),))
     await until(lambda: state.term == 7, "the later term is known")

@@ -107,10 +107,12 @@ def test_coverage_counts_outdated_snapshots_and_appends_separately() -> None:
     kept: Counter[str] = Counter()
     ARRIVING[InstallSnapshot](kept, state, InstallSnapshot("b", "a", 3, Boundary(3, 2, ABC)))
     assert kept["snapshot kept the tail of the log"] == 1
-    assert count_event(state, AppendRequest("b", "a", 2, 3, 2, (), 2)) == {
+    assert count_event(state, AppendRequest("b", "a", 2, 3, 2, (), 2, ())) == {
         "append with stale term rejected"
     }
-    assert count_event(state, Heartbeat("b", "a", 3, 9, 1)) == {"commit withheld: log not verified"}
+    assert count_event(state, Heartbeat("b", "a", 3, 9, 1, 0)) == {
+        "commit withheld: log not verified"
+    }
 
 
 def test_coverage_counts_a_read_confirmed_by_a_later_heartbeat_as_a_retry() -> None:

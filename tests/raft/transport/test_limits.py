@@ -5,8 +5,9 @@ from dataclasses import replace
 import pytest
 
 from raft.config import MIB, RaftConfig
-from raft.core.messages import AppendRequest, ProposeRequest
+from raft.core.messages import ProposeRequest
 from raft.core.model import Entry, EntryKind
+from raft.testing.scripts.cluster import append_request
 from raft.transport.codec import decode, encode
 from raft.transport.limits import HttpLimits
 
@@ -47,8 +48,8 @@ def test_the_largest_allowed_messages_fit_into_a_body() -> None:
     )
     largest = (Entry(INDEX, INDEX, EntryKind.COMMAND, bytes(config.proposal_bytes_max)),)
     for message in (
-        AppendRequest("a", "b", INDEX, INDEX - 1, INDEX, entries, INDEX),
-        AppendRequest("a", "b", INDEX, INDEX - 1, INDEX, largest, INDEX),
+        append_request("a", "b", INDEX, INDEX - 1, INDEX, entries, INDEX),
+        append_request("a", "b", INDEX, INDEX - 1, INDEX, largest, INDEX),
         ProposeRequest("a", "b", INDEX, INDEX, tuple(bytes(3) for _ in range(MIB))),
     ):
         assert decode(encode("c" * 36, [message]), "c" * 36, "b", limit) == (message,)

@@ -45,7 +45,7 @@ FORGED_TERM = 1_000_000
 def forged(node: Node) -> bytes:
     """Forge a heartbeat from an unknown leader."""
     assert node.context is not None
-    heartbeat = Heartbeat("unknown", node.server.node_id, FORGED_TERM, 0, 1)
+    heartbeat = Heartbeat("unknown", node.server.node_id, FORGED_TERM, 0, 1, 0)
     return encode(node.context.cluster_id, [heartbeat])
 
 

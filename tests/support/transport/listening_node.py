@@ -13,7 +13,7 @@ from raft.transport.http_server import MESSAGES_PATH, HttpServer
 from raft.transport.limits import HttpLimits
 
 LIMITS = HttpLimits(body_bytes_max=10_000, head_bytes_max=2_000)
-HEARTBEAT = Heartbeat("a", "b", 1, 2, 3)
+HEARTBEAT = Heartbeat("a", "b", 1, 2, 3, 0)
 BODY = encode(CLUSTER, [HEARTBEAT])
 
 

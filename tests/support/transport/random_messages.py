@@ -48,7 +48,7 @@ def append_requests(draw: st.DrawFn) -> AppendRequest:
         previous_term,
         entries,
         draw(counted),
-        draw(st.none() | st.tuples(*[st.none() | numbers for _ in entries])),
+        draw(st.tuples(*[st.none() | numbers for _ in entries])),
     )
 
 

@@ -35,7 +35,7 @@ def test_all_votes_but_only_some_heartbeats_are_recorded(
     events = []
     monkeypatch.setattr(raft_events, "time", SimpleNamespace(monotonic=lambda: now[0]))
     recorder = Recorder(server, events.append)
-    beats = (Heartbeat("A", "B", 1, 1, 1), Heartbeat("A", "C", 1, 1, 1))
+    beats = (Heartbeat("A", "B", 1, 1, 1, 0), Heartbeat("A", "C", 1, 1, 1, 0))
     others = (VoteResponse("B", "A", 1, granted=True), ProposeRequest("B", "A", 1, 1, (b"x",)))
     for _ in range(2):
         server.driver.tap((*beats, *others) * 3)
