@@ -28,6 +28,7 @@ from raft.core.ready import Observation as Observation
 from raft.core.ready import PeerContact as PeerContact
 from raft.core.ready import RoleChanged as RoleChanged
 from raft.core.ready import SnapshotEvent as SnapshotEvent
+from raft.core.ready import TermsSkipped as TermsSkipped
 from raft.core.roles import Role as Role
 from raft.core.status import PeerStatus as PeerStatus
 from raft.core.status import Status as Status

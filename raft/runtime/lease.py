@@ -3,7 +3,8 @@
 A follower withholds its vote for at least the ``lease_ms`` in each heartbeat. Once a quorum
 acknowledges a heartbeat round, no other node can be elected until that long after the round was
 *sent*. This assumes that clock drift stays within ``lease_drift_percent``. The leader uses a clock
-that keeps running during system suspend.
+that keeps running during system suspend, but a hypervisor can stop that one too, so leases are off
+by default.
 
 A lease read is linearizable as long as :meth:`Lease.is_held` returns True after the request arrives
 and before the state is read. A pause between those steps is harmless, since the read can only see
@@ -36,12 +37,16 @@ def ignore_lease(_end_ns: int, _commit: int) -> None:
 class Lease:
     """A leader lease: a period during which no other node can be elected.
 
-    :param length_ns: the lease duration, measured from when heartbeats are sent. 0 disables leases.
+    :param length_ns: returns the lease duration, measured from when heartbeats are sent, or 0 if
+        leases are off.
     :param publish: called with the expiry time and commit index; see :meth:`publish`.
     """
 
     def __init__(
-        self, length_ns: int, clock: Clock = boot_time_ns, publish: Publish = ignore_lease
+        self,
+        length_ns: Callable[[], int],
+        clock: Clock = boot_time_ns,
+        publish: Publish = ignore_lease,
     ) -> None:
         self._length_ns = length_ns
         self._clock = clock
@@ -50,7 +55,7 @@ class Lease:
         self._term = 0
         self._round = 0
         self._sent: deque[tuple[int, int]] = deque(maxlen=ROUNDS_MAX)
-        self._end_ns = 0
+        self._start_ns: int | None = None
 
     def sending(self, term: int, round_: int) -> None:
         """Record a heartbeat round's send time. Call this before passing it to the transport.
@@ -60,7 +65,7 @@ class Lease:
         if term != self._term:
             self._term = term
             self._round = 0
-            self._end_ns = 0
+            self._start_ns = None
             self._sent.clear()
         if round_ > self._round:
             self._round = round_
@@ -75,8 +80,9 @@ class Lease:
         if term != self._term or not round_:
             return 0
         while self._sent and self._sent[0][0] <= round_:
-            self._end_ns = self._sent.popleft()[1] + self._length_ns
-        return self._end_ns
+            self._start_ns = self._sent.popleft()[1]
+        length_ns = self._length_ns()
+        return self._start_ns + length_ns if length_ns and self._start_ns is not None else 0
 
     def publish(self, term: int, round_: int, commit: int) -> None:
         """Report the expiry time and commit index. A lost lease is reported once, with expiry 0.

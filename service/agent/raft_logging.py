@@ -20,6 +20,7 @@ from raft import (
     RoleChanged,
     SnapshotEvent,
     Status,
+    TermsSkipped,
 )
 from service.process.polling import until_next
 
@@ -156,6 +157,11 @@ def describe(observation: Observation, status: Status) -> str:  # noqa: PLR0911 
             )
         case CommitStalled():
             return _STALL_MESSAGES[observation.cause]
+        case TermsSkipped():
+            return (
+                f"skipped from term {observation.previous_term} to {observation.term} to avoid"
+                " reusing a term, because a voter was unreachable at startup; no action is needed"
+            )
         case DiskRollbackDetected():
             return (
                 "this node detected that it started from an older copy of its disk: its log ended"

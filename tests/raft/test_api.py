@@ -13,7 +13,7 @@ PUBLIC = {
     "AddLearner AddVoter Change Demote JointChange LeaveJoint Relocate Remove Step",
     "Boundary Configuration Entry EntryKind HardState Member NodeId Promotion",
     "ConfigurationChanged LeaderChanged Observation PeerContact RoleChanged SnapshotEvent",
-    "CommitStalled DiskRollbackDetected",
+    "CommitStalled DiskRollbackDetected TermsSkipped",
     "Capture Ports RaftConfig RaftServer StateMachine",
     "Outcome PeerStatus Role Status",
     "open_node recover_cluster restore_cluster",

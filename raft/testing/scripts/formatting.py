@@ -34,6 +34,7 @@ from raft.core.ready import (
     PeerContact,
     RoleChanged,
     SnapshotEvent,
+    TermsSkipped,
 )
 from raft.core.status import PeerStatus
 
@@ -90,7 +91,7 @@ def configuration_text(configuration: Configuration) -> str:
     return ", ".join(parts)
 
 
-def observation_text(observation: Observation) -> str:
+def observation_text(observation: Observation) -> str:  # noqa: PLR0911 - one for each kind
     """Format a node event, such as a role change.
 
     Leader changes and snapshot events return an empty string, since the messages already show them.
@@ -110,6 +111,8 @@ def observation_text(observation: Observation) -> str:
             return f"can't commit ({cause})"
         case DiskRollbackDetected(witness):
             return f"learns from {witness} that its disk was rolled back"
+        case TermsSkipped(previous_term, term):
+            return f"skips from term {previous_term} to {term}"
         case LeaderChanged() | SnapshotEvent():
             return ""
 

@@ -123,7 +123,7 @@ def test_a_read_sent_to_a_former_leader_is_refused_at_once(loss: str) -> None:
 
 
 def test_a_leader_that_steps_down_refuses_its_waiting_reads() -> None:
-    cluster = led()
+    cluster = led("abcde")
     cluster.drop = lambda message: message.to == "a"
     cluster["a"].step(ReadIndexRequest("b", "a", 1, 77))
     cluster.read("a")

@@ -143,7 +143,7 @@ def test_a_forwarded_read_waits_for_the_first_commit_of_the_term() -> None:
 
 
 def test_a_leadership_transfer_refuses_the_waiting_reads() -> None:
-    cluster = led()
+    cluster = led("abcde")
     cluster.cut("a", "c")
     cluster.drop = lambda message: isinstance(message, HeartbeatResponse)
     own = cluster.read("a")

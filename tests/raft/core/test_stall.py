@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from raft.core.messages import AppendAccepted, AppendRequest, Message
+from raft.core.model import entries_size
 from raft.core.progress import ProgressState
 from raft.core.ready import CommitStalled
 from raft.core.roles import Role
@@ -60,6 +61,22 @@ def test_a_leader_whose_appends_are_all_lost_is_replaced() -> None:
     cluster.write("b", b"later")
     cluster.run(T)
     assert cluster.commands("a") == [b"later"]
+
+
+def test_a_leader_whose_jumbo_frames_are_lost_is_replaced() -> None:
+    """Repeated probes mustn't be small enough to get through and pass for progress."""
+    cluster = Cluster("abc", config=replace(CONFIG, append_bytes_max=1024 * 1024))
+    cluster.elect("a")
+    cluster.run(T)
+    cluster.drop = lambda message: is_large(message) and entries_size(message.entries) > 8_900
+    for _ in range(STALL + 4 * T):
+        if leaders(cluster) != ["a"] or cluster["a"].transfer_target:
+            break
+        cluster.propose("a", *[bytes(1_000)] * 10)
+        cluster.run(1)
+        for peer in "bc":
+            cluster["a"].report_unreachable(peer)  # the connection times out
+    assert stalls(cluster) == ["quorum"]
 
 
 def test_a_stalled_leader_is_reelected_if_no_other_node_can_lead() -> None:

@@ -24,7 +24,7 @@ from raft.core.messages import (
 )
 from raft.core.model import Boundary, Entry, EntryKind, Position
 from raft.core.positions import Positions, decode_positions, encode_positions
-from raft.core.ready import DiskRollbackDetected
+from raft.core.ready import DiskRollbackDetected, TermsSkipped
 from raft.core.roles import Role
 from raft.core.startup import SKIPPED_TERMS_MIN
 from raft.errors import AcknowledgedDataLost, LogDiverged, MalformedMessage
@@ -225,7 +225,10 @@ def test_a_node_stores_no_newer_term_before_its_data_loss_check_ends() -> None:
 
 def test_a_starting_node_skips_terms_only_if_a_voter_is_unreachable_and_none_leads() -> None:
     """The unreachable voter may have seen the next term, unless a leader proves otherwise."""
-    assert with_a_leader_that_lacks_entries()["c"].term > 1 + SKIPPED_TERMS_MIN
+    cluster = with_a_leader_that_lacks_entries()
+    assert cluster["c"].term > 1 + SKIPPED_TERMS_MIN
+    (skip,) = (seen for seen in cluster.servers["c"].observations if type(seen) is TermsSkipped)
+    assert skip.term >= skip.previous_term + SKIPPED_TERMS_MIN
     cluster = Cluster("abcde")
     cluster.asks_after_start = True
     cluster.elect("a")

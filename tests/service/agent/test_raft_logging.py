@@ -16,6 +16,7 @@ from raft import (
     PeerContact,
     RoleChanged,
     SnapshotEvent,
+    TermsSkipped,
 )
 from raft.core.roles import Role
 from raft.core.status import PeerStatus, Status
@@ -80,6 +81,13 @@ def leader_status(match_index: int = 12, last_index: int = 40) -> Status:
         (SnapshotEvent("lost", 9, "id-n3"), "failed to send a snapshot to n3"),
         (SnapshotEvent("installed", 9), "installed a snapshot at index 9"),
         (SnapshotEvent("compacted", 9), "compacted the log through index 9"),
+        (
+            TermsSkipped(3, 40),
+            (
+                "skipped from term 3 to 40 to avoid reusing a term, because a voter was"
+                " unreachable at startup; no action is needed"
+            ),
+        ),
     ],
 )
 def test_raft_events_are_logged_as_sentences(observation: Observation, sentence: str) -> None:

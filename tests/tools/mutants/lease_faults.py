@@ -19,8 +19,8 @@ def count_from_the_answers(lease: Lease, term: int, round_: int) -> bool:
         return False
     while lease._sent and lease._sent[0][0] <= round_:  # mutants use private state
         lease._sent.popleft()  # mutants use private state
-        lease._end_ns = lease._clock() + lease._length_ns  # mutants use private state
-    return lease._clock() < lease._end_ns  # mutants use private state
+        lease._start_ns = lease._clock()  # mutants use private state
+    return lease._clock() < lease.end_ns(term, round_)  # mutants use private state
 
 
 def whole_timeout(config: RaftConfig) -> int:
@@ -31,6 +31,11 @@ def whole_timeout(config: RaftConfig) -> int:
 def no_margin(config: RaftConfig) -> int:
     """Don't allow for clock drift."""
     return config.lease_ms * MS
+
+
+def even_when_off(config: RaftConfig) -> int:
+    """Trust half of the lease although leases are off, which only a frozen clock can expose."""
+    return config.lease_ms * MS // 2
 
 
 def vote_before_the_lease_expires(node: RaftNode, peer: str) -> None:
