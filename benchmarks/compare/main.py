@@ -80,6 +80,11 @@ def parse(words: list[str]) -> argparse.Namespace:
         action=argparse.BooleanOptionalAction,
         help="first fill kvorum's history and idempotency table (yes, unless a peer is a checkout)",
     )
+    add(
+        "--variant",
+        choices=systems.VARIANTS,
+        help="run the throughput and latency workloads with leader leases, or on a single node",
+    )
     add("--out", type=Path, help="directory for compare.md and compare.json (default: build/bench)")
     parser.set_defaults(**(QUICK if parser.parse_args(words).quick else FULL))
     options = parser.parse_args(words)
@@ -110,7 +115,9 @@ def _measure_speed(
     with ExitStack() as stack:
         running: list[System] = []
         for number, name in enumerate(["kvorum", *options.peers]):
-            system = stack.enter_context(systems.started(name, folder / str(number)))
+            system = stack.enter_context(
+                systems.started(name, folder / str(number), variant=options.variant)
+            )
             running.append(system)
             run.versions[system.name] = system.release
             log(f"started {system.name} {system.release}")
@@ -174,6 +181,7 @@ def _new_run(options: argparse.Namespace, folder: Path) -> results.Run:
         rounds=options.pairs,
         seconds=options.seconds,
         full_history=options.fill,
+        variant=options.variant,
     )
 
 

@@ -40,6 +40,8 @@ def problems(runs: Sequence[Run]) -> Iterator[str]:
             yield f"expected at least {ROUNDS_MIN} rounds, got {run.rounds}"
         if not run.full_history:
             yield "the history wasn't filled"
+        if run.variant:
+            yield f"expected the default setup, got --variant {run.variant}"
         if run.commit.endswith("-dirty"):
             yield "the checkout had uncommitted changes"
     measured = results.latest(runs)

@@ -28,6 +28,7 @@ HITS_MAX = 0.01
 WARM_UP_SECONDS_MAX = 1.0
 IDLE_WRITES_PER_SECOND = 23
 """Low enough that writes don't overlap, and prime so that they drift against server timers."""
+SPARSE_READS_PER_SECOND = 199
 
 
 class Sample(NamedTuple):
@@ -60,6 +61,7 @@ class Row:
     :ivar arrivals: requests per second, for an open loop.
     :ivar weight: keys per request.
     :ivar misses: whether to verify that requests missed kvorum's response cache.
+    :ivar pauses_follower: whether one follower is stopped for the duration of each run.
     :ivar setup: prepares a system for :attr:`connections` clients before the first round.
     :ivar needs_acl: whether to skip etcd, which runs without access control.
     :ivar optional: whether the workload only runs when selected with ``--only``.
@@ -70,11 +72,12 @@ class Row:
     requests: Callable[[Dialect, Names], Requests] = Dialect.put
     scenario: Callable[[System, int], list[float]] | None = None
     names: Names = field(default_factory=lambda: KEYS)
-    figure: Literal["rate", "p50", "last"] = "rate"
+    figure: Literal["rate", "p50", "p99", "last"] = "rate"
     follower: bool = False
     arrivals: float = 0.0
     weight: int = 1
     misses: bool = False
+    pauses_follower: bool = False
     setup: Callable[[System, int], None] | None = None
     needs_acl: bool = False
     optional: bool = False
@@ -82,6 +85,10 @@ class Row:
 
 def _real(dialect: Dialect, names: Names) -> Requests:
     return dialect.real_put(names)
+
+
+def _consistent_get(dialect: Dialect, names: Names) -> Requests:
+    return dialect.get(names, b"?consistent")
 
 
 def _traced_get(dialect: Dialect, names: Names) -> Requests:
@@ -130,9 +137,11 @@ ROWS = {
         "Keys written in 64-key transactions", 16, Dialect.txn, weight=TRANSACTION_OPERATIONS
     ),
     "get64": Row("Cached reads", 64, Dialect.get),
+    "cget64": Row("Cached reads with ?consistent", 64, _consistent_get),
+    "fget64": Row("Cached reads on a follower", 64, Dialect.get, follower=True),
     "tget64": Row("Cached reads with tracing headers", 64, _traced_get),
     "miss64": Row("Uncached reads", 64, Dialect.scan, names=MANY_KEYS, misses=True),
-    "mixed64": Row("90% reads, 10% writes", 64, Dialect.mixed, optional=True),
+    "mixed64": Row("90% reads, 10% writes", 64, Dialect.mixed),
     "fmixed64": Row("90% reads, 10% writes on a follower", 64, Dialect.mixed, follower=True),
     "flist64": Row(
         "Cached 100-key listing on a follower",
@@ -145,6 +154,15 @@ ROWS = {
         "Cached 100-key listing with tracing headers", 64, _traced_list, names=LISTED_KEYS
     ),
     "list": Row("Uncached 10,000-key listing", 1, _list, figure="p50", misses=True),
+    "paused": Row(
+        "Occasional reads with a paused follower (p99)",
+        4,
+        Dialect.get,
+        figure="p99",
+        arrivals=SPARSE_READS_PER_SECOND,
+        pauses_follower=True,
+        optional=True,
+    ),
     "start": Row(
         "All new instances load 100 keys",
         2_000,
@@ -240,9 +258,11 @@ def alternate(
 def _prepare(row: Row, system: System) -> Run:
     if row.setup:
         row.setup(system, row.connections)
-    if row.requests in (Dialect.get, Dialect.mixed, _traced_get):
+    if row.requests in (Dialect.get, Dialect.mixed, _traced_get, _consistent_get):
         # The warm-up round is too short to get every key into the cache.
-        system.send(map(system.dialect.read, row.names), 64, follower=row.follower)
+        query = b"?consistent" if row.requests is _consistent_get else b""
+        reads = (system.dialect.read(name, query) for name in row.names)
+        system.send(reads, 64, follower=row.follower)
     # Share one iterator across runs. A new one would start with keys that are still cached.
     requests = row.requests(system.dialect, row.names)
 
@@ -258,7 +278,12 @@ def _prepare(row: Row, system: System) -> Run:
             return _sample(0, times, (time.process_time() - cpu) / (time.monotonic() - began))
         before = hits()
         figures = system.send(
-            requests, row.connections, seconds, follower=row.follower, rate=row.arrivals
+            requests,
+            row.connections,
+            seconds,
+            follower=row.follower,
+            rate=row.arrivals,
+            pauses_follower=row.pauses_follower,
         )
         if (found := hits() - before) > HITS_MAX * len(figures.ended):
             raise InvalidMeasurement(f"{found} of {len(figures.ended)} requests hit the cache")

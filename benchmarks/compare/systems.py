@@ -2,11 +2,12 @@
 
 import os
 import shutil
+import signal
 import subprocess
 import time
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -31,6 +32,8 @@ CONSUL_SETTINGS = (
 CONSUL_DEFAULT_TIMING = "performance { raft_multiplier = 5 }"
 """Used under heavy load, since 10,000 clients can trigger an election with shorter timeouts."""
 CONSUL_FASTEST_TIMING = "performance { raft_multiplier = 1 }"
+VARIANTS = {"leases": (NODES, {"KVORUM_RAFT_LEASE_DRIFT_PERCENT": "10"}), "single": (1, {})}
+"""The node count and settings of the kvorum clusters that differ from the published setup."""
 _IDLE_CORES = 0.5
 _IDLE_SECONDS = 0.1
 _IDLE_TRIES = 50
@@ -101,6 +104,7 @@ class System:
         *,
         follower: bool = False,
         rate: float = 0.0,
+        pauses_follower: bool = False,
     ) -> LoadResult:
         """Generate load with :func:`benchmarks.compare.load.run`.
 
@@ -108,7 +112,13 @@ class System:
         """
         address = self.address(follower=follower)
         channels = self.dialect.channels
-        figures = load.run((address,), stream, connections, seconds, rate=rate, channels=channels)
+        with ExitStack() as stack:
+            for pid in self.cluster.followers()[0].pids() if pauses_follower else ():
+                os.kill(pid, signal.SIGSTOP)
+                stack.callback(os.kill, pid, signal.SIGCONT)
+            figures = load.run(
+                (address,), stream, connections, seconds, rate=rate, channels=channels
+            )
         if figures.bad:
             raise InvalidMeasurement(
                 f"{figures.bad} requests failed, and {len(figures.ended)} succeeded"
@@ -179,7 +189,7 @@ def _checkout(peer: str) -> Path:
     return Path(peer.removeprefix(CHECKOUT)).expanduser().resolve()
 
 
-def _create(name: str, directory: Path, consul_timing: str) -> System:
+def _create(name: str, directory: Path, consul_timing: str, variant: str | None) -> System:
     if name == "etcd":
         told = subprocess.check_output([_find_etcd(), "--version"], env={}, text=True)
         return System("etcd", told.split()[2], _EtcdCluster(directory), dialects.Etcd())
@@ -189,7 +199,8 @@ def _create(name: str, directory: Path, consul_timing: str) -> System:
             assert isinstance(node, ConsulNode)
             node.argv += ["-hcl", CONSUL_SETTINGS, "-hcl", consul_timing]
         return System("Consul", version(find_consul()).split(" v")[-1], servers, dialects.Consul())
-    cluster = Cluster(directory, NODES, acl.SETTINGS)
+    nodes, settings = VARIANTS[variant] if variant else (NODES, {})
+    cluster = Cluster(directory, nodes, {**acl.SETTINGS, **settings})
     cluster.token = acl.TOKEN
     if name == "kvorum":
         return System(name, machine.commit(), cluster, dialects.Kvorum())
@@ -200,16 +211,20 @@ def _create(name: str, directory: Path, consul_timing: str) -> System:
 
 @contextmanager
 def started(
-    name: str, directory: Path, consul_timing: str = CONSUL_DEFAULT_TIMING
+    name: str,
+    directory: Path,
+    consul_timing: str = CONSUL_DEFAULT_TIMING,
+    variant: str | None = None,
 ) -> Iterator[System]:
     """Run a fresh cluster for the duration of the block.
 
     :param name: ``kvorum``, or another system for which :func:`problem` reports nothing.
     :param directory: where to put data and logs. It must not exist yet.
     :param consul_timing: Consul's Raft timing, in HCL. Other systems use their defaults.
+    :param variant: one of :data:`VARIANTS`, which only affects kvorum.
     """
     directory.mkdir()
-    system = _create(name, directory, consul_timing)
+    system = _create(name, directory, consul_timing, variant)
     try:
         system.cluster.start_all()
         for node in system.cluster.nodes if system.cluster.token else ():

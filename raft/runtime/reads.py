@@ -15,7 +15,7 @@ from raft.core.ready import ReadState
 from raft.errors import ApplyTimeout, NotLeader, RaftError, ReadRejected
 
 DoneCallback = Callable[[int | RaftError], None]
-
+Narrow = Callable[[int], int]
 
 ALLOW_LEASE_FLAG = 1 << 62
 """A request ID bit that allows the leader to rely on its lease instead of a heartbeat round."""
@@ -29,6 +29,7 @@ class Read:
     :ivar deadline: when the read times out, in event loop time.
     :ivar lease: whether the leader may rely on its lease instead of a heartbeat round.
     :ivar always_forward: whether to contact the leader even if forwarding is disabled.
+    :ivar narrow: maps the read index to the last entry that can affect this read.
     :ivar attempts: the number of attempts, including the current one.
     """
 
@@ -36,6 +37,7 @@ class Read:
     deadline: float
     lease: bool = False
     always_forward: bool = False
+    narrow: Narrow | None = None
     attempts: int = 1
 
 
@@ -120,6 +122,8 @@ class Reads:
 
         :param applied: the index of the last applied entry.
         """
+        if index > applied and read.narrow is not None:
+            index = read.narrow(index)
         if index <= applied:
             read.on_done(applied)
         else:

@@ -51,10 +51,6 @@ class FastPathChannel(Channel):
         self._cache_lookup: Any = None
         self._step: Step | None = None
 
-    def defer(self, make_response: Callable[[Any], Any]) -> Callable[[Any], None]:
-        """Implement :meth:`service.worker.application.Caller.defer`."""
-        return partial(self._run_handler, make_response)
-
     # -- in the greenlet --
 
     def _await_request(self) -> bytes:
@@ -99,11 +95,11 @@ class FastPathChannel(Channel):
             self._request = data
             self.state, self.since = HANDLING, monotonic()
             if len(data) <= SHORT_BYTES or self._hold(COPIES * len(data)):
-                self._run_handler(context.application.handle_raw, data, self)
+                self.respond(context.application.handle_raw, data, self)
             else:
-                self._run_handler(lambda: None)  # the greenlet rejects the request
+                self.respond(lambda: None)  # the greenlet rejects the request
 
-    def _run_handler(self, function: Callable[..., Any], *arguments: Any) -> None:
+    def respond(self, function: Callable[..., Any], /, *arguments: Any) -> None:
         """Call a handler and send its response, falling back to the greenlet if it declines."""
         try:
             result = function(*arguments)
@@ -117,13 +113,13 @@ class FastPathChannel(Channel):
         if self._held:
             self._release()
         if isinstance(result, EncodedResponse):
-            self._respond(result)
+            self._send_response(result)
         else:
             self._cache_lookup = result
             # This step returns the request unchanged, for the greenlet to serve.
             self._resume_greenlet(partial(bytes, request))
 
-    def _respond(self, response: EncodedResponse) -> None:
+    def _send_response(self, response: EncodedResponse) -> None:
         context = self._context
         if context.is_last():
             self._send_and_close(response.to_bytes(context.date, 1, keep_alive=False))

@@ -28,7 +28,7 @@ METRICS = {
     "raft_is_leader": (GAUGE, "1 if this node is the leader."),
     "raft_lease_held": (
         GAUGE,
-        "1 if this node holds the leader lease, so reads don't need a quorum round trip.",
+        "1 if this node can serve reads without a quorum, as a sole voter or under a leader lease.",
     ),
     "raft_members": (GAUGE, "Number of members, including learners."),
     "raft_voters": (GAUGE, "Number of voting members."),

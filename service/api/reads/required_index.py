@@ -20,25 +20,28 @@ class RequiredIndex:
         self._backend = backend
         self._state = state
 
-    def known(self, freshness: Freshness, place: int | None) -> int | None:
+    def known(self, freshness: Freshness, slot: int | None) -> int | None:
         """Return the required index without blocking, or None if a read barrier is needed.
 
-        :param place: the key's shared memory slot, when reading a single existing key.
+        :param slot: the key's shared memory slot, when reading a single existing key.
         """
         if freshness.fresh:
-            return None if freshness.consistent else self._backend.lease_index(place)
+            return None if freshness.consistent else self._backend.lease_index(slot)
         try:
             applied, _ = self._state.versions()
-            return max(applied, self._backend.acknowledged_index(place))
+            return max(applied, self._backend.acknowledged_index(slot))
         except StateUnreadable as error:
             raise unreadable(self._backend, error) from error
 
-    def confirmed(self, freshness: Freshness) -> int:
+    def confirmed(self, freshness: Freshness, slot: int | None = None) -> int:
         """Get the required index from the leader, and return it once it's been applied locally.
 
+        :param slot: as for :meth:`known`.
         :raises BackendError: if no leader confirms an index in time.
         """
-        passed = self._backend.barrier(timeout=freshness.seconds, lease=not freshness.consistent)
+        passed = self._backend.barrier(
+            timeout=freshness.seconds, lease=not freshness.consistent, slot=slot
+        )
         return self.after_barrier(*passed)
 
     def after_barrier(self, index: int, generation: int) -> int:

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from contextlib import closing
 from typing import Any
 
 import msgspec
@@ -22,7 +23,7 @@ from service.domain.results import CommandFailed, encode
 from service.ipc import protocol
 from service.ipc.condition import Condition
 from service.ipc.membership import Reply
-from service.ipc.shared_memory import SharedMemoryReader
+from service.ipc.shared_memory import SharedMemoryReader, slot_for_key
 from service.settings import load
 from service.settings.reloadable import reloadable_values
 from service.store.changes import Changes
@@ -61,6 +62,35 @@ async def test_worker_is_told_whether_a_failed_write_was_rejected_or_has_an_unkn
         for _, settle in node.server.proposed:
             settle(error)
         assert node.worker.sent == [protocol.Failed([1, 2], kind, str(error))]
+
+
+async def test_barrier_for_single_keys_only_waits_for_entries_that_can_affect_them() -> None:
+    with Node() as node:
+        node.serve()
+        memory = node.requests.lease
+        node.ask(protocol.Barrier(3, slots=[slot_for_key(b"a"), slot_for_key(b"b")]))
+        narrow = node.server.narrow
+        assert narrow(5) == 5  # a follower records nothing
+        for index, keys in (6, [b"other"]), (7, [b"b"]), (8, [b"other"]):
+            memory.record(index, keys)
+        assert [narrow(index) for index in (6, 8, 9)] == [6, 7, 9]
+        memory.record(9, None)
+        memory.record(10, [b"other"])
+        assert narrow(10) == 9
+
+
+@pytest.mark.parametrize(
+    ("barrier", "settled"),
+    [(protocol.Barrier(1), 12), (protocol.Barrier(1, slots=[9]), 0), (protocol.AwaitApplied(1), 0)],
+)
+async def test_only_a_complete_barrier_settles_acknowledged_writes(
+    barrier: protocol.FromWorker, settled: int
+) -> None:
+    with Node() as node, closing(SharedMemoryReader(node.requests.lease.path)) as memory:
+        node.serve()
+        node.ask(barrier)
+        node.server.reads[0](12)
+        assert (node.worker.last(), memory.settled()) == (protocol.BarrierPassed(1, 12, 4), settled)
 
 
 async def test_read_barrier_returns_the_read_index_and_the_state_file_generation() -> None:

@@ -1,6 +1,7 @@
 """A node only calls a token unknown after it has caught up with the leader."""
 
 import re
+from typing import Any
 from unittest import mock
 from uuid import uuid4
 
@@ -23,10 +24,10 @@ def test_stale_read_accepts_a_token_that_arrives_with_the_barrier(
 ) -> None:
     acl.put("/v1/kv/a", b"v")
 
-    def catch_up(timeout: float, *, lease: bool) -> tuple[int, int]:
+    def catch_up(timeout: float, **options: Any) -> tuple[int, int]:
         monkeypatch.undo()
         acl.put("/v1/acl/token", {"SecretID": SECRET, "Policies": [{"Name": "global-management"}]})
-        passed: tuple[int, int] = acl.worker.client.barrier(timeout, lease=lease)
+        passed: tuple[int, int] = acl.worker.client.barrier(timeout, **options)
         return passed
 
     monkeypatch.setattr(acl.worker.client, "barrier", catch_up)

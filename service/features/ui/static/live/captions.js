@@ -28,8 +28,8 @@ const DESCRIBERS = {
   "pre-vote-request": describePreVote,
   "pre-vote": ({ node, to, granted }) => [
     `${node} ${granted ? "grants" : "rejects"} ${to}'s pre-vote.`,
-    "A node only agrees if it has lost the leader too, the leader's lease has expired, and its own"
-      + " log isn't newer.",
+    "A node only agrees if it has lost the leader too, hasn't just promised to withhold its vote,"
+      + " and its own log isn't newer.",
   ],
   "vote-request": ({ node, term }) => [
     `${node} starts the election for term ${term}.`,
@@ -64,7 +64,7 @@ function describePreVote(request, preCandidacies) {
       return [
         `${node} can't connect to the leader and starts a pre-vote.`,
         "The leader seems to have crashed, so this node skips the election timeout. It only waits"
-          + " for the leader's short read lease to expire before asking whether it could win.",
+          + " a moment, in case the leader is still alive, before asking whether it could win.",
       ];
     case "leader heartbeat timed out":
     case "election timed out":
