@@ -43,3 +43,10 @@ def test_load_rejects_a_key_that_is_also_a_folder(node: Any, client: Client) -> 
     node.store("app/db/port", b"2")
     with pytest.raises(ValueError, match=r"'db' has both a value and keys under it$"):
         client.load("app/")
+
+
+def test_a_prefix_whose_last_key_expired_may_be_empty(node: Any, client: Client) -> None:
+    """Live settings accept that too, since it isn't a typo."""
+    keys = [{"Key": "base/a", "Value": "MQ=="}]
+    node.documents["/v1/settings"] = {"Keys": keys, "Expired": ["banner/"]}
+    assert client.load(["base/", "banner/"]) == {"a": 1}

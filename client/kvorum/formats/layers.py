@@ -45,18 +45,26 @@ class Layers:
         return ", ".join(self.names)
 
     def split(self, keys: Keys) -> list[Keys]:
-        """Return each prefix's keys by relative name, as input for :func:`merge`.
-
-        :raises EmptyLayer: if a required prefix has no keys.
-        """
+        """Return each prefix's keys by relative name, as input for :func:`merge`."""
         layers: dict[str, dict[str, bytes]] = {name: {} for name in self.names}
         for prefix, name, value in self._locate(keys):
             if not is_placeholder(name, value):
                 layers[prefix][name] = value
-        for name, layer in layers.items():
-            if not layer and name not in self._optional:
-                raise EmptyLayer(name)
         return list(layers.values())
+
+    def empty(self, keys: Keys) -> frozenset[str]:
+        """Return the prefixes that have no keys, other than those that ``allow_empty`` names."""
+        return frozenset(
+            prefix
+            for prefix in self.names
+            if prefix not in self._optional
+            and not any(
+                found == prefix and not is_placeholder(name, value)
+                for key in keys
+                if key.startswith(prefix)
+                for found, name, value in self._locate({key: keys[key]})
+            )
+        )
 
     def placeholders(self, keys: Keys) -> list[str]:
         """Return the folder placeholder keys, which :meth:`split` omits."""

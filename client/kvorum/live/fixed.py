@@ -8,8 +8,8 @@ from datetime import timedelta
 from enum import Enum
 from typing import Any, Self
 
+from kvorum.formats.layers import merge
 from kvorum.formats.values import to_keys
-from kvorum.live.models import fields
 from kvorum.live.models.fields import Keys
 
 _active_overrides: list["FixedSettings"] = []
@@ -80,9 +80,7 @@ def fixed_keys() -> Keys | None:
     """
     if _stop_exceptions:
         raise _stop_exceptions[-1]
-    return (
-        fields.merge(override.keys for override in _active_overrides) if _active_overrides else None
-    )
+    return merge(override.keys for override in _active_overrides) if _active_overrides else None
 
 
 def as_keys(values: Mapping[str, object]) -> Keys:

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from kvorum.formats.layers import merge
 from kvorum.formats.values import escape, unescape
 from kvorum.live.errors import Invalid
 from kvorum.live.models import fields
@@ -39,7 +40,7 @@ class EnvNames:
         """Merge layers by the fields that their keys set, and keep the keys' stored spelling."""
         grouped = [self._group(layer) for layer in layers]
         latest = {name: keys for layer in grouped for name, keys in layer.items()}
-        merged = fields.merge(
+        merged = merge(
             {name: next(iter(keys.values())) for name, keys in layer.items()} for layer in grouped
         )
         return {key: value for name in merged for key, value in latest[name].items()}
