@@ -205,7 +205,7 @@ def test_unregistered_processes_are_named_before_and_after_a_rollout(tab: Tab, a
             tab.audit()
 
 
-def test_the_review_warns_that_a_failing_group_gets_no_canary(tab: Tab, api: Api) -> None:
+def test_a_failing_group_stops_a_rollout_but_leaves_the_repair_option(tab: Tab, api: Api) -> None:
     api.put({"groups/size": b"1"})
     tab.preset_token(MANAGEMENT)
     failing = {"Failing": True, "Problem": "no broker"}
@@ -216,6 +216,8 @@ def test_the_review_warns_that_a_failing_group_gets_no_canary(tab: Tab, api: Api
         tab.open("keys/groups/size?do=edit")
         tab.type("Value", "2")
         tab.press("Review change")
-        tab.expect_text("A group with no healthy instance gets the change untested")
-        expect(tab.button("Start rollout")).to_be_enabled()
+        tab.expect_text("each group needs a healthy instance")
         tab.audit()
+        tab.press("Start rollout")
+        tab.expect_text("has no healthy instance")
+        tab.expect_text("This change repairs failing instances")

@@ -1,12 +1,13 @@
 """Tracks which groups of instances have tested a change and which were skipped."""
 
 import math
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace
 
 from service.domain.rollouts import GroupRecord, GroupState
 from service.features.rollouts.evaluation.fleet import Fleet
+from service.features.rollouts.evaluation.instance import TrackedInstance
 
 _SKIPPED = GroupState.EMPTY, GroupState.UNHEALTHY, GroupState.SHORT_LIVED, GroupState.LATE
 
@@ -54,6 +55,12 @@ class Groups:
                 is_retryable = record.state in (GroupState.EMPTY, GroupState.UNHEALTHY)
                 if is_retryable and state is GroupState.PENDING and self._fleet.eligible(members):
                     self.mark(id_, state)
+
+
+def failing_groups(running: Collection[TrackedInstance]) -> set[bytes]:
+    """Return the IDs of the groups in which every running instance is failing."""
+    usable = {instance.group for instance in running if not instance.problem}
+    return {instance.group for instance in running} - usable
 
 
 def percent_of(count: int, percent: int) -> int:

@@ -59,7 +59,11 @@ function hasInstances(diffs) {
 export async function planRelease(diffs) {
   const blocker = findBlocker(diffs);
   if (blocker) return { blocker, isUnused: diffs.length > 0 && !await hasInstances(diffs) };
-  const dryRun = (Steps) => propose(diffs, { Steps, DryRun: true });
+  const dryRun = (Steps) => propose(diffs, { Steps, DryRun: true }).catch((error) => {
+    // A repair can still start, and it's one of the rollout form's options.
+    if (!isProblem(error, "group-failing")) throw error;
+    return propose(diffs, { Steps, DryRun: true, Repair: true }, "preview");
+  });
   const rule = (await readProtections(commonFolder(diffs)).catch(() => []))
     .find(({ Prefix }) => diffs.some(({ path }) => path.startsWith(encodeExactKey(Prefix))));
   let isProtected = Boolean(rule);
