@@ -8,7 +8,9 @@ from typing import Any
 
 from kvorum.snapshots.msgpack import FALSE, NIL, TRUE, integer, mapping, sequence, text
 from kvorum.snapshots.state_bin import (
+    ACL_MODE,
     AUTOPILOT,
+    CLUSTER,
     INDEX,
     KEY,
     LEFT_OUT,
@@ -49,7 +51,13 @@ def _pack(value: Any) -> bytes:
 
 
 def pack_header(
-    last_index: int, omitted_summary: str = "", level: int = 0, saved_at_ms: int = 0
+    last_index: int,
+    omitted_summary: str = "",
+    level: int = 0,
+    saved_at_ms: int = 0,
+    *,
+    cluster_id: str = "",
+    acl_mode: str = "",
 ) -> bytes:
     """Encode a :class:`~kvorum.snapshots.state_bin.Header`.
 
@@ -57,7 +65,8 @@ def pack_header(
     :param level: the feature level, or 0 for Consul's format.
     :param saved_at_ms: the Unix time in milliseconds. Only kvorum's format stores it.
     """
-    extensions = [(LEFT_OUT, text(omitted_summary.encode()))] if omitted_summary else []
+    texts = ((LEFT_OUT, omitted_summary), (CLUSTER, cluster_id), (ACL_MODE, acl_mode))
+    extensions = [(name, text(value.encode())) for name, value in texts if value]
     if level:
         extensions += [(LEVEL, integer(level)), (SAVED_AT, integer(saved_at_ms))]
     return mapping([*extensions, (b"LastIndex", integer(last_index))])

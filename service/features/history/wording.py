@@ -2,6 +2,7 @@
 
 from service.domain.change_facts import Action, ChangeFacts
 from service.domain.rollouts import CauseKind
+from service.domain.stored_texts.changes import restored
 
 _ACTIONS = {
     Action.REVERT: "reverted change {target}",
@@ -54,11 +55,14 @@ _REWORDED_PREFIXES = {
 """Display wording for the frozen messages in :mod:`service.domain.stored_texts.changes`."""
 
 
-def summary(facts: ChangeFacts, detail: str) -> str:
+def summary(facts: ChangeFacts, detail: str, index: int = 0) -> str:
     """Describe a change in one line. Return an empty string for an ordinary write.
 
     :param detail: the text stored with the change (see :class:`service.store.changes.Notice`).
+    :param index: the change's index.
     """
+    if detail == restored(index - 1):  # that's where the restore skipped to, not the snapshot's end
+        detail = restored(0)
     parts = []
     if facts.is_emergency:
         parts.append("emergency" if facts.is_repair else "emergency: skipped the canary phase")

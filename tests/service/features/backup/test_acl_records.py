@@ -167,7 +167,7 @@ def test_archive_header_records_which_acl_data_was_omitted() -> None:
     """It uses an optional field that Consul ignores."""
     for header in (state_bin.Header(7), state_bin.Header(7, "3 ACL tokens")):
         assert (
-            state_bin.read(Unpacker(io.BytesIO(consul_records.pack_header(*header)).read))[0]
+            state_bin.read(Unpacker(io.BytesIO(consul_records.pack_header(*header[:4])).read))[0]
             == header
         )
     assert consul_records.pack_header(7) == msgpack.mapping([(b"LastIndex", msgpack.integer(7))])

@@ -17,6 +17,8 @@ from service.features.backup.parts import PART_BYTES, PART_ROWS
 
 REAL = Path(__file__).with_name("consul-1.8.7.tgz")
 SNAPSHOT = "/v1/snapshot"
+HIGH = 2**55
+"""An index beyond the one that a restore skips to by itself."""
 TEXT = "text/plain; charset=utf-8"
 
 
@@ -323,10 +325,10 @@ def test_autopilot_numbers_of_64_bits_survive_a_restore(worker: Any) -> None:
 @pytest.mark.parametrize(
     "body",
     [
-        archive(index=280),
-        archive(consul_records.pack_key(Row(b"app/a", b"", 0, 0, None, 280, 2))),
-        archive(consul_records.pack_tombstone(b"app/gone", 280)),
-        archive(consul_records.pack_index(b"nodes", 280)),
+        archive(index=HIGH),
+        archive(consul_records.pack_key(Row(b"app/a", b"", 0, 0, None, HIGH, 2))),
+        archive(consul_records.pack_tombstone(b"app/gone", HIGH)),
+        archive(consul_records.pack_index(b"nodes", HIGH)),
     ],
     ids=["header", "key", "tombstone", "table"],
 )
@@ -335,10 +337,10 @@ def test_query_with_an_index_from_before_the_restore_sees_the_next_write(
 ) -> None:
     """New indexes exceed every index anywhere in the snapshot."""
     assert worker.call("PUT", SNAPSHOT, body).status == 200
-    waiting = gevent.spawn(worker.index, "/v1/kv/app/?recurse&index=280&wait=5m")
+    waiting = gevent.spawn(worker.index, f"/v1/kv/app/?recurse&index={HIGH}&wait=5m")
     worker.until(lambda: worker.blocking.waiting)
-    assert worker.call("PUT", "/v1/kv/app/b", b"1").headers["X-Kvorum-Index"] == "282"
-    assert waiting.get(timeout=60) == worker.index(SNAPSHOT) == 282
+    assert worker.call("PUT", "/v1/kv/app/b", b"1").headers["X-Kvorum-Index"] == str(HIGH + 2)
+    assert waiting.get(timeout=60) == worker.index(SNAPSHOT) == HIGH + 2
 
 
 def test_query_with_a_future_index_waits_until_a_write_exceeds_it(worker: Any) -> None:
@@ -368,11 +370,11 @@ def test_restore_ends_the_sessions_of_nodes_that_are_not_members(worker: Any) ->
         session = Session(id_, "", node, 10**9, behavior, "", 0, None, None, 2, 2)
         row = Row(id_[0].encode(), b"held", 0, 1, id_, 3, 3)
         packed += [consul_records.pack_session(session), consul_records.pack_key(row)]
-    assert worker.call("PUT", SNAPSHOT, archive(*packed, index=280)).status == 200
+    assert worker.call("PUT", SNAPSHOT, archive(*packed, index=HIGH)).status == 200
     rows, sessions = state(worker)
     assert [session.id for session in sessions] == ids[:1]
-    assert [(row.session, row.modify_index) for row in rows] == [(ids[0], 3), (None, 281)]
-    assert worker.index("/v1/kv/2?recurse") == worker.index("/v1/session/list") == 281
+    assert [(row.session, row.modify_index) for row in rows] == [(ids[0], 3), (None, HIGH + 1)]
+    assert worker.index("/v1/kv/2?recurse") == worker.index("/v1/session/list") == HIGH + 1
     assert {timer.name for timer in worker.agent.machine.timers()} == {b"1", b"2"}
 
 

@@ -241,7 +241,7 @@ def test_tables_are_restored_into_a_fresh_cluster(cluster: Cluster, other: Clust
     last = cluster.machine.data_index
     own = other.put("own", "1")
     restored = other.restore(cluster.save())
-    assert restored == last + 1
+    assert restored > last
     assert other.changes() == cluster.changes() | {restored: {"lock": ("held", None)}}
     assert [other.at("a", index) for index in indexes] == [b"%d" % number for number in range(20)]
     assert (other.at("lock", last), other.at("lock", restored)) == (b"held", 404)
@@ -490,9 +490,13 @@ def test_restoring_feature_tables_is_refused_at_too_low_a_feature_level(
 @pytest.mark.gate
 @pytest.mark.parametrize("saved_level", [BASELINE])
 def test_restoring_an_older_backup_matches_restoring_it_before_the_upgrade(
-    cluster: Cluster, other: Cluster, make_worker: Callable[..., Any]
+    cluster: Cluster,
+    other: Cluster,
+    make_worker: Callable[..., Any],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Both paths run the same migrations, so they end with the same schema and rows."""
+    monkeypatch.setattr(restore, "unused_index", lambda: 10**12)
     other.put("a", "1")
     other.apply(Revert(other.put("a", "2")))
     other.apply(commands.SetSchema(b"app/", b"{}"))
