@@ -3,6 +3,7 @@
 * :func:`recover_cluster` starts from a surviving node's stores. Use it after permanent quorum loss,
   when an entry can't be applied on any node, or when the term has grown too large.
 * :func:`restore_cluster` writes a snapshot, such as a backup, to empty stores.
+* :func:`amend_state` changes a recovered node's state in a way that no command can.
 
 The node must be stopped, and you're responsible for opening and closing its stores. Give the new
 cluster a new cluster ID so that its transport rejects former members, whose terms, votes, and
@@ -13,7 +14,7 @@ from collections.abc import Callable, Collection
 from contextlib import closing
 from dataclasses import replace
 
-from raft.core.membership import encode_configuration
+from raft.core.membership import decode_configuration, encode_configuration
 from raft.core.model import Boundary, Configuration, Entry, EntryKind, HardState
 from raft.core.positions import encode_positions
 from raft.core.reception import TERM_JUMP_MAX
@@ -116,6 +117,47 @@ def recover_cluster(
         with closing(machine.capture()) as capture:
             _initialize_stores(log_store, snapshot_store, start, capture.write, records)
     return start
+
+
+def amend_state(
+    *,
+    log_store: LogStore,
+    stable_store: StableStore,
+    snapshot_store: SnapshotStore,
+    machine: StateMachine,
+    amend: Callable[[], None],
+    records: Records = (),
+) -> None:
+    """Apply the whole log, call ``amend``, and discard the log, so members must copy the result.
+
+    Only use this after :func:`recover_cluster`, on a sole voter that hasn't started since. After a
+    crash, call it again before you start the node, unless ``records`` were stored.
+
+    :param amend: modifies the state machine and makes it durable. It must be safe to repeat.
+    :param records: application (name, value) pairs to store in the final transaction.
+    :raises StorageError: if the stores are inconsistent or the disk fails.
+    """
+    recovered = recover(
+        log_store=log_store,
+        stable_store=stable_store,
+        snapshot_store=snapshot_store,
+        machine=machine,
+    )
+    boundary, entries = recovered.log.boundary, recovered.log.entries
+    changes = [entry.data for entry in entries if entry.kind is EntryKind.CONFIGURATION]
+    configuration = decode_configuration(changes[-1]) if changes else boundary.configuration
+    # Amend at a new index, so that no existing snapshot can pass for the result.
+    last = Entry(boundary.index + len(entries) + 1, recovered.hard_state.term, EntryKind.NOOP, b"")
+    state, empty_positions = _initial_state(last.term, last.index)
+    log_store.write(WriteBatch(state, (last,)))
+    unapplied = [
+        _as_applied(entry) for entry in (*entries, last) if entry.index > recovered.applied
+    ]
+    machine.apply(unapplied, awaited=False)
+    amend()
+    log_store.reset(
+        Boundary(last.index, last.term, configuration), state, (empty_positions, *records)
+    )
 
 
 def restore_cluster(

@@ -62,6 +62,7 @@ def _lines(plan: RecoveryPlan) -> Iterator[tuple[str, str]]:
                 " received. To check for these, pass the other nodes' directories with --compare."
             ),
         )
+        yield "", "Indexes will jump ahead, so that fencing tokens stay above any that were lost."
     if others := ", ".join(f"{learner.name} ({learner.address})" for learner in plan.new.learners):
         yield (
             "others",

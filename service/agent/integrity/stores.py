@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from raft.storage.sqlite import SqliteLog
+from service.agent.integrity import lost_indexes
 from service.agent.integrity.catch_up import CatchUp
 from service.agent.machine import translate_errors
 from service.agent.membership import identity
@@ -47,6 +48,8 @@ def open_stores(
         with translate_errors("open the state", data_dir, opening=True):
             state = KvMachine(data_dir, registry, generation, initial_level=None)
         on_failure.callback(state.close)
+        with translate_errors("finish the recovery", data_dir, opening=True):
+            lost_indexes.skip(data_dir, log, state)
         catch_up = CatchUp(data_dir, state, log.hard_state().commit)
         on_failure.pop_all()
     return Stores(log, node_identity, state, catch_up)
