@@ -16,15 +16,16 @@ from hypothesis import strategies as st
 
 from kvorum import Client
 from kvorum.formats.values import TEXT, decode_value
+from kvorum.live.backlog import Batch, _to_update
 from kvorum.live.canary import RolloutTracker
 from kvorum.live.disk_cache import DiskCache
 from kvorum.live.prefixes import Prefixes
-from kvorum.live.remote import Remote, _apply_change
+from kvorum.live.remote import Remote
 from kvorum.locks.session import LOCK_FLAGS
 from service.domain.rollouts import NewValue
 from service.features.rollouts.routes.receipts import _new_key
-from tests.support.api_worker import Worker
 from tests.support.command_line import CommandLine
+from tests.support.simulated_fleet import Fleet
 
 EXAMPLES = int(os.environ.get("DOCUMENT_EXAMPLES", "15"))
 ODD = "0 1 404 007 1.10 1e3 false no null ~ [] {} [1] / a/b /a a/ . .. ~2F ~7E2F %2F << 2026-01-31"
@@ -38,9 +39,9 @@ PARSERS = {"json": json.loads, "yaml": yaml.safe_load, "toml": tomllib.loads}
 
 
 @pytest.fixture
-def cli(worker: Worker, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CommandLine:
+def cli(fleet: Fleet, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CommandLine:
     """A CLI runner with an empty store."""
-    return CommandLine(worker, tmp_path, monkeypatch)
+    return CommandLine(fleet.worker, tmp_path, monkeypatch)
 
 
 def exact(data: Any) -> str:
@@ -171,7 +172,8 @@ def test_value_type_is_preserved_in_change_events_rollout_trials_and_the_disk_ca
     assert not cli.apply("v: 5")
     before = Remote(None, Prefixes("app/")).read()
     assert not cli.apply("v: '5'")
-    after = _apply_change(before, next(iter(Client().changes("app/"))))
+    update = _to_update(next(iter(Client().changes("app/"))))
+    after = Batch(Prefixes("app/"), before, [update]).after(1)
     assert after.keys != before.keys
     copy = DiskCache(cli.folder, [], [], ("", ""))
     copy.store(after)
@@ -180,6 +182,23 @@ def test_value_type_is_preserved_in_change_events_rollout_trials_and_the_disk_ca
     receipts.receive({"Trial": {"Rollout": "1", "Keys": [key]}}, "")
     for version in (after, copy.load()[0], receipts.candidate):
         assert decode_value(version.keys["app/v"]) == "5"
+
+
+def test_reapplying_an_env_file_leaves_untyped_keys_alone_unless_forced(cli: CommandLine) -> None:
+    """A new type marker alone would count as a change, and start a rollout."""
+    cli.worker.put("app/v", b"False")
+    before = Client().get("app/v")
+    assert not cli.apply("v=False", form="env")
+    assert Client().get("app/v") == before
+    assert not cli.run("apply", cli.folder / "in.env", "--prefix", "app/", "--yes", "--force")
+    assert Client().load("app/")["v"] is False
+
+
+def test_apply_only_expands_a_stored_reference_if_forced(cli: CommandLine) -> None:
+    cli.worker.put("app/v", b"${a}")
+    assert "use kvorum apply with --force" in cli.apply("a=x\nv=${a}", form="env")
+    assert not cli.run("apply", cli.folder / "in.env", "--prefix", "app/", "--yes", "--force")
+    assert cli.field(Any) == "x"
 
 
 @pytest.mark.gate
@@ -191,3 +210,8 @@ def test_unchanged_keys_do_not_count_toward_the_log_entry_limit(cli: CommandLine
     assert cli.field(Any) == 1
     rewritten = json.dumps(dict.fromkeys(document, "y" * 400_000))
     assert "exceeds the log entry limit" in cli.apply(rewritten, form="json")
+
+
+def test_apply_stops_reading_at_its_own_key_limit(cli: CommandLine) -> None:
+    """The syntax error at the end is never reached."""
+    assert "more than 10,000 keys" in cli.apply("a=1\n" * 10_001 + "?", form="env")
