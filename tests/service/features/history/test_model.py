@@ -172,6 +172,9 @@ class Run:
         allowed = [status for status, holds in ((410, gone), (409, conflict)) if holds] or [200]
         for dry in (True, False):
             reply = self.write("POST", uri, body | {"DryRun": dry})
+            if b"would never expire" in reply.body:  # the model has no TTLs; see test_safety.py
+                assert (reply.status, body.get("Force", False)) == (409, False)
+                allowed = [409]
             assert reply.status in allowed, (body, reply)
             done = reply.status == 200 and not dry
             assert self.model.at(self.nodes.index) == (wanted if done else now)
