@@ -180,7 +180,7 @@ def test_control_characters_in_a_change_never_reach_the_terminal(
         (b"a\nb\nc\n", b"a\nB\nc\n", " a|-b|+B| c"),
         (b"a\nb\n", b"a\nb", " b|-"),
         (b"x" * 500 + b"1", b"x" * 500 + b"2", f"-…{'x' * 30}1|+…{'x' * 30}2"),
-        (b"a\n" * 5_000 + b"b\n", b"a\n" * 5_000 + b"c\n", "@@ line 5001 @@|-b|+c"),
+        (b"a\n" * 5_000 + b"b\n", b"a\n" * 5_000 + b"c\n", "@@ -5000,2 +5000,2 @@| a|-b|+c"),
         (b"", b"a\n" * 20, "+a|… and 8 more lines; "),
         (b"\xff", b"\0\0", "(binary, 1 byte) -> (binary, 2 bytes)"),
     ],

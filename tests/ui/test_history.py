@@ -2,6 +2,7 @@
 
 import re
 import time
+from base64 import b64encode
 from collections.abc import Callable
 
 import pytest
@@ -279,6 +280,42 @@ def test_previews_and_comparisons_mask_secrets(admin: Tab, api: Api) -> None:
     admin.open("applications/mail/prod/?do=compare&with=mail/secrets/")
     admin.expect_text("2 differences")
     assert "hunter" not in admin.page.content()
+
+
+def test_a_list_item_is_masked_by_the_name_that_it_had_at_the_time(admin: Tab, api: Api) -> None:
+    """The two items trade places, so each position has held both a secret and a harmless value."""
+    keys = [f"pod/env/{position}/{field}" for position in "01" for field in ("name", "value")]
+    api.put(dict(zip(keys, [b"DB_PASSWORD", b"hunter1", b"LOG_LEVEL", b"shown1"], strict=True)))
+    api.put({keys[1]: b"hunter2", keys[3]: b"shown2"})
+    edit = api.entry(keys[1])["ModifyIndex"]
+    swapped = zip(keys, [b"LOG_LEVEL", b"shown3", b"DB_PASSWORD", b"hunter3"], strict=True)
+    rollout = api.call(
+        "POST",
+        "rollouts",
+        {
+            "Prefix": "pod/",
+            "Keys": [{"Key": key, "New": b64encode(value).decode()} for key, value in swapped],
+        },
+    )
+    for page, text in {
+        f"changes/{edit}": "shown2",
+        "changes?prefix=pod/": "shown1 → shown2",
+        f"changes/{rollout['Index']}?do=revert": "DB_PASSWORD",
+        f"rollouts/{rollout['ID']}": "DB_PASSWORD",
+        "keys/pod/env/0/": "shown3",
+        "keys/pod/env/1/": "DB_PASSWORD",
+        "keys/pod/env/0/value": "shown3",
+        "keys/pod/env/1/value": "Show value",
+        "keys/pod/env/1/value?do=edit": "Replace value",
+        "search?q=shown": "Found 1 key.",
+        "search?q=unter": "Found 0 keys.",
+        "applications/pod/": "env/1/value",
+    }.items():
+        admin.open(page)
+        admin.expect_text(text)
+        assert "hunter" not in admin.page.content(), page
+    typed = admin.page.locator("input, textarea").evaluate_all("all => all.map(it => it.value)")
+    assert ("shown3" in typed, "hunter3" in typed) == (True, False)
 
 
 def test_changes_that_break_a_list_get_a_warning(admin: Tab, api: Api) -> None:

@@ -149,15 +149,14 @@ def test_saving_changes_only_what_was_edited(tab: Tab, api: Api, key: str) -> No
     assert after == before | changes
 
 
-def test_saving_an_edited_value_clears_the_type_marker_in_the_flags_of_the_key(
-    tab: Tab, api: Api
-) -> None:
-    """The marker only applied to the old value."""
-    api.put({"marked/debug": b"5"}, Flags=TEXT)
-    tab.open("keys/?key=marked/debug&do=edit")
-    save(tab, "false")
-    tab.expect_text("Saved")
-    assert api.entry("marked/debug")["Flags"] == 0
+def test_saving_an_edited_value_keeps_its_type(tab: Tab, api: Api) -> None:
+    """The type marker is only dropped once the text can't be mistaken for another type."""
+    api.put({"marked/version": b"1.10"}, Flags=TEXT)
+    for text, flags in (("1.20", TEXT), ("latest", 0)):
+        tab.open("keys/?key=marked/version&do=edit")
+        save(tab, text)
+        tab.expect_text("Saved")
+        assert api.entry("marked/version")["Flags"] == flags
 
 
 def test_saving_an_edited_value_keeps_the_expiry_time_of_the_key(tab: Tab, api: Api) -> None:

@@ -113,6 +113,7 @@ def _entry(entry: browsing.Key | browsing.Folder) -> Document:
         "flags": str(entry.flags),  # JavaScript would round a 64-bit number
         "modify_index": entry.modify_index,
         "session": entry.session,
+        **({"secret_item": True} if entry.is_secret_item else {}),
     }
 
 

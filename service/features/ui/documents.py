@@ -145,6 +145,9 @@ class KeyOrFolder(TypedDict):
     flags: NotRequired[Annotated[str, note("An unsigned 64-bit number.")]]
     modify_index: NotRequired[int]
     session: NotRequired[str | None]
+    secret_item: NotRequired[
+        Annotated[bool, note("Present for the value of a list item that's named like a secret.")]
+    ]
 
 
 class Keys(TypedDict):

@@ -10,7 +10,7 @@ from contextlib import closing
 from sqlite3 import Connection
 from typing import NamedTuple
 
-from kvorum.formats.secrets import looks_secret
+from kvorum.formats.secrets import is_secret_item, item_name_keys, looks_secret
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ
 from service.domain.keys import truncate_at_separator, upper_bound
@@ -34,7 +34,10 @@ _SELECT_LOCKED = (
 
 
 class Key(NamedTuple):
-    """A key with the first :data:`PREVIEW_BYTES` bytes of its value. ``size`` is in bytes."""
+    """A key with the first :data:`PREVIEW_BYTES` bytes of its value. ``size`` is in bytes.
+
+    :ivar is_secret_item: whether the key is the value of a list item that's named like a secret.
+    """
 
     name: bytes
     flags: int
@@ -42,6 +45,7 @@ class Key(NamedTuple):
     size: int
     modify_index: int
     session: str | None
+    is_secret_item: bool
 
 
 class Folder(NamedTuple):
@@ -116,7 +120,7 @@ def search(
         statement = f"{select_sql} AND instr(CAST(lower(key) AS BLOB), ?) ORDER BY key"
         with closing(connection.execute(statement, (*bounds, part.lower()))) as matches:
             for (key,) in matches:
-                if not page.add(_summary(connection, key)):
+                if not page.add(_summary(connection, authorizer, key)):
                     break
         if page.next is not None:
             break
@@ -148,21 +152,27 @@ def search_with_values(
                     page.next = key
                     return page
                 budget -= _ROW_BYTES + len(key) + len(value)
-                if (match := _match(connection, key, value, part)) and not page.add(match):
+                if (match := _match(connection, authorizer, key, value, part)) and not page.add(
+                    match
+                ):
                     return page
     return page
 
 
-def _match(connection: Connection, key: bytes, value: bytes, part: bytes) -> Key | None:
+def _match(
+    connection: Connection, authorizer: Authorizer, key: bytes, value: bytes, part: bytes
+) -> Key | None:
     if part in key.lower():
-        return _summary(connection, key)
+        return _summary(connection, authorizer, key)
     if (offset := value.lower().find(part)) < 0:
         return None
     if looks_secret(key.decode(errors="replace"), value.decode(errors="replace")):
         return None
+    if _is_secret_item(connection, authorizer, key):
+        return None
     first = max(0, offset - _BYTES_BEFORE_MATCH)
     excerpt = ("…" if first else "") + value[first : first + PREVIEW_BYTES].decode(errors="ignore")
-    return _summary(connection, key)._replace(preview=excerpt.encode())
+    return _summary(connection, authorizer, key)._replace(preview=excerpt.encode())
 
 
 def locks(
@@ -178,7 +188,9 @@ def locks(
         for (key,) in locked:
             if end is not None and key >= end:
                 break
-            if authorizer.allows(READ, "key", key) and not page.add(_summary(connection, key)):
+            if authorizer.allows(READ, "key", key) and not page.add(
+                _summary(connection, authorizer, key)
+            ):
                 break
     return page
 
@@ -197,7 +209,7 @@ def _children(
                 yield Folder(name, count(connection, authorizer, name, FOLDER_COUNT_MAX + 1))
                 next_key = upper_bound(name)
             else:
-                yield _summary(connection, key)
+                yield _summary(connection, authorizer, key)
                 next_key = key + b"\0"
 
 
@@ -223,7 +235,7 @@ def _count(connection: Connection, first: bytes, end: bytes | None, limit: int) 
     return int(connection.execute(statement, (*bounds, limit)).fetchone()[0])
 
 
-def _summary(connection: Connection, key: bytes) -> Key:
+def _summary(connection: Connection, authorizer: Authorizer, key: bytes) -> Key:
     row = connection.execute(_SELECT_SUMMARY, (PREVIEW_BYTES, key)).fetchone()
     flags, preview, size, modify_index, session = row
     return Key(
@@ -233,4 +245,16 @@ def _summary(connection: Connection, key: bytes) -> Key:
         size=size,
         modify_index=modify_index,
         session=session,
+        is_secret_item=_is_secret_item(connection, authorizer, key),
+    )
+
+
+def _is_secret_item(connection: Connection, authorizer: Authorizer, key: bytes) -> bool:
+    # Latin-1 preserves every byte.
+    name_keys = [name.encode("latin-1") for name in item_name_keys(key.decode("latin-1"))]
+    return bool(name_keys) and is_secret_item(
+        value
+        for name in name_keys
+        if authorizer.allows(READ, "key", name)
+        for (value,) in connection.execute("SELECT value FROM kv WHERE key = ?", (name,)).fetchall()
     )

@@ -11,6 +11,7 @@ import { ApiError, get, nullIf } from "../lib/api.js";
 import { fromBase64 } from "../lib/bytes.js";
 import { withQuery } from "../lib/url.js";
 import { isDeclaredSecret } from "../values/declared-secrets.js";
+import { judgeItem } from "../values/secret-items.js";
 
 const REF_DEPTH_MAX = 10;
 
@@ -31,9 +32,12 @@ export async function readValues(path) {
     throw new ApiError(`${problem} Use the Keys page instead.`, { status: 413 });
   }
   const entries = await get(`kv/${path}?recurse&consistency=available`).catch(nullIf(404)) ?? [];
+  const values = new Map(entries.map(({ Key, Value }) => [encodeKey(Key), fromBase64(Value ?? "")]));
   return entries.filter(({ Key, Value }) => Value || !Key.endsWith("/"))
-    .map(({ Key, Value, Flags, ModifyIndex }) =>
-      [encodeKey(Key), { value: fromBase64(Value ?? ""), flags: Flags, version: ModifyIndex }]);
+    .map(({ Key, Flags: flags, ModifyIndex: version }) => {
+      const key = encodeKey(Key);
+      return [key, { value: values.get(key), flags, version, isSecretItem: judgeItem(key, values) }];
+    });
 }
 
 /** Fetch the schema that covers a prefix, or null if there's none that the token can read. */

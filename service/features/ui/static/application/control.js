@@ -1,7 +1,7 @@
 // Type-specific inputs for editing values. Numbers are kept as strings to preserve precision.
 
 import { contentText } from "../history/parts.js";
-import { TYPE_MARKER, flagsAfterEdit } from "../keys/store.js";
+import { TYPE_MARKER } from "../keys/store.js";
 import { toBytes } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
 import { formatSize } from "../lib/format.js";
@@ -15,8 +15,14 @@ const OTHER_SCALAR = /^(true|false|[-+]?(0x[\da-f_]+|0o[0-7_]+|[\d_]*\.?\d+)|\d{
 const CHARACTERS_MAX = 10_000;
 const ROWS_MAX = 8;
 
+/** Return the flags without the value's type (the low two bits). */
+function withoutType(flags) {
+  if (flags < TYPE_MARKER || flags >= TYPE_MARKER + 2 ** 24) return flags;
+  return flags < TYPE_MARKER + 4 ? 0 : flags - (flags % 4);
+}
+
 // The type is in the low two bits. Return 0 if the flags don't contain a type marker.
-const typeOf = (flags = 0) => (flagsAfterEdit(flags) === flags ? 0 : flags % 4);
+const typeOf = (flags = 0) => (withoutType(flags) === flags ? 0 : flags % 4);
 
 function readsAsText(text) {
   try {
@@ -29,8 +35,9 @@ function readsAsText(text) {
 /** Return `{ value, flags }` for edited text, keeping the old type marker if it's still needed. */
 export function withText(old, text) {
   if (text === contentText(old)) return old;
-  const [type, otherFlags] = [typeOf(old?.flags), flagsAfterEdit(old?.flags ?? 0)];
-  const needsMarker = readsAsText(text) ? type === SCALAR && OTHER_SCALAR.test(text) : type === TEXT;
+  const [type, otherFlags] = [typeOf(old?.flags), withoutType(old?.flags ?? 0)];
+  const needsMarker = type === BINARY
+    || (readsAsText(text) ? type === SCALAR && OTHER_SCALAR.test(text) : type === TEXT);
   return { value: toBytes(text), flags: needsMarker ? (otherFlags || TYPE_MARKER) + type : otherFlags };
 }
 

@@ -36,8 +36,8 @@ const canPersist = (edit) =>
   !isSecret(edit)
   && [edit.before, edit.after].every((content) => !content || contentText(content) !== null);
 
-const pack = (content) => content && [contentText(content), content.flags];
-const unpack = (packed) => packed && { value: toBytes(packed[0]), flags: packed[1] };
+const pack = (content) => content && [contentText(content), content.flags, content.isSecretItem];
+const unpack = (packed) => packed && { value: toBytes(packed[0]), flags: packed[1], isSecretItem: packed[2] };
 
 class Draft {
   /** Diffs keyed by path. `before` is the value the user saw, used to detect conflicts. */

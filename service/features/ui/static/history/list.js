@@ -11,7 +11,7 @@ import { errorNotice } from "../parts/notice.js";
 import { rolloutsHref } from "../rollouts/api.js";
 import { prefixLink } from "../rollouts/parts.js";
 import { changes as changedLines, splitLines } from "../values/diff.js";
-import { changeFilter, parseDiff, readChanges } from "./api.js";
+import { NAMED_KEYS_MAX, changeFilter, parseDiff, readChanges } from "./api.js";
 import { autoRefresh } from "./auto-refresh.js";
 import {
   changeAuthor, changeHref, changeLink, changeSummary, changeTime, contentText, isSecret, keyLink,
@@ -20,7 +20,6 @@ import {
 
 const LATEST_ROWS = 5;
 const PAGE_ROWS = 50;
-const NAMED_KEYS_MAX = 3;
 const COMPARED_CHARACTERS_MAX = 2000;
 const SHORT_LINE = /^.{1,40}$/;
 

@@ -11,9 +11,10 @@ import { rolloutHref } from "../rollouts/api.js";
 import { isDeclaredSecret } from "../values/declared-secrets.js";
 import { diffView } from "../values/diff-view.js";
 import { decodeText } from "../values/formats.js";
+import { isItemValue } from "../values/secret-items.js";
 import { concealed, lineMasks, looksSecret, partlyConcealed } from "../values/secrets.js";
 
-const DIFFS_MAX = 20;
+export const DIFFS_MAX = 20;
 const UNVERIFIED = "This name was supplied by the client.";
 
 export const changeHref = (index) => `changes/${index}`;
@@ -100,11 +101,19 @@ export const keyLink = (path) => h("a.key", { href: keyHref(path) }, displayName
 /** Decode a `{ value, flags }` object as text. Return null if it's missing, binary, or purged. */
 export const contentText = (content) => (content?.value ? decodeText(content.value) : null);
 
-/** Return whether a key's value should be masked. */
-export const holdsSecret = (path, text) => isDeclaredSecret(path) || looksSecret(displayName(path), text);
+/** Return whether a key's value should be masked. See secret-items.js for `isSecretItem`. */
+export const holdsSecret = (path, text, isSecretItem = isItemValue(path)) =>
+  isSecretItem || isDeclaredSecret(path) || looksSecret(displayName(path), text);
 
-export const isSecret = ({ path, before, after, secret }) =>
-  secret || [before, after].some((content) => holdsSecret(path, contentText(content)));
+/** An edit's new content has no `isSecretItem` of its own, so it follows the old content. */
+function hasSecretItem({ path, before, after }) {
+  const known = [before, after].map((content) => content?.isSecretItem);
+  return isItemValue(path) && (known.includes(true) || !known.includes(false));
+}
+
+export const isSecret = (diff) =>
+  diff.secret || [diff.before, diff.after]
+    .some((content) => holdsSecret(diff.path, contentText(content), hasSecretItem(diff)));
 
 /** Describe what a text diff can't show, such as binary data or changed flags. */
 function contentNote(content, other) {
@@ -128,7 +137,8 @@ export function keyDiffView(diff, beforeTitle, afterTitle) {
   const view = (masks) =>
     diffView(title(beforeTitle, before, after), oldText, title(afterTitle, after, before), newText, masks);
   if (!(oldText || newText) || !isSecret(diff)) return h("div", view());
-  const masks = secret || isDeclaredSecret(path) ? null : lineMasks(displayName(path), [oldText, newText]);
+  const isWhollySecret = secret || isDeclaredSecret(path) || hasSecretItem(diff);
+  const masks = isWhollySecret ? null : lineMasks(displayName(path), [oldText, newText]);
   return h("div",
     masks ? partlyConcealed(view(masks), view()) : concealed("Show diff", view()));
 }

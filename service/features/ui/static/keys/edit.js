@@ -1,5 +1,6 @@
 // The single-key editor: edit, review the diff, resolve any conflict, and save or roll out.
 
+import { withText } from "../application/control.js";
 import { holdsSecret } from "../history/parts.js";
 import { toBytes } from "../lib/bytes.js";
 import { fill, focus, h } from "../lib/dom.js";
@@ -18,7 +19,7 @@ import { TextField, mask } from "../values/text-field.js";
 import { countdown, pathHeader, reasonInput } from "./parts.js";
 import { displayName, encodeKey, folderHref, keyHref } from "./paths.js";
 import { SchemaValidator } from "./schema.js";
-import { absentEntry, flagsAfterEdit, readKey, writeKey } from "./store.js";
+import { TYPE_MARKER, absentEntry, readKey, writeKey } from "./store.js";
 
 const THEIR_VERSION_LABEL = "Their version (current)";
 
@@ -33,7 +34,7 @@ export function editPage(entry, context) {
     fill(editor, edit.render(keyHref(entry.path)));
     edit.field.area.focus();
   }
-  const isSecret = holdsSecret(entry.path, displayText(entry));
+  const isSecret = holdsSecret(entry.path, displayText(entry), entry.isSecretItem);
   if (isSecret && entry.value.length > 0) {
     fill(editor, h("div.narrow",
       h("p", "The value is hidden because it may contain a secret."),
@@ -165,7 +166,7 @@ class KeyEditor {
     const { lineEndingsHint } = this.field;
     const before = version ? "Before your change" : "The key does not exist yet";
     const { text } = this.field;
-    const after = { value: toBytes(text), flags: flagsAfterEdit(flags) };
+    const after = withText(this.#base, text);
     const change = {
       diffs: [{ path, before: version ? this.#base : null, after }],
       label: `${version ? "Save" : "Create"} ${displayName(path)}`,
@@ -181,9 +182,8 @@ class KeyEditor {
       this.#concealIfSecret("Show diff",
         diffView(before, displayText(this.#base), "After saving", text)),
       Boolean(lineEndingsHint) && h("p.hint", lineEndingsHint),
-      Boolean(flags) && h("p.hint", flagsAfterEdit(flags) === flags
-        ? `The key keeps its flags (${flags}).`
-        : "Saving clears the type recorded when this value was imported. Its type will be inferred instead."),
+      Boolean(flags) && (flags < TYPE_MARKER || flags >= TYPE_MARKER + 2 ** 24)
+        && h("p.hint", `The key keeps its flags (${flags}).`),
       deadline && h("p.hint", "The key keeps its TTL and expires ", countdown(deadline), "."),
     ], button("Keep editing", () => this.#showEditor())));
   }
@@ -206,7 +206,7 @@ class KeyEditor {
     const finish = (detail) =>
       this.#step.isConnected && navigate(keyHref(path), notice("good", "Saved", detail));
     try {
-      const flags = flagsAfterEdit(this.#base.flags);
+      const { flags } = withText(this.#base, text);
       if (await writeKey({ ...this.#base, flags }, toBytes(text), reason)) return finish(reason);
     } catch (error) {
       this.#mayBeSaved ||= error.uncertain;
@@ -264,7 +264,7 @@ class KeyEditor {
         diffView("Before", displayText(this.#base), "Your change", mine),
       ]);
     // Don't reveal an existing secret to someone who was trying to create a new key.
-    const isMasked = this.#isHidden()
+    const isMasked = this.#isHidden() || theirs.isSecretItem
       || (!this.#base.version && holdsSecret(theirs.path, displayText(theirs)));
     this.#show(
       notice("warning", title, `${advice} You can review the result before saving.`),

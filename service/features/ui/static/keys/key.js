@@ -94,7 +94,7 @@ export function valueView(entry) {
     fill(view, indent.checked ? codeView(indentJson(text), format) : asStored());
   const canIndent = format === "json" && indentJson(text) !== text.trimEnd();
   return h("div",
-    holdsSecret(entry.path, text) ? concealed("Show value", view) : view,
+    holdsSecret(entry.path, text, entry.isSecretItem) ? concealed("Show value", view) : view,
     actions(
       format && copyButton("Copy value", text),
       button("Download", () => download(entry), "plain"),

@@ -32,8 +32,9 @@ function preview(row) {
   const code = h("code", oneLine(row.preview));
   // A truncated URL may have lost the "@" that distinguishes a password from a port.
   const isTruncated = new TextEncoder().encode(row.preview).length < row.size;
-  const mayEndInPassword = isTruncated && holdsSecret(row.path, `${row.preview}@`);
-  return mayEndInPassword || holdsSecret(row.path, row.preview) ? concealed("Show", code) : code;
+  const isSecret = (text) => holdsSecret(row.path, text, Boolean(row.secret_item));
+  const mayEndInPassword = isTruncated && isSecret(`${row.preview}@`);
+  return mayEndInPassword || isSecret(row.preview) ? concealed("Show", code) : code;
 }
 
 const folderIcon = () =>

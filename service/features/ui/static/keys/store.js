@@ -1,11 +1,12 @@
 // API helpers for reading and writing keys.
 //
-// An entry is `{ path, value, flags, session, version, created, stale, deadline }`. `version` is
-// the key's ModifyIndex, or 0 if the key doesn't exist. Keys that can't appear in a URL, such as
-// "a//b", go through /v1/txn.
+// An entry is `{ path, value, flags, session, version, created, stale, deadline, isSecretItem }`.
+// `version` is the key's ModifyIndex, or 0 if the key doesn't exist. Keys that can't appear in a
+// URL, such as "a//b", go through /v1/txn.
 
 import { ApiError, get, nullIf, request, send } from "../lib/api.js";
 import { fromBase64, toBase64, toBytes, toLatin1 } from "../lib/bytes.js";
+import { lookUpItem } from "../values/secret-items.js";
 import { decodeKey, isUrlSafe } from "./paths.js";
 
 const ALLOW_STALE = "?consistency=available";
@@ -46,6 +47,7 @@ export async function readKey(path) {
     created: entry.CreateIndex,
     stale: response.headers.get("X-Kvorum-Consistency") === "stale",
     deadline: parseExpiry(response.headers),
+    isSecretItem: await lookUpItem(path),
   };
 }
 
@@ -58,12 +60,6 @@ function parseExpiry(headers) {
 
 /** High flag bits indicating that the flags hold a type marker. See docs/reference/values.md. */
 export const TYPE_MARKER = 0x6b766d * 2 ** 24;
-
-/** Return the flags without the value's type (the low two bits), which an edit invalidates. */
-export function flagsAfterEdit(flags) {
-  if (flags < TYPE_MARKER || flags >= TYPE_MARKER + 2 ** 24) return flags;
-  return flags < TYPE_MARKER + 4 ? 0 : flags - (flags % 4);
-}
 
 /**
  * Write a value with compare-and-swap, preserving the key's flags, lock, and TTL.

@@ -1,7 +1,7 @@
 // Routing for /ui/rollouts, and the rollout list.
 
 import { isAnonymous, signInPage } from "../access/sign-in.js";
-import { changeFilter } from "../history/api.js";
+import { changeFilter, lookUpItems } from "../history/api.js";
 import { autoRefresh } from "../history/auto-refresh.js";
 import { changeTime, shortenAccessors, untrusted } from "../history/parts.js";
 import { displayName, pathInQuery } from "../keys/paths.js";
@@ -27,6 +27,7 @@ export function rolloutsPage(route) {
 
 async function detailPage(id, route) {
   const rollout = /^\d{1,15}$/.test(id) && await readRollout(id, true).catch(nullIf(404));
+  if (rollout?.Keys) await lookUpItems(rollout.Keys, rollout.Started, null);
   if (rollout) return rolloutPage(rollout, route);
   if (isAnonymous(route.context)) return signInPage();
   return pageHeader("Rollout not found",
