@@ -208,7 +208,7 @@ def test_export_and_import_copies_every_key(company: Deployment) -> None:
 def test_a_company_moves_in_and_back_and_loses_nothing(company: Deployment, way: str) -> None:
     """No read fails, no acknowledged write is lost, and the lock never has two holders.
 
-    Watchers handle the index going backward, and Consul's other records are preserved.
+    Watchers handle the index jumping in both directions, and Consul's other records are preserved.
     """
     guide, consul, kvorum, proxy, clients = company
     before = other_records(consul)
@@ -218,13 +218,11 @@ def test_a_company_moves_in_and_back_and_loses_nothing(company: Deployment, way:
         warnings = guide.follow("Copy the tokens").partition("Replace all cluster data")[0]
         assert all(word in warnings for word in (LOCK, "'app0'", "21 more", "intentions")), warnings
         assert "KVORUM_DATACENTER" not in warnings
-        for number in range(1000):  # Consul's index gets ahead of kvorum's
-            consul.call("PUT", "kv/shop/counter", data=str(number))
         publish(company, "before")
 
         guide.follow(way)
         move(company, consul, kvorum, "in")
-        assert index_of_pool(kvorum) < index_of_pool(consul)
+        assert index_of_pool(kvorum) > index_of_pool(consul)
         blog_store = kvorum if way == "All at once" else consul
         assert blog_store.send("GET", "kv/blog/pool?raw").text == "in"
         guide.follow("Keep tokens in sync")
