@@ -13,6 +13,8 @@ from kvorum.formats.values import DEPTH_MAX
 MIB = 1024 * 1024
 VALUE_BYTES_MAX = 60 * MIB
 """The largest value that any node can be configured to accept."""
+DEFINITION_BYTES_MAX = 4 * MIB
+"""The limit for a file with a schema, ACL rules, or an auth method's configuration."""
 STREAM_BYTES_MAX = 256 * MIB
 """The limit for a pipe, whose size can't be known without reading it into memory."""
 GROWTH_MAX = 10

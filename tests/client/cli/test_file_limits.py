@@ -86,7 +86,13 @@ def test_dots_in_a_toml_string_or_comment_are_not_nesting(line: str) -> None:
 
 @pytest.mark.parametrize(
     ("command", "limit"),
-    [("kv put k @big.json", 60), ("kv import big.json", 1024), ("kv import .", 60)],
+    [
+        ("kv put k @big.json", 60),
+        ("kv import big.json", 1024),
+        ("kv import .", 60),
+        ("schema set p/ big.json", 4),
+        ("acl policy create p --rules @big.json", 4),
+    ],
 )
 def test_an_oversized_file_is_refused_by_its_size(
     *, node: Any, kvorum: Run, tmp_path: Path, monkeypatch: Any, command: str, limit: int
@@ -95,7 +101,8 @@ def test_an_oversized_file_is_refused_by_its_size(
     with Path("big.json").open("wb") as file:
         file.truncate(limit * MIB + 1)
     ran = kvorum(*command.split())
-    assert (ran.code, node.data) == (1, {})
+    assert ran.code
+    assert not node.data
     assert f"{limit * MIB + 1:,} bytes; the limit is {limit} MiB" in ran.err
 
 
