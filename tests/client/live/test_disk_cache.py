@@ -102,7 +102,7 @@ def test_unwritable_directory_warns_once(tmp_path: Path, caplog: pytest.LogCaptu
     (tmp_path / "file").touch()
     copy = copy_in(tmp_path / "file" / "below")
     copy.store(snapshot(1))
-    copy.store(snapshot(2))
+    copy_in(tmp_path / "file" / "below").store(snapshot(2))
     assert copy.load() == []
     assert ["KVORUM_COPY_DIR" in message for message in caplog.messages] == [True]
 
