@@ -90,6 +90,10 @@ class StateFileCorrupt(StateUnreadable):
     """The state file is corrupt, missing, or unverifiable, and none of it can be trusted."""
 
 
+class StateWalCorrupt(StateFileCorrupt):
+    """A write that awaits a checkpoint is corrupt. Recovering the write-ahead log discards it."""
+
+
 class StateFileDetached(StateUnreadable):
     """The open state was deleted or replaced, so only existing connections can still read it."""
 

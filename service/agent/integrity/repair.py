@@ -27,7 +27,7 @@ from raft.storage.inspection import inspect_log
 from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
 from service.agent.integrity.quarantine import Kind, quarantine_data
-from service.agent.machine import StateCorrupt
+from service.agent.machine import RestartNeeded, StateCorrupt
 from service.agent.membership import rejoin
 from service.agent.membership.identity import (
     CLUSTER_RECORD,
@@ -123,6 +123,8 @@ class Repair:
                 destination,
             )
             return
+        if isinstance(corruption, RestartNeeded):  # unlike rejoining, that needs no other node
+            raise RepairUnsafe(corruption.operation, corruption.cause, corruption.hint)
         salvaged = await asyncio.to_thread(_salvage_records, self._data_dir)
         rejoin_info = await self._wait_until_safe(corruption, salvaged, report)
         if self._settings.discover:  # otherwise the empty node could form a second cluster

@@ -14,9 +14,10 @@ from raft.storage.sqlite import SqliteLog
 from service.agent.integrity import quarantine, repair
 from service.agent.integrity.repair import REPAIRS_MAX, Repair, RepairUnsafe
 from service.agent.integrity.stores import open_stores
-from service.agent.machine import StateCorrupt
+from service.agent.machine import StateCorrupt, translate_errors
 from service.agent.membership import identity, rejoin
 from service.agent.membership.identity import Cluster, FormedMember
+from service.errors import StateWalCorrupt
 from service.features.state import REGISTRY
 from service.settings import load
 
@@ -100,6 +101,17 @@ def test_repair_of_a_damaged_log_moves_the_nodes_data_to_a_subdirectory(director
     assert stores.state.generation == 8
     stores.log.close()
     stores.state.close()
+
+
+def test_a_corrupt_wal_with_a_compacted_log_only_needs_a_restart(tmp_path: Path) -> None:
+    """The node keeps its files, and doesn't wait for peers or suggest a backup."""
+    make(tmp_path, boundary=7)
+    before, peers = names(tmp_path), Peers()
+    with pytest.raises(StateCorrupt) as damage, translate_errors("checkpoint", tmp_path):
+        raise StateWalCorrupt("bad frames")
+    with pytest.raises(repair.RepairUnsafe, match=r"bad frames \(restart the node"):
+        heal(tmp_path, damage.value, peers)
+    assert (names(tmp_path), peers.asked) == (before, [])
 
 
 def test_a_repaired_node_remembers_its_cluster(directory: Path) -> None:
