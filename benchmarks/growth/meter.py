@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.cluster import Node, total_cpu_seconds
+from tests.support.cluster import Node
 
 SAMPLE_SECONDS = 0.02
 _RESET_PEAK = "5"
@@ -36,7 +36,7 @@ def measuring(node: Node, clients: Callable[[], list[int]]) -> Iterator[Cost]:
 
     def client_seconds() -> float:
         times = os.times()
-        return total_cpu_seconds(clients()) + times.children_user + times.children_system
+        return _cpu_seconds(clients()) + times.children_user + times.children_system
 
     def sample() -> None:
         # A child's ru_maxrss would include the memory that it inherited from this process.
@@ -46,7 +46,7 @@ def measuring(node: Node, clients: Callable[[], list[int]]) -> Iterator[Cost]:
     for pid in (*node.pids(), *clients()):
         with suppress(OSError):
             Path(f"/proc/{pid}/clear_refs").write_text(_RESET_PEAK)
-    node_before, client_before = total_cpu_seconds(node.pids()), client_seconds()
+    node_before, client_before = _cpu_seconds(node.pids()), client_seconds()
     sampler = threading.Thread(target=sample)
     sampler.start()
     try:
@@ -54,10 +54,20 @@ def measuring(node: Node, clients: Callable[[], list[int]]) -> Iterator[Cost]:
     finally:
         ended.set()
         sampler.join()
-    cost.node_seconds = max(0, total_cpu_seconds(node.pids()) - node_before)
+    cost.node_seconds = max(0, _cpu_seconds(node.pids()) - node_before)
     cost.client_seconds = max(0, client_seconds() - client_before)
     cost.node_mib = _peak_mib(node.pids())
     cost.client_mib = max(cost.client_mib, _peak_mib(clients()))
+
+
+def _cpu_seconds(pids: Iterable[int]) -> float:
+    """Include the children that have ended, such as the processes that check schemas."""
+    ticks = 0
+    for pid in pids:
+        with suppress(OSError):  # the process has ended
+            fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+            ticks += sum(map(int, fields[11:15]))  # utime, stime, cutime, and cstime
+    return ticks / os.sysconf("SC_CLK_TCK")
 
 
 def _peak_mib(pids: Iterable[int]) -> float:

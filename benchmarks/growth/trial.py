@@ -52,8 +52,11 @@ class Trial(ExitStack):
         def running() -> list[int]:
             return [client.pid for client in self._clients if client.returncode is None]
 
+        # A node can acknowledge a write before it applies it, but a read has to wait for that.
+        self.index()
         with measuring(self._node, running) as self.cost:
             yield
+            self.index()
 
     def http(self, method: str, path: str, body: Any = None) -> requests.Response:
         """Send bytes or JSON, and require success."""
