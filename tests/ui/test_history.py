@@ -223,13 +223,13 @@ def test_clients_page_updates_when_instances_report_their_status(
     expect(tab.button("Show less")).to_be_focused()
     tab.audit()
 
-    tab.page.route(re.compile("/v1/clients"), lambda route: route.fulfill(status=404))
+    tab.page.route(re.compile("/v1/clients"), lambda route: route.fulfill(status=403))
     expect(tab.page.locator(".instances")).to_be_empty()
     tab.expect_text("EUR", ".value")
 
 
-def test_pages_omit_history_if_the_server_has_none(admin: Tab) -> None:
-    admin.page.route("**/v1/heads*", lambda route: route.fulfill(status=404))
+def test_pages_omit_history_if_it_cannot_be_loaded(admin: Tab) -> None:
+    admin.page.route("**/v1/heads*", lambda route: route.fulfill(status=500))
     admin.open("keys/shop/prod/")
     admin.requested.clear()
     admin.expect_text("Size", "thead")
