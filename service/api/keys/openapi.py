@@ -40,7 +40,7 @@ class Entry(TypedDict):
 
 
 class PreconditionError(Error):
-    """The error for a write whose If-Match or If-None-Match condition failed."""
+    """The error for a request whose If-Match or If-None-Match condition failed."""
 
     modify_index: Annotated[int, note("The key's current ModifyIndex, or 0 if it doesn't exist.")]
 
@@ -55,7 +55,7 @@ _WRITE_PARAMETERS = (
     header("If-None-Match", "Require the key to have none of these ETags, or not to exist (`*`)."),
     *common.WRITE_PARAMETERS,
     *common.COMMON_PARAMETERS,
-    common.NAMESPACE,
+    *common.SCOPE_PARAMETERS,
 )
 _KEY_HEADERS = {
     "ETag": "The key's ModifyIndex in quotes.",
@@ -97,7 +97,8 @@ GET_KEY = Operation(
         *common.BLOCKING_PARAMETERS,
         *common.CONSISTENCY_PARAMETERS,
         *common.COMMON_PARAMETERS,
-        common.NAMESPACE,
+        *common.SCOPE_PARAMETERS,
+        header("If-Match", "Respond with 412 unless the key has one of these ETags."),
         header("If-None-Match", "Respond with 304 if the key has one of these ETags."),
         header("Cache-Control", "With `cached`, `max-age=N` limits a hit's age to N seconds."),
     ],
@@ -109,6 +110,7 @@ GET_KEY = Operation(
         ),
         304: Response("The key matches If-None-Match.", headers=_READ_HEADERS | _KEY_HEADERS),
         404: Response("No matching key exists.", headers=_READ_HEADERS),
+        412: _WRITE_RESPONSES[412],
     },
 )
 

@@ -8,7 +8,13 @@ COMMON_PARAMETERS = (
     query("dc", "Fail unless the cluster's datacenter has this name."),
     query("token", "An ACL token. Prefer the X-Consul-Token header, since URLs often get logged."),
 )
-NAMESPACE = query("ns", "Must be empty or `default`, because there are no other namespaces.")
+SCOPE_PARAMETERS = (
+    query("datacenter", "A synonym for `dc`."),
+    query("ns", "Must be empty or `default`, because there are no other namespaces."),
+    query("partition", "Must be empty or `default`, because there are no other partitions."),
+    query("peer", "Must be empty, because there's no cluster peering."),
+    query("sameness-group", "Must be empty, because there are no sameness groups."),
+)
 CONSISTENCY_PARAMETERS = (
     flag("stale", "Read the node's local data without checking with the leader."),
     flag("consistent", "Have the leader confirm its leadership with a quorum before reading."),

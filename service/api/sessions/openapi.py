@@ -65,7 +65,7 @@ class Session(TypedDict):
 
 
 _ID = path("session_id", "The session's ID.")
-_PARAMETERS = (*common.COMMON_PARAMETERS, common.NAMESPACE)
+_PARAMETERS = (*common.COMMON_PARAMETERS, *common.SCOPE_PARAMETERS)
 _READ_PARAMETERS = (*common.BLOCKING_PARAMETERS, *common.CONSISTENCY_PARAMETERS, *_PARAMETERS)
 _SESSIONS = Response(
     "The matching sessions, if any.", {JSON: list[Session]}, common.BLOCKING_READ_HEADERS
