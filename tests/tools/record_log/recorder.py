@@ -60,7 +60,7 @@ class Recorder:
 
     def save(self) -> list[Command]:
         """Save the state with all its tables, and return the commands that restore it."""
-        written, _ = self.reader.tables(partial(write_state, io.BytesIO(), True, True))
+        written, _ = self.reader.tables(partial(write_state, io.BytesIO(), "", True, True))
         indexes = written.indexes
         pieces = written.writer.finish(indexes.index, indexes.term, self.now_ms, written.version)
         parts = RestoreParts(io.BytesIO(), f"saved-{self.index}", 2**20, keep_secrets=True)
