@@ -11,6 +11,7 @@
     │   ├── DataTooOld            the data predates the baseline feature level
     │   ├── StateFileDetached         the open state file was deleted or replaced
     │   └── StateFileCorrupt          the state file is corrupt
+    │       └── StateWalCorrupt           a write that awaits a checkpoint is corrupt
     ├── ForeignDirectory          the data directory belongs to another node
     ├── FormationFailed           members are incompatible, or a node name is in use
     └── BackendError              the agent couldn't complete a request

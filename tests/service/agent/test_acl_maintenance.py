@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from raft.errors import NotLeader
+from raft.storage.memory import MemoryLog
 from service.agent.tasks import acl_maintenance
 from service.agent.tasks.acl_maintenance import AclMaintenance
 from service.agent.tasks.acl_switch import AclSwitch
@@ -72,7 +73,7 @@ class Node:
             self,
             self._directory,
             self._settings,
-            AclSwitch(self._settings, lambda _: None),
+            AclSwitch(self._settings, lambda _: None, MemoryLog()),
             self.told.append,
             clock_agrees=lambda: self.clock_agrees,
         )  # type: ignore[arg-type]  # test double

@@ -139,9 +139,9 @@ def test_watch_sees_changes_if_its_token_arrives_during_the_first_read(
     required = acl.worker.blocking._reads.required
     confirmed = required.confirmed
 
-    def catch_up(freshness: Any) -> Any:
+    def catch_up(*arguments: Any) -> Any:
         acl.worker.agent.apply(stamp(encode(change), 1_000))
-        return confirmed(freshness)
+        return confirmed(*arguments)
 
     with monkeypatch.context() as patch:
         patch.setattr(required, "confirmed", catch_up)
