@@ -18,6 +18,10 @@ DOCUMENTS = [
     "url: postgres://app:hunter2@db/shop\nmysql: app:hunter2@tcp(db)/shop\nb: shown2",
     "a: postgres://u@srv:hunter2@h/d\nb: ssh://git@host:22/shown2",
     "a: postgres://u:hunter2/x@h/d\nb: https://host/@shown2",
+    "a=jdbc:oracle:thin:scott/hunter2@db:1521/orcl\nb=jdbc:oracle:thin:@//db:1521/shown2",
+    'a=jdbc:oracle:oci:scott/"hunter2@/"@alias\nb=actions/shown2@v4',
+    "a: scott/hunter2@//db:1521/orcl\nb: library/shown2@sha256:12ab",
+    "a: scott/hunter2@(DESCRIPTION=x)\nc: app:hunter2@unix(/s)/d\nb: mailto:shown2@example.com",
     "AUTHTOKEN: hunter2\ntokenizer: shown2",
     "urls:\n- postgres://app:hunter2@db/shop\n- shown2",
     "password: 'it\\''s\nhunter2'\nb: shown2",
@@ -50,6 +54,7 @@ DOCUMENTS = [
 WHOLLY_HIDDEN = [
     ("db/password", "a: hunter2\nb: hunter2\n"),
     ("headers/Authorization", "hunter2"),
+    ("oracle.url", "jdbc:oracle:thin:scott/hunter2@db.production:1521/orcl"),
     ("AUTHTOKEN", "hunter2"),
     ("stripe/key", "hunter2"),
     ("Jwt/Key", "hunter2"),
