@@ -1,12 +1,25 @@
 """Layered prefixes, as read by live settings, ``Client.load()``, and ``kvorum kv export``."""
 
+import re
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import islice
 
 from kvorum.errors import KvorumError
-from kvorum.formats.values import Keys, find_lists, is_placeholder, unescape, with_ancestors
+from kvorum.formats.values import (
+    DEPTH_MAX,
+    POSITION,
+    Keys,
+    find_lists,
+    is_placeholder,
+    unescape,
+    with_ancestors,
+)
 from kvorum.paths import as_folder
 
 PREFIXES_MAX = 16
+_INDEX = re.compile(rf"\[({POSITION.pattern})\]")
+"""A list index in a ``.properties`` name, such as ``servers[0].host``."""
 
 
 class EmptyLayer(KvorumError, ValueError):
@@ -15,6 +28,19 @@ class EmptyLayer(KvorumError, ValueError):
     def __init__(self, prefix: str) -> None:
         super().__init__(f"{prefix!r} has no keys; if that's expected, add it to allow_empty")
         self.prefix = prefix
+
+
+class PartialList(KvorumError, ValueError):
+    """A prefix has part of an earlier prefix's list, and the two don't merge into a list."""
+
+    def __init__(self, key: str, prefix: str) -> None:
+        self.key = key
+        self.rule = (
+            f"is missing, because {prefix!r} has only part of a list that an earlier prefix"
+            " defines; put the whole list there, or delete its items. If the numbers are IDs, apply"
+            " them to each prefix as a YAML map"
+        )
+        super().__init__(f"{key!r} {self.rule}")
 
 
 class Layers:
@@ -52,6 +78,40 @@ class Layers:
                 layers[prefix][name] = value
         return list(layers.values())
 
+    def check_lists(self, layers: Sequence[Keys], *, allow_gaps: bool) -> None:
+        """Raise :class:`PartialList` if merging :meth:`split`'s layers would break a list.
+
+        :param allow_gaps: accept a gap if no item is lost, for a reader that may expect numeric
+            IDs. A settings model knows whether it does.
+        """
+        if len(layers) == 1:
+            return
+        lists: dict[tuple[str, str], set[int]] = {}
+        culprits: dict[tuple[str, str], str] = {}
+        for prefix, layer in zip(self.names, layers, strict=True):
+            found = _numbered_folders(layer) | _numbered_properties(layer)
+            replaced = {path for (path, _), items in found.items() if _is_whole(items)}
+            replaced.update(layer)
+            lists = {
+                name: items
+                for name, items in lists.items()
+                if replaced.isdisjoint(
+                    [*with_ancestors([name[0]]), *(path for path, _ in _indexes(name[0]))]
+                )
+            }
+            culprits = {name: culprits[name] for name in culprits if name in lists}
+            for name, items in found.items():
+                old = lists.get(name, set())
+                lists[name] = new = items if 0 in items else old | items
+                if _is_whole(new):
+                    culprits.pop(name, None)
+                elif _is_whole(old) and not (allow_gaps and old <= new):
+                    culprits[name] = prefix
+        if culprits:
+            path, spelling = name = min(culprits)
+            missing = min(set(range(len(lists[name]))) - lists[name])
+            raise PartialList(path + spelling.format(missing), culprits[name])
+
     def empty(self, keys: Keys) -> frozenset[str]:
         """Return the prefixes that have no keys, other than those that ``allow_empty`` names."""
         return frozenset(
@@ -84,19 +144,68 @@ def _normalize_prefixes(prefixes: str | Collection[str]) -> list[str]:
     return list(dict.fromkeys(folders[::-1]))[::-1]
 
 
+def _indexes(key: str) -> Iterator[tuple[str, int]]:
+    """Yield the list's name and the position for each ``[0]``-style index in a key."""
+    for index in islice(_INDEX.finditer(key), DEPTH_MAX) if "[" in key else ():
+        yield key[: index.start()], int(index[1])
+
+
+def _numbered_properties(keys: Keys) -> dict[tuple[str, str], set[int]]:
+    """Return the positions of keys such as ``x[0]``, by path and index format."""
+    found = defaultdict(set)
+    for key in keys:
+        for path, position in _indexes(key):
+            found[path, "[{}]"].add(position)
+    return found
+
+
+def _numbered_folders(keys: Keys) -> dict[tuple[str, str], set[int]]:
+    """Return the positions of keys such as ``x/0``, by path and index format, omitting maps."""
+    found = defaultdict(set)
+    for path, _, name in (key.rpartition("/") for key in with_ancestors(keys)):
+        if path and POSITION.fullmatch(name):
+            found[path, "/{}"].add(int(name))
+    lists = find_lists(keys) if found else set()
+    return {name: items for name, items in found.items() if 0 not in items or name[0] in lists}
+
+
+def _is_whole(positions: set[int]) -> bool:
+    return max(positions, default=0) == len(positions) - 1
+
+
+def _property_lists(keys: Keys) -> set[str]:
+    """Return the names of whole lists. Spring also uses brackets for maps, as in ``pages[404]``."""
+    return {path for (path, _), items in _numbered_properties(keys).items() if _is_whole(items)}
+
+
+def _without_replaced_properties(earlier: Keys, layer: Keys) -> Keys:
+    """Drop the ``.properties`` lists that a layer redefines, as items or as a single value."""
+    lists = _property_lists(layer)
+    replaced = _property_lists(earlier) & (lists | layer.keys())
+    if not (lists or replaced):
+        return earlier
+    return {
+        key: value
+        for key, value in earlier.items()
+        if key not in lists and replaced.isdisjoint(path for path, _ in _indexes(key))
+    }
+
+
 def merge(layers: Iterable[Keys]) -> dict[str, bytes]:
     """Merge layers of keys, with later layers taking precedence.
 
     A key replaces the same key and everything under it in earlier layers, and a list (``x/0``,
-    ``x/1``, and so on) replaces the entire earlier list. An empty, ``null``, ``[]``, or ``{}``
-    value is dropped if a later layer has keys under it.
+    ``x/1``, or ``x[0]``, ``x[1]``) replaces the entire earlier list. An empty, ``null``, ``[]``, or
+    ``{}`` value is dropped if a later layer has keys under it.
     """
     merged: dict[str, bytes] = {}
     for layer in layers:
         replaced = find_lists(layer) | layer.keys() if merged else set()
         merged = {
             key: value
-            for key, value in merged.items()
+            for key, value in (
+                _without_replaced_properties(merged, layer) if merged else {}
+            ).items()
             if replaced.isdisjoint(with_ancestors([key]))
         }
         for key in with_ancestors(layer) if merged else ():
