@@ -117,3 +117,44 @@ def test_wide_and_deep_store_takes_a_bounded_number_of_listings(tab: Tab, api: A
     tab.expect_text("only covers the first keys and folders")
     expect(tab.page.locator(".folders tbody tr")).to_have_count(30)
     assert len({url for url in tab.requested if "/ui/tree?prefix=team-" in url}) == 30
+
+
+@pytest.mark.parametrize("item", ["users/{}/", "users[{}]."])
+def test_compare_copies_a_list_only_as_a_whole(tab: Tab, api: Api, item: str) -> None:
+    """Staging's first user is production's second one. Numeric IDs are copied one by one."""
+    first, second = item.format(0), item.format(1)
+    staging = {f"{first}name": b"eve", f"{first}role": b"admin", "pages/404": b"a"}
+    prod = {f"{first}name": b"ada", f"{first}role": b"guest", f"{second}name": b"eve"}
+    api.put({f"api/staging/{key}": value for key, value in staging.items()})
+    api.put({f"api/prod/{key}": value for key, value in (prod | {"pages/500": b"b"}).items()})
+    tab.preset_token(MANAGEMENT)
+    tab.open("applications/api/prod/?do=compare&with=api/staging/")
+    for name in (f"{first}role", "pages/404"):
+        tab.page.get_by_role("checkbox", name=name).check()
+    tab.press("Copy to draft")
+    tab.expect_text("Nothing was copied: only part of users is selected")
+    tab.expect_text(f"also select {first}name and {second}name")
+    for name in (f"{first}name", f"{second}name"):
+        tab.page.get_by_role("checkbox", name=name).check()
+    tab.press("Copy to draft")
+    tab.press("Review draft")
+    tab.press("Save 4 keys")
+    tab.expect_text("Saved 4 keys")
+    with Client(api.url, token=MANAGEMENT) as client:
+        saved = {
+            row.key.removeprefix("api/prod/"): row.value for row in client.entries("api/prod/")
+        }
+    assert saved == staging | {"pages/500": b"b"}
+
+
+def test_compare_does_not_copy_a_list_that_acls_may_hide_part_of(tab: Tab, api: Api) -> None:
+    for environment in ("staging", "prod"):
+        api.put({f"api/{environment}/db/0/{name}": environment.encode() for name in ("host", "pw")})
+    rules = 'key_prefix "api/" { policy = "write" } key "api/staging/db/0/pw" { policy = "deny" }'
+    api.call("PUT", "acl/policy", {"Name": "part-of-list", "Rules": rules})
+    token = api.call("PUT", "acl/token", {"Policies": [{"Name": "part-of-list"}]})
+    tab.preset_token(token["SecretID"])
+    tab.open("applications/api/prod/?do=compare&with=api/staging/")
+    tab.page.get_by_role("checkbox", name="db/0/host").check()
+    tab.press("Copy to draft")
+    tab.expect_text("Nothing was copied: your token may not see all of db")

@@ -1,6 +1,6 @@
 // Warns when a change would break a list, whose items are separate keys numbered from 0.
 //
-// The CLI has the same warning in kvorum/cli/formats/shapes.py.
+// The CLI has the same warning in kvorum/formats/shapes.py.
 
 import { readValues } from "../application/api.js";
 import { contentText } from "../history/parts.js";
@@ -16,6 +16,31 @@ export async function listWarnings(diffs) {
   const warnings = await Promise.all(possibleLists(diffs).slice(0, FOLDERS_MAX)
     .map((path) => listWarning(path, diffs).catch(console.warn)));
   return warnings.filter(Boolean);
+}
+
+/**
+ * Return a function that finds the outermost list that a key belongs to, if any.
+ *
+ * @param prefix Numbers in this part of a path aren't list positions.
+ * @param sides Maps from path to content. A folder counts if it's a list in any of them.
+ */
+export function listFinder(prefix, sides) {
+  const boundaries = (path) => [...path.matchAll(/\/|%5B|$/g)]
+    .filter(({ index }) => index > prefix.length).map(({ index }) => path.slice(0, index));
+  const lists = new Set();
+  for (const side of sides) {
+    const folders = new Map();
+    for (const [path, content] of side) {
+      for (const folder of boundaries(path)) {
+        if (path.startsWith(`${folder}%5B0%5D`)) lists.add(folder); // "[0]", from a .properties file
+        if (!path.startsWith(`${folder}/`) || path === `${folder}/`) continue;
+        if (!folders.has(folder)) folders.set(folder, new Map());
+        folders.get(folder).set(path, content);
+      }
+    }
+    for (const [folder, keys] of folders) if (isList(folder, keys)) lists.add(folder);
+  }
+  return (path) => boundaries(path).find((folder) => lists.has(folder));
 }
 
 /** Return the folders that gain or lose a numbered key, followed by those that gain a named one. */
