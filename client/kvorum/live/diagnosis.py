@@ -4,7 +4,7 @@ import shlex
 from collections.abc import Callable
 from contextlib import suppress
 
-from kvorum.live.errors import Invalid
+from kvorum.live.errors import Invalid, InvalidName
 from kvorum.live.models.fields import Keys
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.text import format_names
@@ -115,10 +115,19 @@ class Diagnosis:
                 f" Otherwise, run: {command}"
             )
         keys = [key for key in self._rejected if key in self._invalid.keys] or [*self._rejected]
-        commands = "; ".join(map(_put, keys or [self._missing_key()]))
+        commands = "; ".join(map(self._fix, keys)) or _put(self._missing_key())
         if any(key in self._invalid.keys for key in keys):
             return f"To start, delete what isn't needed with kvorum kv delete, or run: {commands}"
         return f"To start, run: {commands}"
+
+    def _fix(self, key: str) -> str:
+        """Return a command that fixes a rejected key, by renaming it or replacing its value."""
+        if not isinstance(self._rejected[key], InvalidName):
+            return _put(key)
+        prefix = max(filter(key.startswith, self._prefixes.names), key=len)
+        old, new = shlex.quote(key), shlex.quote(f"{prefix}NEW_NAME")
+        # --cas 0 keeps the command from overwriting another key.
+        return f"kvorum kv get {old} | kvorum kv put --cas 0 {new} - && kvorum kv delete {old}"
 
     def _missing_key(self) -> str:
         """Return the key that the problem asks for, or a placeholder if it isn't about one key."""

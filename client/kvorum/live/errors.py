@@ -32,6 +32,10 @@ class Invalid(KvorumError, ValueError):  # Pydantic only records locations for V
         return escaped(f"{self.key} {self.rule}".strip())
 
 
+class InvalidName(Invalid):
+    """A key can't be used because of its name, so no other value would help."""
+
+
 def rejection(error: BaseException, values: Iterable[bytes], key: str = "") -> Invalid:
     """Convert an application exception to :class:`Invalid`.
 
@@ -42,7 +46,8 @@ def rejection(error: BaseException, values: Iterable[bytes], key: str = "") -> I
     """
     if isinstance(error, Invalid):
         relative_key = error.key.removeprefix(f"{key}/") if key else error.key
-        return Invalid("/".join(filter(None, (key, relative_key))), error.rule)
+        kind = InvalidName if isinstance(error, InvalidName) else Invalid
+        return kind("/".join(filter(None, (key, relative_key))), error.rule)
     text = describe_exception(error, values)
     if key and text.startswith(("must ", f"{key} ")):
         return Invalid(key, text.removeprefix(f"{key} "))

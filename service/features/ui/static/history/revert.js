@@ -41,7 +41,7 @@ async function revertOptions(change) {
   const plan = await planRevert(change.Index, false).catch((error) => {
     if (isProblem(error, "needs-force")) doubts = error.problem.detail;
     else if (isProblem(error, "changed-since")) changedSince = error.problem.keys.map(encodeExactKey);
-    else throw error;
+    else if (!isProblem(error, "already-reverted")) throw error;
     return planRevert(change.Index, true);
   });
   if (plan.Count === 0) {
