@@ -369,3 +369,11 @@ def test_deleting_from_a_numbered_map_gets_no_list_warning(admin: Tab, api: Api)
         admin.open(f"keys/{key}?do=delete")
         admin.expect_text("Delete this key?")
         assert "no longer be a list" not in admin.page.content()
+
+
+def test_a_change_that_is_already_reverted_needs_nothing(admin: Tab, api: Api) -> None:
+    api.put({"twice/pool": b"1"})
+    index = api.entry("twice/pool")["ModifyIndex"]
+    api.call("POST", "revert", {"Index": index})
+    admin.open(f"changes/{index}?do=revert")
+    admin.expect_text("Nothing to revert")
