@@ -69,6 +69,7 @@ class World:
             advertised or address,
             seeds=seed.split(),
             call=self._call,
+            call_rejected=self._call,
             resolver=Resolver(),
             clock=lambda: self.now + self.ahead_seconds.get(name, 0),
         )
