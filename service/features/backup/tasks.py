@@ -85,6 +85,7 @@ class Schedule:
                     settings.backup_keep,
                     include_secrets,
                     "" if settings.backup_key_file == Path() else str(settings.backup_key_file),
+                    context.node.acl_mode().strictness,
                 )
             )
             _log_outcome(outcome, destination)

@@ -24,6 +24,7 @@ class Job(msgspec.Struct, frozen=True):
     :param retention: the retention policy (``backup_keep``).
     :param include_secrets: whether the backup may include token secrets.
     :param key_file: the encryption key file (``backup_key_file``), or empty for no encryption.
+    :param acl_strictness: that of the ACL mode that the node enforces.
     :param parent: the agent's PID.
     """
 
@@ -33,6 +34,7 @@ class Job(msgspec.Struct, frozen=True):
     retention: str = msgspec.field(name="keep")
     include_secrets: bool = msgspec.field(name="may_tell_secrets")
     key_file: str = ""
+    acl_strictness: int = 0
     parent: int = msgspec.field(default_factory=os.getpid)
 
 

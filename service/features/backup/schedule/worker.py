@@ -92,7 +92,12 @@ def _write_snapshot(job: Job, snapshot: IO[bytes]) -> tuple[Backup, str]:
             _check_disk_space(connection, directory)
             (key_count,) = connection.execute("SELECT count(*) FROM kv").fetchone()
             indexes, writer, left_out, version = write_state(
-                spool, job.cluster_id, job.include_secrets, with_tables=True, connection=connection
+                spool,
+                job.cluster_id,
+                job.include_secrets,
+                with_tables=True,
+                connection=connection,
+                acl_strictness=job.acl_strictness,
             )
         snapshot.writelines(writer.finish(indexes.index, indexes.term, now_ms, version))
     detail = f"{snapshot.tell():,} bytes" + (f"; omitted: {left_out}" if left_out else "")

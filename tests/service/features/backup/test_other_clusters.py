@@ -12,6 +12,7 @@ import pytest
 from service.domain.codec import encode, stamp
 from service.domain.commands import RestoreCommit, SwitchAcl
 from service.features.backup import restore
+from service.ipc.protocol import Configured
 from service.store import index_offset
 from tests.support.acl_admin import ACL_ENABLED, AclAdmin
 
@@ -108,12 +109,26 @@ def in_mode(new_cluster: Callable[..., Any], mode: str, **settings: str) -> AclA
     return admin
 
 
+def enforce(admin: AclAdmin, mode: str) -> None:
+    policy = "deny" if mode == "deny" else "allow"
+    settings = {"acl_enabled": mode != "off", "acl_default_policy": policy}
+    admin.worker.client.on_configured(Configured(settings))
+
+
+def test_a_snapshot_records_settings_that_are_ahead_of_the_mode(
+    new_cluster: Callable[..., Any],
+) -> None:
+    backup = in_mode(new_cluster, "off").call("GET", SNAPSHOT).body
+    assert new_cluster().call("PUT", SNAPSHOT, backup).status == 409
+
+
 @pytest.mark.parametrize(("saved", "target"), [*itertools.product(MODES, MODES)])
 def test_a_restore_needs_a_mode_as_strict_as_the_snapshots(
     new_cluster: Callable[..., Any], saved: str, target: str
 ) -> None:
-    """It's not enough that the node itself denies by default, as these workers all do."""
+    """It's not enough that the restoring node itself denies by default, as this one does."""
     source, cluster = in_mode(new_cluster, saved), in_mode(new_cluster, target)
+    enforce(source, saved)
     source.put("/v1/kv/secret", b"v")
     backup = source.call("GET", SNAPSHOT).body
     status, text = cluster.put(SNAPSHOT, backup)
@@ -129,6 +144,7 @@ def test_a_snapshot_without_its_rules_or_mode_needs_a_cluster_that_denies(
     new_cluster: Callable[..., Any],
 ) -> None:
     source = in_mode(new_cluster, "allow", acl_secrets="hashed")
+    enforce(source, "allow")
     without_rules = source.call("GET", SNAPSHOT).body
     assert source.put(SNAPSHOT, without_rules)[0] == 200
     for backup in (without_rules, CONSUL_WITH_ACLS):

@@ -7,14 +7,17 @@ import shutil
 import stat
 import sys
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import IO, Any
 
 import pytest
 
-from kvorum.snapshots import s3
+from kvorum.snapshots import s3, state_bin
+from kvorum.snapshots.container import Reader
 from kvorum.snapshots.errors import BackupStorageError, SnapshotInvalid
+from kvorum.snapshots.msgpack import Unpacker
 from kvorum.snapshots.names import Backup, parse_backup_names
 from kvorum.snapshots.storage import Directory
 from service.domain.commands import (
@@ -23,6 +26,7 @@ from service.domain.commands import (
     RecordBackup,
     RestoreBegin,
     RestoreCommit,
+    SwitchAcl,
 )
 from service.errors import SettingsInvalid
 from service.features.backup import tasks
@@ -33,6 +37,7 @@ from service.features.backup.schedule.job import Job, Outcome
 from service.features.backup.schedule.retention import expired_backups
 from service.settings import load, rules
 from service.settings.backups import Retention
+from service.store.rows.acl import AclMode
 from tests.support.state_node import Node
 
 CLUSTER_ID = "01234567-89ab-4def-8123-456789abcdef"
@@ -58,7 +63,7 @@ class Leader:
             propose=self._propose,
             settings=self.settings,
             server=self.server,
-            node=SimpleNamespace(cluster_id=CLUSTER_ID),
+            node=SimpleNamespace(cluster_id=CLUSTER_ID, acl_mode=lambda: AclMode(True, True)),
         )
         self.schedule = tasks.Schedule(
             self.context, self._run, lambda: self.wall, lambda: self.steady
@@ -201,6 +206,28 @@ def test_a_good_backup_replaces_the_old_one(wanted: Job) -> None:
     assert modes == [0o700, 0o600]
     with (place / outcome.name).open("rb") as file:
         rehearse(file.read)
+
+
+def test_a_backup_records_acl_settings_that_are_ahead_of_the_mode(
+    leader: Leader, tmp_path: Path
+) -> None:
+    leader.node.apply(SwitchAcl(False, False))
+    place = tmp_path / "backups"
+    leader.context.settings = replace(
+        leader.settings, data_dir=leader.node.directory, backup_to=str(place)
+    )
+    schedule = tasks.Schedule(leader.context, partial(asyncio.to_thread, backup_worker.back_up))
+    asyncio.run(schedule.step())
+    modes = []
+
+    def read_mode(read: Any) -> None:
+        header, records = state_bin.read(Unpacker(read))
+        modes.append(header.acl_mode)
+        list(records)
+
+    with next(place.iterdir()).open("rb") as file:
+        Reader(file.read).read_all(read_mode)
+    assert modes == ["deny"]
 
 
 def _full(*_arguments: object) -> None:
