@@ -19,12 +19,16 @@ pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 KVORUM = str(Path(sys.executable).with_name("kvorum"))
 
 
+def kvorum(node: Node, *arguments: str, token: str = "") -> subprocess.CompletedProcess[str]:
+    environ = {**os.environ, "KVORUM_HTTP_ADDR": node.url, "KVORUM_HTTP_TOKEN": token}
+    return subprocess.run(
+        [KVORUM, *arguments], env=environ, capture_output=True, text=True, check=False
+    )
+
+
 def run(node: Node, *arguments: str, token: str = "") -> Any:
     """Run ``kvorum acl``, and return its output."""
-    environ = {**os.environ, "KVORUM_HTTP_ADDR": node.url, "KVORUM_HTTP_TOKEN": token}
-    done = subprocess.run(
-        [KVORUM, "acl", *arguments], env=environ, capture_output=True, text=True, check=False
-    )
+    done = kvorum(node, "acl", *arguments, token=token)
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout) if "json" in arguments else done.stdout
 
@@ -93,7 +97,13 @@ def test_tightened_settings_protect_a_node_and_its_advice_works(tmp_path: Path) 
         wait_until(lambda: "'kvorum acl enable'" in node.unready_reason(), "the node says why")
         assert status(node) == node.put("app/a", b"w").status_code == 403
 
+        assert "run 'kvorum acl enable';" in kvorum(node, "status").stderr
+        assert "run 'kvorum acl enable' first" in kvorum(node, "acl", "bootstrap").stderr
+        run(node, "enable", "--default-policy", "allow")
+        assert "run: kvorum acl bootstrap" in kvorum(node, "acl", "enable").stderr
         secret = run(node, "bootstrap", "-o", "json")["SecretID"]
-        run(node, "enable", token=secret)
+        assert re.search(r"leader +not ready", kvorum(node, "status", token=secret).stdout)
+        enabled = kvorum(node, "acl", "enable", token=secret)
+        assert (enabled.returncode, "bootstrap" in enabled.stderr) == (0, False)
         wait_until(node.ready, "the node is ready")
         assert (status(node), status(node, secret)) == (403, 200)

@@ -28,6 +28,7 @@ from service.domain.acl.records import (
     ANONYMOUS_ID,
     MANAGEMENT_ID,
     Record,
+    Token,
     anonymous_token,
     management_policy,
     secret_hash,
@@ -109,6 +110,8 @@ def _change(
         draft = build(acl)
         if draft is None:
             return acl, None
+        if any(isinstance(record, Token) for record in draft.puts):
+            _require_cluster_acls()
         puts = [*builtins, *draft.puts]
         result = decode_acl(
             services().backend.propose(
@@ -121,6 +124,16 @@ def _change(
     raise ApiError(
         500, f"the ACL update conflicted with concurrent changes {ATTEMPTS} times; try again"
     )
+
+
+def _require_cluster_acls() -> None:
+    """Refuse to store a token while other nodes would give it to anyone, in a snapshot."""
+    if services().permissions.is_off_in_cluster():
+        raise ApiError(
+            409,
+            "this node's settings enable ACLs, but the cluster has them disabled, so a token's"
+            " secret wouldn't be safe; run 'kvorum acl enable' first",
+        )
 
 
 def _missing_builtins(acl: AclState) -> list[Record]:

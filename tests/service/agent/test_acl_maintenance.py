@@ -24,7 +24,7 @@ from service.domain.acl.records import (
     with_hash,
 )
 from service.domain.codec import decode, encode, stamp
-from service.domain.commands import AclChange, ReapTokens
+from service.domain.commands import AclChange, ReapTokens, SwitchAcl
 from service.settings import load
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
@@ -58,6 +58,7 @@ class Node:
             environment | {f"KVORUM_ACL_{name.upper()}": value for name, value in given.items()}
         )
         self._directory = directory
+        self.log = MemoryLog()
         self.restart()
         self.now_ns = 1_000 * SECOND_NS
         self.leads = True
@@ -69,11 +70,12 @@ class Node:
     def restart(self) -> None:
         """Restart the maintenance task with the same state."""
         self.told: list[str] = []
+        self.switch = AclSwitch(self._settings, lambda _: None, self.log)
         self.maintenance = AclMaintenance(
             self,
             self._directory,
             self._settings,
-            AclSwitch(self._settings, lambda _: None, MemoryLog()),
+            self.switch,
             self.told.append,
             clock_agrees=lambda: self.clock_agrees,
         )  # type: ignore[arg-type]  # test double
@@ -281,3 +283,19 @@ def test_node_is_ready_at_once_if_its_state_has_the_acl_records(
     node.restart()
     run(node, lambda: len(node.told) > 1)
     assert node.told == [acl_maintenance.WAITING, ""]
+
+
+def test_tightened_settings_create_no_token_until_the_cluster_enables_acls(
+    make_node: Callable[..., Node],
+) -> None:
+    """The node doesn't report that it's waiting for tokens either."""
+    node = make_node(enabled="true", initial_management=INITIAL)
+    node.apply(SwitchAcl(enabled=False, denies=False))
+    node.log.put("acl-settings", b"0")
+    node.restart()
+    polls = iter(range(100, -1, -1))
+    run(node, lambda: not next(polls))
+    assert (node.switch.enabled, node.told, node.acl().tokens) == (True, [], {})
+    node.apply(SwitchAcl(enabled=True))
+    node.switch.refresh()
+    run(node, lambda: any(token.secret == INITIAL for token in node.acl().tokens.values()))
