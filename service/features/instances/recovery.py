@@ -30,19 +30,25 @@ class InstanceReports(NamedTuple):
 def by_instance(view: ClusterReports) -> Iterator[InstanceReports]:
     """Group processes by instance, setting aside the lost ones that have been replaced."""
     instances: dict[tuple[bytes, str], list[LatestReport]] = defaultdict(list)
+    healthy: dict[tuple[tuple[str, ...], str], list[LatestReport]] = defaultdict(list)
     for latest in view.processes.values():
         report = latest.process.report
         if not report.goodbye:
             instances[report.group_id, report.name].append(latest)
+        if latest.process.was_healthy and report.index and latest.is_running():
+            healthy[report.prefixes, report.name].append(latest)
     for processes in instances.values():
+        report = processes[0].process.report
+        namesakes = healthy.get((report.prefixes, report.name), [])
         running = [latest for latest in processes if latest.is_running()]
         lost = [latest for latest in processes if not latest.is_running()]
         lost.sort(key=lambda latest: latest.age_seconds)
-        streak = _latest_streak(lost)
+        streak = _latest_streak([it for it in lost if not _is_superseded_refusal(it, namesakes)])
         if streak and _has_recovered(streak, running):
-            yield InstanceReports(running, lost)
-        else:
-            yield InstanceReports(running + streak, lost[len(streak) :])
+            streak = []
+        if current := running + streak:
+            counted = set(map(id, streak))
+            yield InstanceReports(current, [it for it in lost if id(it) not in counted])
 
 
 def current_failure(failing: list[LatestReport]) -> list[LatestReport]:
@@ -67,6 +73,22 @@ def is_steadily_healthy(processes: Iterable[LatestReport]) -> bool:
         and not latest.process.report.rejected
         and latest.process.received_at - latest.process.failed_until >= RELAPSE_SECONDS
         for latest in processes
+    )
+
+
+def _is_superseded_refusal(lost: LatestReport, namesakes: list[LatestReport]) -> bool:
+    """Return whether a process refused to start, and a healthy one has its name and prefixes.
+
+    Refusals don't come and go like crashes, so there's no relapse to wait for. A release with other
+    fields is in another group, but so is another application on the same host, which is why such a
+    process only counts if it started later.
+    """
+    report = lost.process.report
+    return report.could_not_start and any(
+        other.process.report.group == report.group
+        or other.age_seconds + other.process.received_at - other.process.first_seen_at
+        < lost.age_seconds
+        for other in namesakes
     )
 
 

@@ -123,3 +123,52 @@ def test_only_comparable_instances_count_as_healthy_peers(agents: Agents, change
     assert "1 other instance is healthy" in agents.listed()["Incident"]["Summary"]
     agents.report("worker", 2, **onset(change), Check=FAILING, Group="workers")
     assert agents.listed()["Incident"]["HealthyPeers"] == 0
+
+
+def refuse(agents: Agents, id_: str, index: int, key: str = "mode") -> None:
+    """Report that a release of the instance ``web`` refused to start."""
+    rejected = {"Index": index, "Key": key, "Rule": "is too new"}
+    agents.report(id_, Name="web", Group="v2", Index=0, Rejected=rejected, Crash="invalid settings")
+
+
+@pytest.mark.parametrize("key", ["mode", ""])
+def test_a_refused_start_blames_no_change(agents: Agents, change: int, key: str) -> None:
+    """It doesn't affect a running instance's later rejection either."""
+    refuse(agents, "strict", change, key)
+    incident = agents.listed()["Incident"]
+    assert (incident["Cause"], incident["Suspects"]) == ("start", [])
+    assert "refused to start" in incident["Summary"]
+    agents.wait(20)
+    typo = agents.put("app/timeout")
+    rejected = {"Index": typo, "Key": "timeout", "Rule": "must be an integer"}
+    agents.report("lax", Name="web", Group="v2", Index=change, Rejected=rejected)
+    assert listed_changes(agents) == ([typo], [])
+    assert agents.listed()["Incident"]["Since"] > incident["Since"]
+
+
+@pytest.mark.parametrize("group", ["v2", "v1"])
+def test_refused_starts_end_with_a_healthy_successor(
+    agents: Agents, change: int, group: str
+) -> None:
+    """That holds after repeated attempts, and if the release that follows has other fields."""
+    for attempt in range(3):
+        refuse(agents, f"strict-{attempt}", change)
+        agents.wait(20)
+    agents.report("lax", Name="web", Group=group, Index=change)
+    listing = agents.listed()
+    assert ([row["State"] for row in listing["Clients"]], listing["Incident"]) == (
+        ["current"],
+        None,
+    )
+
+
+def test_an_application_that_was_already_running_does_not_hide_a_refusal(
+    agents: Agents, change: int
+) -> None:
+    """Two applications on one host can have the same default name."""
+    agents.report("mailer", 1, Name="web", Group="mail", Index=change)
+    agents.wait(5)
+    refuse(agents, "strict", change)
+    agents.wait(5)
+    agents.report("mailer", 2, Name="web", Group="mail", Index=change)
+    assert [row["State"] for row in agents.listed()["Clients"]] == ["lost", "current"]
