@@ -12,7 +12,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, make_dataclass, replace
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
@@ -20,11 +20,14 @@ from uuid import uuid4
 
 import pytest
 import requests
+from pydantic import Field
+from pydantic_settings import BaseSettings
 
 import kvorum
 from kvorum import Client, ClientError, Invalid, PermissionDenied, Settings
 from kvorum.cli.main import run
 from kvorum.live import remote
+from kvorum.live.pydantic_source import KvorumSource
 from tests.support.cluster import Node, free_ports, running
 from tests.support.live_shop import ACL, MANAGEMENT, QUICK, Shop, kill_group
 from tests.support.polling import wait_until
@@ -64,6 +67,7 @@ class Older:
 
 
 Stricter.__qualname__ = Older.__qualname__ = "Config"  # releases of one class share a cache
+Stricter.__name__ = "Config"  # and a group, if they have the same fields
 
 
 class Fleet(Shop):
@@ -176,6 +180,59 @@ def test_a_release_that_is_rolled_back_does_not_return_to_its_old_values(fleet: 
 
 
 @pytest.mark.gate
+@pytest.mark.parametrize("host", ["web-1", "new"])
+@pytest.mark.parametrize("later", [{}, {"database": "new"}], ids=["latest", "earlier"])
+def test_values_that_a_running_instance_accepted_are_not_a_typo(
+    fleet: Fleet, host: str, later: dict[str, str]
+) -> None:
+    """Neither an old cache nor another zone's label changes that, and the advice works."""
+    fleet.launch(Stricter, "web-1").close()
+    fleet.launch(host="web-2", group="east")
+    revision = fleet.write(pool=50)
+    revision = fleet.write(**later) if later else revision
+    fleet.listed(State="current", Index=revision)
+    with pytest.raises(Invalid, match=f"'web-2' is already running revision {revision}") as caught:
+        fleet.launch(Stricter, host)
+    fleet.follow_advice(str(caught.value), "20")
+    assert fleet.launch(Stricter, host).current.database == later.get("database", "old")
+
+
+@pytest.mark.gate
+def test_a_pydantic_source_does_not_start_behind_a_running_instance(fleet: Fleet) -> None:
+    class Job(BaseSettings):
+        database: str = ""
+        banner: str = ""
+        pool: int = Field(1, le=20)
+        days: int = 1
+
+    source = KvorumSource(Job, fleet.prefix, client=fleet.admin, copy_dir=fleet.directory / "job")
+    assert source()["database"] == "old"
+    fleet.launch()
+    fleet.write(pool=50)
+    fleet.listed(State="current", Index=fleet.write(database="new"))
+    with pytest.raises(Invalid, match="would undo the changes to"):
+        source()
+
+
+@pytest.mark.gate
+def test_another_application_that_accepts_a_typo_does_not_stop_a_restart(fleet: Fleet) -> None:
+    """It may have another class, other fields, or a prefix that overrides the typo."""
+    fleet.admin.put(layer := f"{uuid4().hex}/pool", "3")
+    fleet.launch(make_dataclass("Config", [("database", str)]))
+    fleet.launch(make_dataclass("Mailer", [(name, str, "") for name in asdict(Config())]))
+    fleet.launch(prefix=[fleet.prefix, layer.removesuffix("pool")])
+    fleet.launch(host="web").close()
+    fleet.write(pool="5O")
+    fleet.settle(3)
+    with fleet.launch() as settings:
+        assert settings.current == Config("old", pool=5)
+    fleet.write(database="new")
+    fleet.settle(3)
+    for host in "web", "new":
+        assert fleet.launch(host=host).current == Config("old", pool=5)
+
+
+@pytest.mark.gate
 def test_a_refusal_names_every_rejected_key(fleet: Fleet) -> None:
     """One run of its commands is enough, whether or not there's a valid revision."""
     fleet.write(pool=SECRET)
@@ -255,6 +312,36 @@ def test_a_revoked_token_cannot_start_from_the_disk_cache(fleet: Fleet) -> None:
     fleet.revoke(token)
     with pytest.raises(PermissionDenied, match="failed to load settings"):
         fleet.launch(host="web", token=token["SecretID"])
+
+
+@pytest.mark.gate
+@pytest.mark.parametrize("variable", ["KVORUM_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE"])
+def test_a_denial_says_where_the_token_came_from(fleet: Fleet, variable: str) -> None:
+    (path := fleet.directory / "token").write_text(secret := str(uuid4()))
+    environ = {variable: str(path) if variable.endswith("FILE") else secret}
+    advice = f"came from .*{variable}.*kvorum acl token create"
+    with Client(fleet.node.url, environ=environ) as client:
+        with pytest.raises(PermissionDenied, match=advice) as caught:
+            kvorum.settings(Config, fleet.prefix, client=client, copy_dir=fleet.directory)
+        assert secret not in str(caught.value)
+
+
+@pytest.mark.gate
+def test_the_source_is_stale_until_a_revoked_token_is_replaced(fleet: Fleet) -> None:
+    token = fleet.new_token()
+    (path := fleet.directory / "token").write_text(token["SecretID"])
+    with (
+        Client(fleet.node.url, environ={"KVORUM_HTTP_TOKEN_FILE": str(path)}) as client,
+        kvorum.settings(
+            Config, fleet.prefix, client=client, copy_dir=fleet.directory, timings=QUICK
+        ) as settings,
+    ):
+        fleet.revoke(token)
+        wait_until(lambda: settings.source == "stale", "the process notices")
+        fleet.write(database="new")
+        path.write_text(fleet.new_token()["SecretID"])
+        wait_until(lambda: settings.source == "cluster", "the process reconnects")
+        assert settings.current.database == "new"
 
 
 @pytest.mark.gate
@@ -401,7 +488,16 @@ def expected_settings(model: type, keys: dict[str, Any]) -> Any:
 
 WEB_APP = """
 import dataclasses, os, kvorum
-Config = dataclasses.make_dataclass("Config", [("database", str)])
+rejected = open("rejected").read().split() if os.path.exists("rejected") else []
+
+@dataclasses.dataclass
+class Config:
+    database: str
+
+    def __post_init__(self):
+        if self.database in rejected:
+            raise kvorum.Invalid("database", "is not allowed")
+
 settings = kvorum.settings(Config, os.environ["PREFIX"], timings=kvorum.Timings(60, 60))
 
 @settings.on_change
@@ -425,6 +521,7 @@ class Server:
 
     def __init__(self, fleet: Fleet, command: str, token: str = MANAGEMENT) -> None:
         (fleet.directory / "web.py").write_text(WEB_APP)
+        self._workers: set[int] = set()
         self._address = f"127.0.0.1:{free_ports(1)[0]}"
         environ = {
             "PATH": os.environ["PATH"],
@@ -447,10 +544,18 @@ class Server:
             with suppress(requests.ConnectionError):
                 text = requests.get(f"http://{self._address}/", timeout=60).text
                 if (match := re.fullmatch(r"(\d+) (.*)", text)) and int(match[1]) != other_than:
+                    self._workers.add(int(match[1]))
                     return int(match[1]), match[2]
             return None
 
         return wait_until(answer, "a worker responds")
+
+    def reload(self) -> str:
+        """Reload the server, and return a new worker's database."""
+        old_workers = set(self._workers)
+        self.process.send_signal(signal.SIGHUP)
+        wait_until(lambda: self.ask()[0] not in old_workers, "a new worker responds")
+        return self.ask()[1]
 
     def replace_worker(self) -> str:
         """Kill the worker, and return its replacement's database."""
@@ -462,7 +567,7 @@ class Server:
 def test_a_server_can_replace_a_worker_after_its_token_is_revoked(
     fleet: Fleet, command: str
 ) -> None:
-    """Adding a worker is safe too, but new code counts as a new start."""
+    """Adding a worker and reloading are safe too."""
     if not shutil.which(command.split(maxsplit=1)[0]) or (
         command == UWSGI and f"3.{sys.version_info.minor}." not in uwsgi_python()
     ):
@@ -476,8 +581,27 @@ def test_a_server_can_replace_a_worker_after_its_token_is_revoked(
         worker, _ = server.ask()
         server.process.send_signal(signal.SIGTTIN)
         assert server.ask(other_than=worker)[1] == "old"
+    assert server.reload() == "old"
+
+
+def test_a_reload_survives_a_typo_but_does_not_take_new_code_to_an_old_database(
+    fleet: Fleet,
+) -> None:
+    """The server holds back the typo even though another instance has accepted it."""
+    (path := fleet.directory / "rejected").write_text("typo")
+    server = Server(fleet, GUNICORN)
+    server.ask()
+    fleet.launch(make_dataclass("Config", [("database", str)]))
+    fleet.write(database="typo")
+    fleet.settle(2)
+    assert server.reload() == "old"
+    fleet.write(database="new")
+    fleet.settle(2)
+    (cache,) = fleet.directory.glob("*.json")
+    wait_until(lambda: "bmV3" in cache.read_text(), "the new database is cached")
+    path.write_text("new typo")
     server.process.send_signal(signal.SIGHUP)
-    wait_until(lambda: server.process.poll() is not None, "the reload fails")
+    wait_until(lambda: server.process.poll() is not None, "the reload is refused")
 
 
 def uwsgi_python() -> str:
