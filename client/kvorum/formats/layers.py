@@ -1,13 +1,11 @@
 """Layered prefixes, as read by live settings, ``Client.load()``, and ``kvorum kv export``."""
 
-import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import islice
 
 from kvorum.errors import KvorumError
+from kvorum.formats.indexes import indexed_lists, indexes, is_whole, positions_by_list
 from kvorum.formats.values import (
-    DEPTH_MAX,
     POSITION,
     Keys,
     find_lists,
@@ -18,8 +16,6 @@ from kvorum.formats.values import (
 from kvorum.paths import as_folder
 
 PREFIXES_MAX = 16
-_INDEX = re.compile(rf"\[({POSITION.pattern})\]")
-"""A list index in a ``.properties`` name, such as ``servers[0].host``."""
 
 
 class EmptyLayer(KvorumError, ValueError):
@@ -90,22 +86,22 @@ class Layers:
         culprits: dict[tuple[str, str], str] = {}
         for prefix, layer in zip(self.names, layers, strict=True):
             found = _numbered_folders(layer) | _numbered_properties(layer)
-            replaced = {path for (path, _), items in found.items() if _is_whole(items)}
+            replaced = {path for (path, _), items in found.items() if is_whole(items)}
             replaced.update(layer)
             lists = {
                 name: items
                 for name, items in lists.items()
                 if replaced.isdisjoint(
-                    [*with_ancestors([name[0]]), *(path for path, _ in _indexes(name[0]))]
+                    [*with_ancestors([name[0]]), *(path for path, _ in indexes(name[0]))]
                 )
             }
             culprits = {name: culprits[name] for name in culprits if name in lists}
             for name, items in found.items():
                 old = lists.get(name, set())
                 lists[name] = new = items if 0 in items else old | items
-                if _is_whole(new):
+                if is_whole(new):
                     culprits.pop(name, None)
-                elif _is_whole(old) and not (allow_gaps and old <= new):
+                elif is_whole(old) and not (allow_gaps and old <= new):
                     culprits[name] = prefix
         if culprits:
             path, spelling = name = min(culprits)
@@ -144,19 +140,9 @@ def _normalize_prefixes(prefixes: str | Collection[str]) -> list[str]:
     return list(dict.fromkeys(folders[::-1]))[::-1]
 
 
-def _indexes(key: str) -> Iterator[tuple[str, int]]:
-    """Yield the list's name and the position for each ``[0]``-style index in a key."""
-    for index in islice(_INDEX.finditer(key), DEPTH_MAX) if "[" in key else ():
-        yield key[: index.start()], int(index[1])
-
-
 def _numbered_properties(keys: Keys) -> dict[tuple[str, str], set[int]]:
     """Return the positions of keys such as ``x[0]``, by path and index format."""
-    found = defaultdict(set)
-    for key in keys:
-        for path, position in _indexes(key):
-            found[path, "[{}]"].add(position)
-    return found
+    return {(path, "[{}]"): items for path, items in positions_by_list(keys).items()}
 
 
 def _numbered_folders(keys: Keys) -> dict[tuple[str, str], set[int]]:
@@ -169,25 +155,16 @@ def _numbered_folders(keys: Keys) -> dict[tuple[str, str], set[int]]:
     return {name: items for name, items in found.items() if 0 not in items or name[0] in lists}
 
 
-def _is_whole(positions: set[int]) -> bool:
-    return max(positions, default=0) == len(positions) - 1
-
-
-def _property_lists(keys: Keys) -> set[str]:
-    """Return the names of whole lists. Spring also uses brackets for maps, as in ``pages[404]``."""
-    return {path for (path, _), items in _numbered_properties(keys).items() if _is_whole(items)}
-
-
 def _without_replaced_properties(earlier: Keys, layer: Keys) -> Keys:
     """Drop the ``.properties`` lists that a layer redefines, as items or as a single value."""
-    lists = _property_lists(layer)
-    replaced = _property_lists(earlier) & (lists | layer.keys())
+    lists = indexed_lists(layer)
+    replaced = indexed_lists(earlier) & (lists | layer.keys())
     if not (lists or replaced):
         return earlier
     return {
         key: value
         for key, value in earlier.items()
-        if key not in lists and replaced.isdisjoint(path for path, _ in _indexes(key))
+        if key not in lists and replaced.isdisjoint(path for path, _ in indexes(key))
     }
 
 

@@ -7,6 +7,7 @@ map, or leave keys that don't load at all. The web UI has the same warning in ``
 from collections.abc import Iterator, Mapping
 from enum import Enum, auto
 
+from kvorum.formats.indexes import as_path, by_path
 from kvorum.formats.values import (
     POSITION,
     Folder,
@@ -48,6 +49,7 @@ _BROKEN = NUMBERED_MAPS | {Shape.CONFLICT}
 
 def broken_lists(stored: Keys, writes: Writes, prefix: str = "") -> Iterator[str]:
     """Yield a description of each list under a prefix that the writes would break."""
+    prefix, stored, writes = as_path(prefix), by_path(stored), by_path(writes)
     old, new = folders_at(stored, writes), folders_at(updated(stored, writes), writes)
     for path in written_paths(prefix, writes):
         own = old[path].own
@@ -74,6 +76,8 @@ def find_shape_problem(
     :param stored: the destination's keys.
     :param replaced: the keys that the change overwrote or deleted. Their values don't matter.
     """
+    prefix, writes = as_path(prefix), by_path(writes)
+    source, stored, replaced = by_path(source), by_path(stored), by_path(replaced)
     result = updated(stored, writes)
     sources, old, new = (folders_at(keys, writes) for keys in (source, stored, result))
     kept = folders_at({key: stored[key] for key in stored.keys() - writes.keys()}, writes)
