@@ -94,7 +94,7 @@ def test_the_cache_hides_no_reader(audited: AuditedWorker) -> None:
 
     for _period in range(2):
         for address in ("10.0.0.1", "10.0.0.2"):
-            caller = SimpleNamespace(client=address, since=0, defer=lambda _: lambda _: None)
+            caller = SimpleNamespace(client=address, since=0, respond=lambda *_: None)
             assert worker.fast.handle_raw(head + b"\r\n\r\n", caller) is None
             assert [from_address(address, is_cached) for _ in range(4)][-1]
             assert worker.fast.handle_raw(head + b"\r\n\r\n", caller) is not None

@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from typing import Any
 
 import gevent
-import msgspec
 import pytest
 
 from service.domain.codec import encode
@@ -323,7 +322,6 @@ def test_closed_client_fails_pending_and_new_requests(worker: Any) -> None:
 def test_gathered_write_is_sent_without_a_further_event(worker: Any) -> None:
     """A write that's held for batching is sent even if no other write arrives."""
     client = worker.client
-    client._state = msgspec.structs.replace(client.node_state, leading=False)
     client._barriers.readers = lambda _now: waiting.READERS_MIN
     gevent.joinall([gevent.spawn(client.propose, put(key)) for key in "ab"], raise_error=True)
     assert client.propose(put("c"))
