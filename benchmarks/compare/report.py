@@ -106,7 +106,8 @@ def tables(runs: Sequence[Run]) -> str:
             titles.append("failover")
         if run.memory_mib:
             titles.append("memory")
-        parts.append(f"We measured {' and '.join(titles)} separately {_conditions(run)}")
+        listed = " and ".join(titles) if len(titles) < 3 else "; ".join(titles)
+        parts.append(f"We measured {listed} separately {_conditions(run)}")
     return "\n\n".join(parts)
 
 
