@@ -66,7 +66,7 @@ class Keys:
         rate = READS_PER_SECOND / (len(self._run.urls) + MOVING_READERS)
         for node in self._run.urls:
             # Pinning a reader to each node catches stale reads from a deposed leader. These readers
-            # only send lease reads, because other kinds would block.
+            # only send default reads, which a faulty leader is the most likely to answer.
             yield partial(self._work, f"{node}'s reader", rate, partial(_get, node=node))
         for number in range(1, MOVING_READERS + 1):
             yield partial(self._work, f"reader {number}", rate, _read)
