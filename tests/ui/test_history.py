@@ -308,7 +308,7 @@ def test_a_list_item_is_masked_by_the_name_that_it_had_at_the_time(admin: Tab, a
         "keys/pod/env/1/value": "Show value",
         "keys/pod/env/1/value?do=edit": "Replace value",
         "search?q=shown": "Found 1 key.",
-        "search?q=unter": "Found 0 keys.",
+        "search?q=unter3": "Found 0 keys.",
         "applications/pod/": "env/1/value",
     }.items():
         admin.open(page)
