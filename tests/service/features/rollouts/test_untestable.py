@@ -59,6 +59,17 @@ def test_a_crashed_canary_only_blocks_rollouts_of_the_same_keys(
     assert not refusal(fleet)
 
 
+def test_a_corrected_value_can_start_while_the_last_canary_recovers(fleet: Fleet) -> None:
+    """The canary's latest report predates the abort, so it still says that it's failing."""
+    fleet.start("web")
+    worker = fleet.start("worker", fields=dict(WORKER), on_candidate=FAILING)
+    assert fleet.until(fleet.begin())["Failed"] == ["worker"]
+    worker.fields |= FAILING
+    fleet.advance(1)
+    assert "same value" in refusal(fleet)
+    assert not refusal(fleet, {"app/size": b"3"})
+
+
 @pytest.mark.parametrize(
     ("changed", "is_held_back"),
     [("app/banner", True), ("app/db/portal", True), ("app/db/port", False), ("app/db", False)],
