@@ -36,7 +36,7 @@ def aliases(first: str, link: str, count: int) -> str:
         ("properties", "", "k@=a\\\n b=c\n# d=e\n\n", ""),
         ("json", "{", '"k@": [",\\","],', '"z": 1}'),
         ("consul", "[", '{"key": "{@"},', '{"key": "z"}]'),
-        ("yaml", "", "k@: {a: []}\n", ""),
+        ("yaml", "a: [", "{a: []}, ", "1]"),
         ("toml", "", 'k@ = [ # =,\n{a = """=\n,""""}, # x\n]\n', ""),
         ("toml", "a = [", "'=,',", "1]"),
     ],
@@ -73,6 +73,29 @@ def test_a_small_file_that_expands_is_refused_without_flattening_it(
     monkeypatch.setattr("kvorum.formats.sources.to_keys", Mock(side_effect=AssertionError))
     with pytest.raises(ImportInvalid, match=problem):
         count_keys(form, text)
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        "k@: v\n",
+        "k@: # a: b\n  c: 'd'\n\n# e: f\n",
+        "k@: &a@\n- x\n",
+        "k@:\r\n  - a: |\r\n      b: c\r\n\r\n      - d\r\n",
+        'k@:\n  "a: b\n  c: d"\n',
+        "k@:\n- >\n a: b\n c: d\n",
+        "k@: [\n  a: b,\n]\n",
+    ],
+)
+def test_yaml_lines_are_counted_without_the_parser(
+    entry: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The parser takes seconds to reach a million keys. Lines within a value don't count."""
+    text = "".join(entry.replace("@", str(number)) for number in range(50))
+    assert count_keys("yaml", text, limit=50) == 50
+    monkeypatch.setattr(yaml, "parse", Mock(side_effect=AssertionError))
+    with pytest.raises(ImportInvalid, match="more than 49 keys"):
+        count_keys("yaml", text, limit=49)
 
 
 def test_merging_the_same_keys_repeatedly_costs_nothing() -> None:
