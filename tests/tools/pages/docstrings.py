@@ -1,7 +1,7 @@
 """Converts the subset of reStructuredText that our docstrings use to Markdown."""
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from itertools import groupby
 from textwrap import dedent, indent
 
@@ -16,12 +16,15 @@ _FIELD_TITLES = {
     "returns": "Returns",
     "raises": "Raises",
 }
+_INLINE_TITLES = ("Returns", "Raises")
+"""The titles that read as the start of a sentence, so a single item needs no list."""
 
 
-def to_markdown(docstring: str, link: Callable[[str], str]) -> str:
+def to_markdown(docstring: str, link: Callable[[str], str], types: Mapping[str, str]) -> str:
     """Convert a dedented docstring.
 
     :param link: returns the Markdown for a cross-reference to a Python name.
+    :param types: the types to show next to the names of attributes.
     """
 
     def inline(match: re.Match[str]) -> str:
@@ -37,8 +40,14 @@ def to_markdown(docstring: str, link: Callable[[str], str]) -> str:
         items = []
         for kind, name, text in group:
             label = link(name) if kind == "raises" else f"`{name}`"
-            items.append(_list_item(f"{label}: {text}" if name else text))
-        blocks += [f"**{title}**", "\n".join(items)]
+            if name in types:
+                label += f" (`{types[name]}`)"
+            separator = " " if kind == "raises" else ": "
+            items.append(separator.join(filter(None, (name and label, text.strip()))))
+        if title in _INLINE_TITLES and len(items) == 1:
+            blocks.append(f"**{title}** {' '.join(items[0].split())}")
+        else:
+            blocks += [f"**{title}**", "\n".join(map(_list_item, items))]
     return "\n\n".join(blocks)
 
 
