@@ -5,7 +5,7 @@ Under a sustained stream of unconditional puts, a node applies one batch every
 keys are applied immediately, and other commands wait no longer than Raft's default delay. Reads
 need no special handling, because Raft applies any entries that they depend on.
 
-This only saves CPU time and doesn't affect correctness. See docs/internals/consensus.md.
+This only saves CPU time and doesn't affect correctness. See docs/design/raft.md.
 """
 
 import time

@@ -198,8 +198,7 @@ class FeatureContext:
     def clock_agrees(self) -> bool:
         """Return whether this node's clock is known to agree with a majority of the voters.
 
-        Tasks that compare stored timestamps with the clock must not act while this is False. See
-        docs/internals/members.md.
+        Tasks that compare stored timestamps with the clock must not act while this is False.
         """
         return self.node.clock_agrees()
 

@@ -1,4 +1,4 @@
-"""Mapping of peer certificates to node names (see docs/internals/members.md).
+"""Mapping of peer certificates to node names (see docs/design/security.md).
 
 The CA may also issue certificates to other applications, so a valid signature isn't enough. A node
 also compares the names in a peer's certificate with those in its own. Keys can't be compared,

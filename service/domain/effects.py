@@ -1,7 +1,7 @@
 """Static analysis of what a command may change and whether it can fail.
 
 Nodes use :func:`effects` to decide which writes they can acknowledge before applying them, and
-which entries they can defer and batch (see docs/internals/consensus.md). A wrong prediction could
+which entries they can defer and batch (see docs/design/raft.md). A wrong prediction could
 acknowledge a write that later fails, so ``tests/service/agent/test_early_results.py`` checks the
 predictions against the real state machine.
 """
@@ -139,7 +139,7 @@ class WriteRules(NamedTuple):
     """The prefixes where a schema or protection rule can reject writes.
 
     Workers validate values before proposing them. Validating at apply time would be too late,
-    because the leader may already have acknowledged the write (see docs/internals/consensus.md).
+    because the leader may already have acknowledged the write (see docs/design/raft.md).
     Nodes therefore only accept a value under a schema's prefix if its command is wrapped in
     :class:`service.domain.commands.IfSchemaUnchanged`.
 

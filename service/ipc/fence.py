@@ -1,4 +1,4 @@
-"""A memory fence, which Python doesn't provide. See docs/internals/reads.md for why we need one."""
+"""A memory fence, which Python doesn't provide. See docs/design/processes.md for its uses."""
 
 import ctypes
 import os

@@ -3,7 +3,7 @@
 A *watermark* is a word in shared memory that holds a log index. After each
 applied batch, the agent advances the watermarks returned by :func:`for_writes`. A cached response
 stays valid until one of its own watermarks, from :func:`for_key` or :func:`for_listing`, advances.
-Hash collisions only cause extra cache misses. See docs/internals/reads.md.
+Hash collisions only cause extra cache misses. See docs/design/processes.md.
 """
 
 from collections.abc import Sequence

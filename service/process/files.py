@@ -28,7 +28,7 @@ def sync(path: Path) -> None:
 
     :raises OSError: with EIO on any fsync failure, even a full disk. ENOSPC would make the node
         wait for free space and continue, which is unsafe because the data on disk is unknown after
-        a failed fsync (see docs/internals/storage.md).
+        a failed fsync (see docs/design/storage.md).
     """
     descriptor = os.open(path, os.O_RDONLY)
     try:

@@ -5,7 +5,7 @@ level at which they were applied, but a log's first command shows the level at w
 created. Since levels only increase, the whole log is safe to replay if that command sets the level
 to at least the baseline. A state that hasn't applied any command yet is called *blank*.
 
-See docs/internals/upgrades.md.
+See docs/design/storage.md.
 """
 
 from pathlib import Path

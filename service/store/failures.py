@@ -3,7 +3,7 @@
 An error that depends only on the command and the state occurs on every node, so each can roll back
 the command and continue. Other errors, such as a full disk, corruption, lack of memory, or a locked
 database, affect one node. Skipping the command would make that node diverge, so it stops or repairs
-its state instead. See docs/internals/consensus.md.
+its state instead. See docs/design/raft.md.
 """
 
 import msgspec

@@ -2,7 +2,7 @@
 
 ``VACUUM INTO`` first copies the state to a temporary directory. A second state machine then replays
 the entries applied in the meantime, so writes only pause for the last few. A crash before
-``CURRENT`` is updated leaves the old state intact. See docs/internals/history.md.
+``CURRENT`` is updated leaves the old state intact. See docs/design/storage.md.
 """
 
 import shutil

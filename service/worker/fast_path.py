@@ -1,7 +1,7 @@
 """A fast path that serves simple requests directly from event loop callbacks.
 
 This is purely an optimization, which saves two to four greenlet switches per request (see
-docs/internals/processes.md).
+docs/design/processes.md).
 
 When data arrives on an idle connection, it's passed to
 :meth:`~service.worker.application.WorkerApplication.handle_raw`. If that method declines, the

@@ -49,7 +49,7 @@ def test_all_kinds_of_faults_occur_equally_often_and_hit_every_node(nodes: int) 
 def test_simultaneous_faults_never_exceed_what_the_cluster_must_tolerate() -> None:
     """At most one node loses its vote, and a disk is only rolled back while its peers are healthy.
 
-    See docs/internals/consensus.md.
+    See docs/design/raft.md.
     """
     for episode in plan(1):
         names = {fault.kind.name for fault in episode}

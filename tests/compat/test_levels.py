@@ -33,7 +33,7 @@ RULE_FIELDS = {
 """Protection rules can gain fields, because they are stored with ``levels.encode_at``."""
 HELP = """
 Released definitions must not change, because older nodes take part in rolling upgrades. Give each
-addition a feature level in service/domain/levels.py (see docs/internals/adding-a-feature.md).
+addition a feature level in service/domain/levels.py (see docs/development/adding-a-feature.md).
 A struct stored as MessagePack can only gain a field if it is written with levels.encode_at.
 """
 

@@ -95,7 +95,7 @@ def test_sentry_recipe_reports_errors_without_values_or_tokens(
     dsn, events = sentry
     shutil.copytree(Path(service.__file__).parent, tmp_path / "service")
     wsgi = tmp_path / "service/wsgi.py"
-    recipe = first_code_block("internals/processes.md", "python")
+    recipe = first_code_block("design/processes.md", "python")
     wsgi.write_text(wsgi.read_text().replace("application = ", f"{recipe}{BUG}application = "))
     with running(tmp_path, 1, {"SENTRY_DSN": dsn, "PYTHONPATH": str(tmp_path)}) as cluster:
         response = requests.put(

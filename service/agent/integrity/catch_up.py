@@ -4,7 +4,7 @@ A partly filled state looks just like a complete one after a restart, so a file 
 index at which the node caught up. The file is empty until then. It holds an index rather than a
 flag because the state isn't synced on every write, and a power failure can roll it back.
 
-A state that has data but no such file was written by release 1.3, and counts as caught up.
+A state that has data but no such file comes from a level 6 release, and counts as caught up.
 """
 
 import asyncio

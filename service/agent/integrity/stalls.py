@@ -2,7 +2,7 @@
 
 Raft handles a stalled log on its own. Its messages don't say how far a follower has applied,
 though, so a leader whose state machine has stalled asks the other voters directly. If they're
-stuck too, an election would only add to the outage (docs/internals/consensus.md).
+stuck too, an election would only add to the outage (docs/design/raft.md).
 """
 
 import asyncio

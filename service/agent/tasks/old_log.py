@@ -1,6 +1,6 @@
 """Compacts a Raft log from an older release, so that empty nodes get a current snapshot instead.
 
-Followers do this too, since any of them can become the leader. See docs/internals/upgrades.md.
+Followers do this too, since any of them can become the leader. See docs/design/storage.md.
 """
 
 import asyncio

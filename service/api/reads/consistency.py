@@ -1,7 +1,7 @@
 """Read consistency modes.
 
 * ``default``: the result includes every write acknowledged before the request.
-* ``consistent``: the same guarantee, but without relying on clocks.
+* ``consistent``: the same guarantee, but confirmed by a quorum even if leases are turned on.
 * ``stale``: read the local state. If the node hasn't heard from the leader within ``?max_stale``,
   use ``default`` instead.
 * ``available``: try ``default``, and fall back to the local state if the leader is unreachable. The

@@ -1,7 +1,7 @@
 """The minimum log index that a read must include.
 
 This determines whether the local state or a cached response is fresh enough. It comes from the
-leader's lease or a read barrier, or from the local state for ``?stale`` reads.
+leader, through a read barrier or an optional lease, or from the local state for ``?stale`` reads.
 """
 
 from service.api.reads.consistency import Freshness

@@ -1,1 +1,1 @@
-"""ACL records, policy parsing, and authorization logic (see docs/internals/members.md)."""
+"""ACL records, policy parsing, and authorization logic (see docs/design/security.md)."""

@@ -1,4 +1,4 @@
-"""Commands for auth methods, binding rules, and logins (see docs/internals/login.md).
+"""Commands for auth methods, binding rules, and logins (see docs/design/security.md).
 
 An *identity* is the token record that represents a user or workload. Each *login* adds a
 short-lived secret to an identity.
@@ -48,9 +48,9 @@ class LogIn(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=91):
         the worker used to verify the JWT. The command is a no-op if any of them has changed since.
     :param roles: the IDs of the identity's roles.
     :param lifetime_ms: the secret's TTL, measured from the log entry's timestamp.
-    :param subject: the verified ``sub`` claim. Nodes running kvorum 1.3 leave this empty.
+    :param subject: the verified ``sub`` claim. Level 6 nodes leave this empty.
     :param sources: the fingerprint of the JWT's signing key, and the IDs of the binding rules that
-        granted the roles. Nodes running kvorum 1.3 leave this empty.
+        granted the roles. Level 6 nodes leave this empty.
     """
 
     seen_index: int

@@ -1,7 +1,7 @@
-"""Reads, writes, and migrates the history in kvorum 1.3's format (feature level 6).
+"""Reads, writes, and migrates the history in feature level 6's format.
 
 Level 6 encodes a change's facts in its summary, and appends a login's auth method to its accessor.
-No other module may parse either. The sentences here must match 1.3's byte for byte.
+No other module may parse either. The sentences here must match level 6's byte for byte.
 """
 
 import re
@@ -53,12 +53,12 @@ _SUPERSEDED = {
 
 
 def is_active(connection: Connection) -> bool:
-    """Return whether the state still uses 1.3's format."""
+    """Return whether the state still uses level 6's format."""
     return engine.level(connection) < 7
 
 
 def format_summary(facts: ChangeFacts, detail: str) -> str:
-    """Return the summary that 1.3 stores for a change with these facts and this free-form text."""
+    """Return level 6's summary for a change with these facts and this free-form text."""
     sentences = [_EMERGENCY] if facts.is_emergency else []
     sentences += [f"rollout {rollout} was withdrawn" for rollout in facts.superseded]
     if facts.action:
@@ -76,7 +76,7 @@ def format_summary(facts: ChangeFacts, detail: str) -> str:
 
 
 def parse_summary(kind: str, summary: str) -> tuple[ChangeFacts, str]:
-    """Split a summary written by kvorum 1.1 to 1.3 into its facts and the remaining text.
+    """Split a summary written at levels 4 to 6 into its facts and the remaining text.
 
     User input can't forge a fact. It only appears in kinds that have no facts, and at the end of
     a ``rollout`` summary, which is matched from the start.
@@ -101,8 +101,8 @@ def _parse_action(kind: str, sentence: str) -> tuple[ChangeFacts, str]:
     for action, pattern in _PATTERNS.items():
         if (action in _WRITES_KEYS) == (kind == KEYS) and (match := pattern.fullmatch(sentence)):
             return _matched_facts(action, match), match.groupdict().get("detail") or ""
-    # No pattern matched, so the sentence was truncated. Fall back to 1.3's substring checks, since
-    # all replicas must agree on whether a change is an undo when they enforce protection rules.
+    # No pattern matched, so the sentence was truncated. Fall back to level 6's substring checks,
+    # since all replicas must agree on whether a change is an undo to enforce protection rules.
     if kind == KEYS and "reverted" in sentence:
         return ChangeFacts(action=Action.REVERT), ""
     if kind == KEYS and "rolled back" in sentence:
@@ -123,7 +123,7 @@ def _matched_facts(action: Action | None, match: re.Match[str]) -> ChangeFacts:
 
 
 def format_accessor(accessor: str, auth_method: str) -> str:
-    """Return the accessor as 1.3 stores it. Accessors are UUIDs, so this is unambiguous."""
+    """Return the accessor as level 6 stores it. Accessors are UUIDs, so this is unambiguous."""
     return f"{accessor}@{auth_method}" if auth_method else accessor
 
 

@@ -1,4 +1,4 @@
-"""Stores rollouts the way release 1.3 does, until the cluster reaches feature level 7."""
+"""Stores rollouts in feature level 6's format, until the cluster reaches level 7."""
 
 from sqlite3 import Connection
 
@@ -6,7 +6,7 @@ import msgspec
 
 
 def encode(rollout: msgspec.Struct, *, has_progress: bool, is_repair_or_drill: bool) -> bytes:
-    """Encode a rollout to the same bytes as release 1.3, which omits unused trailing fields."""
+    """Encode a rollout to the same bytes as level 6, which omits unused trailing fields."""
     if is_repair_or_drill:
         last_field = "drill"
     elif has_progress:

@@ -36,7 +36,7 @@ def store_checks_content(connection: Connection, prefix: bytes, *, enabled: bool
 
 @contextmanager
 def around_restore(connection: Connection, restore: Restore) -> Iterator[None]:
-    """Disable content checks when a 1.3 node restores a backup that predates them."""
+    """Disable content checks when a level 6 node restores a backup that predates them."""
     yield
     if "schemas" in restore.tables and "content_checks" not in restore.tables:
         connection.execute("DELETE FROM content_checks")

@@ -1,1 +1,1 @@
-"""Keys that expire: ``PUT /v1/kv/KEY?ttl=30s`` (docs/internals/consul-api.md)."""
+"""Keys that expire: ``PUT /v1/kv/KEY?ttl=30s`` (docs/design/storage.md)."""

@@ -1,7 +1,7 @@
 """In-memory journal of the last 24 hours of cluster events, such as elections and outages.
 
 Every node records its own journal, even when nobody has the UI open. The overview merges them, so a
-restarted node can still show what the others observed. ``docs/internals/web-ui.md`` lists the event
+restarted node can still show what the others observed. ``docs/design/web-ui.md`` lists the event
 kinds.
 """
 

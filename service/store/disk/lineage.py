@@ -4,8 +4,8 @@ A copy inherits its source's corruption, so it isn't independent evidence when r
 *snapshot index* is the log index of the last Raft snapshot the node installed, 0 if it applied
 every entry itself, or None if that's unknown.
 
-The record names the generation it describes. If it's lost, or kvorum 1.3 replaces the state file
-without updating it, the answer is unknown instead of wrong.
+The record names the generation it describes. If it's lost, or a level 6 release replaces the state
+file without updating it, the answer is unknown instead of wrong.
 """
 
 from contextlib import suppress

@@ -9,7 +9,7 @@ from service.store.rows import acl as acl_rows
 
 
 def subject_of(connection: Connection, id_: str) -> str | None:
-    """Return an identity's subject, or None if it hasn't logged in since the upgrade from 1.3."""
+    """Return an identity's subject, or None if it hasn't logged in since the upgrade to level 7."""
     if engine.level(connection) < REVOCATION_LEVEL:
         return None
     query = "SELECT subject FROM identity_subjects WHERE token = ?"

@@ -1,4 +1,4 @@
-"""Nodes form at most one cluster through a DNS name (docs/internals/members.md)."""
+"""Nodes form at most one cluster through a DNS name (docs/design/raft.md)."""
 
 import asyncio
 import logging

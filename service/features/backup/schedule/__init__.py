@@ -1,1 +1,1 @@
-"""Scheduled backups (see docs/internals/storage.md)."""
+"""Scheduled backups (see docs/design/storage.md)."""

@@ -3,7 +3,7 @@
 Processes report cumulative request counters. The leader adds up their increases in memory,
 separately for each group and step, and replicates only the result. Error rates never mark an
 instance as failing: outsiders can provoke errors, so nothing here may have an effect after
-promotion. See "Error rates" in docs/internals/rollouts.md.
+promotion. See "Error rates" in docs/design/rollouts.md.
 """
 
 import operator

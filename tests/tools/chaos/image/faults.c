@@ -1,5 +1,5 @@
 /* Preloaded into every process of a node: a slow, hung, or full disk, and wall-clock skew.
- * Monotonic clocks stay right (docs/internals/reads.md). cluster.py turns the knobs while the node runs. */
+ * Monotonic clocks stay right (docs/development/chaos.md). cluster.py turns the knobs while the node runs. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>

@@ -167,7 +167,7 @@ function headerText(rollout) {
     const lead = "The change is live and will be reverted if 10% of any instance group fails.";
     return { title: "Promoted, monitoring instances", lead };
   }
-  // Rollouts that finished before version 1.3 have no structured cause.
+  // Rollouts that finished before feature level 6 have no structured cause.
   if (!Cause) return { title: h(`span.${tone}`, label), lead: untrusted(shortenAccessors(Summary)) };
   const state = h(`span.${tone}`, `${label}: `);
   const detail = soleFailedInstance(rollout)
