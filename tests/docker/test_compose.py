@@ -189,9 +189,8 @@ def test_quickstart_explains_every_container(cluster: Cluster) -> None:
     project = f"label={PROJECT_LABEL}={os.environ['COMPOSE_PROJECT_NAME']}"
     service = '{{.Label "com.docker.compose.service"}}'
     running = set(run(["docker", "ps", "--filter", project, "--format", service]).split())
-    assert (
-        set(cluster.nodes) < running - {"redis"} == set(re.findall(r"(?m)^\| `(\w+)`", QUICKSTART))
-    )
+    documented = set(re.findall(r"(?m)^\| `(\w+)`", KEY_EXAMPLES))
+    assert set(cluster.nodes) < running - {"redis"} == documented
 
 
 @with_one_compose
@@ -268,7 +267,7 @@ def test_quickstart_failover_examples_print_the_documented_output(cluster: Clust
 )
 def test_readme_commands_print_the_documented_output(cluster: Cluster) -> None:
     """The nodes also use a Redis that starts after them."""
-    section = (TOP / "README.md").read_text().split("\n## Quickstart\n")[1].split("\n## ")[0]
+    section = (TOP / "README.md").read_text().split("\n## Try it\n")[1].split("\n## ")[0]
     examples = COMMAND.findall(section)
     assert len(examples) > 5
     make_node1_leader(cluster)

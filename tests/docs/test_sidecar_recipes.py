@@ -34,7 +34,7 @@ pytestmark = [
 ]
 WITHDRAWN = 15
 RECIPES_PAGE = "guides/sidecar-recipes.md"
-TRAEFIK_PAGE = "integrations/traefik.md"
+TRAEFIK_PAGE = "integrations.md"
 DEBIAN_GOPATH = Path("/usr/share/gocode")
 
 
@@ -269,9 +269,9 @@ def recipe_scripts(title: str) -> list[str]:
     """Return a recipe's scripts for storing the keys, starting the sidecar, and running a drill."""
     if title != "Traefik --listen":
         return code_blocks(RECIPES_PAGE, title)
-    (routes,) = code_blocks(TRAEFIK_PAGE, "Configure Traefik", "yaml")
-    import_routes = code_blocks(TRAEFIK_PAGE, "Configure Traefik")[0].splitlines()[0]
-    sidecar, drill = code_blocks(TRAEFIK_PAGE, "Add canary rollouts")
+    (routes,) = code_blocks(TRAEFIK_PAGE, "Traefik", "yaml")
+    setup, _policy, sidecar, drill = code_blocks(TRAEFIK_PAGE, "Traefik")
+    import_routes = setup.splitlines()[0]
     store = f"cat > routes.yaml <<'END'\n{routes}END\n{import_routes}"
     start = f"""{sidecar.strip()} &
         until curl -fs '127.0.0.1:8500/v1/kv/traefik/?keys'; do sleep 1; done

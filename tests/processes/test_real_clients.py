@@ -117,7 +117,7 @@ def vault_server(directory: Path, node: Node, token: str) -> Iterator[str]:
     """Run a sealed Vault with the guide's storage configuration, and yield its API URL."""
     vault = Program("vault", directory, CONSUL_HTTP_TOKEN=token)
     api, peer = (f"127.0.0.1:{port}" for port in free_ports(2))
-    storage = first_code_block("integrations/vault.md", "hcl").replace(
+    storage = first_code_block("integrations.md#Vault", "hcl").replace(
         "127.0.0.1:8500", address_of(node)
     )
     (directory / "vault.hcl").write_text(f"""{storage}
@@ -137,7 +137,7 @@ def vault_server(directory: Path, node: Node, token: str) -> Iterator[str]:
 
 def test_vault_stores_secrets_and_fails_over(with_acls: AclCluster, tmp_path: Path) -> None:
     """Only one of two servers is active. When it is sealed, the other one serves its secrets."""
-    token = with_acls.new_token(documented_rules("integrations/vault.md"))
+    token = with_acls.new_token(documented_rules("integrations.md#Vault"))
     with (
         vault_server(tmp_path / "first", with_acls.nodes[1], token) as first,
         vault_server(tmp_path / "second", with_acls.nodes[2], token) as second,
@@ -176,7 +176,7 @@ def test_ansible_manages_keys_policies_and_tokens(with_acls: AclCluster, tmp_pat
 
 def test_traefik_follows_its_routes(with_acls: AclCluster, tmp_path: Path) -> None:
     """Using the guide's token, Traefik picks up a route's creation, update, and removal."""
-    token = with_acls.new_token(documented_rules("integrations/traefik.md"))
+    token = with_acls.new_token(documented_rules("integrations.md#Traefik"))
     traefik = Program("traefik", tmp_path, CONSUL_HTTP_TOKEN=token)
     front = f"127.0.0.1:{free_ports(1)[0]}"
     routers = "kv/traefik/http/routers"

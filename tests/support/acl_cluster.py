@@ -9,12 +9,12 @@ import requests
 
 from tests.support.cluster import REQUEST_SECONDS, Cluster
 from tests.support.polling import wait_until
+from tests.support.terminal import documentation
 
 
 def documented_rules(page: str) -> str:
     """Return the rules from the first ``--rules`` option on a page in ``docs``."""
-    text = (Path(__file__).parents[2] / "docs" / page).read_text()
-    return text.split("--rules '")[1].partition("'")[0]
+    return documentation(page).split("--rules '")[1].partition("'")[0]
 
 
 class AclCluster(Cluster):

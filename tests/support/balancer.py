@@ -10,6 +10,7 @@ import requests
 
 from tests.support.cluster import free_ports
 from tests.support.polling import wait_until
+from tests.support.terminal import documentation
 
 HAPROXY = shutil.which("haproxy") or shutil.which("/usr/sbin/haproxy") or ""
 """The path to HAProxy, or an empty string if it isn't installed."""
@@ -17,8 +18,7 @@ HAPROXY = shutil.which("haproxy") or shutil.which("/usr/sbin/haproxy") or ""
 
 def first_code_block(page: str, language: str) -> str:
     """The first code block in this language on a page in ``docs``."""
-    text = (Path(__file__).parents[2] / "docs" / page).read_text()
-    return text.split(f"```{language}\n")[1].partition("```")[0]
+    return documentation(page).split(f"```{language}\n")[1].partition("```")[0]
 
 
 @contextmanager

@@ -1,8 +1,7 @@
 """Extracts the files and commands from the guides in ``docs/python``, and runs them.
 
 Only the ports and the name ``myshop`` (the database and key prefix) are replaced, so that several
-guides can share a cluster. ``sh`` blocks install software and start the cluster, which the test
-environment has already done, so they're skipped.
+guides can share a cluster. ``sh`` blocks are setup that the tests don't need, so they're skipped.
 """
 
 import os
@@ -43,12 +42,15 @@ class Command:
 def read_steps(
     page: str, heading: str, replacements: Mapping[str, str]
 ) -> Iterator[File | Command]:
-    """Yield the steps of the sections whose headings start with ``heading``."""
+    """Yield the steps of the sections whose headings start with ``heading``.
+
+    A section ends at its first subsection.
+    """
     text = (TOP / "docs/python" / f"{page}.md").read_text(encoding="utf-8")
     if replacements:
         pattern = "|".join(map(re.escape, replacements))
         text = re.sub(pattern, lambda match: replacements[match[0]], text)
-    sections = [section for section in text.split("\n## ") if section.startswith(heading)]
+    sections = [section for section in re.split(r"\n###? ", text) if section.startswith(heading)]
     assert sections, f"{page}.md has no section {heading!r}"
     for prose, language, code in _BLOCK.findall("\n".join(sections)):
         if language == "console":

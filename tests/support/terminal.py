@@ -15,6 +15,13 @@ COMMAND = re.compile(r"^\$ (.*)\n((?:(?!\$ |```).*\n)*)", re.MULTILINE)
 INDEX = re.compile(r"(?:(?<=revision )|(?<=token )|(?<=  ))\d+")
 
 
+def documentation(page: str) -> str:
+    """Return a page in ``docs``, or just one of its sections if given as ``name.md#Heading``."""
+    name, _, heading = page.partition("#")
+    text = (TOP / "docs" / name).read_text()
+    return text.split(f"\n## {heading}\n")[1].partition("\n## ")[0] if heading else text
+
+
 def shell_blocks(page: Path, heading: str) -> list[str]:
     """Return the ``sh`` code blocks between a heading of a Markdown page and the next heading."""
     section = page.read_text().split(f"# {heading}\n")[1].split("\n##")[0]

@@ -47,7 +47,7 @@ class Database:
         self._port, api_port = free_ports(2)
         address = f"127.0.0.1:{self._port}"
         api = f"127.0.0.1:{api_port}"
-        guide = first_code_block("integrations/patroni.md", "yaml").replace(
+        guide = first_code_block("integrations.md#Patroni", "yaml").replace(
             "http://127.0.0.1:8500", url
         )
         self._settings = yaml.safe_load(guide) | {

@@ -1,4 +1,12 @@
-"""Test Patroni on kvorum and on Consul, as described in docs/integrations/patroni.md.
+"""Test Patroni on kvorum and on Consul, as configured in docs/integrations.md. Takes 11 minutes.
+
+First, it kills the PostgreSQL primary repeatedly on each store, with each Patroni connected
+directly to one node, and times the lock's expiry and the new primary's first commit. To make runs
+comparable, it renews the dead primary's session once and starts timing there, which is the worst
+case. Both stores have to wait for the TTL, so expect similar results.
+
+Then, through HAProxy and with ACLs, it kills each kvorum node while it leads and leaves it down
+for longer than the TTL. Finally, it freezes a leader.
 
 Exits with 1 if a node failure demotes the primary, a failover doesn't happen, a row is lost, or a
 lock expires early. Failover times are printed for information only.
@@ -47,7 +55,7 @@ def running(
             urls = [node.url for node in cluster.nodes]
             if balanced:
                 urls = [stack.enter_context(balancer(directory, urls))] * len(urls)
-            rules = documented_rules("integrations/patroni.md")
+            rules = documented_rules("integrations.md#Patroni")
             token = cluster.new_token(rules) if isinstance(cluster, AclCluster) else None
             databases = Databases(directory, urls, times, token)
             stack.callback(databases.stop)
