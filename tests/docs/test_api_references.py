@@ -20,6 +20,7 @@ from tests.tools.pages.introductions import MARKER
 
 DOCS = Path(__file__).parents[2] / "docs"
 PAGES = [
+    "reference/http-api.md",
     "reference/kv-api.md",
     "reference/transaction-api.md",
     "reference/session-api.md",

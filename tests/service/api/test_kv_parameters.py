@@ -14,7 +14,7 @@ from tests.support.acl_admin import ACL_ENABLED, AclAdmin
 from tests.support.cluster import free_ports
 from tests.support.schemas import openapi_document
 
-REFERENCE = Path(__file__).parents[3] / "docs" / "reference" / "kv-api.md"
+REFERENCE = Path(__file__).parents[3] / "docs" / "reference"
 METHODS = ("get", "put", "delete")
 
 
@@ -93,7 +93,8 @@ def test_openapi_lists_the_parameters_that_the_code_reads(
 def test_reference_lists_the_parameters_that_the_code_reads(
     parameters_read: dict[str, set[str]],
 ) -> None:
-    """Each parameter has its own table row in the KV API reference."""
-    page = REFERENCE.read_text(encoding="utf-8")
-    documented = set(re.findall(r"^\| `([\w-]+)` \|", page, re.MULTILINE))
+    """Each parameter starts a table row in the KV API reference or the shared conventions."""
+    pages = "".join((REFERENCE / name).read_text("utf-8") for name in ("kv-api.md", "http-api.md"))
+    first_cells = " ".join(re.findall(r"^\| ([^|]+) \|", pages, re.MULTILINE))
+    documented = set(re.findall(r"`([\w-]+)`", first_cells))
     assert set.union(*parameters_read.values()) - documented == set()
