@@ -40,5 +40,5 @@ function headings(page) {
 /** Most people who search want a guide, and few want the pages for contributors. */
 function sectionBonus(page) {
   if (/^docs\/(guides|operations|python)\//.test(page)) return 1;
-  return /^(docs\/(internals|development)|raft)\//.test(page) ? -10 : 0;
+  return /^(docs\/development|raft)\//.test(page) ? -10 : 0;
 }

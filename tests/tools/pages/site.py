@@ -7,8 +7,8 @@ import posixpath
 import re
 from typing import Any
 
-NESTED_INDEXES = ("docs/internals/README", "raft/README")
-"""Pages that the rest of their directory is nested under in the navigation."""
+NESTED_INDEX = "raft/README"
+"""The page that the rest of its directory is nested under in the navigation."""
 
 
 def setup(app: Any) -> None:
@@ -19,7 +19,7 @@ def setup(app: Any) -> None:
 def _complete_page(app: Any, page: str, source: list[str]) -> None:
     if page == app.config.root_doc:
         source[0] += navigation(source[0])
-    elif page in NESTED_INDEXES:
+    elif page == NESTED_INDEX:
         source[0] += "\n```{toctree}\n:hidden:\n:glob:\n\n*\n```\n"
     elif page == "service/README":  # only needed as the package's description
         source[0] = "---\norphan: true\nnosearch: true\n---\n" + source[0]
