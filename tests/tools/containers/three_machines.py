@@ -1,7 +1,7 @@
 """Run the VM deployment and node replacement guides exactly as printed.
 
 Each machine is simulated by a home directory and a Compose project on a shared network. After
-following virtual-machines.md, the test destroys the first machine and follows replace-node.md. It
+following virtual-machines.md, the test destroys the first machine and follows members.md. It
 then kills another node, so that quorum depends on the replacement.
 """
 
@@ -128,7 +128,7 @@ def rehearse(site: Site) -> None:
         write(url, key, value)
     site.destroy("kv1")
     write(site.url("kv2"), "without-kv1", "yes")
-    site.follow("docs/operations/replace-node.md")
+    site.follow("docs/operations/members.md")
     site.expect_voters("kv4", "kv2", "kv3")
     site.destroy("kv2")
     url = site.url("kv4")

@@ -96,7 +96,7 @@ groups:
           severity: critical
         annotations:
           summary: The data disk on {{ $labels.instance }} has only {{ $value | humanize1024 }}B free.
-          runbook_url: docs/operations/disks.md#disk-full
+          runbook_url: docs/operations/recovery.md#disk-full
 
       - alert: KvorumCertificateExpiring
         expr: |
@@ -205,7 +205,7 @@ groups:
           severity: warning
         annotations:
           summary: The cluster {{ $labels.job }} could not apply a command.
-          runbook_url: docs/operations/disks.md#a-command-failed-to-apply
+          runbook_url: docs/operations/recovery.md#a-command-failed-to-apply
 
       - alert: KvorumStatesDiffer
         expr: |
@@ -214,4 +214,4 @@ groups:
           severity: critical
         annotations:
           summary: Replicas in {{ $labels.job }} have diverged.
-          runbook_url: docs/operations/disks.md#check-that-replicas-match
+          runbook_url: docs/operations/recovery.md#check-that-replicas-match
