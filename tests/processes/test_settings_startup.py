@@ -198,6 +198,26 @@ def test_values_that_a_running_instance_accepted_are_not_a_typo(
 
 
 @pytest.mark.gate
+@pytest.mark.parametrize(
+    "names", [["database"], ["database", "pool"], [*asdict(Config()), "color"]], ids=len
+)
+def test_an_old_cache_does_not_count_behind_a_release_with_other_fields(
+    fleet: Fleet, names: list[str]
+) -> None:
+    """That may also be another application, so it doesn't stop a process after a typo alone."""
+    fleet.launch(Stricter, "web-1").close()
+    fleet.launch(make_dataclass("Config", [(name, str, "") for name in names]), "web-2")
+    fleet.listed(State="current", Index=fleet.write(pool=50))
+    with fleet.launch(Stricter, "web-1") as settings:
+        assert settings.current == Stricter("old", pool=5)
+    fleet.listed(State="current", Index=(revision := fleet.write(database="new")))
+    with pytest.raises(Invalid, match=f"'web-2' is already running revision {revision}") as caught:
+        fleet.launch(Stricter, "web-1")
+    fleet.follow_advice(str(caught.value), "20")
+    assert fleet.launch(Stricter, "web-1").current == Stricter("new", pool=20)
+
+
+@pytest.mark.gate
 def test_a_pydantic_source_does_not_start_behind_a_running_instance(fleet: Fleet) -> None:
     class Job(BaseSettings):
         database: str = ""
@@ -216,9 +236,9 @@ def test_a_pydantic_source_does_not_start_behind_a_running_instance(fleet: Fleet
 
 @pytest.mark.gate
 def test_another_application_that_accepts_a_typo_does_not_stop_a_restart(fleet: Fleet) -> None:
-    """It may have another class, other fields, or a prefix that overrides the typo."""
+    """It may have another class, or a prefix that overrides the typo."""
     fleet.admin.put(layer := f"{uuid4().hex}/pool", "3")
-    fleet.launch(make_dataclass("Config", [("database", str)]))
+    fleet.launch(make_dataclass("Reports", [("database", str)]))
     fleet.launch(make_dataclass("Mailer", [(name, str, "") for name in asdict(Config())]))
     fleet.launch(prefix=[fleet.prefix, layer.removesuffix("pool")])
     fleet.launch(host="web").close()
