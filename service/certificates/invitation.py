@@ -69,10 +69,15 @@ class Invitation(msgspec.Struct, frozen=True):
             also regenerates the node's signing key, in case the old one was stolen.
         """
         is_stored = invited.stored_settings(directory).get("join_ticket") == self.ticket
+        if not (is_stored or is_member or self.join):
+            # No cluster checks this one. Left in the settings of a node that has lost its disk, it
+            # would start a second cluster.
+            self._check_first_ticket()
         try:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             if not is_stored and not is_member:
                 (directory / invited.SECRET_FILE).unlink(missing_ok=True)
+                invited.peers_file(directory, self.name).unlink(missing_ok=True)
             invited.ensure_secret(directory)
         except OSError as error:
             raise InvitationInvalid(f"{directory} can't be created: {error.strerror}") from error
@@ -90,6 +95,15 @@ class Invitation(msgspec.Struct, frozen=True):
         if not is_stored:
             write(directory / invited.SETTINGS_FILE, msgspec.json.encode(settings))
         return settings
+
+    def _check_first_ticket(self) -> None:
+        try:
+            verify(self.ticket, self.name, self.authorities.encode())
+        except InvitationInvalid as error:
+            raise InvitationInvalid(
+                f"{error}; only add --first to start a new cluster, and not if {self.name} has lost"
+                " its data and other members remain"
+            ) from error
 
 
 def invite(

@@ -39,6 +39,11 @@ def directory_for(data_dir: Path) -> Path:
     )
 
 
+def peers_file(directory: Path, name: str) -> Path:
+    """Return where a cluster's first node lists its peers, given the directory of its TLS key."""
+    return directory / f"{name}.peers"
+
+
 def stored_settings(directory: Path) -> dict[str, str]:
     """Return the settings saved from an invitation, or an empty dict if there are none."""
     try:

@@ -44,8 +44,8 @@ def invite(
     """Invite a new machine to join the cluster as NAME.
 
     Run this on the machine that holds the CA key. It prints a command to run on the new machine.
-    The invitation is single-use and expires after one hour, except with --first, where there's no
-    cluster yet to enforce these limits.
+    The invitation expires after one hour. It's single-use, except with --first, where there's no
+    cluster yet to enforce that.
     """
     check_name(name)
     if first and join is not None:

@@ -74,3 +74,30 @@ def test_a_node_keeps_the_directory_in_which_it_has_stored_its_invitation(
     read(invite(authority, "n4", tmp_path / "n4", "h1:8300")).settings(inside)
     (tmp_path / "data-tls").mkdir()
     assert invited.directory_for(tmp_path / "data") == inside
+
+
+def test_an_old_first_invitation_cannot_start_another_cluster(
+    authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It can stay in the settings of a node that still has its certificate or its data."""
+    first = read(invite(authority, "n1", tmp_path / "n1", ""))
+    settings = first.settings(tmp_path / "disk")
+    later = invitation.now() + 2 * HOUR
+    monkeypatch.setattr(invitation, "now", lambda: later)
+    assert first.settings(tmp_path / "disk") == settings
+    assert first.settings(tmp_path / "temporary", is_member=True)
+    with pytest.raises(InvitationInvalid, match="has expired; only add --first"):
+        first.settings(tmp_path / "new-disk")
+    assert not (tmp_path / "new-disk").exists()
+
+
+def test_only_a_new_invitation_forgets_the_former_peers(
+    authority: Authority, tmp_path: Path
+) -> None:
+    first = read(invite(authority, "n1", tmp_path / "n1", ""))
+    first.settings(place := tmp_path / "disk")
+    (path := invited.peers_file(place, "n1")).write_text("h2:8300")
+    first.settings(place)
+    assert path.exists()
+    read(invite(authority, "n1", tmp_path / "n1", "")).settings(place)
+    assert not path.exists()
