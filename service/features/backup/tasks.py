@@ -11,7 +11,7 @@ import msgspec
 from service.agent.feature_context import FeatureContext
 from service.domain.commands import RecordBackup
 from service.errors import StateUnreadable
-from service.features.backup.schedule import job, ledger
+from service.features.backup.schedule import encryption, job, ledger
 from service.features.backup.schedule.job import Job, Outcome
 from service.features.backup.schedule.ledger import BackupStatus
 from service.ipc.report import BackupReport
@@ -32,6 +32,7 @@ def register(context: FeatureContext) -> None:
     context.add_leader_task(
         schedule.step, purpose="run a scheduled backup", interval_seconds=POLL_SECONDS
     )
+    context.add_peer_route(encryption.ROUTE.path, schedule.key_holders.handle_peer)
     context.add_metrics(schedule.numbers)
     context.add_report(schedule.report)
 
@@ -51,6 +52,7 @@ class Schedule:
         wall: Callable[[], float] = time.time,
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
+        self.key_holders = encryption.KeyHolders(context)
         self._context = context
         self._run = run
         self._wall = wall
@@ -77,17 +79,20 @@ class Schedule:
         backoff = min(self._retry_seconds, parse_interval(settings.backup_every))
         self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS_MAX)
         try:
-            outcome = await self._run(
-                Job(
-                    str(settings.data_dir),
-                    context.node.cluster_id,
-                    destination,
-                    settings.backup_keep,
-                    include_secrets,
-                    "" if settings.backup_key_file == Path() else str(settings.backup_key_file),
-                    context.node.acl_mode().strictness,
+            if refusal := await self.key_holders.refusal():
+                outcome = Outcome(failure=refusal)
+            else:
+                outcome = await self._run(
+                    Job(
+                        str(settings.data_dir),
+                        context.node.cluster_id,
+                        destination,
+                        settings.backup_keep,
+                        include_secrets,
+                        "" if settings.backup_key_file == Path() else str(settings.backup_key_file),
+                        context.node.acl_mode().strictness,
+                    )
                 )
-            )
             _log_outcome(outcome, destination)
             await context.propose(RecordBackup(at_ms, destination, outcome.name, outcome.failure))
             if outcome.name:

@@ -63,7 +63,9 @@ class Leader:
             propose=self._propose,
             settings=self.settings,
             server=self.server,
-            node=SimpleNamespace(cluster_id=CLUSTER_ID, acl_mode=lambda: AclMode(True, True)),
+            node=SimpleNamespace(
+                cluster_id=CLUSTER_ID, acl_mode=lambda: AclMode(True, True), others=list
+            ),
         )
         self.schedule = tasks.Schedule(
             self.context, self._run, lambda: self.wall, lambda: self.steady

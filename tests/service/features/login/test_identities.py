@@ -155,6 +155,15 @@ def test_backup_has_everything_but_the_logins(site: LoginSite) -> None:
     assert (site.accepts(login), site.accepts(again)) == (False, True)
 
 
+def test_a_snapshot_cannot_add_methods_and_keep_the_tokens(site: LoginSite) -> None:
+    """With ACLs disabled, anyone could restore one, and then log in to read the tokens' secrets."""
+    with mock.patch("service.features.backup.acl.pack", return_value=[]):
+        saved = site.call("GET", "/v1/snapshot?format=kvorum")
+    restored = site.call("PUT", "/v1/snapshot", saved.body)
+    assert restored.status == 500
+    assert b"auth methods, but no ACL tokens" in restored.body
+
+
 @pytest.mark.gate
 @pytest.mark.parametrize(("secrets", "format_"), [("shown", "consul"), ("hashed", "kvorum")])
 def test_archive_without_methods_keeps_them(
