@@ -1,5 +1,6 @@
 """Tests for enabling and disabling ACLs on a running cluster."""
 
+import gzip
 import json
 import os
 import re
@@ -7,11 +8,12 @@ import subprocess
 import sys
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 import pytest
 import requests
 
-from tests.support.cluster import Node, running
+from tests.support.cluster import Node, free_ports, running
 from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
@@ -107,3 +109,66 @@ def test_tightened_settings_protect_a_node_and_its_advice_works(tmp_path: Path) 
         assert (enabled.returncode, "bootstrap" in enabled.stderr) == (0, False)
         wait_until(node.ready, "the node is ready")
         assert (status(node), status(node, secret)) == (403, 200)
+
+
+def test_a_snapshot_with_token_secrets_needs_a_token_while_acls_are_off(tmp_path: Path) -> None:
+    """This holds after ``acl disable`` and an unprotected restore, and the advice works."""
+    path = str(tmp_path / "backup.snap")
+
+    def save(node: Node, token: str = "") -> str:
+        done = kvorum(node, "snapshot", "save", path, token=token)
+        assert bool(done.returncode) == ("management token" in done.stderr), done.stderr
+        return done.stderr if done.returncode else ""
+
+    with running(tmp_path, 1) as cluster:
+        [node] = cluster.nodes
+        assert not save(node)
+        run(node, "enable")
+        secret = run(node, "bootstrap", "-o", "json")["SecretID"]
+        limited = run(node, "token", "create", "-o", "json", token=secret)["SecretID"]
+        assert not save(node, secret)
+        run(node, "disable", token=secret)
+        assert all(save(node, token) for token in ("", limited, str(uuid4())))
+        for query in "", "?stale", "?format=kvorum":
+            assert requests.get(f"{node.url}/v1/snapshot{query}", timeout=20).status_code == 403
+        whole = requests.get(f"{node.url}/v1/snapshot?token={secret}", timeout=20)
+        assert limited.encode() in gzip.decompress(whole.content)
+
+    (tmp_path / "new").mkdir()
+    with running(tmp_path / "new", 1) as cluster:
+        [node] = cluster.nodes
+        assert not kvorum(node, "snapshot", "restore", path, "--yes", "--unprotected").returncode
+        assert "'kvorum acl enable --default-policy allow' and 'kvorum acl bootstrap'" in save(node)
+        run(node, "enable", "--default-policy", "allow")
+        assert requests.get(f"{node.url}/v1/snapshot", timeout=20).status_code == 403
+        assert not save(node, replace_lost_token(node))
+
+
+def test_status_reports_a_replaced_initial_token_and_an_unused_client_ca(tmp_path: Path) -> None:
+    """The node keeps serving, and each piece of advice clears its problem."""
+    first, second, third = (str(uuid4()) for _ in range(3))
+    settings = {"KVORUM_ACL_ENABLED": "true", "KVORUM_ACL_DEFAULT_POLICY": "deny"}
+    with running(tmp_path, 1, settings | {"KVORUM_ACL_INITIAL_MANAGEMENT": first}) as cluster:
+        [node] = cluster.nodes
+
+        def restart(token: str, **variables: str) -> str:
+            node.terminate()
+            node.environ |= {"KVORUM_ACL_INITIAL_MANAGEMENT": token} | variables
+            node.start()
+            wait_until(lambda: node.ready() and status(node, token) == 404, "the node serves")
+            done = kvorum(node, "status", token=token)
+            return " ".join(done.stdout.split()) if done.returncode else ""
+
+        assert not restart(first)
+        [accessor] = re.findall(r"kvorum acl token delete (\S+)", restart(second))
+        assert status(node, first) == 404
+        run(node, "token", "delete", accessor, token=second)
+        assert (status(node, first), kvorum(node, "status", token=second).returncode) == (403, 0)
+        [accessor] = re.findall(r"kvorum acl token update (\S+)", restart(third))
+        run(node, "token", "update", accessor, "--description", "kept", token=third)
+        assert (status(node, second), kvorum(node, "status", token=third).returncode) == (404, 0)
+
+        authority = node.environ["KVORUM_PEER_TLS_CA"]
+        report = restart(third, KVORUM_API_TLS_CLIENT_CA=authority)
+        assert "api_tls_client_ca setting on n1 isn't in effect" in report
+        assert not restart(third, KVORUM_API_TLS_BIND=f"127.0.0.1:{free_ports(1)[0]}")

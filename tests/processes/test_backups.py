@@ -14,6 +14,7 @@ from uuid import uuid4
 
 import pytest
 import requests
+from pyrage import x25519
 
 from kvorum.snapshots.storage import open_backup_storage
 from tests.support.cluster import REQUEST_SECONDS, Node, alive, command_line, running
@@ -171,3 +172,37 @@ def test_hanging_backup_store_does_not_block_the_node(tmp_path: Path) -> None:
             assert node.terminate() == 0
             wait_until(lambda: not alive(child), "the child ends")
             assert "Traceback" not in node.log()
+
+
+def test_a_leader_without_the_key_stores_no_plaintext_backup(tmp_path: Path) -> None:
+    """``status`` names the node before it leads, and backups resume once it has the key."""
+    (key_file := tmp_path / "backup.key").write_text(f"{x25519.Identity.generate()}\n")
+    place = tmp_path / "backups"
+    settings = {
+        "KVORUM_BACKUP_KEY_FILE": str(key_file),
+        "KVORUM_BACKUP_TO": str(place),
+        "KVORUM_BACKUP_EVERY": "2s",
+    }
+    with running(tmp_path, 3, settings) as cluster:
+        node = cluster.followers()[0]
+        environ = {"KVORUM_HTTP_ADDR": node.url}
+
+        def restart(key: str) -> None:
+            node.terminate()
+            node.environ["KVORUM_BACKUP_KEY_FILE"] = key
+            node.start()
+            cluster.wait_ready()
+
+        def failure_as_leader() -> str:
+            if cluster.leader() is not node:
+                cluster.transfer_leadership(node)
+            return str(node.status()["backup"]["failure"])
+
+        restart("")
+        assert f"backup_key_file setting is missing on {node.name}" in kvorum(
+            environ, "status", code=10
+        )
+        wait_until(lambda: "wouldn't be encrypted" in failure_as_leader(), "the backup fails")
+        restart(str(key_file))
+        wait_until(lambda: not failure_as_leader(), "backups resume")
+    assert {path.read_bytes()[:14] for path in place.glob("*.snap")} == {b"age-encryption"}

@@ -212,6 +212,45 @@ def ignored_acl_settings(names: Sequence[str], policy: str) -> Problem:
     )
 
 
+def replaced_token(accessor: str) -> Problem:
+    """Describe the token that ``acl_initial_management`` had before it was changed."""
+    return Problem(
+        "acl",
+        BEHIND,
+        None,
+        "The previous initial management token is still valid",
+        "Changing acl_initial_management adds a token, but doesn't delete the old one.",
+        f"To keep it, run 'kvorum acl token update {accessor} --description TEXT'. Otherwise, run"
+        " this command once every node has the new setting.",
+        f"kvorum acl token delete {accessor}",
+    )
+
+
+def ignored_client_ca(names: Sequence[str]) -> Problem:
+    """Describe nodes that have a CA for client certificates, but don't serve HTTPS."""
+    return Problem(
+        "certificate",
+        BEHIND,
+        None,
+        f"The api_tls_client_ca setting on {join_names(names)} isn't in effect",
+        "It only applies to HTTPS, so clients can connect without a certificate.",
+        "Set api_tls_bind, and set api_http to false once your clients use HTTPS. If you don't need"
+        " client certificates, remove api_tls_client_ca.",
+    )
+
+
+def missing_backup_key(names: Sequence[str]) -> Problem:
+    """Describe nodes that can't encrypt backups, although others do."""
+    return Problem(
+        "backup",
+        BEHIND,
+        None,
+        f"The backup_key_file setting is missing on {join_names(names)}",
+        "Other nodes encrypt backups, so they fail while a node without the key is the leader.",
+        "Set backup_key_file on every node, or remove it from all of them.",
+    )
+
+
 def wrong_clock(warning: str) -> Problem:
     """Wrap a clock skew warning."""
     return Problem(

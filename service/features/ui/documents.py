@@ -26,7 +26,7 @@ class Node(TypedDict):
     name: str
     address: str
     voter: bool
-    health: Annotated[str, one_of("healthy", "behind", "down")]
+    health: Annotated[str, one_of("healthy", "not-ready", "behind", "down")]
     role: Annotated[str, one_of(*_ROLES)] | None
     term: int | None
     last_index: int | None

@@ -1,11 +1,13 @@
-"""Detects ACL settings that ask for more protection than the cluster's ACL mode provides.
+"""Detects security settings that haven't taken effect, for the cluster overview.
 
-A node enforces settings that changed since its last start (:mod:`service.agent.tasks.acl_switch`).
-This covers the rest, such as settings that an earlier release ignored, or those of a new member.
+A node enforces ACL settings that changed since its last start
+(:mod:`service.agent.tasks.acl_switch`). This covers the rest, such as settings that an earlier
+release ignored, or those of a new member.
 """
 
 from sqlite3 import Connection
 
+from service.agent.tasks.acl_maintenance import INITIAL_DESCRIPTION
 from service.domain.stored_texts.changes import acl_switched
 from service.features.history.rows import read_summary
 from service.settings import Settings
@@ -22,6 +24,15 @@ def find(settings: Settings, connection: Connection) -> AclMode | None:
     if mode is None or mode.strictness >= wanted.strictness or _was_chosen(connection, mode):
         return None
     return wanted
+
+
+def replaced_tokens(hashes: list[bytes], connection: Connection) -> list[str]:
+    """Return the accessors of the initial management tokens that still have these secret hashes.
+
+    An operator who wants to keep one can change its description.
+    """
+    tokens = (acl_rows.find_token(connection, hashed) for hashed in hashes)
+    return [it.accessor for it in tokens if it and it.description == INITIAL_DESCRIPTION]
 
 
 def _was_chosen(connection: Connection, mode: AclMode) -> bool:

@@ -53,6 +53,10 @@ class NodeStatus(msgspec.Struct, frozen=True):
     :param task_warnings: messages about failed background tasks.
     :param log_terms: the terms of the latest log entries, keyed by index.
     :param ignored_acl_policy: the default policy of ACL settings that aren't in effect, if any.
+    :param ignores_client_ca: whether ``api_tls_client_ca`` is set without HTTPS.
+    :param replaced_tokens: the accessors of valid tokens that ``acl_initial_management`` had before
+        it was changed.
+    :param encrypts_backups: None if the node makes no backups, or is too old to report this.
     """
 
     at_ms: int
@@ -75,6 +79,9 @@ class NodeStatus(msgspec.Struct, frozen=True):
     log_terms: dict[int, int] = {}
     task_warnings: list[str] = []
     ignored_acl_policy: str = ""
+    ignores_client_ca: bool = False
+    replaced_tokens: list[str] = []
+    encrypts_backups: bool | None = None
 
 
 class MemberStatus(msgspec.Struct, frozen=True):

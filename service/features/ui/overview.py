@@ -8,11 +8,11 @@ import msgspec
 from service.api.cluster import diagnosis
 from service.api.cluster.diagnosis import BEHIND, DOWN, Problem, join_names, spell_number
 from service.features.ui.journal import known_since_ms
-from service.features.ui.model import STEP_MS, ClusterStatus, Event, MemberStatus
+from service.features.ui.model import STEP_MS, ClusterStatus, Event, MemberStatus, NodeStatus
 from service.ipc.traffic import LATENCY_BUCKETS_SECONDS, Histogram, Traffic
 from service.settings import Settings
 
-HEALTHY = "healthy"
+HEALTHY, NOT_READY = "healthy", "not-ready"
 LAG_ENTRIES_MAX = 1_000
 """Lag above which a node counts as behind. Under load, some entries are always in flight."""
 DISK_FREE_BYTES_MIN = 256_000_000
@@ -66,10 +66,12 @@ class Overview:
         return member.responds or (silence_ms is not None and silence_ms < self._timeout_ms / 2)
 
     def health(self, member: MemberStatus) -> str:
-        """Return ``healthy``, ``behind``, or ``down``."""
+        """Return ``healthy``, ``not-ready``, ``behind``, or ``down``."""
         if not self.is_up(member):
             return DOWN
-        return BEHIND if self._member_problem(member) else HEALTHY
+        if (problem := self._member_problem(member)) is None:
+            return HEALTHY
+        return NOT_READY if problem.kind == "waiting" else BEHIND
 
     def document(self) -> dict[str, Any]:
         """Build the ``/v1/cluster/overview`` response."""
@@ -200,10 +202,7 @@ class Overview:
                 yield diagnosis.replication(name, warning)
             for warning in vitals.task_warnings:
                 yield diagnosis.failed_task(name, warning)
-        policies = {name: vitals.ignored_acl_policy for name, vitals in responding}
-        if names := [name for name, policy in policies.items() if policy]:
-            strictest = "deny" if "deny" in policies.values() else "allow"
-            yield diagnosis.ignored_acl_settings(names, strictest)
+        yield from _ignored_settings(responding)
         yield from map(diagnosis.wrong_address, self._status.warnings)
         yield from map(diagnosis.wrong_clock, self._status.clock_warnings)
         versions = {vitals.version for _, vitals in responding}
@@ -269,6 +268,21 @@ class Overview:
             small_clusters.get(count, f"All {spell_number(count)} nodes are healthy."),
             leader_text,
         )
+
+
+def _ignored_settings(nodes: list[tuple[str, NodeStatus]]) -> Iterator[Problem]:
+    """Yield a problem for each security setting that hasn't taken effect."""
+    policies = {name: vitals.ignored_acl_policy for name, vitals in nodes}
+    if names := [name for name, policy in policies.items() if policy]:
+        strictest = "deny" if "deny" in policies.values() else "allow"
+        yield diagnosis.ignored_acl_settings(names, strictest)
+    accessors = {accessor for _, vitals in nodes for accessor in vitals.replaced_tokens}
+    yield from map(diagnosis.replaced_token, sorted(accessors))
+    if names := [name for name, vitals in nodes if vitals.ignores_client_ca]:
+        yield diagnosis.ignored_client_ca(names)
+    names = [name for name, vitals in nodes if vitals.encrypts_backups is False]
+    if names and any(vitals.encrypts_backups for _, vitals in nodes):
+        yield diagnosis.missing_backup_key(names)
 
 
 def flatten_event(event: Event) -> dict[str, Any]:

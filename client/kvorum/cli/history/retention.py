@@ -177,7 +177,11 @@ def _remaining_copies(client: Client) -> list[str]:
     try:
         members = [
             f"member {node['name']}, which "
-            + ("is unreachable" if node["health"] == "down" else "is behind")
+            + (
+                "is unreachable"
+                if node["health"] == "down"
+                else f"is {node['health']}".replace("-", " ")
+            )
             + " (it will erase its copies once it catches up)"
             for node in client.call("GET", "/v1/cluster/overview")["nodes"]
             if node["health"] != "healthy"

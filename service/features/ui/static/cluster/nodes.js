@@ -5,7 +5,7 @@ import { pageHeader } from "../parts/layout.js";
 import { errorNotice, statusIcon } from "../parts/notice.js";
 import { cluster, watch } from "./connection.js";
 
-const TONES = { healthy: "good", behind: "warning", down: "bad" };
+const TONES = { healthy: "good", "not-ready": "warning", behind: "warning", down: "bad" };
 
 export const healthTone = (health) => TONES[health] ?? "unknown";
 
@@ -18,7 +18,9 @@ export const nodeName = (node, note) =>
 
 /** Return a node's status as `{ label, className }`. */
 export function nodeStatus({ health, role }) {
-  if (health !== "healthy") return { label: health, className: healthTone(health) };
+  if (health !== "healthy") {
+    return { label: health.replace("-", " "), className: healthTone(health) };
+  }
   return { label: role ?? "starting", className: role ?? "unknown" };
 }
 

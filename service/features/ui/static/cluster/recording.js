@@ -13,7 +13,8 @@ export class Recording {
   routine = [];
   /**
    * All other events, in order and with unique timestamps. These include the synthetic kinds
-   * "down", "behind", "healthy", and "no-quorum". The array is replaced rather than mutated.
+   * "down", "not-ready", "behind", "healthy", and "no-quorum". The array is replaced rather than
+   * mutated.
    */
   events = [];
   #clockOffsetMs = 0;

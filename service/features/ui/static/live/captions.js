@@ -15,11 +15,18 @@ const DESCRIBERS = {
     "The leader sends the missing entries with AppendEntries, oldest first.",
     `${node} is behind`,
   ],
-  healthy: ({ node, before }) => [
-    before === "down" ? `${node} is back.` : `${node} has caught up.`,
-    "The leader uses AppendEntries to send a follower every entry it missed.",
-    before === "down" ? `${node} returns` : `${node} catches up`,
+  "not-ready": ({ node }) => [
+    `${node} is running, but isn't ready.`,
+    "It fails its readiness check. The Cluster page shows why.",
+    `${node} isn't ready`,
   ],
+  healthy: ({ node, before }) => (before === "not-ready"
+    ? [`${node} is ready.`, "It passes its readiness check again.", `${node} is ready`]
+    : [
+      before === "down" ? `${node} is back.` : `${node} has caught up.`,
+      "The leader uses AppendEntries to send a follower every entry it missed.",
+      before === "down" ? `${node} returns` : `${node} catches up`,
+    ]),
   "no-quorum": ({ observer }) => [
     `${observer} can't reach a quorum.`,
     "It rejects writes until a majority of nodes are back. No committed entry is lost.",

@@ -1,7 +1,7 @@
 // The node table, with a bar that shows each node's replication progress.
 
 import { cluster } from "../cluster/connection.js";
-import { canCompareLogs, nodeName, statusLabel } from "../cluster/nodes.js";
+import { canCompareLogs, healthTone, nodeName, statusLabel } from "../cluster/nodes.js";
 import { h, svg } from "../lib/dom.js";
 import {
   UNKNOWN, formatDuration, formatNumber, formatSize, formatTime, pluralize,
@@ -52,7 +52,7 @@ const age = (ms, { health }) =>
   (ms < 2000 && health !== "down" ? "just now" : `${formatDuration(ms)} ago`);
 
 const progressBar = ({ lag, health }, scale) =>
-  svg("svg.strip", { "aria-hidden": "true", class: health === "behind" && "warning" },
+  svg("svg.strip", { "aria-hidden": "true", class: healthTone(health) === "warning" && "warning" },
     svg("title", `The last ${pluralize(scale, "entry", "entries")} of the log`),
     svg("line.track", { x2: "100%", y1: 6, y2: 6 }),
     svg("line.held", { x2: `${100 * (1 - lag / scale)}%`, y1: 6, y2: 6 }));
