@@ -1,4 +1,4 @@
-"""Leader failover on stalled writes (see docs/internals/consensus.md).
+"""Leader failover on stalled writes (see docs/design/raft.md).
 
 CheckQuorum only detects failing heartbeats. Heartbeats are small and bypass the disk, so they can
 succeed while every write fails. This module detects two more conditions:

@@ -168,7 +168,7 @@ def describe(observation: Observation, status: Status) -> str:  # noqa: PLR0911 
                 f" at entry {observation.last_index}, but"
                 f" {name_of(observation.witness, configuration)} saw it acknowledge entry"
                 f' {observation.acknowledged_index}, so writes may be lost; follow "Lost writes"'
-                " in docs/operations/disks.md"
+                " in docs/operations/recovery.md"
             )
 
 

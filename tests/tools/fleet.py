@@ -1,6 +1,6 @@
 """Measure the load that a fleet of application instances puts on a three-node cluster.
 
-Each simulated instance follows docs/internals/client-protocol.md over two connections: it loads and
+Each simulated instance follows docs/reference/client-protocol.md over two connections: it loads and
 watches its settings, and reports its health every ten seconds and after each change. ACLs and peer
 TLS are enabled. The run ends by rolling out several bad changes and a good one.
 """

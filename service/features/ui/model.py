@@ -25,7 +25,7 @@ def now_ms() -> int:
 
 
 class Event(msgspec.Struct, frozen=True):
-    """A Raft message or state change. ``docs/internals/web-ui.md`` lists the kinds.
+    """A Raft message or state change. ``docs/design/web-ui.md`` lists the kinds.
 
     :param node: the name of the node that sent the message or changed state.
     :param details: kind-specific fields. For messages, ``to`` is the recipient's name.

@@ -1,4 +1,4 @@
-"""Simulated instances, which follow docs/internals/client-protocol.md."""
+"""Simulated instances, which follow docs/reference/client-protocol.md."""
 
 import math
 from collections.abc import Callable, Iterator

@@ -1,7 +1,7 @@
 """Combines the results of *gates*, the external checks that a rollout must pass.
 
 Several processes can run the same gate. A failure from any of them aborts the rollout, and
-otherwise one pass is enough. See docs/guides/gates.md.
+otherwise one pass is enough. See docs/guides/rollouts.md#check-your-metrics-with-a-gate.
 """
 
 from collections.abc import Iterable
