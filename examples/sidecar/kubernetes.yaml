@@ -20,7 +20,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: sidecar
-          image: kvorum:2.4.6
+          image: kvorum:3.0.0
           restartPolicy: Always
           args:
             - sidecar

@@ -2,6 +2,6 @@ apiVersion: v2
 name: kvorum
 description: A replicated, Consul-compatible configuration store with canary rollouts.
 type: application
-version: 2.4.6
-appVersion: 2.4.6
+version: 3.0.0
+appVersion: 3.0.0
 kubeVersion: ">=1.30.0-0" # required for the preStop `sleep` action
