@@ -28,7 +28,11 @@ async def test_a_used_or_expired_invitation_is_refused(cluster: AgentCluster) ->
     b = await wait_until_settled(cluster.start(cluster.unpack(used)))
     c = await cluster.join("c", a)
     expired = [
-        read(invite(cluster.authority, name, cluster.place / "unused", "", timedelta(hours=-1)))
+        read(
+            invite(
+                cluster.authority, name, cluster.place / "unused", a.address, timedelta(hours=-1)
+            )
+        )
         for name in "cx"
     ]
     for invitation in (first, used, *expired):
