@@ -9,6 +9,7 @@ import pytest
 
 from kvorum import AddressInvalid, Client, ClientError, Entry, IdempotencyKey
 from kvorum.transport.endpoint import base_url
+from tests.support.closed_port import CLOSED_ADDRESS
 
 HARD_KEYS = [
     "a b",
@@ -128,8 +129,8 @@ def test_node_address_and_token_are_read_from_environment_variables(
     node: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """KVORUM_HTTP_ADDR overrides CONSUL_HTTP_ADDR, and proxy variables are ignored."""
-    monkeypatch.setenv("CONSUL_HTTP_ADDR", "127.0.0.1:1")
-    monkeypatch.setenv("HTTP_PROXY", "http://127.0.0.1:1")
+    monkeypatch.setenv("CONSUL_HTTP_ADDR", CLOSED_ADDRESS)
+    monkeypatch.setenv("HTTP_PROXY", f"http://{CLOSED_ADDRESS}")
     monkeypatch.setenv("CONSUL_HTTP_TOKEN", "the-token")
     with Client() as client:
         client.get("k")

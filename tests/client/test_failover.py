@@ -13,6 +13,7 @@ import pytest
 from kvorum import AddressInvalid, Client, ClientError, IdempotencyKey
 from kvorum.transport import connection
 from service.errors import NodeBehind
+from tests.support.closed_port import CLOSED_ADDRESS
 
 
 @pytest.fixture(autouse=True)
@@ -127,8 +128,8 @@ def test_only_temporary_errors_are_retried(node: Any, text: str, attempts: int) 
 def test_the_error_lists_every_address_if_no_node_is_reachable(dead: str) -> None:
     """The client does not wait for a node to start."""
     with (
-        Client([dead, "127.0.0.1:1"], retry_seconds=1e6) as client,
-        pytest.raises(ClientError, match=f"{dead} can't.*127.0.0.1:1 can't") as caught,
+        Client([dead, CLOSED_ADDRESS], retry_seconds=1e6) as client,
+        pytest.raises(ClientError, match=f"{dead} can't.*{CLOSED_ADDRESS} can't") as caught,
     ):
         client.put("k", b"v")
     assert caught.value.retryable

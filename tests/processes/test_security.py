@@ -9,6 +9,7 @@ import pytest
 
 from service.certificates.authority import CERTIFICATE, Authority
 from service.certificates.node_dir import ensure_certificate
+from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.cluster import Cluster
 from tests.support.peer_port import ROUTES
 from tests.support.polling import wait_until
@@ -60,7 +61,7 @@ def test_peer_port_refuses_clients_without_a_node_certificate(
         )
         assert status == 403, (path, reason)
     ensure_certificate(authority, "n4", tmp_path / "n4")
-    addition = {"operation": {"type": "add", "name": "n9", "address": "127.0.0.1:9"}}
+    addition = {"operation": {"type": "add", "name": "n9", "address": CLOSED_ADDRESS}}
     newcomer = context(
         place / CERTIFICATE, tmp_path / "n4" / "node.pem", tmp_path / "n4" / "node.key"
     )

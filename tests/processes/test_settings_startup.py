@@ -28,6 +28,7 @@ from kvorum import Client, ClientError, Invalid, PermissionDenied, Settings
 from kvorum.cli.main import run
 from kvorum.live import remote
 from kvorum.live.pydantic_source import KvorumSource
+from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.cluster import Node, free_ports, running
 from tests.support.live_shop import ACL, MANAGEMENT, QUICK, Shop, kill_group
 from tests.support.polling import wait_until
@@ -35,7 +36,6 @@ from tests.support.polling import wait_until
 pytestmark = [pytest.mark.processes]
 
 SECRET = "hunter2"
-NOWHERE = "127.0.0.1:1"
 
 
 @dataclass(frozen=True)
@@ -321,7 +321,7 @@ def test_the_last_key_of_a_prefix_stays_gone_once_it_expires(fleet: Fleet, layer
     for host in "stopped", "new":
         with fleet.launch(host=host, prefix=layers) as settings:
             assert (settings.current, settings.source) == (Config("new", pool=5), "cluster")
-    fleet.relay.redirect_to(NOWHERE)
+    fleet.relay.redirect_to(CLOSED_ADDRESS)
     assert fleet.launch(host="running", prefix=layers).current == Config("new", pool=5)
 
 
@@ -391,7 +391,7 @@ def test_a_short_job_uses_its_latest_values_in_an_outage(fleet: Fleet) -> None:
     for database in "first", "second":
         fleet.write(database=database)
         fleet.launch(host="cron").close()
-    fleet.relay.redirect_to(NOWHERE)
+    fleet.relay.redirect_to(CLOSED_ADDRESS)
     assert fleet.launch(host="cron").current.database == "second"
 
 

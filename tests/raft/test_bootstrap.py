@@ -22,10 +22,11 @@ from raft import (
 from raft.examples.counter import Counter
 from raft.storage.machine import MemoryMachine
 from raft.storage.sqlite import SqliteLog
+from tests.support.closed_port import CLOSED_ADDRESS
 
 CONFIG = RaftConfig(tick_ms=5, heartbeat_ms=20, election_timeout_ms=100)
 A = Member("a", "a", "127.0.0.1:1")
-B = Member("b", "b", "127.0.0.1:2")
+B = Member("b", "b", CLOSED_ADDRESS)
 
 
 def open_a(directory: Path, *voters: Member) -> RaftServer:

@@ -16,6 +16,7 @@ from service.domain.codec import encode, stamp
 from service.domain.commands import KvPut
 from service.features.state import REGISTRY
 from service.store.machine import KvMachine
+from tests.support.closed_port import CLOSED_ADDRESS
 
 NAMES = ("n1", "n2", "n3")
 STAMP_MS = 1_700_000_000_000
@@ -23,7 +24,7 @@ STAMP_MS = 1_700_000_000_000
 
 def member(name: str, address: str = "") -> Member:
     """Build a member whose ID is derived from its name. The default address is unreachable."""
-    return Member(f"id-of-{name}", name, address or "127.0.0.1:9")
+    return Member(f"id-of-{name}", name, address or CLOSED_ADDRESS)
 
 
 def make_cluster(

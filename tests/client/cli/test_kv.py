@@ -14,6 +14,7 @@ import pytest
 
 from kvorum import Client, ClientError, PermissionDenied
 from kvorum.cli.main import run
+from tests.support.closed_port import CLOSED_ADDRESS
 
 Run = Callable[..., Any]
 
@@ -229,7 +230,7 @@ def test_bad_usage_is_exit_code_2_and_sends_nothing(
 def test_the_error_for_an_unreachable_node_names_its_address(
     node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("KVORUM_HTTP_ADDR", "127.0.0.1:1")
+    monkeypatch.setenv("KVORUM_HTTP_ADDR", CLOSED_ADDRESS)
     for arguments in (
         ("kv", "get", "k"),
         ("kv", "put", "k", "v"),
@@ -239,7 +240,7 @@ def test_the_error_for_an_unreachable_node_names_its_address(
     ):
         ran = kvorum(*arguments)
         assert ran.code == 1, arguments
-        assert "http://127.0.0.1:1 can't be reached: Connection refused" in ran.err
+        assert f"http://{CLOSED_ADDRESS} can't be reached: Connection refused" in ran.err
     assert kvorum("kv", "put", "k", "v", "--addr", node.address).code == 0
 
 

@@ -24,6 +24,7 @@ from raft.testing.contracts.transport_doubles import (
 )
 from raft.transport.http_lane import Lane
 from raft.transport.limits import HttpLimits, LaneLimits
+from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.event_loops import other_tasks
 
 pytestmark = pytest.mark.slow
@@ -247,7 +248,7 @@ async def test_changed_address_closes_old_connections(
         world.transport("a").send((control_message("a", "b", 1),))
         await until(lambda: world.recorder("b").messages, "the first arrives")
         (kept,) = world.servers["b"].connections
-        world.transport("a").connect({**world.addresses, "c": "127.0.0.1:1"})
+        world.transport("a").connect({**world.addresses, "c": CLOSED_ADDRESS})
         world.transport("a").send((control_message("a", "b", 2),))
         await until(lambda: len(world.recorder("b").messages) == 2, "the second arrives")
         assert world.servers["b"].connections == {kept}
@@ -292,7 +293,7 @@ async def test_message_over_the_limit_is_dropped(
 
 
 async def test_child_processes_inherit_no_socket(single: Any) -> None:
-    transport, _ = await single("127.0.0.1:1")
+    transport, _ = await single(CLOSED_ADDRESS)
     server = transport._server._server
     assert server is not None
     assert not any(os.get_inheritable(listener.fileno()) for listener in server.sockets)

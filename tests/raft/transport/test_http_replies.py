@@ -34,6 +34,7 @@ from raft.transport.http_replies import BYTES_MAX, EXPECTS_REPLY, HELD_MAX, REPL
 from raft.transport.http_server import MESSAGES_PATH
 from raft.transport.limits import HttpLimits
 from raft.transport.versions import PROTOCOL_VERSION
+from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.event_loops import on_both_loops
 
 OpenWorld = Callable[..., AbstractAsyncContextManager[Any]]
@@ -225,7 +226,7 @@ async def test_a_held_response_is_released_once_the_peers_address_is_known(
         reader, writer = await connect(world, "b")
         writer.write(request(append_message("c", "b", 1)))
         await until(lambda: world.recorder("b").messages, "the request arrives")
-        world.transport("b").connect({"c": "127.0.0.1:1"})
+        world.transport("b").connect({"c": CLOSED_ADDRESS})
         assert await reader.readuntil(b"\r\n\r\n") == EMPTY
         writer.transport.abort()
 

@@ -8,6 +8,7 @@ from typing import Any
 import gevent
 
 from service.ipc import protocol
+from tests.support.closed_port import CLOSED_ADDRESS
 
 PATH = "/v1/agent/reload"
 
@@ -95,6 +96,6 @@ def test_limits_change_while_the_worker_runs(worker: Any) -> None:
 
 
 def test_reported_settings_mask_secrets(make_worker: Callable[..., Any]) -> None:
-    worker = make_worker(redis_url="redis://:hunter2@127.0.0.1:1/0")
+    worker = make_worker(redis_url=f"redis://:hunter2@{CLOSED_ADDRESS}/0")
     assert in_force(worker)["redis_url"] == "********"
     assert b"hunter2" not in worker.call("GET", "/v1/agent/self").body

@@ -14,6 +14,7 @@ from service.features.state import REGISTRY
 from service.store.dbapi import dbapi2
 from service.store.disk.page_checksums import seal
 from service.store.machine import KvMachine
+from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.data_directories import contents, data_directory
 
 
@@ -64,7 +65,10 @@ def test_default_output_is_text_with_a_verdict(
     assert run(["data", "inspect", str(directory)]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[-1].split() == ["verdict", "intact"]
-    assert any("voters n1=127.0.0.1:9, n2=127.0.0.1:9, n3=127.0.0.1:9" in line for line in lines)
+    assert any(
+        f"voters n1={CLOSED_ADDRESS}, n2={CLOSED_ADDRESS}, n3={CLOSED_ADDRESS}" in line
+        for line in lines
+    )
 
 
 def test_entries_are_listed_without_their_values(

@@ -20,6 +20,7 @@ from service.store.dbapi import dbapi2
 from service.store.disk.page_checksums import seal
 from service.store.machine import KvMachine
 from tests.service.offline.test_data_recover import peer, recover, unchanged
+from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.data_directories import STAMP_MS, contents, data_directory, make_cluster
 
 POISON = stamp(b"\xff\xff", STAMP_MS)
@@ -138,7 +139,7 @@ def test_skipping_entries_requires_stopping_the_other_nodes(
     """The logs of running nodes can't be compared."""
     with peer("n2", make_cluster()) as address:
         path = data_directory(
-            tmp_path / "n1", cluster=make_cluster(addresses=("127.0.0.1:9", address))
+            tmp_path / "n1", cluster=make_cluster(addresses=(CLOSED_ADDRESS, address))
         )
         append(path, state=HardState(2**63 - 1, None, 3))
         assert recover(path, "--yes") == 3

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 import requests
 
+from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.cluster import RELAXED_TIMEOUTS, REQUEST_SECONDS
 from tests.support.polling import WAIT_TIMEOUT_SECONDS, wait_until
 
@@ -27,7 +28,7 @@ def start(port: int, directory: Path) -> subprocess.Popen[str]:
         cwd=directory,
         env=environ
         | RELAXED_TIMEOUTS
-        | {"TMPDIR": str(directory), "CONSUL_HTTP_ADDR": "127.0.0.1:1"},
+        | {"TMPDIR": str(directory), "CONSUL_HTTP_ADDR": CLOSED_ADDRESS},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

@@ -38,6 +38,7 @@ from service.features.backup.schedule.retention import expired_backups
 from service.settings import load, rules
 from service.settings.backups import Retention
 from service.store.rows.acl import AclMode
+from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.state_node import Node
 
 CLUSTER_ID = "01234567-89ab-4def-8123-456789abcdef"
@@ -304,7 +305,7 @@ def test_malformed_aws_environment_variable_is_named_in_the_error(
     monkeypatch: pytest.MonkeyPatch, name: str, value: str
 ) -> None:
     """The S3 library would otherwise panic."""
-    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
+    monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://{CLOSED_ADDRESS}")
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
     monkeypatch.setenv(name, value)

@@ -18,6 +18,7 @@ from service.features.schemas import checking, validation
 from service.features.schemas.limits import TOO_COSTLY, Budget
 from service.features.schemas.rows import Binding
 from service.store.disk import engine, files
+from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.state_node import Node, entry
 
 NUMBER = {"type": "integer", "maximum": 9}
@@ -119,13 +120,13 @@ def doubling(keyword: str, levels: int = 14) -> dict[str, Any]:
         (b'{"title": "\\ud800"}', "not valid JSON"),
         (b'{"not":' * 40 + b"{}" + b"}" * 40, "levels"),
         ({"anyOf": [{}] * 2_000}, "subschemas"),
-        ({"$ref": "http://127.0.0.1:1/schema"}, "must point within"),
+        ({"$ref": f"http://{CLOSED_ADDRESS}/schema"}, "must point within"),
         ({"$ref": "file:///etc/passwd"}, "must point within"),
         ({"$ref": "#/$defs/missing"}, "must point within"),
         ({"$ref": "#/default", "default": {"pattern": "(a+)+$"}}, "must point within"),
         ({"$ref": "#"}, "circular"),
         ({"if": {"not": {"$ref": "#"}}}, "circular"),
-        (field({"$id": "http://127.0.0.1:1/", "$ref": "#"}), "$id"),
+        (field({"$id": f"http://{CLOSED_ADDRESS}/", "$ref": "#"}), "$id"),
         ({"$dynamicRef": "#a"}, "not supported"),
         ({"unevaluatedProperties": False}, "not supported"),
         ({"items": [1]}, "must be a draft 2020-12 schema"),
