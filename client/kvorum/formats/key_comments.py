@@ -1,0 +1,193 @@
+"""Comments that make a YAML, TOML, or ``.env`` export exact, without affecting other readers.
+
+These formats have no flags, ``.env`` has no folders or types, and a nested document can't show that
+an object is stored in one key. For each key that would come back differently, an export ends with a
+line such as ``# kvorum: {"key": "db/zip", "type": "string"}``, which an import then follows.
+
+A comment never repeats a string or a JSON value, which could leave a secret in the file after
+someone has edited it out. That's why a JSON value keeps its data, but not its formatting.
+"""
+
+import json
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from datetime import date, time
+from typing import Any, NamedTuple
+
+from kvorum.formats import values
+from kvorum.formats.json_source import reject_constant
+
+Item = tuple[str, bytes, int]
+"""A key's name relative to the prefix, its value, and its flags."""
+
+FORMATS = ("yaml", "toml", "env")
+HEADING = "# These comments let kvorum import the keys as they were stored.\n"
+_MARK = "# kvorum: {"
+_COMMENT = re.compile(r"^# kvorum: (\{[^\r\n]*)", re.MULTILINE)
+_TYPES = {"string": values.TEXT, "literal": values.LITERAL, "binary": values.BINARY}
+_TYPE_NAMES = {flags: name for name, flags in _TYPES.items()}
+_FLAGS_LIMIT = 2**64
+
+
+class _Comment(NamedTuple):
+    """How a key is stored.
+
+    :ivar spelling: the text of a number, boolean, date, or null, if an import would get other text
+        or flags from the file.
+    :ivar layout: ``compact`` or ``indented`` if the key holds a JSON object or array.
+    """
+
+    key: str
+    flags: int = 0
+    spelling: str | None = None
+    layout: str | None = None
+
+
+def variable_name(key: str) -> str:
+    """Return a key's name in a ``.env`` export."""
+    return re.sub(r"[/.-]", "_", values.unescape(key))
+
+
+def name_in_file(key: str, file_format: str) -> str:
+    """Return the name that an import gives an exported key unless the file has a comment for it."""
+    if file_format == "env":
+        return variable_name(key)
+    if "~" not in key:
+        return key
+    first, *rest = map(values.unescape, key.split("/"))  # a top-level ~2F becomes a separator
+    return "/".join(map(values.escape, [*first.split("/"), *rest]))
+
+
+def comment_for(item: Item, file_format: str, *, keeps_spelling: bool) -> str:
+    """Return the comment line that a key needs, or an empty string.
+
+    :param keeps_spelling: whether a document can hold the value's text and type, if it's a number,
+        boolean, date, or null.
+    """
+    key, value, flags = item
+    fields: dict[str, Any] = {}
+    if file_format == "env":
+        imported_flags = values.tag_for_text(value)
+        if imported_flags and imported_flags != flags:
+            fields["spelling"] = value.decode()
+        has_other_flags = flags != imported_flags
+    else:
+        data = values.decode_value(values.tag_value(value, flags))
+        if data and isinstance(data, dict | list):
+            fields["json"] = "indented" if b"\n" in value.strip() else "compact"
+        elif not (isinstance(data, str | bytes) or keeps_spelling):
+            fields["spelling"] = value.decode()
+        has_other_flags = not values.is_type_tag(flags)
+    if flags and (has_other_flags or "spelling" in fields):
+        fields |= {"type": _TYPE_NAMES[flags]} if flags in _TYPE_NAMES else {"flags": flags}
+    if not fields and name_in_file(key, file_format) == key:
+        return ""
+    return f"# kvorum: {json.dumps({'key': key, **fields})}\n"
+
+
+def follow_comments(items: Iterable[Item], text: str, file_format: str) -> Iterable[Item]:
+    """Store a file's keys as its comments say. Comments for keys that it lacks have no effect.
+
+    :raises ValueError: if a comment is invalid.
+    """
+    if file_format not in FORMATS or _MARK not in text:
+        return items
+    items = list(items)
+    quoted = {line for _, value, _ in items if b"\n" in value for line in value.splitlines()}
+    comments = {}
+    for match in _COMMENT.finditer(text):
+        if match[0].encode() in quoted:
+            continue  # this is part of a multiline value
+        try:
+            comment = _parse(match[1])
+        except (ValueError, RecursionError):
+            line = text.count("\n", 0, match.start()) + 1
+            raise ValueError(
+                f"line {line}: this isn't a valid comment from kvorum kv export; delete it, or"
+                " export the file again"
+            ) from None
+        comments[name_in_file(comment.key, file_format)] = comment
+    return _follow(items, comments, file_format)
+
+
+def _parse(text: str) -> _Comment:
+    fields = json.loads(text, parse_constant=reject_constant)
+    kind = fields.pop("type", None)
+    comment = _Comment(
+        key=fields.pop("key", None),
+        flags=_TYPES.get(str(kind), -1) if kind is not None else fields.pop("flags", 0),
+        spelling=fields.pop("spelling", None),
+        layout=fields.pop("json", None),
+    )
+    match comment:
+        case (str(), int(flags), str() | None, "compact" | "indented" | None) if (
+            not fields and not isinstance(flags, bool) and 0 <= flags < _FLAGS_LIMIT
+        ):
+            return comment
+    raise ValueError("unknown field or invalid value")
+
+
+def _follow(items: list[Item], comments: dict[str, _Comment], file_format: str) -> Iterator[Item]:
+    documents = {name for name, comment in comments.items() if comment.layout}
+    parts: dict[str, dict[str, bytes]] = defaultdict(dict)
+    for name, value, flags in items:
+        tagged = values.tag_value(value, flags)
+        if name in comments:
+            yield _restored(comments[name], tagged, is_text=file_format == "env")
+        elif path := next((up for up in values.with_ancestors([name]) if up in documents), None):
+            parts[path]["v" + name[len(path) :]] = tagged
+        else:
+            yield name, value, flags
+    for path, keys in parts.items():
+        yield _joined(comments[path], keys)
+
+
+def _restored(comment: _Comment, value: bytes, *, is_text: bool) -> Item:
+    """Apply a comment to a value, without undoing an edit that someone has made to the file.
+
+    :param is_text: whether the value is from a ``.env`` file, where only its text can be edited.
+    """
+    if comment.spelling is not None:
+        stored = values.tag_value(comment.spelling.encode(), comment.flags)
+        if (is_text and bytes(stored) == bytes(value)) or _is_same_scalar(stored, value):
+            return comment.key, bytes(stored), comment.flags
+    own = values.get_flags(value)
+    if comment.flags and not values.is_type_tag(comment.flags):
+        has_type = own != values.without_type(own)
+        return comment.key, bytes(value), own if has_type else comment.flags
+    is_stale = comment.spelling is not None
+    if own or is_stale:
+        tag = values.ancestor_tag(values.tag_value(b"", comment.flags))
+        return comment.key, bytes(value), values.with_ancestor_tag(own, tag) if tag else own
+    return comment.key, bytes(value), comment.flags
+
+
+def _is_same_scalar(stored: bytes, value: bytes) -> bool:
+    old, new = values.decode_value(stored), values.decode_value(value)
+    if isinstance(new, float) and stored.strip() != bytes(stored):
+        return stored.strip() == bytes(value)  # 1.1 and 1.10 differ for a string field
+    if isinstance(old, date | time) and isinstance(new, str):  # YAML 1.2 has no dates
+        return new == str(old)
+    return repr(old) == repr(new)
+
+
+def _joined(comment: _Comment, keys: values.Keys) -> Item:
+    """Turn the keys that were flattened from an object or array back into one JSON value."""
+    is_indented = comment.layout == "indented"
+    try:
+        text = json.dumps(
+            values.to_document(keys)["v"],
+            ensure_ascii=False,
+            allow_nan=False,
+            indent=2 if is_indented else None,
+            separators=None if is_indented else (",", ":"),
+        )
+    except (TypeError, ValueError):
+        raise ValueError(
+            f"{comment.key!r} is stored as JSON, which has no dates, binary values, or infinite"
+            " numbers; quote the value, or delete the key's '# kvorum:' comment to split it"
+        ) from None
+    suffix, first = next(iter(keys.items()))
+    flags = comment.flags or values.ancestor_tag(first, suffix.count("/"))
+    return comment.key, text.encode() + b"\n" * is_indented, flags
