@@ -4,6 +4,7 @@ import re
 import time
 from base64 import b64encode
 from collections.abc import Callable
+from urllib.parse import quote
 
 import pytest
 import requests
@@ -339,6 +340,19 @@ def test_changes_that_break_a_list_get_a_warning(admin: Tab, api: Api) -> None:
     revert(admin, "the second host")
     admin.expect_text("would leave a gap in the list")
     expect(admin.page.get_by_role("button", name="Revert 1 key")).to_have_count(0)
+
+
+def test_a_gap_in_a_list_from_a_properties_file_gets_a_warning(admin: Tab, api: Api) -> None:
+    """Spring also uses brackets for maps, as in ``pages[404]``."""
+    names = "hosts[0]", "hosts[1]", "db.pools[0].ids[0]", "db.pools[0].ids[1]", "pages[404]"
+    api.put({f"spring/{name}": b"a" for name in (*names, "pages[500]")})
+    for name, broken in zip(names, ("hosts", "", "db.pools[0].ids", "", ""), strict=True):
+        admin.open(f"keys/spring/{quote(name)}?do=delete")
+        admin.expect_text("Delete this key?")
+        if broken:
+            admin.expect_text(f"spring/{broken} will no longer be a list")
+        else:
+            assert "no longer be a list" not in admin.page.content()
 
 
 def test_a_revert_never_edits_the_item_that_has_moved_into_a_position(admin: Tab, api: Api) -> None:

@@ -10,11 +10,18 @@ import { notice } from "../parts/notice.js";
 
 const FOLDERS_MAX = 20;
 const POSITION = /^(0|[1-9]\d{0,8})$/;
+const INDEX = /(?<=[^/])%5B(0|[1-9]\d{0,8})%5D(?:(\.)|(?=%5B|\/|$))/g;
+
+/** Spell a .properties file's indexes as folders, so that "a[0].host" becomes "a/0/host". */
+const asFolders = (path) =>
+  path.replace(INDEX, (_, position, dot) => `/${position}${dot ? "/" : ""}`);
 
 /** Return a notice for each list that `diffs` would break. Lists that can't be read are skipped. */
 export async function listWarnings(diffs) {
-  const warnings = await Promise.all(possibleLists(diffs).slice(0, FOLDERS_MAX)
-    .map((path) => listWarning(path, diffs).catch(console.warn)));
+  const changes = diffs.map((diff) => ({ ...diff, path: asFolders(diff.path) }));
+  const resized = diffs.filter((diff) => !(diff.before && diff.after));
+  const warnings = await Promise.all(possibleLists(resized).slice(0, FOLDERS_MAX)
+    .map((name) => listWarning(name, changes).catch(console.warn)));
   return warnings.filter(Boolean);
 }
 
@@ -43,10 +50,11 @@ export function listFinder(prefix, sides) {
   return (path) => boundaries(path).find((folder) => lists.has(folder));
 }
 
-/** Return the folders that gain or lose a numbered key, followed by those that gain a named one. */
+/** Return the paths that gain or lose a numbered key, followed by those that gain a named one. */
 function possibleLists(diffs) {
   const [numbered, named] = [[], []];
-  for (const { path, after } of diffs.filter((diff) => !(diff.before && diff.after))) {
+  for (const { path, after } of diffs) {
+    numbered.push(...[...path.matchAll(INDEX)].map(({ index }) => path.slice(0, index)));
     const names = path.split("/");
     for (let depth = 1; depth < names.length; depth++) {
       const folder = names.slice(0, depth).join("/");
@@ -57,18 +65,19 @@ function possibleLists(diffs) {
   return [...new Set([...numbered, ...named])].filter(Boolean);
 }
 
-async function listWarning(path, diffs) {
-  const keys = new Map(await readList(path));
+async function listWarning(name, diffs) {
+  const path = asFolders(name);
+  const keys = new Map((await readList(name)).map(([key, content]) => [asFolders(key), content]));
   if (keys.size === 0 || !(keys.has(path) || isList(path, keys))) return null;
-  for (const diff of diffs.filter((each) => `${each.path}/`.startsWith(`${path}/`))) {
-    if (diff.after) keys.set(diff.path, diff.after);
-    else keys.delete(diff.path);
-  }
+  const own = diffs.filter((each) => `${each.path}/`.startsWith(`${path}/`));
+  // Delete first, because a change that switches spellings removes and adds the same item.
+  for (const diff of own) if (!diff.after) keys.delete(diff.path);
+  for (const diff of own) if (diff.after) keys.set(diff.path, diff.after);
   const names = childNames(path, keys);
   const hasConflict = keys.has(path) && names.size > 0;
-  const isReplaced = isTaggedAsMap(path, keys) || ![...names].some((name) => POSITION.test(name));
+  const isReplaced = isTaggedAsMap(path, keys) || ![...names].some((each) => POSITION.test(each));
   return (hasConflict || !(isReplaced || isList(path, keys)))
-    && notice("warning", `${displayName(path)} will no longer be a list`, hasConflict
+    && notice("warning", `${displayName(name)} will no longer be a list`, hasConflict
       ? "It can't have both a value and items."
       : "Number its items from 0 without gaps or named keys.");
 }
@@ -78,6 +87,9 @@ async function readList(path) {
   // Look for the first item, so that we don't read all of "users/" to delete "users/123".
   const { entries: [first], count } = await listFolder(`${path}/`, `${path}/0`, 1);
   if (count > 0) return /\/0\/?$/.test(first?.path) ? readValues(`${path}/`) : [];
+  if ((await listFolder(`${path}%5B0%5D`, "", 1)).count > 0) {
+    return (await readValues(`${path}%5B`)).filter(([key]) => asFolders(key) !== key);
+  }
   const entry = await readKey(path);
   return /^\s*\[/.test(contentText(entry) ?? "") ? [[path, entry]] : [];
 }
