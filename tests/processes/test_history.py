@@ -1,7 +1,9 @@
 """The history on real nodes, while leaders are killed and a node gets a snapshot."""
 
 import json
+import time
 from base64 import b64decode
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -77,3 +79,24 @@ def test_all_nodes_list_the_same_history(tmp_path: Path) -> None:
         for member in cluster.nodes:
             assert get(member, "/v1/changes?prefix=app/")["changes"] == seen[:0:-1]
             assert member.get("app/0", f"raw&at={seen[4]['Index']}").content == b"0-0"
+
+
+def test_a_revert_that_races_with_an_append_never_leaves_a_gap(tmp_path: Path) -> None:
+    """The append requires the item that the revert removes, so only one of them may succeed."""
+    with running(tmp_path) as cluster, ThreadPoolExecutor(1) as pool:
+        leader = cluster.leader()
+        for number in range(30):
+            node, path = cluster.nodes[number % 3], f"app/{number}/hosts"
+            leader.store(f"{path}/0", b"a")
+            leader.store(f"{path}/1", b"b")
+            body = {"Index": get(leader, f"/v1/kv/{path}/1")[0]["ModifyIndex"]}
+            revert = pool.submit(
+                requests.post, f"{node.url}/v1/revert", json=body, timeout=REQUEST_SECONDS
+            )
+            time.sleep(number / 2000)  # vary which step of the revert the append lands in
+            append = [
+                {"KV": {"Verb": verb, "Key": f"{path}/{position}"}}
+                for verb, position in (("get", 1), ("set", 2))
+            ]
+            appended = requests.put(f"{leader.url}/v1/txn", json=append, timeout=REQUEST_SECONDS)
+            assert {appended.status_code, revert.result().status_code} == {200, 409}, number
