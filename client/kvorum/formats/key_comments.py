@@ -11,7 +11,7 @@ someone has edited it out. That's why a JSON value keeps its data, but not its f
 import json
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from datetime import date, time
 from typing import Any, NamedTuple
 
@@ -23,8 +23,7 @@ Item = tuple[str, bytes, int]
 
 FORMATS = ("yaml", "toml", "env")
 HEADING = "# These comments let kvorum import the keys as they were stored.\n"
-_MARK = "# kvorum: {"
-_COMMENT = re.compile(r"^# kvorum: (\{[^\r\n]*)", re.MULTILINE)
+_COMMENT = re.compile(r"# kvorum: (?<![^\r\n]# kvorum: )(\{[^\r\n]*)")
 _TYPES = {"string": values.TEXT, "literal": values.LITERAL, "binary": values.BINARY}
 _TYPE_NAMES = {flags: name for name, flags in _TYPES.items()}
 _FLAGS_LIMIT = 2**64
@@ -86,14 +85,16 @@ def comment_for(item: Item, file_format: str, *, keeps_spelling: bool) -> str:
     return f"# kvorum: {json.dumps({'key': key, **fields})}\n"
 
 
-def follow_comments(items: Iterable[Item], text: str, file_format: str) -> Iterable[Item]:
+def has_comments(text: str, file_format: str) -> bool:
+    """Return whether a file may have comments for :func:`follow_comments`."""
+    return file_format in FORMATS and bool(_COMMENT.search(text))
+
+
+def follow_comments(items: list[Item], text: str, file_format: str) -> Iterator[Item]:
     """Store a file's keys as its comments say. Comments for keys that it lacks have no effect.
 
     :raises ValueError: if a comment is invalid.
     """
-    if file_format not in FORMATS or _MARK not in text:
-        return items
-    items = list(items)
     quoted = {line for _, value, _ in items if b"\n" in value for line in value.splitlines()}
     comments = {}
     for match in _COMMENT.finditer(text):
