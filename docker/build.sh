@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Build the release artifacts in dist/ (see docs/quickstart.md#install-kvorum): docker/build.sh VIRTUAL_ENVIRONMENT
+# Build the release artifacts in dist/ (see docs/quickstart.md#build-the-release-files): docker/build.sh VIRTUAL_ENVIRONMENT
 # The image is built for the host's architecture. Everything else is architecture-independent.
 set -euo pipefail
 unset CDPATH
@@ -92,4 +92,4 @@ build_image
 mv "$work/SHA256SUMS" "$out"
 mv "$out" dist
 ls -lh dist
-log "artifacts are in dist/; see docs/quickstart.md#install-kvorum to install them"
+log "artifacts are in dist/; see docs/quickstart.md#build-the-release-files to install them"
