@@ -122,10 +122,10 @@ class Diagnosis:
 
     def _fix(self, key: str) -> str:
         """Return a command that fixes a rejected key, by renaming it or replacing its value."""
-        if not isinstance(self._rejected[key], InvalidName):
+        if not isinstance(problem := self._rejected[key], InvalidName):
             return _put(key)
         prefix = max(filter(key.startswith, self._prefixes.names), key=len)
-        old, new = shlex.quote(key), shlex.quote(f"{prefix}NEW_NAME")
+        old, new = shlex.quote(key), shlex.quote(prefix + (problem.new_name or "NEW_NAME"))
         # --cas 0 keeps the command from overwriting another key.
         return f"kvorum kv get {old} | kvorum kv put --cas 0 {new} - && kvorum kv delete {old}"
 

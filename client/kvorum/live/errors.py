@@ -33,7 +33,14 @@ class Invalid(KvorumError, ValueError):  # Pydantic only records locations for V
 
 
 class InvalidName(Invalid):
-    """A key can't be used because of its name, so no other value would help."""
+    """A key can't be used because of its name, so no other value would help.
+
+    :ivar new_name: the name that the key should have, relative to the prefix, if that's known.
+    """
+
+    def __init__(self, key: str, rule: str, new_name: str | None = None) -> None:
+        super().__init__(key, rule)
+        self.new_name = new_name
 
 
 def rejection(error: BaseException, values: Iterable[bytes], key: str = "") -> Invalid:
@@ -46,8 +53,10 @@ def rejection(error: BaseException, values: Iterable[bytes], key: str = "") -> I
     """
     if isinstance(error, Invalid):
         relative_key = error.key.removeprefix(f"{key}/") if key else error.key
-        kind = InvalidName if isinstance(error, InvalidName) else Invalid
-        return kind("/".join(filter(None, (key, relative_key))), error.rule)
+        path = "/".join(filter(None, (key, relative_key)))
+        if isinstance(error, InvalidName):
+            return InvalidName(path, error.rule, error.new_name)
+        return Invalid(path, error.rule)
     text = describe_exception(error, values)
     if key and text.startswith(("must ", f"{key} ")):
         return Invalid(key, text.removeprefix(f"{key} "))
