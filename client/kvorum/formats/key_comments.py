@@ -3,6 +3,7 @@
 These formats have no flags, ``.env`` has no folders or types, and a nested document can't show that
 an object is stored in one key. For each key that would come back differently, an export ends with a
 line such as ``# kvorum: {"key": "db/zip", "type": "string"}``, which an import then follows.
+A ``.env`` export also names each of its lists, as in ``# kvorum: {"list": "hosts"}``.
 
 A comment never repeats a string or a JSON value, which could leave a secret in the file after
 someone has edited it out. That's why a JSON value keeps its data, but not its formatting.
@@ -16,17 +17,20 @@ from datetime import date, time
 from typing import Any, NamedTuple
 
 from kvorum.formats import values
+from kvorum.formats.env_folders import Folders, shapes, variable_name
 from kvorum.formats.json_source import reject_constant
+from kvorum.formats.shapes import Shape
 
 Item = tuple[str, bytes, int]
 """A key's name relative to the prefix, its value, and its flags."""
 
 FORMATS = ("yaml", "toml", "env")
-HEADING = "# These comments let kvorum import the keys as they were stored.\n"
+HEADING = "# kvorum: These comments let an import restore the keys as they were stored."
 _COMMENT = re.compile(r"# kvorum: (?<![^\r\n]# kvorum: )(\{[^\r\n]*)")
 _TYPES = {"string": values.TEXT, "literal": values.LITERAL, "binary": values.BINARY}
 _TYPE_NAMES = {flags: name for name, flags in _TYPES.items()}
 _FLAGS_LIMIT = 2**64
+_LINES_SUGGESTED_MAX = 20
 
 
 class _Comment(NamedTuple):
@@ -43,9 +47,9 @@ class _Comment(NamedTuple):
     layout: str | None = None
 
 
-def variable_name(key: str) -> str:
-    """Return a key's name in a ``.env`` export."""
-    return re.sub(r"[/.-]", "_", values.unescape(key))
+def comment_line(**fields: object) -> str:
+    """Return a comment with the given fields, without a line ending."""
+    return f"# kvorum: {json.dumps(fields)}"
 
 
 def name_in_file(key: str, file_format: str) -> str:
@@ -82,7 +86,21 @@ def comment_for(item: Item, file_format: str, *, keeps_spelling: bool) -> str:
         fields |= {"type": _TYPE_NAMES[flags]} if flags in _TYPE_NAMES else {"flags": flags}
     if not fields and name_in_file(key, file_format) == key:
         return ""
-    return f"# kvorum: {json.dumps({'key': key, **fields})}\n"
+    return comment_line(key=key, **fields) + "\n"
+
+
+def env_comments(items: list[Item]) -> Iterator[str]:
+    """Yield the comment lines for a ``.env`` export."""
+    keys = {key: values.tag_value(value, flags) for key, value, flags in items}
+    folders = Folders(keys)
+    for item in items:
+        if line := comment_for(item, "env", keeps_spelling=True):
+            yield line
+        elif folders.guess(key := item[0])[0] != key:  # it would look like a folder's new key
+            yield comment_line(key=key) + "\n"
+    for path, shape in shapes(keys).items():
+        if shape is Shape.LIST:
+            yield comment_line(list=path) + "\n"
 
 
 def has_comments(text: str, file_format: str) -> bool:
@@ -90,13 +108,16 @@ def has_comments(text: str, file_format: str) -> bool:
     return file_format in FORMATS and bool(_COMMENT.search(text))
 
 
-def follow_comments(items: list[Item], text: str, file_format: str) -> Iterator[Item]:
+def follow_comments(items: list[Item], text: str, file_format: str) -> tuple[list[Item], set[str]]:
     """Store a file's keys as its comments say. Comments for keys that it lacks have no effect.
 
-    :raises ValueError: if a comment is invalid.
+    :returns: the keys, and the lists among them that the comments name.
+    :raises ValueError: if a comment is invalid, or an edit doesn't fit a ``.env`` export's folders.
     """
     quoted = {line for _, value, _ in items if b"\n" in value for line in value.splitlines()}
     comments = {}
+    lists = set()
+    variables = {name for name, _, _ in items} if file_format == "env" else set()
     for match in _COMMENT.finditer(text):
         if match[0].encode() in quoted:
             continue  # this is part of a multiline value
@@ -108,12 +129,67 @@ def follow_comments(items: list[Item], text: str, file_format: str) -> Iterator[
                 f"line {line}: this isn't a valid comment from kvorum kv export; delete it, or"
                 " export the file again"
             ) from None
-        comments[name_in_file(comment.key, file_format)] = comment
-    return _follow(items, comments, file_format)
+        if isinstance(comment, str):
+            lists.add(comment)
+        elif comment.key in variables:  # unlike an export, other files can have names like db.ssl
+            comments[comment.key] = comment
+        else:
+            comments[name_in_file(comment.key, file_format)] = comment
+    if file_format != "env":
+        return list(_follow(items, comments, file_format)), set()
+    comments |= _place_new_variables(items, comments, is_export=HEADING in text)
+    items = list(_follow(items, comments, file_format))
+    return items, _check_lists(items, lists)
 
 
-def _parse(text: str) -> _Comment:
+def _place_new_variables(
+    items: list[Item], comments: dict[str, _Comment], *, is_export: bool
+) -> dict[str, _Comment]:
+    """Return a comment for each variable that lacks one but is named after a folder.
+
+    :param is_export: whether kvorum wrote the comments. If so, such a variable must be new.
+    """
+    folders = Folders(comment.key for comment in comments.values())
+    placed, unclear = {}, {}
+    for name, _, _ in items:
+        if name not in comments and name == variable_name(name):
+            key, is_certain = folders.guess(name)
+            if key != name:
+                placed[name] = _Comment(key)
+                if not (is_certain and is_export):
+                    unclear[name] = key
+    if unclear:
+        shown = list(unclear)[:_LINES_SUGGESTED_MAX]
+        more = f" and {len(unclear) - len(shown)} more" * (len(unclear) > len(shown))
+        lines = " and ".join(comment_line(key=unclear[name]) for name in shown)
+        raise ValueError(
+            f"can't tell which key to use for {', '.join(shown)}{more}; add a line for each new"
+            f" variable, with a slash after each folder (or none for a top-level key): {lines}"
+        )
+    return placed
+
+
+def _check_lists(items: list[Item], lists: set[str]) -> set[str]:
+    """Return the lists that the file still sets. Raise ``ValueError`` if one became a map."""
+    if not lists:
+        return lists
+    found = shapes({key: values.tag_value(value, flags) for key, value, flags in items})
+    for path in sorted(lists & found.keys()):
+        if found[path] not in {Shape.LIST, Shape.VALUE, Shape.MISSING}:
+            name = variable_name(path)
+            raise ValueError(
+                f"{path!r} would no longer be a list; number its items {name}_0, {name}_1, and so"
+                " on, without gaps or other names, or if it isn't meant to be a list, delete this"
+                f" line: {comment_line(list=path)}"
+            )
+    return {path for path in lists if found.get(path) in {Shape.LIST, Shape.VALUE}}
+
+
+def _parse(text: str) -> _Comment | str:
+    """Return a key's comment, or the name of a list."""
     fields = json.loads(text, parse_constant=reject_constant)
+    if fields.keys() == {"list"} and isinstance(name := fields["list"], str):
+        return name
     kind = fields.pop("type", None)
     comment = _Comment(
         key=fields.pop("key", None),
@@ -158,7 +234,9 @@ def _restored(comment: _Comment, value: bytes, *, is_text: bool) -> Item:
         has_type = own != values.without_type(own)
         return comment.key, bytes(value), own if has_type else comment.flags
     is_stale = comment.spelling is not None
-    if own or is_stale:
+    # A type that's only inferred from a .env value's text gives way to an explicit one.
+    is_string = is_text and values.with_ancestor_tag(comment.flags, 0) == values.TEXT
+    if is_stale or (own and not is_string):
         tag = values.ancestor_tag(values.tag_value(b"", comment.flags))
         return comment.key, bytes(value), values.with_ancestor_tag(own, tag) if tag else own
     return comment.key, bytes(value), comment.flags
