@@ -5,18 +5,24 @@ import os
 import shlex
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
+from http import HTTPStatus
 from pathlib import Path
 from shutil import which
 from typing import Any
 
 import click
+from prometheus_client.parser import text_string_to_metric_families
 
 from kvorum import Client, ClientError
 from kvorum.cli.commands import Command
 from kvorum.cli.console import exit_if_nonzero, output_option, print_message
+from kvorum.transport.connection import Request
+from service.ipc.condition import Condition
 from service.settings import Settings
 from service.supervisor.dev_cluster import (
+    Exclusion,
     LoopbackCluster,
     api_url,
     kill_command,
@@ -79,21 +85,57 @@ def dev(
         nodes, data_dir, port, os.environ, https_port=https_port, container=container
     )
     print_message(f"starting the cluster in {plan.data_dir}")
-    cluster = LoopbackCluster(plan, _check_ready, print_message)
+    cluster = LoopbackCluster(plan, _check_ready, print_message, _check_exclusion)
     print_text = partial(_print_text, container=container)
     exit_if_nonzero(cluster.run(_print_json if as_json or output == "json" else print_text))
 
 
 def _check_ready(settings: Settings) -> tuple[bool, str]:
     try:
-        with Client(
-            api_url(settings),
-            timeout_seconds=_READY_TIMEOUT_SECONDS,
-            environ=_tls_environ(settings),
-        ) as client:
+        with _client(settings) as client:
             return client.ready()
     except ClientError as error:
         return False, str(error)
+
+
+def _check_exclusion(settings: Settings, ready: Sequence[Settings]) -> Exclusion | None:
+    """Return why a node isn't part of the cluster, using only endpoints that need no token."""
+    with suppress(ClientError):
+        condition = _condition(settings)
+        if condition == Condition.REMOVED.value:
+            return Exclusion.REMOVED
+        if condition == Condition.JOINING.value and ready:
+            with _client(ready[0]) as client:
+                if settings.peer_advertise not in client.call("GET", "/v1/status/peers"):
+                    return Exclusion.UNLISTED
+    return None
+
+
+def _condition(settings: Settings) -> str:
+    """Read a node's condition from its metrics, or return "" if it doesn't report one."""
+    with _client(settings) as client:
+        connection = client._node  # noqa: SLF001 - Client.call only reads JSON
+        response = connection.exchange(client.url, Request("GET", "/metrics"))
+    if response.status_code != HTTPStatus.OK:
+        return ""
+    return next(
+        (
+            sample.labels["condition"]
+            for family in text_string_to_metric_families(response.text)
+            for sample in family.samples
+            if sample.name == "kvorum_node_condition" and sample.value
+        ),
+        "",
+    )
+
+
+def _client(settings: Settings) -> Client:
+    return Client(
+        api_url(settings),
+        timeout_seconds=_READY_TIMEOUT_SECONDS,
+        retry_seconds=0,
+        environ=_tls_environ(settings),
+    )
 
 
 def _tls_environ(settings: Settings) -> dict[str, str]:

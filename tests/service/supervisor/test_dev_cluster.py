@@ -2,18 +2,20 @@
 
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from kvorum import Client
 from kvorum.errors import KvorumError
 from service.supervisor.dev_cluster import ClusterFailed, PlanInvalid, plan_cluster
 from service.supervisor.listening import AddressInUse
@@ -174,6 +176,50 @@ def test_the_real_command_stops_cleanly_after_failing_to_print(
             process.terminate()
         _output, messages = process.communicate(timeout=WAIT_SECONDS)
     assert process.returncode == 0, messages
+
+
+@contextmanager
+def real_cluster(directory: Path, port: int) -> Iterator[str]:
+    """Run ``kvorum dev`` with two nodes, and yield everything that it printed while starting."""
+    options = ["--nodes", "2", "--port", str(port), "--data-dir", str(directory)]
+    with subprocess.Popen(
+        [sys.executable, "-m", "kvorum", "dev", *options],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    ) as process:
+        try:
+            assert process.stdout is not None
+            printed = ""
+            while "Press Ctrl-C" not in printed:
+                line = process.stdout.readline()
+                assert line, printed
+                printed += line
+            yield printed
+        finally:
+            process.terminate()
+            process.communicate(timeout=WAIT_SECONDS)
+
+
+def test_the_cluster_starts_without_a_removed_node_and_can_add_it_again(
+    tmp_path: Path, port: int
+) -> None:
+    address = f"127.0.0.1:{port - 199}"
+    with Client(f"127.0.0.1:{port}") as first, Client(f"127.0.0.1:{port + 1}") as second:
+        with real_cluster(tmp_path, port):
+            first.remove_member("n2")
+            wait_until(lambda: second.status()["node"]["condition"] == "removed", "the removal")
+        with real_cluster(tmp_path, port) as printed:
+            assert "n2 was removed from the cluster" in printed
+            assert f"delete {tmp_path}/n2 and {tmp_path}/tls/n2," in printed
+            assert f"KVORUM_HTTP_ADDR=http://127.0.0.1:{port}\n" in printed
+            first.put("greeting", "hello")
+        shutil.rmtree(tmp_path / "n2")
+        shutil.rmtree(tmp_path / "tls/n2")
+        with real_cluster(tmp_path, port) as printed:
+            assert f"to add it, run: kvorum member add n2 {address}" in printed
+            first.add_member("n2", address)
+            wait_until(lambda: second.ready()[0], "the added node")
 
 
 @pytest.mark.parametrize("stream", ["1", "2"], ids=["stdout", "stderr"])

@@ -41,7 +41,7 @@ def main() -> int:
     node = (sys.executable, str(Path(__file__).parent / "node.py"), *sys.argv[4:])
     try:
         plan = plan_cluster(int(sys.argv[3]), Path(sys.argv[1]), int(sys.argv[2]), {}, node)
-        return LoopbackCluster(plan, ready, tell).run(describe)
+        return LoopbackCluster(plan, ready, tell, lambda *_: None).run(describe)
     except KvorumError as error:
         tell(str(error))
         return error.exit_code
