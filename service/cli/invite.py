@@ -12,7 +12,7 @@ from kvorum.cli.console import (
     print_message,
     print_result,
 )
-from service.certificates.authority import Authority
+from service.certificates.authority import KEY, Authority, AuthorityError
 from service.certificates.invitation import invite as create_invitation
 from service.cli.tls import check_name, directory_option, host_option
 
@@ -52,6 +52,12 @@ def invite(
         raise click.UsageError(
             f"--first can't be combined with --join {join}; a node either bootstraps a cluster or"
             " joins one"
+        )
+    if not first and not (directory / KEY).exists():
+        # Don't suggest creating a CA, because the cluster wouldn't trust it.
+        raise AuthorityError(
+            f"{directory} contains no CA; point --dir at the directory with the cluster's CA (for"
+            " kvorum dev or make run, --dir .kvorum/tls)"
         )
     authority = Authority.load(directory)
     if first:

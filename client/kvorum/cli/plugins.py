@@ -60,7 +60,9 @@ def load(name: str) -> click.Command | None:
     if name in SERVER_COMMANDS:
         raise ServerMissing(
             f"kvorum {name} requires kvorum-server, which is not installed; to install it, run"
-            " this in the directory containing the release files: pip install --no-deps"
-            " --requirement requirements.txt"
+            " this in a clone of the repository:\n"
+            "  pip install './client[cli]' './raft[http,sqlite]' ./service\n"
+            "or this in the directory containing the release files:\n"
+            "  pip install --no-deps --requirement requirements.txt"
         )
     return None

@@ -215,3 +215,10 @@ def test_remove_fails_without_a_change_if_the_preview_says_it_is_impossible(
     ran = kvorum("member", "remove", "n4")
     assert (ran.code, len(node.requests)) == (1, 1)
     assert "Too few voters. Nothing was changed." in ran.err
+
+
+def test_a_member_that_is_being_replaced_is_marked(node: Any, kvorum: Run) -> None:
+    old, new = MEMBERS["members"]
+    node.members = {"members": [old, new | {"promotion": {"replaces": old["id"]}}]}
+    lines = kvorum("member", "replace", "n1", "n2", "h2:8300", "--yes").out.decode().splitlines()
+    assert lines[1].endswith("removed once n2 catches up")

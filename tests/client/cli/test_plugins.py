@@ -47,7 +47,7 @@ def test_server_commands_say_what_to_install_if_missing(
     ran = kvorum(name, "--help")
     assert (ran.code, ran.out) == (1, b"")
     assert f"kvorum {name} requires kvorum-server" in ran.err
-    assert "kvorum-server" in ran.err
+    assert "pip install './client[cli]' './raft[http,sqlite]' ./service" in ran.err
 
 
 def test_command_of_another_package_is_listed_and_runs(

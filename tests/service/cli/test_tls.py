@@ -113,3 +113,13 @@ def test_an_authority_signs_only_while_it_is_valid(
     monkeypatch.setattr(time, "sleep", sleep)
     assert reason in kvorum("tls", "keep", "--dir", str(tmp_path), f"n1={tmp_path}/n1").err
     assert not node_dir.certificate_error(tmp_path / "n1", "n1")
+
+
+@pytest.mark.parametrize(
+    ("options", "advice"), [((), "point --dir at"), (("--first",), "tls init")]
+)
+def test_only_a_first_invitation_suggests_creating_a_ca(
+    kvorum: Kvorum, tmp_path: Path, options: tuple[str, ...], advice: str
+) -> None:
+    ran = kvorum("member", "invite", "n4", "--dir", str(tmp_path), *options)
+    assert (ran.code, advice in ran.err, "tls init" in ran.err) == (1, True, bool(options))

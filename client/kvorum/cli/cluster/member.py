@@ -1,7 +1,7 @@
 """``kvorum member``: manage cluster membership. Followers forward these requests to the leader."""
 
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import urlencode
 
@@ -282,12 +282,18 @@ def _print_members(content: Mapping[str, Any], output: str) -> None:
         print_json(content)
     else:
         members = content.get("members") or []
-        rows = [[_format_cell(member, name) for _title, name in _COLUMNS] for member in members]
+        rows = [
+            [_format_cell(member, name, members) for _title, name in _COLUMNS] for member in members
+        ]
         click.echo(format_table([[title for title, _name in _COLUMNS], *rows]))
 
 
-def _format_cell(member: Mapping[str, Any], name: str) -> str:
+def _format_cell(member: Mapping[str, Any], name: str, members: Sequence[Mapping[str, Any]]) -> str:
     value = member.get(name)
+    if name == "promotion":
+        for other in members:
+            if (other.get("promotion") or {}).get("replaces") == member["id"]:
+                return f"removed once {printable(other['name'])} catches up"
     if name == "promotion" and isinstance(value, dict):
         return "voter" + (
             f", replacing {printable(str(value['replaces']))}" if value.get("replaces") else ""

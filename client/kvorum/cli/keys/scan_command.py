@@ -9,7 +9,6 @@ import click
 from kvorum import Page
 from kvorum.cli.commands import Command
 from kvorum.cli.console import (
-    FILTERED_WARNING,
     ConnectionOptions,
     consistency_options,
     format_table,
@@ -17,6 +16,7 @@ from kvorum.cli.console import (
     output_option,
     print_message,
     printable,
+    warn_of_filtering,
 )
 from kvorum.cli.history.common import shell_quote
 from kvorum.operations.keys import SCAN_PAGE
@@ -66,7 +66,7 @@ def scan_command(
         )
         next_key = _print_json(pages) if output == "json" else _print_table(pages)
         if client.filtered:
-            print_message(f"warning: {FILTERED_WARNING}")
+            warn_of_filtering(client)
     if next_key is not None:
         print_message(f"more keys remain; continue with --start {shell_quote(next_key)}")
 
