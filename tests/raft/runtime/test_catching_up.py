@@ -60,10 +60,12 @@ async def test_a_follower_needs_only_one_snapshot_under_constant_writes() -> Non
         await servers.applied(commands)
         assert len(servers.machines[late].restored) == 1
         await write(servers, leader, commands, 30)
-        length = servers[leader].status()
-        assert length.last_index - length.first_index <= SHORT_LOG.snapshot_threshold_entries + 3, (
-            "nobody needs the old entries any more"
-        )
+
+        def is_compacted() -> bool:
+            log = servers[leader].status()
+            return log.last_index - log.first_index <= SHORT_LOG.snapshot_threshold_entries + 3
+
+        await until(is_compacted, "the leader drops the entries that nobody needs")
 
 
 @pytest.mark.gate
