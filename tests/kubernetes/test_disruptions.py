@@ -63,7 +63,7 @@ def test_a_bad_rollout_is_withdrawn(release: Release) -> None:
     release.follow("Connect an application")
     shops = release.kubectl("get pods --selector app=shop --output jsonpath={..metadata.name}")
     wait_for(
-        lambda: all(map(release.kvorum("clients shop/prod/").count, shops.split())),
+        lambda: all(map(release.kvorum("instances shop/prod/").count, shops.split())),
         "all instances report",
     )
     with pytest.raises(ClusterError, match=r"(?s)exited with 15.*aborted.*between 0 and 50"):
