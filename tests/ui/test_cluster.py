@@ -229,6 +229,8 @@ def test_a_user_can_replace_a_member_and_transfer_leadership_to_the_new_one(
         wait_until(lambda: first.suffrages() == {"n1": "voter", "n3": "voter"}, "n2 is replaced")
         wait_until(third.ready, "n3 is ready")
         expect(tab.page.locator("tbody th")).to_have_text(["n1(this node)", "n3"])
+        # n3's first status report can predate its readiness, and would briefly block a transfer.
+        expect(tab.page.locator("tbody tr").last).to_contain_text("follower")
 
         tab.page.get_by_title("Transfer leadership to n3").press("Enter")
         tab.expect_text("n3 will become the leader")
