@@ -1,8 +1,9 @@
 """Turns a process into an instance: :func:`kvorum.register`."""
 
+import os
 from dataclasses import replace
 
-from kvorum.live.lifecycle import hosts, process, uwsgi
+from kvorum.live.lifecycle import hosts, process, sigterm, uwsgi
 
 
 def register(*, handle_sigterm: bool = True) -> None:
@@ -27,6 +28,9 @@ def register(*, handle_sigterm: bool = True) -> None:
 
         # Forked multiprocessing children skip atexit hooks, but they do run finalizers.
         Finalize(None, process.report_exit, exitpriority=0)
+        # Its parent sends a single SIGTERM and then waits without a timeout.
+        if handle_sigterm and os.name == "posix":
+            sigterm.resend_if_missed()
     uwsgi.warn_without_graceful_shutdown()
     process.set_role(
         replace(

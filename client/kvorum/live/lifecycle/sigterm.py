@@ -6,15 +6,19 @@ import signal
 import sys
 import threading
 from contextlib import suppress
+from functools import partial
 from signal import SIGTERM
 from types import FrameType
 from typing import Any, Protocol
+
+from kvorum.transport import threads
 
 _SA_RESTART_MODULES = ("gunicorn.workers", "asyncio", "uvloop")
 """Modules that install their handlers with ``SA_RESTART``.
 
 ``signal.signal`` clears that flag and Python can't query it, so we restore it based on this list.
 """
+_RESEND_SECONDS = 1.0
 _forking_threads: set[int] = set()
 
 
@@ -38,11 +42,11 @@ class _Handler:
         else:
             signal.signal(SIGTERM, signal.SIG_DFL)
             if (hub := sys.modules.get("gevent.hub")) and isinstance(hub.getcurrent(), hub.Hub):
-                _thread.start_new_thread(self._terminate, ())  # don't block gevent's event loop
+                _thread.start_new_thread(self.terminate, ())  # don't block gevent's event loop
             else:
-                self._terminate()
+                self.terminate()
 
-    def _terminate(self) -> None:
+    def terminate(self) -> None:
         try:
             self._report(wait=True)
         finally:
@@ -63,6 +67,41 @@ def restore() -> None:
     """Restore the previous handler, unless the application has since replaced ours."""
     if handler := _installed_handler():
         _set_handler(handler.previous, like=handler.previous)
+
+
+def resend_if_missed() -> None:
+    """Repeat a fatal SIGTERM until the main thread runs our handler.
+
+    Python defers a handler until the main thread is back in the interpreter. If the signal arrives
+    just before that thread waits for a lock, as an idle pool worker does, it never comes back.
+
+    This does nothing outside the main thread, or if an event loop already watches for signals.
+    """
+    with suppress(ValueError):  # this is not the main thread
+        if (other := signal.set_wakeup_fd(-1)) != -1:
+            signal.set_wakeup_fd(other)
+            return
+        reader, writer = os.pipe()
+        os.set_blocking(reader, False)
+        os.set_blocking(writer, False)
+        signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+        os.register_at_fork(after_in_child=partial(_release_wakeup_fd, writer))
+        threads.in_background("kvorum-sigterm", _resend, reader)
+
+
+def _release_wakeup_fd(writer: int) -> None:
+    """Keep a forked child's signals from being taken for its parent's."""
+    if (other := signal.set_wakeup_fd(-1)) != writer:
+        signal.set_wakeup_fd(other)
+
+
+def _resend(reader: int) -> None:
+    while True:
+        threads.pause(_RESEND_SECONDS)
+        with suppress(BlockingIOError):
+            has_arrived = SIGTERM in os.read(reader, 65536)
+            if has_arrived and (handler := _installed_handler()) and not callable(handler.previous):
+                handler.terminate()
 
 
 def block_for_fork() -> None:
