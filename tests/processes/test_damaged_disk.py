@@ -144,16 +144,7 @@ def check_everything(cluster: Cluster) -> None:
         assert (
             len(requests.get(f"{node.url}/v1/kv/key/?keys&consistent", timeout=30).json()) == KEYS
         )
-    url = cluster.nodes[0].url
-    index = requests.post(f"{url}/v1/cluster/check", timeout=30).json()["index"]
-
-    def verdict() -> str | None:
-        found: str = requests.get(f"{url}/v1/cluster/check?at={index}", timeout=30).json()[
-            "verdict"
-        ]
-        return found if found in {"equal", "different"} else None
-
-    assert wait_until(verdict, "a verdict") == "equal"
+    assert cluster.nodes[0].compare_replicas() == "equal"
 
 
 def test_a_node_stops_serving_but_keeps_its_data_if_its_peers_have_lost_writes(

@@ -107,23 +107,7 @@ def check_everything(cluster: Cluster, writers: Writers) -> None:
         }
         assert not [key for key, value in writers.acknowledged.items() if held.get(key) != value]
         assert not writers.rejected & held.keys()
-    index = requests.post(f"{cluster.nodes[0].url}/v1/cluster/check", timeout=30).json()["index"]
-    verdict = wait_until(
-        lambda: next(
-            (
-                v
-                for v in [
-                    requests.get(
-                        f"{cluster.nodes[0].url}/v1/cluster/check?at={index}", timeout=30
-                    ).json()["verdict"]
-                ]
-                if v in {"equal", "different"}
-            ),
-            None,
-        ),
-        "a verdict",
-    )
-    assert verdict == "equal"
+    assert cluster.nodes[0].compare_replicas() == "equal"
 
 
 @pytest.mark.parametrize("full", ["leader", "all"])

@@ -151,7 +151,4 @@ def test_indexes_after_a_restore_are_higher_than_those_of_the_archive(shared: Cl
         assert high < int(read.headers["X-Consul-Index"]) <= int(written.headers["X-Kvorum-Index"])
     with Client(first.url) as client:
         assert import_command._fetch_data_index(client) > high
-    url = f"{first.url}/v1/cluster/check"
-    begun = wait_until(partial(requests.post, url, json={}, timeout=30), "a check begins")
-    look = partial(requests.get, url, {"at": begun.json()["index"]}, timeout=30)
-    wait_until(lambda: look().json().get("verdict") == "equal", "the states are equal")
+    assert first.compare_replicas() == "equal"

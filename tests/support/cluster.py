@@ -212,6 +212,29 @@ class Node:
         """Delete a stopped node's data directory."""
         shutil.rmtree(self.data_dir)
 
+    def compare_replicas(self) -> str:
+        """Return whether the members' states are ``equal`` or ``different``.
+
+        An incomplete check is repeated, since one that the leader starts on its own cancels ours.
+        """
+        url = f"{self.url}/v1/cluster/check"
+
+        def check() -> str | None:
+            started = requests.post(url, timeout=30)
+            started.raise_for_status()
+            query = {"at": started.json()["index"]}
+
+            def result() -> str | None:
+                response = requests.get(url, query, timeout=30)
+                response.raise_for_status()
+                verdict: str = response.json()["verdict"]
+                return None if verdict == "computing" else verdict
+
+            verdict: str = wait_until(result, "the check ends")
+            return None if verdict == "incomplete" else verdict
+
+        return str(wait_until(check, "a check completes"))
+
     def members(self, query: str = "") -> list[dict[str, Any]]:
         """Return the cluster members, or an empty list on an error response."""
         response = requests.get(f"{self.url}/v1/cluster/members?{query}", timeout=20)
