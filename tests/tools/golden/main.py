@@ -43,6 +43,7 @@ RELEASES = {
     "2.0.0": Release("3bb5bba6aa88f29d3795fa98ddb16f4854ee6576"),
     "2.1.0": Release("45e72e666f60d9b038149e5ab5124132bbf04487", is_recovered=True),
     "2.4.6": Release("2e70346eb96546428e048983b139084546fb6d27", is_killed=True, is_encrypted=True),
+    "3.0.0": Release("a7558ba780e0899c872b8201fbe53ed740ef3175", is_killed=True),
 }
 
 
