@@ -1,7 +1,7 @@
 # The kvorum server image. From the repository root: docker build --file docker/Dockerfile .
 # Works with the official Python base image or the local one from docker/base-image.sh. To support
 # the classic builder as well as BuildKit, avoid heredocs, RUN --mount, and the syntax directive.
-ARG BASE_IMAGE=python:3.13-slim-trixie
+ARG BASE_IMAGE=python:3.14-slim-trixie
 
 FROM ${BASE_IMAGE} AS build
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 \

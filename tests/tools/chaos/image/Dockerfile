@@ -1,6 +1,6 @@
 # The companion container for each node in `make chaos`. It shares the node's network and volumes,
 # so it can inject faults while the node runs the unmodified kvorum image.
-ARG BASE_IMAGE=python:3.13-slim-trixie
+ARG BASE_IMAGE=python:3.14-slim-trixie
 
 FROM ${BASE_IMAGE} AS build
 RUN apt-get -qq update && apt-get -qq install --yes --no-install-recommends gcc libc6-dev >/dev/null
