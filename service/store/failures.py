@@ -24,8 +24,8 @@ DETERMINISTIC_ERRORS: tuple[type[Exception], ...] = (
 """Errors that a command's arguments can cause.
 
 ``MemoryError``, ``RecursionError``, and other SQLite errors depend on the machine. Invalid UTF-8 in
-the state file is also a ``ValueError``, but :func:`service.store.disk.engine.is_corruption` catches
-it first.
+a column is also a ``ValueError``, but :func:`service.store.disk.engine.is_corruption` catches it
+first. A corrupt record causes a ``DecodeError``, so the state is verified before we accept one.
 """
 
 HINT = "each node has logged the cause"

@@ -5,10 +5,12 @@ and the log can't change in one transaction, and only the node can repeat it aft
 """
 
 from pathlib import Path
+from sqlite3 import Connection
 
 from raft.offline import amend_state
 from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
+from service.store.file_format import TIME_MS_MAX
 from service.store.index_offset import unused_index
 from service.store.machine import KvMachine
 
@@ -23,7 +25,7 @@ def skip(data_dir: Path, log: SqliteLog, state: KvMachine) -> None:
         return
 
     def amend() -> None:
-        state.skip_to(unused_index())
+        state.skip_to(unused_index(), _discard)
         state.checkpoint()
 
     amend_state(
@@ -34,3 +36,11 @@ def skip(data_dir: Path, log: SqliteLog, state: KvMachine) -> None:
         amend=amend,
         records=((RECORD, b""),),
     )
+
+
+def _discard(connection: Connection, kept: int, index: int) -> None:
+    """Make the history reject the skipped indexes, as it does after a restore.
+
+    Reads by time still work, because we don't know when the lost writes were made.
+    """
+    connection.execute("INSERT INTO restores VALUES (?, ?, ?)", (index, kept, TIME_MS_MAX))
