@@ -18,7 +18,7 @@ from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.transport import threads
 
 LAG_SECONDS_MAX = 0.5
-"""Once a change has waited this long, it's combined with all the others that have arrived."""
+"""Once a change has waited this long, it's combined with all later ones but the newest."""
 BYTES_MAX = 32 * 1024 * 1024
 """Beyond this, the backlog ends, and the watcher rereads the keys once it has caught up."""
 _KEY_BYTES = 200
@@ -102,9 +102,11 @@ class Backlog:
             if isinstance(first, _Update):
                 updates = [item for item in items if isinstance(item, _Update) and item.keys]
                 self._taken_bytes += sum(update.size for update in updates)
-                batch = Batch(self._prefixes, snapshot, updates)
-                snapshot = batch.after(len(updates))
-                yield batch, snapshot
+                # If a callback rejects the last change, the ones before it must still apply.
+                for part in [updates[:-1], updates[-1:]] if len(updates) > 1 else [updates]:
+                    batch = Batch(self._prefixes, snapshot, part)
+                    snapshot = batch.after(len(part))
+                    yield batch, snapshot
             if isinstance(last := items[-1], Exception):
                 raise last
             if last is None:

@@ -28,8 +28,8 @@ def register(*, handle_sigterm: bool = True) -> None:
 
         # Forked multiprocessing children skip atexit hooks, but they do run finalizers.
         Finalize(None, process.report_exit, exitpriority=0)
-        # Its parent sends a single SIGTERM and then waits without a timeout.
-        if handle_sigterm and os.name == "posix":
+        # A pool sends a single SIGTERM and then waits without a timeout.
+        if handle_sigterm and os.name == "posix" and hosts.is_called_by_pool():
             sigterm.resend_if_missed()
     uwsgi.warn_without_graceful_shutdown()
     process.set_role(

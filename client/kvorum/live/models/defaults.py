@@ -78,6 +78,11 @@ class UnsetFields:
             if provided is None and factory is not self._rules.model:
                 provided = _call(factory)
             self.parts = self._rules.split(provided) if provided is not None else {}
+            # A default such as Db() sets nothing, so let the class derive its fields from the keys.
+            with suppress(Exception):
+                is_plain = self.parts and provided == (plain := self._rules.model())
+                if is_plain and self.parts == self._rules.split(plain):  # == may skip a field
+                    self.parts = {}
 
     @staticmethod
     def apply_to(option: Schema) -> bool:

@@ -16,8 +16,8 @@ FRESH_SECONDS = 15.0
 """A process that hasn't reported for this long may have crashed, so it can't become a canary."""
 RECOVERY_SECONDS = 60.0
 """How long a failing instance must stay healthy to count as recovered."""
-WORKER_RESPAWN_SECONDS = 10.0
-"""How long to wait for a server such as Gunicorn to respawn its last worker."""
+WORKER_RESPAWN_SECONDS = 30.0
+"""How long to wait for a server to respawn its last worker. Gunicorn gives an import as long."""
 CRASHES_MAX = 1
 FAILURES_MAX = 2
 """An instance that exceeds either limit counts as failing for the rest of the rollout."""
