@@ -5,6 +5,8 @@ from typing import Any
 
 ACL_ENABLED = {"acl_enabled": "true", "acl_default_policy": "deny"}
 
+MAY_REPORT = ' service_prefix "" { policy = "write" }'
+
 
 class AclAdmin:
     """Bootstraps a worker's ACL system and sends requests with the management token."""

@@ -23,6 +23,7 @@ import requests
 
 from service.process.gc_tuning import tune_gc
 from service.process.open_files import raise_limit
+from tests.support.acl_admin import MAY_REPORT
 from tests.support.cluster import REQUEST_SECONDS, Cluster, total_cpu_seconds
 from tests.support.polling import wait_until
 
@@ -134,7 +135,7 @@ class Measurement:
         self._cluster = cluster
         self._session = requests.Session()
         self._session.headers["X-Consul-Token"] = self._call("PUT", "acl/bootstrap")["SecretID"]
-        rules = f'key_prefix "{PREFIX}" {{ policy = "read" }}'
+        rules = f'key_prefix "{PREFIX}" {{ policy = "read" }}' + MAY_REPORT
         self._call("PUT", "acl/policy", {"Name": "shop", "Rules": rules})
         self._token = self._call("PUT", "acl/token", {"Policies": [{"Name": "shop"}]})["SecretID"]
         url = f"{cluster.nodes[0].url}/v1/settings?prefix={PREFIX}"

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from service.api.acl.guard import checked_in_view, permission
 from service.api.acl.resolver import denied, permission_denied
 from service.api.http import cluster_id
-from service.api.http.errors import REASON, ApiError
+from service.api.http.errors import REASON, ApiError, header_text
 from service.api.http.types import Environ, ResponseTuple
 from service.api.native.problems import Problem, problem_response
 from service.api.native.requests import PREFIXES_MAX, Body
@@ -20,17 +20,21 @@ from service.domain.acl.authorizer import ALLOW_ALL, Authorizer
 from service.domain.acl.rules import READ, WRITE
 from service.domain.quoting import quote_short
 from service.errors import BackendError, NoLeader
+from service.features.instances import wording
 from service.features.instances.batches import Batcher
 from service.features.instances.model import (
+    DENIED,
     UNKNOWN_MAX,
     VERDICTS_MAX,
     Entry,
+    Fetcher,
     Process,
     Rejection,
     Report,
     Store,
 )
 from service.features.instances.receipts import Receipt, Receipts, ReceiptSource
+from service.features.instances.states import prefix_ranges
 from service.store.rows.subjects import have_same_subject
 
 NAME_CHARACTERS_MAX = 256
@@ -59,8 +63,8 @@ def _set_up(shared: Services) -> None:
 @blueprint.put(_PATH + "<text:process>")
 @permission(
     checked_in_view(
-        "Requires read permission on all Prefixes, and a token whose rules don't deny all services."
-        " A gate requires write permission instead."
+        "Requires key_prefix read and service_prefix write permission on all Prefixes."
+        " A gate requires key_prefix write permission instead."
     )
 )
 def put_report(process: str, body: Annotated[Report, _BODY]) -> JsonResponse[Receipt]:
@@ -101,7 +105,7 @@ class _ReportHandler:
         if not (shared.backend.node_state.leader_known or report.goodbye):
             raise NoLeader(shared.backend.node_state.reason)
         epoch = shared.permissions.epoch
-        authorizer = _authorize(shared, environ, report)
+        authorizer = _authorize(shared, environ, id_, report)
         address = shared.access.writes.origin(environ, authorizer.accessor).address
         owner = _resolve_owner(shared, environ, report)
         # The agent fills in the two arrival times.
@@ -112,7 +116,7 @@ class _ReportHandler:
         # ACLs may have been enabled while we waited. Authorize again, since the response could
         # contain canary values from after that point.
         if shared.permissions.epoch != epoch:
-            _authorize(shared, environ, report)
+            _authorize(shared, environ, id_, report)
         cluster = cluster_id.HEADER, shared.backend.node_state.cluster_id
         return JsonResponse(receipts(report), [cluster])
 
@@ -132,22 +136,35 @@ def _resolve_owner(shared: Services, environ: Environ, report: Report) -> str:
     return report.owner
 
 
-def _authorize(shared: Services, environ: Environ, report: Report) -> Authorizer:
+def _authorize(shared: Services, environ: Environ, id_: str, report: Report) -> Authorizer:
     """Check that the request's token may send the report, and return the authorizer."""
     authorizer = shared.permissions.local(environ)
-    if _find_denial(authorizer, report) is not None:
-        authorizer = shared.permissions.fresh(environ)  # the local ACL data may be stale
-        if (denial := _find_denial(authorizer, report)) is not None:
-            raise denial
-    return authorizer
+    if _find_denial(authorizer, report) is None and not _missing_rules(authorizer, report):
+        return authorizer
+    authorizer = shared.permissions.fresh(environ)  # the local ACL data may be stale
+    if (denial := _find_denial(authorizer, report)) is not None:
+        raise denial
+    if not (missing := _missing_rules(authorizer, report)):
+        return authorizer
+    # This is either a reader or an instance whose policy is incomplete, and we can't tell which.
+    # As a fetcher, it's visible but has no say.
+    if not (report.goodbye or report.crash):
+        address = shared.access.writes.origin(environ, authorizer.accessor).address
+        ranges = tuple(prefix_ranges(report.prefixes))
+        fetcher = Fetcher(authorizer.accessor, id_ + DENIED, address, 0, 0, ranges, report.index)
+        if report.rollouts:
+            fetcher.name, fetcher.missing = report.name, missing
+        shared.backend.notify_feature(Store([fetcher]))
+    raise permission_denied(
+        ((REASON, header_text(wording.cannot_report("this process", missing))),)
+    )
 
 
 def _find_denial(authorizer: Authorizer, report: Report) -> ApiError | None:
     """Return the error for a report that these permissions don't cover, or None.
 
-    An instance needs read permission on every prefix. Its reports can pass, abort, or revert a
-    rollout, so a policy can forbid them by denying all services. Gates need write permission
-    instead, because they approve changes.
+    An instance needs read permission on every prefix. Gates need write permission instead, because
+    they approve changes. Denying all services marks a token as one that isn't meant to report.
     """
     if authorizer is ALLOW_ALL:
         return None
@@ -158,6 +175,17 @@ def _find_denial(authorizer: Authorizer, report: Report) -> ApiError | None:
     if not report.gate and authorizer.denies_all("service"):
         return permission_denied(((REASON, _REPORTS_DENIED),))
     return None
+
+
+def _missing_rules(authorizer: Authorizer, report: Report) -> tuple[str, ...]:
+    """Return the prefixes whose rollouts the token may not take part in.
+
+    The service name is the key prefix, because a client can choose any instance or group name.
+    """
+    if authorizer is ALLOW_ALL or report.gate:
+        return ()
+    allows = partial(authorizer.allows_all, WRITE, resource="service")
+    return tuple(prefix for prefix in report.prefixes if not allows(prefix.encode()))
 
 
 def _validate_and_sanitize(report: Report) -> None:

@@ -24,10 +24,11 @@ export function teamTokenPage({ may, acl }) {
   const lifetime = select(LIFETIMES);
   const choice = (value, label, hint) =>
     h("label.choice",
-      h("input", { type: "radio", name: "permissions", value, checked: value === "read" }),
+      h("input", { type: "radio", name: "permissions", value, checked: value === "run" }),
       h("span", label, " ", h("small", hint)));
   const permissions = h("fieldset", h("legend", "Permissions"),
-    choice("read", "Read only", "For applications. Includes participating in rollouts."),
+    choice("run", "Application", "Reads keys and reports its health, which decides rollouts."),
+    choice("read", "Read only", "For people. Can't affect rollouts."),
     choice("write", "Read and write", "For people and pipelines. Includes rollouts and reverts."));
 
   async function create() {
@@ -60,7 +61,8 @@ export function teamTokenPage({ may, acl }) {
 
 /** Find or create a policy with exactly this rule. Existing policies are never modified. */
 async function ensurePolicy(folder, level) {
-  const Rules = `key_prefix ${JSON.stringify(folder)} {\n  policy = "${level}"\n}\n`;
+  const rule = (kind, policy) => `${kind}_prefix ${JSON.stringify(folder)} {\n  policy = "${policy}"\n}\n`;
+  const Rules = level === "run" ? rule("key", "read") + rule("service", "write") : rule("key", level);
   const stem = folder.replace(/\W+/g, "-").slice(0, NAME_CHARACTERS_MAX).toLowerCase() + level;
   const policies = await get("acl/policies");
   for (let attempt = 1; ; attempt += 1) {
