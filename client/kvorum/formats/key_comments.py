@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 from kvorum.formats import values
 from kvorum.formats.env_folders import Folders, shapes, variable_name
-from kvorum.formats.json_source import reject_constant
+from kvorum.formats.json_source import RawLiteral, decode_exactly, reject_constant
 from kvorum.formats.shapes import Shape
 
 Item = tuple[str, bytes, int]
@@ -255,13 +255,7 @@ def _joined(comment: _Comment, keys: values.Keys) -> Item:
     """Turn the keys that were flattened from an object or array back into one JSON value."""
     is_indented = comment.layout == "indented"
     try:
-        text = json.dumps(
-            values.to_document(keys)["v"],
-            ensure_ascii=False,
-            allow_nan=False,
-            indent=2 if is_indented else None,
-            separators=None if is_indented else (",", ":"),
-        )
+        text = _dumps(values.to_document(keys, decode_exactly)["v"], "\n" * is_indented)
     except (TypeError, ValueError):
         raise ValueError(
             f"{comment.key!r} is stored as JSON, which has no dates, binary values, or infinite"
@@ -270,3 +264,15 @@ def _joined(comment: _Comment, keys: values.Keys) -> Item:
     suffix, first = next(iter(keys.items()))
     flags = comment.flags or values.ancestor_tag(first, suffix.count("/"))
     return comment.key, text.encode() + b"\n" * is_indented, flags
+
+
+def _dumps(data: Any, newline: str) -> str:
+    """Write JSON that may hold a :class:`RawLiteral`. With no ``newline``, it's compact."""
+    if not (data and isinstance(data, dict | list)):
+        is_raw = isinstance(data, RawLiteral)
+        return str(data) if is_raw else json.dumps(data, ensure_ascii=False, allow_nan=False)
+    inner, colon = (f"{newline}  ", ": ") if newline else ("", ":")
+    if isinstance(data, list):
+        return f"[{','.join(inner + _dumps(item, inner) for item in data)}{newline}]"
+    pairs = (inner + _dumps(name, "") + colon + _dumps(item, inner) for name, item in data.items())
+    return f"{{{','.join(pairs)}{newline}}}"
