@@ -19,12 +19,14 @@ class Revert(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=72):
     :param change: the index of the change.
     :param force: undo the change even if one of its keys was changed again later.
     :param emergency: change protected keys without a rollout.
+    :param seen: do nothing if the affected list items may have moved after this index.
     """
 
     change: Natural
     force: bool = False
     origin: Origin = NO_ORIGIN
     emergency: bool = False
+    seen: Natural | None = None
 
 
 class Rollback(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=73):

@@ -6,7 +6,7 @@ history's size. Exempting the originals instead would let one large rollout evic
 
 from sqlite3 import Connection
 
-from service.domain.levels import ROLLOUT_RETENTION_LEVEL
+from service.domain.levels import EXACT_UNDO_LEVEL, ROLLOUT_RETENTION_LEVEL
 from service.store.disk import engine
 
 TABLE = "pinned_revisions"
@@ -20,8 +20,9 @@ def are_supported(connection: Connection) -> bool:
 
 def pin(connection: Connection, index: int) -> None:
     """Pin the change at ``index``, which must still have all of its revisions."""
-    originals = f"SELECT {_COLUMNS} FROM revisions WHERE at = ? ORDER BY key"
-    connection.execute(f"INSERT INTO {TABLE} ({_COLUMNS}) {originals}", (index,))
+    columns = _COLUMNS + ", old_expires_ms" * (engine.level(connection) >= EXACT_UNDO_LEVEL)
+    originals = f"SELECT {columns} FROM revisions WHERE at = ? ORDER BY key"
+    connection.execute(f"INSERT INTO {TABLE} ({columns}) {originals}", (index,))
 
 
 def unpin(connection: Connection, index: int) -> None:

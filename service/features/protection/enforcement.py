@@ -37,10 +37,12 @@ def applicable_rules(connection: Connection, command: Change) -> list[Rule]:
     return [rule for rule in rules if range(*prefix_slice(keys, rule.prefix))]
 
 
-def find_violation(connection: Connection, command: Change, rules: list[Rule]) -> Protected | None:
+def find_violation(
+    connection: Connection, command: Change, rules: list[Rule], now_ms: int
+) -> Protected | None:
     """Return the rejection for a command that violates one of ``rules``, or None if allowed."""
-    if command.emergency:
-        return None
+    if (violation := _find_deadline(connection, command, rules, now_ms)) or command.emergency:
+        return violation
     for rule in reversed(rules):
         if not isinstance(command, StartRollout):
             if not (isinstance(command, Revert) and _may_revert(connection, rule, command.change)):
@@ -52,6 +54,19 @@ def find_violation(connection: Connection, command: Change, rules: list[Rule]) -
                 return violation
         elif not (command.is_unused and is_new(connection, rule)):
             return Protected("write", rule.prefix)
+    return None
+
+
+def _find_deadline(
+    connection: Connection, command: Change, rules: list[Rule], now_ms: int
+) -> Protected | None:
+    """Reject an undo that would give a protected key a TTL."""
+    if rules and not isinstance(command, StartRollout):
+        prefixes = tuple(rule.prefix for rule in rules)
+        for step in undo.plan(connection, command, now_ms):
+            old = undo.read_old_content(connection, step)
+            if old and old.expires_ms and step.key.startswith(prefixes):
+                return Protected("expiring", rules[0].prefix, step.key[:200])
     return None
 
 

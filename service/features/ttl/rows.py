@@ -2,7 +2,9 @@
 
 from sqlite3 import Connection
 
+from service.domain.commands import KvPut
 from service.features.history.accounting import group_by_writer
+from service.store.file_format import to_signed
 
 TABLE = "deadlines"
 LEVEL = 3
@@ -17,6 +19,16 @@ All replicas must agree on this, so changing it requires a new feature level.
 def add(connection: Connection, key: bytes, at_ms: int) -> None:
     """Set a key's expiration time. The key must not already have one."""
     connection.execute("INSERT INTO deadlines VALUES (?, ?)", (key, at_ms))
+
+
+def take_if_renewed(connection: Connection, put: KvPut, at_ms: int) -> int | None:
+    """Delete and return a key's expiration time, if a put would only move it later."""
+    renewed = connection.execute(
+        "DELETE FROM deadlines WHERE key = ?1 AND at_ms <= ?2 AND EXISTS"
+        " (SELECT 1 FROM kv WHERE key = ?1 AND flags = ?3 AND value = ?4) RETURNING at_ms",
+        (put.key, at_ms, to_signed(put.flags), put.value),
+    ).fetchall()
+    return renewed[0][0] if renewed else None
 
 
 def next_expiration(connection: Connection) -> int | None:
