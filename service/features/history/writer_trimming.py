@@ -15,18 +15,21 @@ the keys it visits.
 import math
 from sqlite3 import Connection
 
+from msgspec import json
+
 from service.features.history import accounting, level6, removal
 from service.features.history.removal import RECENT_REVISIONS, WITHOUT_REVISIONS
 from service.features.history.rows import CHANGE_BYTES, KEYS, RECORD_BYTES, REVISION_BYTES
 
+SCANNED_INDEXES = 8_192
+"""How far one step of :class:`TiedTrimmer` reads. Changing it requires a new feature level."""
 _WRITER_REVISIONS = """changes CROSS JOIN revisions ON revisions.at = changes.at AND actor = :writer
     AND changes.at >= :at AND revisions.key >= iif(changes.at = :at, :key, x'')"""
 """SQL for a writer's revisions, starting at a cursor."""
 _IN_ORDER = "ORDER BY changes.at, revisions.key"
 _OVERHEAD_PER_KEY = f"({CHANGE_BYTES}) / max(keys, 1)"
 _ESTIMATE_ROW_BYTES = f"""SELECT max(size) FROM
-    (SELECT {REVISION_BYTES} + {_OVERHEAD_PER_KEY} AS size
-    FROM {_WRITER_REVISIONS} {_IN_ORDER} LIMIT 16)"""
+    (SELECT {REVISION_BYTES} + {_OVERHEAD_PER_KEY} AS size FROM {{}} {_IN_ORDER} LIMIT 16)"""
 """Estimates the size of the next revisions, so that most steps read their rows only once."""
 _SELECT_FOR_REMOVAL = f"""
     INSERT INTO removed SELECT id, revisions.at, key, deleted, actor, {RECORD_BYTES}, length(old),
@@ -37,7 +40,7 @@ _SELECT_FOR_REMOVAL = f"""
 
 ``previous`` is 0 if the predecessor was trimmed, and ``newer`` counts the key's later revisions.
 """
-_TAKE = f"{_SELECT_FOR_REMOVAL.format(_WRITER_REVISIONS)} {_IN_ORDER} LIMIT :limit"
+_TAKE = f"{_SELECT_FOR_REMOVAL} {_IN_ORDER} LIMIT :limit"
 _LAST_TAKEN = "SELECT at, key FROM removed WHERE id = last_insert_rowid()"
 
 
@@ -73,6 +76,8 @@ class WriterTrimmer:
 
     :param limit: the maximum number of revisions to scan.
     """
+
+    _source = _WRITER_REVISIONS
 
     def __init__(self, connection: Connection, writer: int, limit: int) -> None:
         self._connection = connection
@@ -169,10 +174,11 @@ class WriterTrimmer:
         """
         connection = self._connection
         position = self._read_cursor(cursor)
-        (row_bytes,) = connection.execute(_ESTIMATE_ROW_BYTES, position).fetchone()
+        estimate, take = _ESTIMATE_ROW_BYTES.format(self._source), _TAKE.format(self._source)
+        (row_bytes,) = connection.execute(estimate, position).fetchone()
         limit = min(self._limit, excess // row_bytes)
         while True:
-            count = connection.execute(_TAKE, position | {"limit": max(1, limit)}).rowcount
+            count = connection.execute(take, position | {"limit": max(1, limit)}).rowcount
             query = "SELECT total(record + change_bytes) + total(value) FROM removed"
             (size,) = connection.execute(query).fetchone()
             if size <= excess or count <= 1:
@@ -195,4 +201,45 @@ class WriterTrimmer:
             f"INSERT INTO trim_cursors (writer, {cursor}_at, {cursor}_key) VALUES (?1, ?2, ?3)"
             f" ON CONFLICT DO UPDATE SET {cursor}_at = ?2, {cursor}_key = ?3",
             (self._writer, index, key),
+        )
+
+
+class TiedTrimmer(WriterTrimmer):
+    """Deletes the surplus revisions of several writers together, in log order.
+
+    Writers share pages, so trimming them one at a time would rewrite each page for each of them.
+    """
+
+    _source = f"""changes NOT INDEXED CROSS JOIN revisions ON revisions.at = changes.at
+        AND changes.at BETWEEN :at AND :at + {SCANNED_INDEXES}
+        AND actor IN (SELECT value FROM json_each(:writers))
+        AND changes.at >= (SELECT surplus_records_at FROM trim_cursors WHERE writer = actor)
+        AND revisions.key >= iif(changes.at = :at, :key, x'')"""
+
+    def __init__(self, connection: Connection, writers: list[int], limit: int) -> None:
+        super().__init__(connection, writers[0], limit)
+        self._each = [WriterTrimmer(connection, writer, limit) for writer in writers]
+        self._writers = json.encode(writers).decode()
+
+    def trim_records(self, excess: int) -> int:
+        """Delete a batch of the writers' oldest surplus revisions."""
+        if count := self._select_batch("surplus_records", excess):
+            removal.remove_selected(self._connection, self._writer)
+        return count
+
+    def _next_index(self, cursor: str) -> float:
+        return min(trimmer._next_index(cursor) for trimmer in self._each)  # noqa: SLF001 - same class
+
+    def _read_cursor(self, cursor: str) -> dict[str, object]:
+        query = f"""SELECT {cursor}_at, {cursor}_key FROM json_each(?)
+            CROSS JOIN trim_cursors ON writer = value ORDER BY 1, 2 LIMIT 1"""
+        index, key = self._connection.execute(query, (self._writers,)).fetchone()
+        return {"writers": self._writers, "at": index, "key": key}
+
+    def _move_cursor(self, cursor: str, index: int, key: bytes) -> None:
+        self._connection.execute(
+            f"UPDATE trim_cursors SET {cursor}_at = ?2, {cursor}_key = ?3"
+            " WHERE writer IN (SELECT value FROM json_each(?1))"
+            f" AND ({cursor}_at, {cursor}_key) < (?2, ?3)",
+            (self._writers, index, key),
         )
