@@ -11,7 +11,7 @@ from kvorum.live.prefixes import Snapshot
 from kvorum.snapshots import state_bin
 from service.agent.integrity import lost_indexes
 from service.agent.tasks import acl_maintenance, acl_switch
-from service.domain.origin import TTL_MARK
+from service.features.history.deadlines import TTL_MARK
 from service.store.rows.internal_values import ACL_MODE_CHOSEN
 
 
