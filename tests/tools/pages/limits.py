@@ -3,7 +3,7 @@
 from typing import Any
 
 from kvorum import paths
-from kvorum.cli.changes.apply_command import FILE_LIMITS, REQUEST_BYTES_MAX
+from kvorum.cli.changes.apply_inputs import FILE_LIMITS, REQUEST_BYTES_MAX
 from kvorum.formats import env_file, layers, limits, values
 from kvorum.locks import session
 from kvorum.serving import parser

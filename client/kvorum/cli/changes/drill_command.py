@@ -4,13 +4,8 @@ from typing import Unpack
 
 import click
 
-from kvorum.cli.changes.apply_command import (
-    ApplyOptions,
-    ChangeInput,
-    dry_run_option,
-    input_options,
-    review_and_apply,
-)
+from kvorum.cli.changes.apply_command import dry_run_option, review_and_apply
+from kvorum.cli.changes.apply_inputs import ApplyOptions, ChangeInput, input_options
 from kvorum.cli.commands import Command
 from kvorum.cli.console import ConnectionOptions, output_option, write_options, yes_option
 from kvorum.cli.durations import Duration
