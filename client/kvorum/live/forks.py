@@ -7,7 +7,7 @@ import mmap
 import time
 from typing import Generic, TypeVar
 
-from kvorum.live.start import State
+from kvorum.live.state import State
 
 T = TypeVar("T")
 

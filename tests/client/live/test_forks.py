@@ -11,7 +11,7 @@ from kvorum.live.application import Application
 from kvorum.live.canary import Candidate
 from kvorum.live.models.fields import Keys
 from kvorum.live.prefixes import Prefixes, Snapshot
-from kvorum.live.start import State
+from kvorum.live.state import State
 from kvorum.live.switch import SettingsSwitcher
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork.*:DeprecationWarning")
