@@ -25,7 +25,7 @@ DETERMINISTIC_ERRORS: tuple[type[Exception], ...] = (
 
 ``MemoryError``, ``RecursionError``, and other SQLite errors depend on the machine. Invalid UTF-8 in
 a column is also a ``ValueError``, but :func:`service.store.disk.engine.is_corruption` catches it
-first. A corrupt record causes a ``DecodeError``, so the state is verified before we accept one.
+first. A corrupt record can cause the others, so we verify the state before accepting them.
 """
 
 HINT = "each node has logged the cause"

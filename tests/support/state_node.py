@@ -45,7 +45,7 @@ def open_machine(directory: Path, *, initial_level: int = FEATURE_LEVEL) -> KvMa
 
 def discard_machine(machine: KvMachine) -> None:
     """Close a state machine, skipping the final checkpoint, which is slower than most tests."""
-    machine._release(checkpointed=False)
+    machine._file.close(checkpointed=False)
 
 
 class Node:

@@ -59,7 +59,7 @@ def test_long_wal_is_reset_under_load(node: Node, monkeypatch: pytest.MonkeyPatc
     """The last checkpoint step pauses writes, so that the next entry restarts the WAL."""
     monkeypatch.setattr(wal, "FRAMES_MAX", 20)
     log = wal.path_of(files.state_path(node.directory, 1))
-    pages = node.machine._pages
+    pages = node.machine._file.pages
     steps = 0
 
     def busy(*arguments: Any) -> None:
@@ -98,7 +98,7 @@ def test_write_during_the_first_checkpoint_after_a_reopen(
         engine.position(worker)
         node.machine.close()
         node.machine = KvMachine(node.directory, node.machine.registry)
-        pages = node.machine._pages
+        pages = node.machine._file.pages
 
         def record_after_a_write(*arguments: Any) -> None:
             if not node.machine._apply_lock.locked():

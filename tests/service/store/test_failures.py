@@ -220,7 +220,7 @@ def test_database_errors_are_not_blamed_on_the_command(node: Node) -> None:
         apply(node.machine, [large])
     connection.set_progress_handler(None, 1)
     connection.execute("PRAGMA busy_timeout = 1")
-    other = node.machine._checkpointer
+    other = node.machine._file.checkpointer
     other.execute("BEGIN IMMEDIATE")
     with pytest.raises(DATABASE_ERRORS, match="locked"):
         apply(node.machine, [large])

@@ -156,7 +156,7 @@ def test_pragmas_are_set_on_every_connection(node: Node) -> None:
     capture = machine.capture()
     for connection, query_only in (
         (machine._connection, 0),
-        (machine._checkpointer, 0),
+        (machine._file.checkpointer, 0),
         (opened.hot, 1),
         (opened._idle[0], 1),
         (capture._connection, 1),

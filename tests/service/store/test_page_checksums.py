@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import io
+import json
 import os
 import shutil
 from contextlib import closing
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 
+import msgspec
 import pytest
 
 from service.domain.commands import KvDeleteTree, KvPut
@@ -133,7 +135,7 @@ def test_kill_before_checksums_are_saved_is_recovered(node: Node, tmp_path: Path
     (killed / "aside").rename(killed / "state-1.db-wal")
     again = KvMachine(killed, REGISTRY)
     assert again.digest() == digest
-    again._pages.check()
+    again._file.pages.check()
     assert page_checksums._load(killed / "state-1.db")[0] == page_checksums._compute_checksums(
         (killed / "state-1.db").read_bytes()
     )
@@ -249,7 +251,7 @@ def test_half_checkpointed_pages_do_not_count_as_damage(node: Node) -> None:
     node.apply(KvPut(b"later", b"v"))
     proven = node.machine.checkpoint()
     assert proven < node.machine.applied_index
-    assert node.machine._pages._mismatched_pages(0, node.machine._pages._page_count())
+    assert node.machine._file.pages._mismatched_pages(0, node.machine._file.pages._page_count())
     node.machine.scrub_all()
     held.close()
     assert node.machine.checkpoint() == node.machine.applied_index
@@ -303,3 +305,42 @@ def test_damaged_schema_text_raises_a_store_error(node: Node) -> None:
     page_checksums.seal(path, 0)
     with pytest.raises(StateUnreadable):
         KvMachine(node.directory, REGISTRY)
+
+
+def corrupt(node: Node, old: bytes, new: bytes) -> None:
+    """Replace bytes in the checkpointed state file, and make the writer read them again."""
+    node.machine.checkpoint()
+    with (node.directory / "state-1.db").open("r+b") as file:
+        content = file.read()
+        assert old in content
+        file.seek(0)
+        file.write(content.replace(old, new))
+    node.machine._connection.execute("PRAGMA shrink_memory")
+
+
+@pytest.mark.parametrize("step", ["checkpoint", "scrub_all"])
+def test_write_to_a_neighboring_key_does_not_hide_corruption(node: Node, step: str) -> None:
+    """The write copies the corrupt value to the WAL, along with the rest of its page."""
+    node.apply(KvPut(b"limit", b"<1000>"), KvPut(b"neighbor", b"1"))
+    corrupt(node, b"<1000>", b"<9000>")
+    node.apply(KvPut(b"neighbor", b"2"))
+    assert b"<9000>" in (node.directory / "state-1.db-wal").read_bytes()
+    with pytest.raises(StateFileCorrupt, match="failed its checksum"):
+        getattr(node.machine, step)()
+
+
+@pytest.mark.parametrize("decode", [msgspec.json.decode, json.loads])
+def test_command_is_not_skipped_because_of_a_corrupt_record(
+    node: Node, monkeypatch: pytest.MonkeyPatch, decode: Callable[[bytes], object]
+) -> None:
+    """The other nodes will apply it, so this one must be repaired instead."""
+
+    def read_record(*_: object) -> bool:
+        return bool(decode(node.machine._connection.execute("SELECT value FROM kv").fetchone()[0]))
+
+    node.apply(KvPut(b"record", b'{"intact": 1}'))
+    corrupt(node, b'{"intact"', b'["intact"')
+    monkeypatch.setitem(REGISTRY.commands, KvDeleteTree, read_record)
+    with pytest.raises(StateFileCorrupt, match="failed its checksum"):
+        node.apply(KvDeleteTree(b"record"))
+    assert node.machine.applied_index == 1

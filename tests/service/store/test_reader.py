@@ -50,7 +50,9 @@ def test_point_read_leaves_no_transaction_open(node: Node) -> None:
     assert node.reader.get(b"k").row is not None
     node.apply(KvPut(b"k", b"2"))
     assert node.reader.get(b"k").row.value == b"2"
-    busy, _, _ = node.machine._checkpointer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+    busy, _, _ = node.machine._file.checkpointer.execute(
+        "PRAGMA wal_checkpoint(TRUNCATE)"
+    ).fetchone()
     assert busy == 0
 
 

@@ -69,7 +69,7 @@ def test_a_flip_while_a_reader_delays_the_checkpoint_gets_no_page_checksum(node:
         flip(node.directory)
     with pytest.raises(StateFileCorrupt):
         node.machine.checkpoint()
-    assert node.machine._pages.index == 0
+    assert node.machine._file.pages.index == 0
 
 
 def test_a_flip_that_sqlite_notices_first_is_blamed_on_the_wal(node: Node) -> None:
