@@ -28,6 +28,7 @@ class Process:
     :ivar on_candidate: overrides that apply while the process is running canary values.
     :ivar on_written: overrides that apply once the stored value has changed.
     :ivar tried: each set of canary values that the process has received.
+    :ivar status: the HTTP status that its reports must get.
     """
 
     name: str
@@ -43,6 +44,7 @@ class Process:
     trial: str = ""
     tried: list[dict[str, bytes | None]] = field(default_factory=list)
     sequence: int = 0
+    status: int = 200
 
 
 class Fleet(Agents):
@@ -117,7 +119,7 @@ class Fleet(Agents):
         path = f"/v1/clients/{process.id}"
         status, receipt = self.call("PUT", path, report, X_Consul_Token=process.token)
         self.at = before
-        assert status == 200, receipt
+        assert status == process.status, receipt
         trial = receipt.get("Trial", {}) if process.takes_candidates else {}
         process.trial = trial.get("Rollout", "")
         if "Keys" in trial:

@@ -162,7 +162,9 @@ class Scanner:
         if plain:
             return _PLAIN_ESCAPES[plain]
         code = int(octal, 8) if octal else int(next(filter(None, hex_groups)), 16)
-        return chr(code) if code <= 0x10FFFF else "\ufffd"
+        # Surrogates can't be encoded, except for U+DC80 to U+DCFF, which stand for raw bytes.
+        is_invalid = code > 0x10FFFF or 0xD800 <= code < 0xDC80 or 0xDCFF < code <= 0xDFFF
+        return "\ufffd" if is_invalid else chr(code)
 
     def _heredoc(self) -> Token:
         start = self._offset

@@ -29,5 +29,5 @@ def _collect_reports(backend: AgentClient, requests: list[None]) -> list[Cluster
     for page in survey.pages:
         view.add(page)
         gevent.sleep(0)
-    view.resolve_unregistered_exits()
+    view.finish()
     return [view] * len(requests)

@@ -90,8 +90,20 @@ class ClusterReports:
                 elif age < LOST_SECONDS:
                     self.fetchers.append(entry)
 
-    def resolve_unregistered_exits(self) -> None:
-        """Remove the unregistered processes that are gone. Call this after adding the last page.
+    def finish(self) -> None:
+        """Reconcile the nodes' entries. Call this after adding the last page."""
+        # Nodes disagree about a process that has just gained or lost the permission to report.
+        oldest_first = sorted(self.fetchers, key=lambda it: (it.sequence, it.index))
+        self.fetchers = []
+        for key, fetcher in {(it.accessor, it.id): it for it in oldest_first}.items():
+            latest = self.processes.get(key)
+            if latest is None or latest.process.report.sequence < fetcher.sequence:
+                self.processes.pop(key, None)
+                self.fetchers.append(fetcher)
+        self._resolve_unregistered_exits()
+
+    def _resolve_unregistered_exits(self) -> None:
+        """Remove the unregistered processes that are gone.
 
         The exception is a process that died during startup and whose command has registered before.
         It would have become an instance, so it's kept as a crashed one.

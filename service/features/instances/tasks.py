@@ -70,7 +70,7 @@ async def _merge_survey(survey: Survey) -> ClusterReports:
     for page in survey.pages:
         view.add(page)
         await asyncio.sleep(0)
-    view.resolve_unregistered_exits()
+    view.finish()
     return view
 
 

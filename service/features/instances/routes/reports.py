@@ -23,7 +23,6 @@ from service.errors import BackendError, NoLeader
 from service.features.instances import wording
 from service.features.instances.batches import Batcher
 from service.features.instances.model import (
-    DENIED,
     UNKNOWN_MAX,
     VERDICTS_MAX,
     Entry,
@@ -47,8 +46,8 @@ INTERVAL_SECONDS = 0.1
 _PATH = "/v1/clients/"
 _ID = re.compile(r"[A-Za-z0-9_-]{8,64}")
 _REPORTS_DENIED = (
-    "the token's service_prefix rule denies all services, so this process can read its settings"
-    " but doesn't take part in rollouts"
+    "the token's service_prefix rule denies reports, so this process can read its settings but"
+    " doesn't take part in rollouts"
 )
 _BODY = Body(64 * 1024)
 
@@ -146,25 +145,26 @@ def _authorize(shared: Services, environ: Environ, id_: str, report: Report) -> 
         raise denial
     if not (missing := _missing_rules(authorizer, report)):
         return authorizer
-    # This is either a reader or an instance whose policy is incomplete, and we can't tell which.
-    # As a fetcher, it's visible but has no say.
-    if not (report.goodbye or report.crash):
-        address = shared.access.writes.origin(environ, authorizer.accessor).address
-        ranges = tuple(prefix_ranges(report.prefixes))
-        fetcher = Fetcher(authorizer.accessor, id_ + DENIED, address, 0, 0, ranges, report.index)
+    # A reader and an application with an incomplete policy look the same. As a fetcher, the process
+    # is visible but has no say. Without ranges, the entry only retires the process's earlier one.
+    address = shared.access.writes.origin(environ, authorizer.accessor).address
+    owner = _resolve_owner(shared, environ, report)
+    fetcher = Fetcher(owner, id_, address, 0, 0, (), report.index, report.sequence)
+    is_person = any(authorizer.has_deny_rule("service", prefix.encode()) for prefix in missing)
+    if not (is_person or report.goodbye):
+        fetcher.ranges = tuple(prefix_ranges(report.prefixes))
         if report.rollouts:
             fetcher.name, fetcher.missing = report.name, missing
-        shared.backend.notify_feature(Store([fetcher]))
-    raise permission_denied(
-        ((REASON, header_text(wording.cannot_report("this process", missing))),)
-    )
+    shared.backend.notify_feature(Store([fetcher]))
+    reason = _REPORTS_DENIED if is_person else wording.cannot_report("this process", missing)
+    raise permission_denied(((REASON, header_text(reason)),))
 
 
 def _find_denial(authorizer: Authorizer, report: Report) -> ApiError | None:
-    """Return the error for a report that these permissions don't cover, or None.
+    """Return the error for a report on keys that these permissions don't cover, or None.
 
     An instance needs read permission on every prefix. Gates need write permission instead, because
-    they approve changes. Denying all services marks a token as one that isn't meant to report.
+    they approve changes.
     """
     if authorizer is ALLOW_ALL:
         return None
@@ -172,8 +172,6 @@ def _find_denial(authorizer: Authorizer, report: Report) -> ApiError | None:
     for prefix in report.prefixes:
         if not authorizer.allows_all(access, prefix.encode()):
             return denied(access, "key_prefix", prefix)
-    if not report.gate and authorizer.denies_all("service"):
-        return permission_denied(((REASON, _REPORTS_DENIED),))
     return None
 
 
@@ -205,7 +203,7 @@ def _validate_and_sanitize(report: Report) -> None:
     report.crash = _sanitize(report.crash)
     report.command = _sanitize(report.command)
     report.startup_crash = _sanitize(report.startup_crash)
-    # A token that denies all services can still run a gate, so a gate must not act as an instance.
+    # A gate needs no service rule, so it must not act as an instance.
     report.rollouts = report.rollouts and not (report.unregistered or report.gate)
     report.goodbye = report.goodbye and not report.crash
     report.unknown = tuple(map(_sanitize, report.unknown[:UNKNOWN_MAX]))
