@@ -14,7 +14,6 @@ from typing import Any
 from kvorum.formats.values import tag_value
 from kvorum.history.records import decoding
 from kvorum.live.errors import Invalid
-from kvorum.live.forks import Lease
 from kvorum.live.prefixes import Snapshot
 
 _NEXT_SECONDS_MIN = 0.05
@@ -29,7 +28,6 @@ class Candidate:
     :ivar is_first: whether this instance is its group's first canary.
     :ivar until: the monotonic time at which the values expire unless they're renewed.
     :ivar problem: why this process rejected the values, if it did.
-    :ivar lease: how long forked children that inherited the values may use them.
     """
 
     rollout: str
@@ -38,7 +36,6 @@ class Candidate:
     is_first: bool = False
     until: float = 0.0
     problem: Invalid | None = None
-    lease: Lease = field(default_factory=Lease)
 
     @property
     def has_expired(self) -> bool:
@@ -99,8 +96,6 @@ class RolloutTracker:
             )
         if candidate is not None:
             candidate.until = time.monotonic() + self._canary_seconds
-            if candidate.problem is None:
-                candidate.lease.renew(candidate.until)
         self._set_candidate(candidate)
 
     def on_report_failed(self) -> None:

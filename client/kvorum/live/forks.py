@@ -1,45 +1,14 @@
-"""What forked processes tell each other, so that a child doesn't keep values that were rejected.
-
-They share anonymous memory, because a child may have no thread or connection of its own.
-"""
+"""Tells a prefork parent and its workers which settings their callbacks have accepted."""
 
 import mmap
-import time
 from typing import Generic, TypeVar
 
 from kvorum.live.state import State
 
 T = TypeVar("T")
 
-_FOREVER = 2**63 - 1
 _UNTESTED_MAX = 8
 """How many revisions a prefork parent keeps while it waits for a worker to accept one."""
-
-
-def _shared_integer(value: int) -> "memoryview[int]":
-    cell = memoryview(mmap.mmap(-1, 8)).cast("q")
-    cell[0] = value
-    return cell
-
-
-class Lease:
-    """A forked child's permission to keep using values that its parent is still testing."""
-
-    def __init__(self) -> None:
-        self._until_ms = _shared_integer(_FOREVER)
-
-    @property
-    def is_valid(self) -> bool:
-        """Whether the child may still use the values."""
-        return time.monotonic() * 1000 < self._until_ms[0]
-
-    def renew(self, until: float) -> None:
-        """Make the lease expire at a monotonic time, in case the parent dies without a verdict."""
-        self._until_ms[0] = int(until * 1000)
-
-    def settle(self, *, is_accepted: bool) -> None:
-        """Let children keep the values permanently, or make them drop the values."""
-        self._until_ms[0] = _FOREVER if is_accepted else 0
 
 
 class AcceptedSettings(Generic[T]):
@@ -49,7 +18,8 @@ class AcceptedSettings(Generic[T]):
     """
 
     def __init__(self, first: State[T]) -> None:
-        self._revision = _shared_integer(first.snapshot.revision)
+        self._revision = memoryview(mmap.mmap(-1, 8)).cast("q")
+        self._revision[0] = first.snapshot.revision
         self._states = [first]
 
     @property

@@ -154,13 +154,6 @@ def test_a_registered_child_outside_a_pool_must_keep_running(
     assert ends(node, worker=True) == {UNEXPLAINED}
 
 
-def test_a_forked_child_that_keeps_reading_inherited_values_is_warned_once(start: Start) -> None:
-    """Otherwise it would run on stale settings without anyone noticing."""
-    code = "kvorum.live.typed._STALE_WARNING_SECONDS = 0\n"
-    program = start(code + CHILD.format("[settings.current, settings.current]"))
-    assert program.communicate(timeout=WAIT_TIMEOUT_SECONDS)[1].count("kvorum.register()") == 1
-
-
 def test_exit_waits_for_a_running_validator(node: FakeSettingsNode, start: Start) -> None:
     """Killing a thread inside pydantic's Rust core would abort the process."""
     code = """import pydantic

@@ -1,7 +1,6 @@
 """What a forked child uses after its parent, or another child, rejects or accepts a change."""
 
 import os
-import time
 from collections.abc import Callable
 
 import pytest
@@ -11,6 +10,7 @@ from kvorum.live.application import Application
 from kvorum.live.canary import Candidate
 from kvorum.live.models.fields import Keys
 from kvorum.live.prefixes import Prefixes, Snapshot
+from kvorum.live.relay import Relay
 from kvorum.live.state import State
 from kvorum.live.switch import SettingsSwitcher
 
@@ -70,18 +70,31 @@ def fork(function: Callable[[], object]) -> Callable[[], str]:
     return finish
 
 
+def share(switch: SettingsSwitcher[str]) -> tuple[Relay, Callable[[], Callable[[], str]]]:
+    """Share a process's settings. Also return a function that forks a child that follows them."""
+    relay = Relay(switch, 3600)
+    relay.start_sharing("test")
+
+    def read() -> str:
+        relay.start_following()
+        switch.mute()
+        relay.follow()
+        return switch.state.value
+
+    return relay, lambda: fork(read)
+
+
 @pytest.mark.parametrize(
     ("ending", "expected"),
-    [("none", "canary"), ("promoted", "canary"), ("aborted", "first"), ("parent died", "first")],
+    [("none", "canary"), ("promoted", "canary"), ("aborted", "first"), ("parent froze", "first")],
 )
 def test_a_child_keeps_canary_values_only_while_they_stand(ending: str, expected: str) -> None:
-    switch = start(Database())
-    candidate = Candidate("7", 1, {"shop/database": b"canary"})
-    candidate.lease.renew(time.monotonic() + 3600)
-    switch.offer(stored(1, "first"), candidate)
-    child = fork(lambda: switch.inherited_state.value)
-    if ending == "parent died":
-        candidate.lease.renew(time.monotonic() - 1)
+    relay, new_child = share(switch := start(Database()))
+    switch.offer(stored(1, "first"), Candidate("7", 1, {"shop/database": b"canary"}))
+    child = new_child()
+    if ending == "parent froze":
+        relay._lease_seconds = 0
+        relay.renew()
     elif ending != "none":
         switch.offer(stored(2, expected), None)
     assert child() == expected
@@ -90,14 +103,23 @@ def test_a_child_keeps_canary_values_only_while_they_stand(ending: str, expected
 @pytest.mark.parametrize(("value", "expected"), [("good", "good"), ("bad", "first")])
 def test_a_child_forked_during_a_callback_follows_its_verdict(value: str, expected: str) -> None:
     switch, children = start(application := Database()), []
+    _, new_child = share(switch)
 
     def callback(old: str, new: str) -> None:
-        children.append(fork(lambda: switch.inherited_state.value))
+        children.append(new_child())
         connect(old, new)
 
     application.callback = callback
     switch.offer(stored(2, value), None)
     assert children[0]() == expected
+
+
+def test_a_child_ignores_a_record_that_is_only_partly_written() -> None:
+    relay, new_child = share(switch := start(Database()))
+    child = new_child()
+    switch.offer(stored(2, "second"), None)
+    os.pwrite(relay._file._descriptor, b"torn", 100)
+    assert child() == "first"
 
 
 def test_a_new_worker_goes_back_to_the_last_settings_that_a_worker_accepted() -> None:

@@ -1,0 +1,215 @@
+"""The unregistered children of a process pool follow their parent's settings."""
+
+import os
+import signal
+import stat
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.support.live_shop import kill_group
+from tests.support.polling import wait_until
+from tests.support.settings_node import FakeSettingsNode
+
+pytestmark = pytest.mark.processes
+METHODS = ["fork", "forkserver", "preloaded forkserver", "spawn"]
+
+APPLICATION = """
+import dataclasses, os, pathlib, threading, kvorum
+
+@dataclasses.dataclass
+class App:
+    pool_size: int
+
+settings = kvorum.settings(App, "shop/", timings=kvorum.Timings(60, 60, backoff_seconds=0.05))
+other = kvorum.settings(dataclasses.make_dataclass("Other", []), "shop/")
+calls, gate = [], threading.Event()
+gate.set()
+
+@settings.on_change
+def resize(old, new):
+    calls.append((old.pool_size, new.pool_size))
+    gate.wait()
+    if new.pool_size == 13:
+        raise kvorum.Invalid("pool_size", "is unlucky")
+
+def evaluate(code):
+    return repr(eval(code))
+
+def outlive_parent():
+    while True:
+        print(settings.current.pool_size, settings.source, calls, flush=True)
+        threading.Event().wait(0.05)
+"""
+MAIN = """
+import multiprocessing, sys
+
+if __name__ == "__main__":
+    import application, kvorum
+    kvorum.register()
+    *preloaded, method = sys.argv[1].split()
+    context = multiprocessing.get_context(method)
+    context.set_forkserver_preload(["application"] * len(preloaded))
+    pool = context.Pool(1)
+    for line in sys.stdin:
+        where, code = line.split(maxsplit=1)
+        if where == "parent":
+            print(application.evaluate(code), flush=True)
+        elif where == "child":
+            print(pool.apply(application.evaluate, [code]), flush=True)
+        elif where == "new":
+            with context.Pool(1) as new:
+                print(new.apply(application.evaluate, [code]), flush=True)
+        else:
+            context.Process(target=application.outlive_parent).start()
+"""
+STATE = "settings.current.pool_size, settings.source"
+
+
+class Program:
+    """A registered process with a long-lived pool, either of which evaluates expressions."""
+
+    def __init__(self, process: subprocess.Popen[str]) -> None:
+        self.process = process
+
+    def ask(self, where: str, code: str) -> str:
+        """Return the value of an expression in the ``parent``, its ``child``, or a ``new`` one."""
+        print(where, code, file=self.process.stdin, flush=True)
+        return self.process.stdout.readline().strip()
+
+    def reaches(self, where: str, code: str, expected: object) -> None:
+        """Wait for an expression to have a value."""
+        wait_until(lambda: self.ask(where, code) == repr(expected), f"{code} is {expected}")
+
+
+Start = Callable[..., Program]
+
+
+@pytest.fixture
+def node() -> Iterator[FakeSettingsNode]:
+    """A fake node with ``pool_size`` set to 1."""
+    with FakeSettingsNode(pool_size=1) as made:
+        yield made
+
+
+@pytest.fixture
+def start(node: FakeSettingsNode, tmp_path: Path) -> Iterator[Start]:
+    """Return a function that starts a program, and waits until its child has loaded settings."""
+    (tmp_path / "application.py").write_text(APPLICATION)
+    (tmp_path / "main.py").write_text(MAIN)
+
+    def run(method: str, **environ: str) -> Program:
+        environ |= {"KVORUM_HTTP_ADDR": node.url, "KVORUM_COPY_DIR": str(tmp_path / "cache")}
+        command = [sys.executable, "main.py", method]
+        pipes = dict.fromkeys(("stdin", "stdout"), subprocess.PIPE)
+        made = subprocess.Popen(
+            command, cwd=tmp_path, env=environ, text=True, process_group=0, **pipes
+        )
+        stack.enter_context(made)
+        stack.callback(kill_group, made.pid)
+        program = Program(made)
+        assert program.ask("child", "settings.current.pool_size") == "1"
+        return program
+
+    with ExitStack() as stack:
+        yield run
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_a_child_follows_changes_canaries_and_outages(
+    node: FakeSettingsNode, start: Start, method: str
+) -> None:
+    """It needs no thread, callback, or report of its own."""
+    program = start(method)
+    revision = node.write(pool_size=2)
+    program.reaches("child", f"{STATE}, settings.index", (2, "cluster", revision))
+    node.begin(pool_size=3)
+    program.reaches("child", STATE, (3, "trial"))
+    assert program.ask("new", STATE) == "(3, 'trial')"
+    node.end()
+    program.reaches("child", STATE, (2, "cluster"))
+    node.refused = ("/",)
+    program.ask("parent", "settings._watcher.retry()")
+    program.reaches("child", STATE, (2, "stale"))
+    node.refused = ()
+    program.reaches("child", STATE, (2, "cluster"))
+    assert program.ask("child", "calls, threading.active_count()") == "([], 1)"
+    assert len({report["ID"] for report in node.reports if "Goodbye" not in report}) == 2
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_only_a_child_that_starts_during_a_callback_sees_its_values(
+    node: FakeSettingsNode, start: Start, method: str
+) -> None:
+    """The callback may be replacing a pool, but it may also reject the values."""
+    program = start(method)
+    program.ask("parent", "gate.clear()")
+    node.write(pool_size=13)
+    program.reaches("parent", "calls", [(1, 13)])
+    assert program.ask("new", STATE) == "(13, 'cluster')"
+    assert program.ask("child", STATE) == "(1, 'cluster')"
+    program.ask("parent", "gate.set()")
+    node.wait_for_report(lambda report: report["Rejected"])
+    assert [program.ask(where, STATE) for where in ("child", "new")] == ["(1, 'cluster')"] * 2
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_callbacks_catch_up_when_a_child_registers(
+    node: FakeSettingsNode, start: Start, method: str
+) -> None:
+    """They run once, and the child never goes back to the values that it started with."""
+    program = start(method)
+    for size in 2, 3:
+        node.write(pool_size=size)
+        program.reaches("child", STATE, (size, "cluster"))
+    node.refused = ("/",)
+    assert program.ask("child", "kvorum.register() or settings.current.pool_size") == "3"
+    program.reaches("child", "calls", [(1, 3)])
+    node.refused = ()
+    node.write(pool_size=4)
+    program.reaches("child", "calls", [(1, 3), (3, 4)])
+
+
+@pytest.mark.parametrize("ending", ["killed", "closed"])
+def test_an_orphan_drops_canary_values_and_watches_the_cluster(
+    node: FakeSettingsNode, start: Start, ending: str
+) -> None:
+    """Its values are stale until it has read the keys for itself."""
+    program = start("spawn" if ending == "killed" else "fork")
+
+    def prints(line: str) -> None:
+        wait_until(lambda: program.process.stdout.readline().startswith(line), line)
+
+    node.begin(pool_size=2)
+    program.reaches("child", STATE, (2, "trial"))
+    assert program.ask("outlive", "-").startswith("2 trial")
+    node.refused = ("/v1/",)
+    if ending == "killed":
+        program.process.send_signal(signal.SIGKILL)
+        program.process.wait()
+    else:
+        program.ask("parent", "settings.close()")
+    prints("1 stale")
+    node.refused = ()
+    node.write(pool_size=3)
+    prints("3 cluster")
+
+
+def test_the_shared_values_are_private_and_have_no_path(start: Start) -> None:
+    """Other programs that the process runs don't inherit them either."""
+    program = start("spawn")
+    links = Path(f"/proc/{program.process.pid}/fd").iterdir()
+    shared = [link for link in links if link.readlink().name.startswith("memfd:kvorum-")]
+    assert {(stat.S_IMODE(it.stat().st_mode), it.stat().st_nlink) for it in shared} == {(0o600, 0)}
+    assert {program.ask("parent", f"os.get_inheritable({it.name})") for it in shared} == {"False"}
+
+
+def test_a_forked_child_follows_a_settings_file(start: Start, tmp_path: Path) -> None:
+    (path := tmp_path / "dev.json").write_text('{"pool_size": 1}')
+    program = start("fork", KVORUM_SETTINGS_FILE=os.fspath(path))
+    path.write_text('{"pool_size": 2}')
+    program.reaches("child", f"{STATE}, calls", (2, "file", []))
