@@ -23,7 +23,6 @@ TRANSACTION_OPERATIONS = 64
 READS_FOR_EACH_WRITE = 9
 _DRAWS = 100_000
 _SEED = 1
-_ANY_VALUE = bytes(VALUE_BYTES)
 _TOKEN_LINE = b"X-Consul-Token: %b\r\n"
 _TOKEN = _TOKEN_LINE % acl.TOKEN.encode()
 _USUAL_HEADERS = "".join(f"{name}: {text}\r\n" for name, text in default_headers().items()).encode()
@@ -34,9 +33,9 @@ Requests = Iterator[bytes]
 Names = list[bytes]
 
 
-def values() -> Iterator[bytes]:
+def values(size: int = VALUE_BYTES) -> Iterator[bytes]:
     """Generate values that are unique across calls."""
-    pad = b"x" * (VALUE_BYTES - 16)
+    pad = b"x" * (size - 16)
     return (b"%016x" % number + pad for number in itertools.count(time.time_ns()))
 
 
@@ -67,12 +66,16 @@ def http(line: bytes, headers: bytes = _TOKEN, body: bytes = b"") -> bytes:
 class Dialect(ABC):
     """Request encoder for one system. All iterators except :meth:`fill` are infinite.
 
+    :param value_bytes: the size of the values that it generates.
     :ivar channels: see :meth:`benchmarks.compare.load.Load.run`.
     :ivar preface: the bytes to send first on a new connection.
     """
 
     channels = 0
     preface = b""
+
+    def __init__(self, value_bytes: int = VALUE_BYTES) -> None:
+        self.value_bytes = value_bytes
 
     @abstractmethod
     def write(self, name: bytes, value: bytes) -> bytes:
@@ -97,14 +100,15 @@ class Dialect(ABC):
     def fill(self, names: Names) -> Requests:
         """Write each key once."""
         for own in _by_team(names):
-            writes = zip(own, values(), strict=False)
+            writes = zip(own, values(self.value_bytes), strict=False)
             while some := list(itertools.islice(writes, TRANSACTION_OPERATIONS)):
                 yield self.transaction(some)
 
     def put(self, names: Names) -> Requests:
         """Write random keys."""
-        heads = [self.write(name, _ANY_VALUE)[:-VALUE_BYTES] for name in names]
-        return map(bytes.__add__, _drawn(heads), values())
+        size = self.value_bytes
+        heads = [self.write(name, bytes(size))[:-size] for name in names]
+        return map(bytes.__add__, _drawn(heads), values(size))
 
     def real_put(self, names: Names) -> Requests:
         """Write random keys as the system's own client does."""
@@ -128,10 +132,13 @@ class Dialect(ABC):
         return map(next, itertools.cycle(turns))
 
     def txn(self, names: Names) -> Requests:
-        """Write 64 different keys in each transaction. The teams take turns."""
-        new_values = values()
-        teams = [zip(_in_turn(own), new_values, strict=False) for own in _by_team(names)]
-        for writes in itertools.cycle(teams):
+        """Write 64 different keys in each transaction. Teams with more keys get more turns."""
+        new_values = values(self.value_bytes)
+        turns = []
+        for own in _by_team(names):
+            writes = zip(_in_turn(own), new_values, strict=False)
+            turns += [(n / len(own), writes) for n in range(0, len(own), TRANSACTION_OPERATIONS)]
+        for _, writes in itertools.cycle(sorted(turns, key=lambda turn: turn[0])):
             yield self.transaction(itertools.islice(writes, TRANSACTION_OPERATIONS))
 
 
@@ -177,10 +184,11 @@ class Kvorum(Consul):
             b"%bIdempotency-Key: %08x-%04x-7%03x-8%03x-%012x\r\n"
             b"X-Change-Author: deploy@build-7\r\nX-Change-Reason: Raise the limit for ticket %d\r\n"
         )
-        head = http(b"PUT /v1/kv/%b", headers, _ANY_VALUE)[:-VALUE_BYTES]
+        size = self.value_bytes
+        head = http(b"PUT /v1/kv/%b", headers, bytes(size))[:-size]
         tokens = {name: _token_line(name) for name in names}
         bits = random.getrandbits
-        for ticket, name, value in zip(itertools.count(1), _drawn(names), values()):
+        for ticket, name, value in zip(itertools.count(1), _drawn(names), values(size)):
             high, low = divmod(time.time_ns() // 1_000_000, 1 << 16)
             yield (
                 head % (name, tokens[name], high, low, bits(12), bits(12), bits(48), ticket) + value

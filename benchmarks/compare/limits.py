@@ -9,7 +9,7 @@ from uuid import uuid4
 import requests
 
 from benchmarks import acl
-from benchmarks.compare.dialects import Names
+from benchmarks.compare.dialects import Kvorum, Names
 from benchmarks.compare.systems import ASK_SECONDS, InvalidMeasurement, System
 
 CONNECTIONS = 256
@@ -45,7 +45,7 @@ def fill(system: System, names: Names) -> str:
         used, limit = history()
         return used >= FULL * limit
 
-    real = system.dialect.real_put(names)
+    real = Kvorum().real_put(names)  # larger values would only take longer to fill the table
     txn = system.dialect.txn(names)
     writes = until(lambda: _has_evicted_key(system), real, WRITES_AT_ONCE, CONNECTIONS)
     transactions = until(is_history_full, txn, TRANSACTIONS_AT_ONCE, 16)

@@ -23,6 +23,7 @@ from pathlib import Path
 from benchmarks.compare import failover, limits, machine, nodes, report, results, rows, systems
 from benchmarks.compare.rows import ROWS
 from benchmarks.compare.systems import CHECKOUT, InvalidMeasurement, System
+from benchmarks.compare.variants import DEFAULT, KEYS, VARIANTS
 from benchmarks.processes import end_on_sigterm
 from service.process.open_files import raise_limit
 
@@ -82,8 +83,8 @@ def parse(words: list[str]) -> argparse.Namespace:
     )
     add(
         "--variant",
-        choices=systems.VARIANTS,
-        help="run the throughput and latency workloads with leader leases, or on a single node",
+        choices=VARIANTS,
+        help="run the throughput and latency workloads in a different setup",
     )
     add("--out", type=Path, help="directory for compare.md and compare.json (default: build/bench)")
     parser.set_defaults(**(QUICK if parser.parse_args(words).quick else FULL))
@@ -112,23 +113,26 @@ def _measure_speed(
     options: argparse.Namespace, folder: Path, run: results.Run, log: Callable[[str], None]
 ) -> None:
     """Run all systems side by side, and save the results after each row."""
+    variant = VARIANTS.get(options.variant, DEFAULT)
     with ExitStack() as stack:
         running: list[System] = []
         for number, name in enumerate(["kvorum", *options.peers]):
             system = stack.enter_context(
-                systems.started(name, folder / str(number), variant=options.variant)
+                systems.started(name, folder / str(number), variant=variant)
             )
             running.append(system)
             run.versions[system.name] = system.release
             log(f"started {system.name} {system.release}")
             if options.fill and system.is_kvorum:
                 log("filling its idempotency table and history, which takes a few minutes")
-                log(limits.fill(system, rows.KEYS))
+                log(limits.fill(system, variant.keys))
         written = []
         for name in options.only:
             if name not in ROWS:
                 continue
             row = ROWS[name]
+            if row.names is KEYS:
+                row = dataclasses.replace(row, names=variant.keys)
             if options.clients and row.scenario and row.connections > 1:
                 row = dataclasses.replace(row, connections=options.clients)
             if row.names not in written:

@@ -45,7 +45,7 @@ class Run(msgspec.Struct, omit_defaults=True):
     """One invocation of ``compare``. A condition is None if it wasn't recorded.
 
     :ivar seconds: how long each system was under load in each round.
-    :ivar variant: how kvorum's setup differed from the default, if it did.
+    :ivar variant: how the setup differed from the default, if it did.
     :ivar versions: each system's version or commit, with kvorum first.
     :ivar rows: keyed like :data:`ROWS`.
     :ivar memory_mib: a node's memory use, by system name and then by key count.

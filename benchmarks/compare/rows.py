@@ -8,14 +8,13 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
-from benchmarks import acl
 from benchmarks.compare import instances, nodes
 from benchmarks.compare.dialects import TRANSACTION_OPERATIONS, Dialect, Names, Requests, http
 from benchmarks.compare.load import quantile
 from benchmarks.compare.systems import InvalidMeasurement, System, settle
+from benchmarks.compare.variants import KEYS
 from tests.support.polling import WaitTimeout
 
-KEYS = [b"bench/%b%d" % (team, number) for team in acl.TEAMS for number in range(500)]
 MANY_KEYS = [b"many/k%d" % number for number in range(50_000)]
 """Enough keys to fill kvorum's response cache more than three times over."""
 FOLDERS = [b"teams/t%d/" % number for number in range(50)]

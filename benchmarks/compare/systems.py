@@ -16,11 +16,11 @@ import requests
 from benchmarks import acl
 from benchmarks.compare import dialects, load, machine
 from benchmarks.compare.load import Address, LoadResult
+from benchmarks.compare.variants import DEFAULT, NODES, Variant
 from benchmarks.consul_nodes import ConsulCluster, ConsulNode, find_consul, version
 from tests.support.cluster import Cluster, Node, free_ports, total_cpu_seconds
 from tests.support.polling import wait_until
 
-NODES = 3
 ASK_SECONDS = 30.0
 CHECKOUT = "checkout:"
 CONSUL_SETTINGS = (
@@ -32,8 +32,6 @@ CONSUL_SETTINGS = (
 CONSUL_DEFAULT_TIMING = "performance { raft_multiplier = 5 }"
 """Used under heavy load, since 10,000 clients can trigger an election with shorter timeouts."""
 CONSUL_FASTEST_TIMING = "performance { raft_multiplier = 1 }"
-VARIANTS = {"leases": (NODES, {"KVORUM_RAFT_LEASE_DRIFT_PERCENT": "10"}), "single": (1, {})}
-"""The node count and settings of the kvorum clusters that differ from the published setup."""
 _IDLE_CORES = 0.5
 _IDLE_SECONDS = 0.1
 _IDLE_TRIES = 50
@@ -189,24 +187,25 @@ def _checkout(peer: str) -> Path:
     return Path(peer.removeprefix(CHECKOUT)).expanduser().resolve()
 
 
-def _create(name: str, directory: Path, consul_timing: str, variant: str | None) -> System:
+def _create(name: str, directory: Path, consul_timing: str, variant: Variant) -> System:
+    size = variant.value_bytes
     if name == "etcd":
         told = subprocess.check_output([_find_etcd(), "--version"], env={}, text=True)
-        return System("etcd", told.split()[2], _EtcdCluster(directory), dialects.Etcd())
+        return System("etcd", told.split()[2], _EtcdCluster(directory), dialects.Etcd(size))
     if name == "consul":
         servers = ConsulCluster(directory, find_consul(), NODES, acl.TOKEN)
         for node in servers.nodes:
             assert isinstance(node, ConsulNode)
             node.argv += ["-hcl", CONSUL_SETTINGS, "-hcl", consul_timing]
-        return System("Consul", version(find_consul()).split(" v")[-1], servers, dialects.Consul())
-    nodes, settings = VARIANTS[variant] if variant else (NODES, {})
-    cluster = Cluster(directory, nodes, {**acl.SETTINGS, **settings})
+        release = version(find_consul()).split(" v")[-1]
+        return System("Consul", release, servers, dialects.Consul(size))
+    cluster = Cluster(directory, variant.nodes, {**acl.SETTINGS, **variant.settings})
     cluster.token = acl.TOKEN
     if name == "kvorum":
-        return System(name, machine.commit(), cluster, dialects.Kvorum())
+        return System(name, machine.commit(), cluster, dialects.Kvorum(size))
     for node in cluster.nodes:
         node.python = str(_checkout(name) / ".venv/bin/python")
-    return System(name, machine.commit(_checkout(name)), cluster, dialects.Kvorum())
+    return System(name, machine.commit(_checkout(name)), cluster, dialects.Kvorum(size))
 
 
 @contextmanager
@@ -214,14 +213,13 @@ def started(
     name: str,
     directory: Path,
     consul_timing: str = CONSUL_DEFAULT_TIMING,
-    variant: str | None = None,
+    variant: Variant = DEFAULT,
 ) -> Iterator[System]:
     """Run a fresh cluster for the duration of the block.
 
     :param name: ``kvorum``, or another system for which :func:`problem` reports nothing.
     :param directory: where to put data and logs. It must not exist yet.
     :param consul_timing: Consul's Raft timing, in HCL. Other systems use their defaults.
-    :param variant: one of :data:`VARIANTS`, which only affects kvorum.
     """
     directory.mkdir()
     system = _create(name, directory, consul_timing, variant)

@@ -1,6 +1,7 @@
 """Tests for the benchmark comparison's requests, rounds, report, and CLI, without servers."""
 
 import re
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
 from itertools import islice
@@ -12,8 +13,9 @@ import pytest
 
 from benchmarks import acl
 from benchmarks.compare import dialects, failover, main, rows
-from benchmarks.compare.rows import KEYS, ROWS, Run, Sample
+from benchmarks.compare.rows import ROWS, Run, Sample
 from benchmarks.compare.systems import InvalidMeasurement
+from benchmarks.compare.variants import KEYS, VARIANTS
 from kvorum import Client
 from tests.support.stub_server import OK_RESPONSE, Stub
 
@@ -72,6 +74,27 @@ def test_twenty_teams_write_only_their_own_keys(name: str) -> None:
         assert headers_of(request)["X-Consul-Token"] == acl.TEAMS[team]
         used.add(team)
     assert len(used) == 20
+
+
+@pytest.mark.parametrize("name", ["put64", "real64", "txn64"])
+def test_variants_change_the_tokens_shares_and_the_size_of_values(name: str) -> None:
+    """Trimming takes a different path for each of these."""
+
+    def sample_of(variant: str, count: int) -> list[bytes]:
+        setup = VARIANTS[variant]
+        return list(
+            islice(ROWS[name].requests(dialects.Kvorum(setup.value_bytes), setup.keys), count)
+        )
+
+    def shares(variant: str) -> list[int]:
+        tokens = (headers_of(request)["X-Consul-Token"] for request in sample_of(variant, 400))
+        return sorted(Counter(tokens).values())
+
+    assert shares("one-token") == [400]
+    smallest, *_, largest = shares("unequal-tokens")
+    assert largest > 10 * smallest
+    (request,) = sample_of("large-values", 1)
+    assert int(headers_of(request)["Content-Length"]) >= 4_096 * ROWS[name].weight
 
 
 def test_fill_and_scan_requests_cover_every_key_exactly_once() -> None:
