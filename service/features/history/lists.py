@@ -6,15 +6,20 @@ rules can change in any release. Changing the ones here requires a new feature l
 
 import re
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import cache, partial
 from sqlite3 import Connection
 from typing import Any, NamedTuple
+
+from msgspec import json
 
 from service.domain.acl.authorizer import Range
 from service.features.history import past
 
 _POSITION = re.compile(rb"/(0|[1-9][0-9]{0,8})(?=[/\[]|\Z)|\[(0|[1-9][0-9]{0,8})\]")
 _KEY_BYTES_MAX = 1024
+_INSIDE = "(key = ?1 OR key >= ?2 AND key < ?3 OR key >= ?4 AND key < ?5)"
+"""SQL that matches an item's own key and those below it, given its :func:`_bounds`."""
 
 
 class _Item(NamedTuple):
@@ -36,10 +41,17 @@ def find_moved(
         edited in between is a busy field, which says nothing about where its item is.
     :param start: ignore positions within this many bytes of a key's start.
     """
-    for item, own in _items(writes, start).items():
-        moved = _find_resized(connection, item, own, seen) or _find_replaced(
-            connection, item, since, seen
-        )
+    items = _items(writes, start)
+    nearby = {item: (item.name(-1), item.name(), item.name(1)) for item in items}
+    edits = _edits(connection, set().union(*nearby.values()), since, seen)
+    changed = {path for path in {item.path for item in items} if _changed(connection, path, seen)}
+    labels = cache(partial(_unique_labels, connection))
+    for item, own in items.items():
+        if item.path not in changed and edits.keys().isdisjoint(nearby[item]):
+            continue
+        moved = _find_resized(connection, item, own, seen)
+        if not moved and item.name() in edits:
+            moved = _find_replaced(connection, item, edits[item.name()], seen, labels)
         first = item.name(-item.position)  # without an item 0, the numbers are IDs
         if moved and (item.position == 0 or any(_existence(connection, first, seen))):
             return moved
@@ -93,40 +105,57 @@ def _find_resized(
     return None
 
 
-def _find_replaced(connection: Connection, item: _Item, since: int, seen: int) -> bytes | None:
+def _find_replaced(
+    connection: Connection,
+    item: _Item,
+    edits: Mapping[bytes, int],
+    seen: int,
+    labels: Callable[[Range], set[bytes]],
+) -> bytes | None:
     """Return the item if it was added, removed, renamed, or rewritten together with another."""
     name = item.name()
-    columns = f"key, {past.first_after(':since')} FROM heads"
-    if not (edits := _select(connection, columns, name, f"AND at > {seen}", since=since)):
-        return None
     label = name + b"/name"
-    if len({*_existence(connection, name, seen)}) > 1 or any(k in (name, label) for k, _ in edits):
+    if name in edits or label in edits or len({*_existence(connection, name, seen)}) > 1:
         return name
     siblings = Range.for_prefix(item.path + item.form[:1])
-    query = (
-        "SELECT count(*) = 1 FROM kv WHERE key >= ? AND key < ? AND substr(key, -5) = ?"
-        " AND value = (SELECT value FROM kv WHERE key = ?)"
-    )
-    inside, parameters = past.range_condition(_ranges(name))
-    for at in {at for _, at in edits if at > seen}:
-        if connection.execute(
-            f"SELECT 1 FROM revisions WHERE at = :at AND key >= :low AND key < :high"
-            f" AND NOT {inside} LIMIT 1",
-            parameters | {"at": at, "low": siblings.start, "high": siblings.end},
-        ).fetchall():
-            is_named = connection.execute(query, (*siblings, b"/name", label)).fetchone()[0]
-            return None if is_named else name
+    query = f"""SELECT 1 FROM revisions WHERE at = ?6 AND key >= ?7 AND key < ?8
+        AND NOT {_INSIDE} LIMIT 1"""
+    for at in set(edits.values()):
+        if at > seen and connection.execute(query, (*_bounds(name), at, *siblings)).fetchall():
+            return None if label in labels(siblings) else name
     return None
 
 
-def _ranges(name: bytes) -> list[Range]:
-    return [Range.for_key(name), Range.for_prefix(name + b"/"), Range.for_prefix(name + b"[")]
+def _edits(
+    connection: Connection, names: set[bytes], since: int, seen: int
+) -> dict[bytes, dict[bytes, int]]:
+    """Map items to their keys that changed after ``seen``, and when they first did after ``since``.
+
+    This takes one query, because writes wait for it and there can be thousands of items.
+    """
+    query = f"""SELECT unhex(value), heads.key, {past.first_after(":since")} FROM json_each(:names)
+        CROSS JOIN (VALUES ('', '00'), ('2f', '30'), ('5b', '5c')) CROSS JOIN heads ON at > :seen
+        AND heads.key >= unhex(value || column1) AND heads.key < unhex(value || column2)"""
+    listed = json.encode([name.hex() for name in names]).decode()
+    edits: dict[bytes, dict[bytes, int]] = defaultdict(dict)
+    for name, key, at in connection.execute(query, {"names": listed, "since": since, "seen": seen}):
+        edits[name][key] = at
+    return edits
 
 
-def _select(connection: Connection, what: str, name: bytes, rest: str, **more: int) -> list[Any]:
-    condition, parameters = past.range_condition(_ranges(name))
-    query = f"SELECT {what} WHERE {condition} {rest}"
-    return connection.execute(query, parameters | more).fetchall()
+def _unique_labels(connection: Connection, items: Range) -> set[bytes]:
+    """Return a list's ``name`` keys whose values are unique."""
+    query = """SELECT key FROM kv WHERE key >= ? AND key < ? AND substr(key, -5) = ?
+        GROUP BY value HAVING count(*) = 1"""
+    return {key for (key,) in connection.execute(query, (*items, b"/name"))}
+
+
+def _bounds(name: bytes) -> list[bytes]:
+    return [name + suffix for suffix in (b"", b"/", b"0", b"[", b"\\")]
+
+
+def _select(connection: Connection, what: str, name: bytes, rest: str) -> list[Any]:
+    return connection.execute(f"SELECT {what} WHERE {_INSIDE} {rest}", _bounds(name)).fetchall()
 
 
 def _changed(connection: Connection, key: bytes, seen: int) -> bool:
@@ -136,5 +165,8 @@ def _changed(connection: Connection, key: bytes, seen: int) -> bool:
 
 def _existence(connection: Connection, name: bytes, seen: int) -> tuple[bool, bool]:
     """Return whether an item existed at ``seen``, and whether it does now."""
-    existed = any(True for _ in past.keys_at(connection, _ranges(name), seen))
+    if _select(connection, "1 FROM kv JOIN heads USING (key)", name, f"AND at <= {seen} LIMIT 1"):
+        return True, True
+    ranges = [Range.for_key(name), Range.for_prefix(name + b"/"), Range.for_prefix(name + b"[")]
+    existed = any(True for _ in past.keys_at(connection, ranges, seen))
     return existed, bool(_select(connection, "1 FROM kv", name, "LIMIT 1"))
