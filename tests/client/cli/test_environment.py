@@ -1,12 +1,14 @@
 """Options and key-to-variable conversion in ``kvorum exec``."""
 
 import subprocess
+import sys
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from kvorum.cli.programs.environment import VARIABLE_BYTES_MAX, Environment
+from kvorum.formats.values import TEXT, tag_value, to_keys
 from kvorum.live.errors import Invalid
 
 SECRET = b"hunter2"
@@ -33,6 +35,80 @@ def test_error_for_an_invalid_variable_name_does_not_show_the_value(key: str) ->
     assert (caught.value.key, SECRET.decode() in str(caught.value)) == (key, False)
 
 
+def test_dotnet_gets_each_name_as_written_and_each_value_as_its_json_provider_spells_it() -> None:
+    keys = {
+        "Logging/LogLevel/Microsoft.AspNetCore": b"Warning",
+        "Max_Size": b"1.10",
+        "Db__Host": b"db",
+        "Routes/~2Fcafé au-lait": b"true",
+        "Word": tag_value(b"true", TEXT),
+        "Blank": tag_value(b"", TEXT),
+        "Json": b'{"Items": [1.50, null, {}], "None": [], "Null": null, "Section": {}}',
+    }
+    assert Environment("A_", [], {}, "dotnet").build(keys) == {
+        b"A_Logging__LogLevel__Microsoft.AspNetCore": b"Warning",
+        b"A_Max_Size": b"1.10",
+        b"A_Db__Host": b"db",
+        "A_Routes__/café au-lait".encode(): b"True",
+        b"A_Word": b"true",
+        b"A_Blank": b"",
+        b"A_Json__Items__0": b"1.50",
+        b"A_Json__Items__1": b"",
+        b"A_Json__Items__2": b"",
+        b"A_Json__None": b"",
+    }
+
+
+@pytest.mark.parametrize("style", ["dotnet", "python"])
+def test_a_nested_setting_overrides_an_inherited_variable_in_any_case(style: str) -> None:
+    inherited = {b"DB__HOST": b"old", b"db__proxy": b"old", b"home": b"/"}
+    built = Environment("", [], inherited, style).build({"Db/Host": b"new", "Db/Proxy": b""})
+    assert built == {b"Db__Host": b"new", b"home": b"/"}
+
+
+@pytest.mark.parametrize("style", ["dotnet", "python"])
+@pytest.mark.parametrize(
+    "key", ["Path", "a=b", "a\nb", "a/b__c", "a_/b", "db/host", "Db__Host", "Db", "Db/Host/x"]
+)
+def test_a_nested_setting_that_would_be_misread_is_refused(style: str, key: str) -> None:
+    with pytest.raises(Invalid) as caught:
+        Environment("", [], {}, style).build({"Db/Host": SECRET, key: SECRET})
+    assert repr(key)[1:-1].removesuffix("/x") in str(caught.value)
+    assert SECRET.decode() not in str(caught.value)
+
+
+PYDANTIC_PROGRAM = """
+from pydantic import BaseModel
+from pydantic_settings import BaseSettings
+
+class Db(BaseModel):
+    max_size: int
+    tls: bool
+    proxy: str | None = None
+    replicas: list[dict[str, str | list[int]]]
+    tags: list[str]
+    labels: dict[str, str]
+
+class Settings(BaseSettings, env_prefix="APP_", env_nested_delimiter="__"):
+    db: Db
+    hosts: list[str]
+    credentials: str
+
+print(ascii(Settings().model_dump()))
+"""
+
+
+def test_pydantic_settings_gets_nested_models_and_lists() -> None:
+    """A JSON object that's stored in one key stays in one variable."""
+    replicas = [{"name": "é😀", "ports": [1, 2]}]
+    db = {"max_size": 3, "tls": True, "proxy": None, "replicas": replicas, "tags": [], "labels": {}}
+    settings = {"db": db, "hosts": ["a", "5"], "credentials": '{"user": "a"}'}
+    keys = dict(to_keys(settings)) | {"credentials": b'{"user": "a"}'}
+    environ = Environment("APP_", [], {}, "python").build(keys)
+    output = subprocess.check_output([sys.executable, "-c", PYDANTIC_PROGRAM], env=environ)
+    assert output.decode().strip() == ascii(settings)
+
+
 def test_oversized_values_and_values_with_nul_bytes_are_refused() -> None:
     """The largest accepted environment is still small enough to start a process."""
     rules = Environment("", ["true"], {})
@@ -55,6 +131,7 @@ def test_oversized_values_and_values_with_nul_bytes_are_refused() -> None:
         "exec --prefix a --env-prefix LD_",
         "exec --prefix a --env-prefix a-",
         "exec --prefix a",
+        "exec --prefix a --env-prefix A_ --env-style java",
         "exec --prefix a --env-prefix A_ --allow-empty b",
         "exec --prefix a --env-prefix A_ --restart-delay nan",
         "lock --ttl 5 k",
