@@ -1,9 +1,9 @@
-"""Comments that make a YAML, TOML, or ``.env`` export exact, without affecting other readers.
+"""Comments that make an export exact, without affecting other readers.
 
-These formats have no flags, ``.env`` has no folders or types, and a nested document can't show that
-an object is stored in one key. For each key that would come back differently, an export ends with a
-line such as ``# kvorum: {"key": "db/zip", "type": "string"}``, which an import then follows.
-A ``.env`` export also names each of its lists, as in ``# kvorum: {"list": "hosts"}``.
+No text format has flags, the flat ones (``.env`` and ``.properties``) have no folders or types, and
+a nested document can't show that an object is stored in one key. For each key that would come back
+differently, an export ends with a line such as ``# kvorum: {"key": "db/zip", "type": "string"}``,
+which an import then follows. A flat export also names its lists: ``# kvorum: {"list": "hosts"}``.
 
 A comment never repeats a string or a JSON value, which could leave a secret in the file after
 someone has edited it out. That's why a JSON value keeps its data, but not its formatting.
@@ -12,19 +12,22 @@ someone has edited it out. That's why a JSON value keeps its data, but not its f
 import json
 import re
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import date, time
+from itertools import count
 from typing import Any, NamedTuple
 
 from kvorum.formats import values
 from kvorum.formats.env_folders import Folders, shapes, variable_name
 from kvorum.formats.json_source import RawLiteral, decode_exactly, reject_constant
+from kvorum.formats.properties_file import property_names
 from kvorum.formats.shapes import Shape
 
 Item = tuple[str, bytes, int]
 """A key's name relative to the prefix, its value, and its flags."""
 
-FORMATS = ("yaml", "toml", "env")
+FLAT_FORMATS = ("env", "properties")
+FORMATS = ("yaml", "toml", *FLAT_FORMATS)
 HEADING = "# kvorum: These comments let an import restore the keys as they were stored."
 _COMMENT = re.compile(r"# kvorum: (?<![^\r\n]# kvorum: )(\{[^\r\n]*)")
 _TYPES = {"string": values.TEXT, "literal": values.LITERAL, "binary": values.BINARY}
@@ -52,6 +55,19 @@ def comment_line(**fields: object) -> str:
     return f"# kvorum: {json.dumps(fields)}"
 
 
+def footer(lines: Iterable[str], items: list[Item]) -> str:
+    """Return the end of an export that has these comment lines.
+
+    An import ignores a comment that's also a line of some value, since it can't tell the two apart.
+    We therefore pad ours with a number of spaces that no such line uses.
+    """
+    data = repr([values.decode_value(value) for _, value, _ in items])
+    taken = {len(spaces) for spaces in re.findall(r"# kvorum: \{( *)", data)}
+    padding = " " * next(width for width in count() if width not in taken)
+    text = "".join(line.replace("{", "{" + padding, 1) for line in lines)
+    return f"{HEADING}\n{text}" if text else ""
+
+
 def name_in_file(key: str, file_format: str) -> str:
     """Return the name that an import gives an exported key unless the file has a comment for it."""
     if file_format == "env":
@@ -62,6 +78,12 @@ def name_in_file(key: str, file_format: str) -> str:
     return "/".join(map(values.escape, [*first.split("/"), *rest]))
 
 
+def _names_in_file(keys: values.Keys, file_format: str) -> dict[str, str]:
+    if file_format == "properties":  # brackets depend on the folder's other keys
+        return property_names(keys)
+    return {key: name_in_file(key, file_format) for key in keys}
+
+
 def comment_for(item: Item, file_format: str, *, keeps_spelling: bool) -> str:
     """Return the comment line that a key needs, or an empty string.
 
@@ -70,7 +92,7 @@ def comment_for(item: Item, file_format: str, *, keeps_spelling: bool) -> str:
     """
     key, value, flags = item
     fields: dict[str, Any] = {}
-    if file_format == "env":
+    if file_format in FLAT_FORMATS:
         imported_flags = values.tag_for_text(value)
         if imported_flags and imported_flags != flags:
             fields["spelling"] = value.decode()
@@ -89,14 +111,15 @@ def comment_for(item: Item, file_format: str, *, keeps_spelling: bool) -> str:
     return comment_line(key=key, **fields) + "\n"
 
 
-def env_comments(items: list[Item]) -> Iterator[str]:
-    """Yield the comment lines for a ``.env`` export."""
+def flat_comments(items: list[Item], file_format: str) -> Iterator[str]:
+    """Yield the comment lines for a ``.env`` or ``.properties`` export."""
     keys = {key: values.tag_value(value, flags) for key, value, flags in items}
-    folders = Folders(keys)
+    folders, names = Folders(keys, file_format), _names_in_file(keys, file_format)
     for item in items:
-        if line := comment_for(item, "env", keeps_spelling=True):
+        key = item[0]
+        if line := comment_for(item, file_format, keeps_spelling=True):
             yield line
-        elif folders.guess(key := item[0])[0] != key:  # it would look like a folder's new key
+        elif names[key] != key or folders.guess(key)[0] != key:  # or it would join a folder
             yield comment_line(key=key) + "\n"
     for path, shape in shapes(keys).items():
         if shape is Shape.LIST:
@@ -112,12 +135,11 @@ def follow_comments(items: list[Item], text: str, file_format: str) -> tuple[lis
     """Store a file's keys as its comments say. Comments for keys that it lacks have no effect.
 
     :returns: the keys, and the lists among them that the comments name.
-    :raises ValueError: if a comment is invalid, or an edit doesn't fit a ``.env`` export's folders.
+    :raises ValueError: if a comment is invalid, or an edit doesn't fit a flat export's folders.
     """
     quoted = {line for _, value, _ in items if b"\n" in value for line in value.splitlines()}
-    comments = {}
+    by_key = {}
     lists = set()
-    variables = {name for name, _, _ in items} if file_format == "env" else set()
     for match in _COMMENT.finditer(text):
         if match[0].encode() in quoted:
             continue  # this is part of a multiline value
@@ -131,40 +153,42 @@ def follow_comments(items: list[Item], text: str, file_format: str) -> tuple[lis
             ) from None
         if isinstance(comment, str):
             lists.add(comment)
-        elif comment.key in variables:  # unlike an export, other files can have names like db.ssl
-            comments[comment.key] = comment
         else:
-            comments[name_in_file(comment.key, file_format)] = comment
-    if file_format != "env":
+            by_key[comment.key] = comment
+    tags = {key: values.tag_value(b"", comment.flags) for key, comment in by_key.items()}
+    names = _names_in_file(tags, file_format)
+    if file_format == "env":  # unlike an export, other files can have names like db.ssl
+        names |= {name: name for name, _, _ in items}
+    comments = {names[key]: comment for key, comment in by_key.items()}
+    if file_format not in FLAT_FORMATS:
         return list(_follow(items, comments, file_format)), set()
-    comments |= _place_new_variables(items, comments, is_export=HEADING in text)
+    comments |= _place_new_names(items, comments, file_format, is_export=HEADING in text)
     items = list(_follow(items, comments, file_format))
     return items, _check_lists(items, lists)
 
 
-def _place_new_variables(
-    items: list[Item], comments: dict[str, _Comment], *, is_export: bool
+def _place_new_names(
+    items: list[Item], comments: dict[str, _Comment], file_format: str, *, is_export: bool
 ) -> dict[str, _Comment]:
-    """Return a comment for each variable that lacks one but is named after a folder.
+    """Return a comment for each name that lacks one but starts with a folder's name.
 
-    :param is_export: whether kvorum wrote the comments. If so, such a variable must be new.
+    :param is_export: whether kvorum wrote the comments. If so, such a name must be new.
     """
-    folders = Folders(comment.key for comment in comments.values())
+    folders = Folders((comment.key for comment in comments.values()), file_format)
     placed, unclear = {}, {}
     for name, _, _ in items:
-        if name not in comments and name == variable_name(name):
-            key, is_certain = folders.guess(name)
-            if key != name:
-                placed[name] = _Comment(key)
-                if not (is_certain and is_export):
-                    unclear[name] = key
+        key, is_certain = (name, True) if name in comments else folders.guess(name)
+        if key != name:
+            placed[name] = _Comment(key)
+            if not (is_certain and is_export):
+                unclear[name] = key
     if unclear:
         shown = list(unclear)[:_LINES_SUGGESTED_MAX]
         more = f" and {len(unclear) - len(shown)} more" * (len(unclear) > len(shown))
         lines = " and ".join(comment_line(key=unclear[name]) for name in shown)
         raise ValueError(
             f"can't tell which key to use for {', '.join(shown)}{more}; add a line for each new"
-            f" variable, with a slash after each folder (or none for a top-level key): {lines}"
+            f" name, with a slash after each folder (or none for a top-level key): {lines}"
         )
     return placed
 
@@ -176,11 +200,10 @@ def _check_lists(items: list[Item], lists: set[str]) -> set[str]:
     found = shapes({key: values.tag_value(value, flags) for key, value, flags in items})
     for path in sorted(lists & found.keys()):
         if found[path] not in {Shape.LIST, Shape.VALUE, Shape.MISSING}:
-            name = variable_name(path)
             raise ValueError(
-                f"{path!r} would no longer be a list; number its items {name}_0, {name}_1, and so"
-                " on, without gaps or other names, or if it isn't meant to be a list, delete this"
-                f" line: {comment_line(list=path)}"
+                f"{path!r} would no longer be a list; number its items from 0, without gaps or"
+                " other names, or if it isn't meant to be a list, delete this line:"
+                f" {comment_line(list=path)}"
             )
     return {path for path in lists if found.get(path) in {Shape.LIST, Shape.VALUE}}
 
@@ -211,7 +234,7 @@ def _follow(items: list[Item], comments: dict[str, _Comment], file_format: str) 
     for name, value, flags in items:
         tagged = values.tag_value(value, flags)
         if name in comments:
-            yield _restored(comments[name], tagged, is_text=file_format == "env")
+            yield _restored(comments[name], tagged, is_text=file_format in FLAT_FORMATS)
         elif path := next((up for up in values.with_ancestors([name]) if up in documents), None):
             parts[path]["v" + name[len(path) :]] = tagged
         else:
@@ -223,7 +246,7 @@ def _follow(items: list[Item], comments: dict[str, _Comment], file_format: str) 
 def _restored(comment: _Comment, value: bytes, *, is_text: bool) -> Item:
     """Apply a comment to a value, without undoing an edit that someone has made to the file.
 
-    :param is_text: whether the value is from a ``.env`` file, where only its text can be edited.
+    :param is_text: whether the value is from a flat file, where only its text can be edited.
     """
     if comment.spelling is not None:
         stored = values.tag_value(comment.spelling.encode(), comment.flags)
@@ -234,7 +257,7 @@ def _restored(comment: _Comment, value: bytes, *, is_text: bool) -> Item:
         has_type = own != values.without_type(own)
         return comment.key, bytes(value), own if has_type else comment.flags
     is_stale = comment.spelling is not None
-    # A type that's only inferred from a .env value's text gives way to an explicit one.
+    # A type that's only inferred from a flat file's text gives way to an explicit one.
     is_string = is_text and values.with_ancestor_tag(comment.flags, 0) == values.TEXT
     if is_stale or (own and not is_string):
         tag = values.ancestor_tag(values.tag_value(b"", comment.flags))

@@ -31,15 +31,17 @@ class Limits(NamedTuple):
 
     file_bytes: int = 1024 * MIB
     keys: int = 1_000_000
+    parts: int = 0
+    """Room for additional keys that may turn out to be parts of one stored JSON value."""
 
     def check_keys(self, count: int) -> None:
         """Check the number of keys found so far."""
-        if count > self.keys:
+        if count > self.keys + self.parts:
             raise ValueError(f"more than {self.keys:,} keys; split it into smaller parts")
 
     def check_matches(self, pattern: re.Pattern[str], text: str) -> None:
         """Check unparsed text, using a pattern that matches at most once for each key."""
-        matches = islice(pattern.finditer(text), self.keys + 1)
+        matches = islice(pattern.finditer(text), self.keys + self.parts + 1)
         self.check_keys(sum(1 for match in matches if match.lastindex))
 
     def check_document(self, content: dict[str, Any], file_bytes: int) -> None:

@@ -112,7 +112,7 @@ def test_dots_in_a_toml_string_or_comment_are_not_nesting(line: str) -> None:
     [
         ("kv put k @big.json", 60),
         ("kv import big.json", 1024),
-        ("kv import .", 60),
+        ("kv import . --prefix=", 60),
         ("schema set p/ big.json", 4),
         ("acl policy create p --rules @big.json", 4),
     ],
