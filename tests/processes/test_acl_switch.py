@@ -172,3 +172,18 @@ def test_status_reports_a_replaced_initial_token_and_an_unused_client_ca(tmp_pat
         report = restart(third, KVORUM_API_TLS_CLIENT_CA=authority)
         assert "api_tls_client_ca setting on n1 isn't in effect" in report
         assert not restart(third, KVORUM_API_TLS_BIND=f"127.0.0.1:{free_ports(1)[0]}")
+
+
+def test_a_refused_snapshot_explains_how_to_replace_a_lost_token(tmp_path: Path) -> None:
+    """The cluster was bootstrapped before its ACLs were disabled, so that alone can't work."""
+    with running(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes
+        run(node, "enable")
+        lost = run(node, "bootstrap", "-o", "json")["SecretID"]
+        run(node, "disable", token=lost)
+        save = "snapshot", "save", str(tmp_path / "backup.snap")
+        advice = kvorum(node, *save).stderr
+        assert "acls.md#recover-from-a-lost-management-token" in advice
+        for command in re.findall(r"'kvorum acl (.*?)'", advice):
+            run(node, *command.split())
+        assert kvorum(node, *save, token=replace_lost_token(node)).returncode == 0

@@ -66,5 +66,6 @@ def check_save(settings: Settings, secret: str, connection: Connection) -> None:
         HTTPStatus.FORBIDDEN.value,
         f"{DENIED}: ACLs are disabled, but a snapshot would contain the secrets of the stored"
         " tokens, so it requires a management token in KVORUM_HTTP_TOKEN. If you no longer have"
-        " one, run 'kvorum acl enable --default-policy allow' and 'kvorum acl bootstrap'",
+        " one, run 'kvorum acl enable --default-policy allow', and then follow"
+        " docs/operations/acls.md#recover-from-a-lost-management-token",
     )

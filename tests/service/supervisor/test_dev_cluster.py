@@ -383,3 +383,26 @@ def test_nodes_share_environment_settings_but_keep_their_own_names_and_sockets(
     assert {settings.raft_tick_ms for settings in plan.settings} == {10}
     assert [settings.name for settings in plan.settings] == ["n1", "n2", "n3"]
     assert len({settings.socket_path for settings in plan.settings}) == 3
+
+
+def test_new_acl_settings_can_be_applied_while_the_cluster_waits(tmp_path: Path, port: int) -> None:
+    """The advice appears while the nodes can still be reached, and before they're announced."""
+    with real_cluster(tmp_path, port):
+        pass
+    kvorum = [sys.executable, "-m", "kvorum"]
+    with subprocess.Popen(
+        [*kvorum, "dev", "--nodes", "2", "--port", str(port), "--data-dir", str(tmp_path)],
+        env=os.environ | {"KVORUM_ACL_ENABLED": "true", "KVORUM_ACL_DEFAULT_POLICY": "deny"},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    ) as process:
+        try:
+            assert process.stdout is not None
+            line = next(it for it in process.stdout if "acl enable" in it or "Press Ctrl-C" in it)
+            assert "run 'kvorum acl enable'" in line
+            subprocess.run([*kvorum, "acl", "enable", "--addr", f"127.0.0.1:{port}"], check=True)
+            assert any("Press Ctrl-C" in line for line in process.stdout)
+        finally:
+            process.terminate()
+            process.communicate(timeout=WAIT_SECONDS)
