@@ -82,3 +82,15 @@ DECLARED = {
 def edited(text: str) -> str:
     """Change each secret and each visible value."""
     return text.replace("2", "3")
+
+
+BOOLEANS = [
+    ("allow_password_login", "", "true", False),
+    ("allow_password_login", "False", "TRUE", False),
+    ("env/0/value", "true", "false", False),
+    ("password", "hunter2", "false", True),
+    ("password", "true", "true1", True),
+    ("marked", "true", "false", True),
+    ("AWS_BEARER_TOKEN_BEDROCK", "", "hunter2", True),
+]
+"""(key, old value, new value, whether they're masked) when a schema marks the key ``marked``."""

@@ -50,7 +50,7 @@ def dropped_secrets(old_schema: object, new_schema: object) -> list[KeyPattern]:
     """Return the patterns that only the old schema marks as secret."""
     kept = secret_patterns(json.dumps(new_schema).encode())
     old = secret_patterns(json.dumps(old_schema).encode())
-    return [pattern for pattern in old if pattern not in kept]
+    return [pattern for pattern in old if pattern not in kept and () not in kept]
 
 
 def with_secrets(schema: dict[str, Any], patterns: Sequence[KeyPattern]) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from contextlib import closing
 from sqlite3 import Connection
 from typing import NamedTuple
 
-from kvorum.formats.secrets import is_secret_item, item_name_keys, looks_secret
+from kvorum.formats.secrets import are_booleans, is_secret_item, item_name_keys, looks_secret
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ
 from service.domain.keys import truncate_at_separator, upper_bound
@@ -166,9 +166,11 @@ def _match(
         return _summary(connection, authorizer, key)
     if (offset := value.lower().find(part)) < 0:
         return None
-    if looks_secret(key.decode(errors="replace"), value.decode(errors="replace")):
-        return None
-    if _is_secret_item(connection, authorizer, key):
+    text = value.decode(errors="replace")
+    if not are_booleans([text]) and (
+        looks_secret(key.decode(errors="replace"), text)
+        or _is_secret_item(connection, authorizer, key)
+    ):
         return None
     first = max(0, offset - _BYTES_BEFORE_MATCH)
     excerpt = ("…" if first else "") + value[first : first + PREVIEW_BYTES].decode(errors="ignore")

@@ -9,12 +9,13 @@ from typing import Any
 import click
 import pytest
 
-from kvorum import Content, Difference
+from kvorum import Client, Content, Difference
 from kvorum.cli.history import display
 from kvorum.cli.history.secrets import Masker
 from kvorum.formats import secrets
 from tests.client.cli.test_apply import rollout
 from tests.support.secret_cases import (
+    BOOLEANS,
     DECLARED,
     DECLARED_PATTERNS,
     DOCUMENTS,
@@ -154,3 +155,12 @@ def test_yaml_error_does_not_echo_an_unquoted_password(
     ran = kvorum("apply", str(file), "--prefix", "db", "--dry-run")
     assert "line 1, column 11" in ran.err
     assert "hunter2" not in ran.out.decode() + ran.err
+
+
+@pytest.mark.parametrize(("key", "old", "new", "is_secret"), BOOLEANS)
+def test_only_a_schema_makes_a_boolean_secret(
+    node: Any, key: str, old: str, new: str, is_secret: bool
+) -> None:
+    node.documents["/v1/ui/context"] = {"secret_keys": [["marked"]]}
+    with Client(node.address) as client:
+        assert ("(hidden)" in printed(Masker(client), key, old, new)) is is_secret

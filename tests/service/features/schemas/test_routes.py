@@ -312,3 +312,29 @@ def test_array_cannot_be_stored_as_both_a_key_and_a_folder(worker: Any, old: str
     assert worker.call("PUT", f"/v1/kv/{new}", b"[]").status == 200
     bind(worker, "a/", schema)
     assert worker.call("PUT", f"/v1/kv/{new}", b"[1]").status == 200
+
+
+def secret_keys(worker: Any) -> list[list[str]]:
+    return sorted(json.loads(worker.call("GET", "/v1/ui/context").body)["secret_keys"])
+
+
+def test_a_renamed_secret_stays_masked_until_the_schema_is_deleted(worker: Any) -> None:
+    """Its old key and the history still hold the secret."""
+    for name in "salt", "pepper", "thyme":
+        bind(worker, "app/", {"properties": {name: {"writeOnly": True}}})
+    assert secret_keys(worker) == [["app", "pepper"], ["app", "salt"], ["app", "thyme"]]
+    assert worker.call("DELETE", "/v1/schema/app/").status == 200
+    bind(worker, "app/", {"properties": {"thyme": {"writeOnly": True}}})
+    assert secret_keys(worker) == [["app", "thyme"]]
+
+
+@pytest.mark.parametrize("schema", [{"properties": {"size": {}}}, {"writeOnly": True}])
+def test_saving_a_schema_again_does_not_grow_it(worker: Any, schema: Any) -> None:
+    def saved(new: Any) -> Any:
+        bind(worker, "app/", new)
+        return json.loads(worker.call("GET", "/v1/schema/app/").body)["Schema"]
+
+    saved({"properties": {"salt": {"writeOnly": True}}})
+    first = saved(schema)
+    assert saved(first) == first
+    assert saved(schema) == first

@@ -136,3 +136,10 @@ def test_invalid_parameters_are_refused(worker: Any) -> None:
     ):
         reply = worker.call("GET", f"/v1/{uri}")
         assert (reply.status, json.loads(reply.body)["detail"]) == (400, detail)
+
+
+def test_value_search_skips_secrets_but_not_booleans(worker: Any) -> None:
+    store(worker, [b"allow_password_login"], b"true")
+    store(worker, [b"password"], b"true1")
+    found = json.loads(worker.call("GET", "/v1/ui/search?values&q=true").body)
+    assert names([found]) == [b"allow_password_login"]

@@ -62,7 +62,7 @@ export async function schemaPage(application) {
     ruleForms({ kind: "schema", path, stored, read, write },
       field("JSON Schema", h("div.editor", area),
         ["Each key is a property, and each folder an object. ", h("code", '"writeOnly": true'),
-          " marks a value as secret, which hides it in the UI."]),
+          " marks a value as secret, which hides it in the UI until you delete the schema."]),
       field("When validation fails", mode),
       stored && liveDiff(stored, area, mode)),
   ];
