@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 import psycopg
 import pytest
 
+from tests.support.acl_admin import MAY_REPORT
 from tests.support.acl_cluster import AclCluster
 from tests.support.cluster import free_ports
 from tests.support.installed import Program
@@ -367,7 +368,7 @@ def test_recipe_passes_good_changes_and_stops_bad_ones(
         )
 
     fleet[0].run(store)
-    token = with_acls.new_token(f'key_prefix "{prefix}" {{ policy = "read" }}')
+    token = with_acls.new_token(f'key_prefix "{prefix}" {{ policy = "read" }}' + MAY_REPORT)
     for machine in fleet:
         machine.run(start, KVORUM_HTTP_TOKEN=token)
     passes("7340", write)  # afterwards, a restart by the recipe can't count as a crash any more
