@@ -7,6 +7,7 @@ import io
 from functools import partial
 from pathlib import Path
 from random import Random
+from typing import Any
 
 from service.domain import codec
 from service.domain.commands import Command
@@ -22,7 +23,7 @@ class Replicas:
     :ivar now_ms: the leader's wall-clock time.
     """
 
-    def __init__(self, directory: Path, random: Random, count: int = 3) -> None:
+    def __init__(self, directory: Path, random: Random, count: int = 3, **settings: Any) -> None:
         self.now_ms = 1_700_000_000_000
         self.workers: list[Worker] = []
         self._random = random
@@ -30,7 +31,7 @@ class Replicas:
         self._log: list[tuple[int, int, bytes | None]] = [(index, 1, None) for index in (1, 2, 3)]
         for number in range(count):
             (directory / str(number)).mkdir()
-            self.workers.append(worker := Worker(directory / str(number)))
+            self.workers.append(worker := Worker(directory / str(number), **settings))
             worker.agent.apply = partial(self._append, worker)  # type: ignore[method-assign]  # the log
         self.leader = self.workers[0]
 

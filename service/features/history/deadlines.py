@@ -6,26 +6,54 @@ is a change even if the value stays the same. A *renewal*, which only moves it l
 
 from sqlite3 import Connection
 
+from service.domain.levels import EXACT_UNDO_LEVEL
 from service.domain.stored_texts.changes import TTL_ENDED
-from service.features.history import accounting
+from service.features.history import accounting, pins
+from service.store.disk import engine
 
 UNKNOWN = 0
-"""The deadline of an old value that release 3.0 only knew to have had a TTL."""
+"""The deadline of a value that was replaced before level 9, and that may have had a TTL."""
 TTL_MARK = " (TTL)"
 """What release 3.0 appended to the address of a change that set a TTL."""
 
+_IS_MARKED = f"address GLOB '*{TTL_MARK}'"
+_IS_EXPIRATION = f"reason = '{TTL_ENDED}' AND address = ''"
+_MAY_HAVE_HAD_TTL = f"""
+    SELECT 1 FROM revisions JOIN heads USING (key) WHERE id = ? AND (
+        key IN (SELECT key FROM deadlines)
+        OR (SELECT {_IS_MARKED} FROM changes WHERE at = previous)
+        OR (SELECT max({_IS_EXPIRATION}) FROM changes WHERE at IN (revisions.at, heads.at))
+    )
+"""
+
+
+def is_unknown(connection: Connection, revision: int | None) -> bool:
+    """Return whether the old value in the revision with this row id may have lost its TTL."""
+    query = f"SELECT 1 FROM revisions WHERE id = ? AND old_expires_ms = {UNKNOWN}"
+    if engine.level(connection) < EXACT_UNDO_LEVEL:
+        query = _MAY_HAVE_HAD_TTL
+    return bool(connection.execute(query, (revision,)).fetchall())
+
 
 def migrate(connection: Connection) -> None:
-    """Convert what release 3.0 knew about TTLs, and remove its mark from the addresses."""
-    marked = f"FROM changes WHERE address GLOB '*{TTL_MARK}'"
-    connection.execute(
-        f"UPDATE revisions SET old_expires_ms = {UNKNOWN} WHERE old_flags IS NOT NULL"
-        f" AND previous IN (SELECT at {marked})"
+    """Store what :func:`is_unknown` inferred until now, and remove the marks from the addresses.
+
+    Not every TTL left a mark, so no old value of a key that's still temporary counts as permanent.
+    """
+    marked = f"FROM changes WHERE {_IS_MARKED}"
+    expirations = f"SELECT at FROM changes WHERE {_IS_EXPIRATION}"
+    temporary_keys = (
+        "SELECT key FROM deadlines UNION ALL"
+        f" SELECT key FROM revisions CROSS JOIN heads USING (key, at) WHERE at IN ({expirations})"
     )
+    for table in ("revisions", pins.TABLE):
+        connection.execute(
+            f"UPDATE {table} SET old_expires_ms = {UNKNOWN} WHERE old_flags IS NOT NULL"
+            f" AND (previous IN (SELECT at {marked}) OR key IN ({temporary_keys}))"
+        )
     connection.execute(
-        "UPDATE revisions SET old_expires_ms = stamp_ms FROM changes"
-        " WHERE changes.at = revisions.at AND reason = ? AND address = ''",
-        (TTL_ENDED,),
+        "UPDATE revisions SET old_expires_ms = (SELECT stamp_ms FROM changes WHERE at ="
+        f" revisions.at) WHERE at IN ({expirations}) AND old_flags IS NOT NULL"
     )
     writer = accounting.writer_sql(connection).of_change
     sizes = f"SELECT {writer} AS writer, {len(TTL_MARK)} AS record, 0 AS value {marked}"

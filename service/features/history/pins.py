@@ -6,6 +6,7 @@ history's size. Exempting the originals instead would let one large rollout evic
 
 from sqlite3 import Connection
 
+from service.domain.acl.authorizer import Range
 from service.domain.levels import EXACT_UNDO_LEVEL, ROLLOUT_RETENTION_LEVEL
 from service.store.disk import engine
 
@@ -35,6 +36,14 @@ def is_pinned(connection: Connection, index: int) -> bool:
     """Return whether the change at ``index`` is pinned."""
     query = f"SELECT 1 FROM {TABLE} WHERE at = ? LIMIT 1"
     return are_supported(connection) and bool(connection.execute(query, (index,)).fetchall())
+
+
+def has_deadline(connection: Connection, keys: Range) -> bool:
+    """Return whether reverting a pinned change could give one of ``keys`` a TTL."""
+    query = f"SELECT 1 FROM {TABLE} WHERE key >= ? AND key < ? AND old_expires_ms > 0 LIMIT 1"
+    return engine.level(connection) >= EXACT_UNDO_LEVEL and bool(
+        connection.execute(query, keys).fetchall()
+    )
 
 
 def drop_values(connection: Connection, condition: str, parameters: dict[str, object]) -> None:

@@ -22,7 +22,7 @@ from service.features.rollouts.rows import Rollout, active, overlap
 Change = StartRollout | Revert | Rollback
 
 
-def applicable_rules(connection: Connection, command: Change) -> list[Rule]:
+def applicable_rules(connection: Connection, command: Change, now_ms: int) -> list[Rule]:
     """Return the rules that cover any key the command would change."""
     keys: list[bytes] = []
     if isinstance(command, StartRollout):
@@ -32,7 +32,7 @@ def applicable_rules(connection: Connection, command: Change) -> list[Rule]:
             )
     elif rules := rows.overlapping(connection):
         with suppress(HistoryError):  # the command will fail for the same reason
-            keys = [step.key for step in undo.plan(connection, command)]
+            keys = [step.key for step in undo.plan(connection, command, now_ms)]
     # The range is empty, and therefore false, if none of the keys are under the rule's prefix.
     return [rule for rule in rules if range(*prefix_slice(keys, rule.prefix))]
 
@@ -62,11 +62,12 @@ def _find_deadline(
 ) -> Protected | None:
     """Reject an undo that would give a protected key a TTL."""
     if rules and not isinstance(command, StartRollout):
-        prefixes = tuple(rule.prefix for rule in rules)
-        for step in undo.plan(connection, command, now_ms):
-            old = undo.read_old_content(connection, step)
-            if old and old.expires_ms and step.key.startswith(prefixes):
-                return Protected("expiring", rules[0].prefix, step.key[:200])
+        keys = [step.key for step in undo.plan(connection, command, now_ms) if step.expires_ms]
+        for rule in rules:
+            if covered := range(*prefix_slice(keys, rule.prefix)):
+                return Protected(
+                    "expiring", rule.prefix, keys[covered[0]][len(rule.prefix) :][:200]
+                )
     return None
 
 

@@ -46,7 +46,3 @@ def expired_keys(connection: Connection, until_ms: int) -> list[list[bytes]]:
     query = "SELECT key FROM deadlines WHERE at_ms <= ? ORDER BY at_ms, key LIMIT ?"
     keys = [key for (key,) in connection.execute(query, (until_ms, KEYS_MAX))]
     return group_by_writer(connection, keys)
-
-
-def has_ttl(connection: Connection, key: bytes) -> bool:
-    return bool(connection.execute("SELECT 1 FROM deadlines WHERE key = ?", (key,)).fetchall())

@@ -106,7 +106,8 @@ def _to_json(value: object) -> object:
     if isinstance(value, Difference):
         old = _content(value.old, "Old", "OldFlags")
         new = _content(value.new, "New", "NewFlags")
-        return {"Key": value.key, **old, **new}
+        times = {"OldExpires": value.old_expires, "NewExpires": value.new_expires}
+        return {"Key": value.key, **old, **new} | {name: at for name, at in times.items() if at}
     if not is_dataclass(value):
         raise TypeError(f"a {type(value).__name__} is not JSON serializable")
     document = {_json_name(field.name): getattr(value, field.name) for field in fields(value)}

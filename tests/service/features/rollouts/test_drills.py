@@ -19,10 +19,10 @@ from service.domain.rollouts import (
     UpdateRollout,
     WriteRollout,
 )
+from service.features.history import past
 from service.features.rollouts import rows
 from service.features.rollouts.tasks import read_metrics
 from service.features.schemas import rows as schema_rows
-from service.features.ttl import rows as ttl_rows
 from tests.support.simulated_fleet import BAKE_SECONDS, Fleet, Process
 
 ILL = {"Check": {"Failing": True, "Problem": "no pool"}}
@@ -208,7 +208,7 @@ def test_the_nodes_refuse_each_command_that_would_spread_a_drill(fleet: Fleet) -
         fleet.apply(malformed)
         assert (fleet.value(), fleet.read(rows.active)) == (b"20", [])
     fleet.apply(start)
-    assert fleet.read(lambda connection: ttl_rows.has_ttl(connection, b"app/dated"))
+    assert fleet.read(lambda connection: past.current(connection, b"app/dated").expires_ms)
 
 
 def test_a_withdrawal_after_the_finding_is_inconclusive(fleet: Fleet) -> None:

@@ -6,7 +6,7 @@ import { h } from "../lib/dom.js";
 import { formatDuration, pluralize } from "../lib/format.js";
 import { navigate } from "../lib/router.js";
 import { field, form, input, linkButton } from "../parts/form.js";
-import { pageHeader, section, separated } from "../parts/layout.js";
+import { muted, pageHeader, section, separated } from "../parts/layout.js";
 import { errorNotice } from "../parts/notice.js";
 import { rolloutsHref } from "../rollouts/api.js";
 import { prefixLink } from "../rollouts/parts.js";
@@ -15,7 +15,7 @@ import { NAMED_KEYS_MAX, changeFilter, parseDiff, readChanges } from "./api.js";
 import { autoRefresh } from "./auto-refresh.js";
 import {
   changeAuthor, changeHref, changeLink, changeSummary, changeTime, contentText, isSecret, keyLink,
-  retentionNotice, revertHref, untrusted,
+  retentionNotice, revertHref, ttlNote, untrusted,
 } from "./parts.js";
 
 const LATEST_ROWS = 5;
@@ -129,10 +129,15 @@ export function keySummary({ Keys, More }) {
   const phrase = ([verb, keys]) => [
     `${verb} `,
     separated(keys.slice(0, namedMax).map(parseDiff)
-      .map((diff) => [keyLink(diff.path), inlineDiff(diff)])),
+      .map((diff) => [keyLink(diff.path), inlineDiff(diff), inlineTtl(diff)])),
     keys.length > namedMax && ` and ${pluralize(keys.length - namedMax, "more key")}`,
   ];
   return [separated(groups.map(phrase), "; "), More && "; more keys not shown"];
+}
+
+function inlineTtl({ before, after }) {
+  const note = after && ttlNote(after, before);
+  return note && muted(` (${note})`);
 }
 
 /** Render an inline diff such as "20 → 48" if only one short line changed. */

@@ -115,6 +115,12 @@ export const isSecret = (diff) =>
   diff.secret || [diff.before, diff.after]
     .some((content) => holdsSecret(diff.path, contentText(content), hasSecretItem(diff)));
 
+/** Say when content expires, or that it doesn't although the other side of its diff does. */
+export function ttlNote(content, other) {
+  if (!content.expires) return Boolean(other?.expires) && "no TTL";
+  return `expires ${formatTimestamp(Date.parse(content.expires), "medium")}`;
+}
+
 /** Describe what a text diff can't show, such as binary data or changed flags. */
 function contentNote(content, other) {
   if (!content) return "key doesn't exist";
@@ -123,6 +129,7 @@ function contentNote(content, other) {
     contentText(content) === null && `binary, ${formatSize(content.value.length)}`,
     content.value.length === 0 && "empty",
     other?.value && other.flags !== content.flags && `flags ${content.flags}`,
+    ttlNote(content, other),
   ].filter(Boolean).join(", ");
 }
 

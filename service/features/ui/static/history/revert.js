@@ -45,7 +45,8 @@ async function revertOptions(change) {
     return planRevert(change.Index, true);
   });
   if (plan.Count === 0) {
-    return notice("good", "Nothing to revert", "The keys already have their previous values.");
+    return expiredNotice(plan)
+      || notice("good", "Nothing to revert", "The keys already have their previous values.");
   }
   if (doubts) {
     return [
@@ -67,6 +68,11 @@ async function revertOptions(change) {
       await revertForm(change, plan, " and discard later changes")),
   ];
 }
+
+const expiredNotice = ({ Expired }) =>
+  Expired.length > 0 && notice("warning", "Expired values aren't restored",
+    `The previous TTL has ended for ${Expired.length > 1
+      ? pluralize(Expired.length, "key") : displayName(encodeExactKey(Expired[0]))}.`);
 
 async function laterChange(path) {
   const [newest] = (await readRevisions(path, null, 1)).revisions;
@@ -107,11 +113,11 @@ function applicationLink({ Keys }) {
   return element;
 }
 
-function describeRevert({ Index }, diffs, count) {
+function describeRevert({ Index }, diffs, { Count: count, Expired }) {
   const keys = diffs.length === 1 && count === 1
     ? displayName(diffs[0].path) : pluralize(count, "key");
   return diffs.length === count && diffs.every(({ after }) => after === null)
-    ? `This deletes ${keys}, which did not exist before change ${Index}.`
+    ? `This deletes ${keys}${Expired.length ? "" : `, which did not exist before change ${Index}`}.`
     : `This restores ${keys} to ${count === 1 ? "its" : "their"} state before change ${Index}.`;
 }
 
@@ -121,14 +127,15 @@ function revertForm(change, plan, forcedSuffix) {
   const { Count, Emergency } = plan;
   const diffs = plan.Keys.map(parseDiff);
   const options = {
-    undo: describeRevert(change, diffs, Count),
+    undo: describeRevert(change, diffs, plan),
     diffs: diffs.length === Count ? diffs : [],
     label: `Revert ${pluralize(Count, "key")}${forcedSuffix}`,
     isDangerous: isForced,
     needsEmergency: Boolean(Emergency),
     warnings: plan.Warnings,
   };
-  return confirmation(change, diffList(diffs, TITLES, Count), options, async (reason) => {
+  const view = h("div", expiredNotice(plan), diffList(diffs, TITLES, Count));
+  return confirmation(change, view, options, async (reason) => {
     try {
       // A forced revert skips conflict checks, so make sure the user has seen the latest diff.
       const current = isForced ? await planRevert(change.Index, true) : plan;
@@ -161,6 +168,8 @@ async function mergeRevert(change, plan) {
   const planned = new Set(plan.Keys.map(({ Key }) => Key));
   const original = change.Keys.filter(({ Key }) => planned.has(Key)).map(parseDiff);
   if (original.length !== plan.Count) return null;
+  // The merged values are written in a transaction, which can't set a TTL.
+  if ([...change.Keys, ...plan.Keys].some(({ OldExpires }) => OldExpires)) return null;
   if (original.some(({ path }) => decodeKey(path) === null)) return null;
   const results = await Promise.all(original.map(async ({ path, before, after }) => {
     const entry = await readKey(path);

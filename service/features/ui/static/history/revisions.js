@@ -3,13 +3,14 @@
 import { pathHeader } from "../keys/parts.js";
 import { displayName, keyHref } from "../keys/paths.js";
 import { writeKey } from "../keys/store.js";
+import { isProblem, nullIf } from "../lib/api.js";
 import { fill, h } from "../lib/dom.js";
 import { navigate, reload } from "../lib/router.js";
 import { actions, linkButton } from "../parts/form.js";
 import { section } from "../parts/layout.js";
-import { notice } from "../parts/notice.js";
+import { errorNotice, notice } from "../parts/notice.js";
 import { releaseForm } from "../rollouts/release.js";
-import { readRevisions, revisionContent, valueRetention } from "./api.js";
+import { readRevisions, revisionContent, rollBackKey, valueRetention } from "./api.js";
 import {
   changeAuthor, changeHref, changeReason, changeTime, keyDiffView, notVerified, retentionNotice,
 } from "./parts.js";
@@ -96,14 +97,28 @@ export async function restorePage(entry, index) {
     return pathHeader(path, "This value can't be restored because it was purged or not retained.",
       linkButton("View revisions", keyHref(path)));
   }
-  const diff = { path, before: version ? entry : null, after };
+  // Only a rollback restores a TTL, but a write also works on a locked key and can use a rollout.
+  const needsRollback = Boolean(after.expires || entry.deadline);
+  const target = { To: revision.Index };
+  const plan = await rollBackKey(path, { ...target, DryRun: true, Emergency: true }).catch((error) => error);
+  const hasDoubts = isProblem(plan, "needs-force");
+  if (plan.Expired?.length) {
+    return pathHeader(path, "This value can't be restored because its TTL has ended.",
+      linkButton("View revisions", keyHref(path)));
+  }
+  if (needsRollback && !plan.Keys && !hasDoubts) {
+    return [pathHeader(path), errorNotice(plan, "This value can't be restored")];
+  }
+  const diff = { path, before: version ? { ...entry, expires: plan.Keys?.[0]?.OldExpires } : null, after };
   const view = keyDiffView(diff, "Current", "After restoring");
   const purpose = `Restored the value of change ${revision.Index}`;
   const done = () => navigate(keyHref(path), notice("good", "Restored", purpose));
   const conflict = () => reload(notice("warning", "Not restored: the key has just changed",
     "Review the updated diff and try again."));
   async function write(reason) {
-    const isSaved = await writeKey({ ...entry, flags: after.flags }, after.value, reason || purpose);
+    const isSaved = await (needsRollback && plan.Keys
+      ? rollBackKey(path, { ...target, Seen: plan.Index }, reason || purpose).catch(nullIf(409))
+      : writeKey({ ...entry, flags: after.flags }, after.value, reason || purpose));
     return view.isConnected && (isSaved ? done() : conflict());
   }
   const label = `Restore ${displayName(path)}`;
@@ -112,6 +127,7 @@ export async function restorePage(entry, index) {
     h("div.task",
       h("h2", version ? "Restore this value?" : "Restore this key?"),
       h("p.quiet", "Revision: ", byline(revision), ".")),
+    hasDoubts && notice("warning", "Check this before you continue", plan.problem.detail),
     session && notice("warning", "This key is locked by a session", "The session keeps its lock."),
     await releaseForm({ diffs: [diff], label, purpose, write, done, conflict }, view,
       linkButton("Cancel", keyHref(path))),

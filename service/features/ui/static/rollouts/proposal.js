@@ -33,7 +33,7 @@ function findBlocker(diffs) {
   if (diffs.length === 0) return "the change is too large";
   if (!commonFolder(diffs)) return "the change isn't contained in a single folder";
   if (diffs.some(({ path }) => decodeKey(path) === null)) return "a key name isn't valid UTF-8";
-  return diffs.some(({ before, after }) => after && before?.deadline)
+  return diffs.some(({ before, after }) => after && (before?.deadline || after.expires))
     && "the key would lose its TTL";
 }
 
