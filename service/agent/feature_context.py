@@ -98,6 +98,7 @@ class FeatureContext:
             if (server := self.node.running) is None:
                 return
             loop = asyncio.get_running_loop()
+            machine = self.node.machine
             wakeup = asyncio.Event()
             watched_tables = frozenset(tables)
 
@@ -110,14 +111,16 @@ class FeatureContext:
             with ExitStack() as stack:
                 stack.callback(server.observe(lambda _: wakeup.set()))
                 if watched_tables:
-                    self.node.machine.listeners.append(on_changes)
-                    stack.callback(self.node.machine.listeners.remove, on_changes)
+                    machine.listeners.append(on_changes)
+                    stack.callback(machine.listeners.remove, on_changes)
                 await repeat_on_leader(
                     server,
                     step,
                     purpose=purpose,
                     interval_seconds=interval_seconds,
-                    is_allowed=lambda: self.node.machine.store.level >= level,
+                    is_allowed=lambda: (
+                        machine.store.level >= level and not machine.store.is_outvoted
+                    ),
                     wakeup=wakeup,
                 )
 

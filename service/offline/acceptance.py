@@ -6,7 +6,7 @@ from pathlib import Path
 from service.errors import StateUnreadable
 from service.offline.directory import DataDirectoryError, Inspection, inspect
 from service.process.files import sync
-from service.store.disk import engine, files, page_checksums
+from service.store.disk import engine, files, lineage, page_checksums
 
 _WRITE_ERRORS: tuple[type[Exception], ...] = (OSError, StateUnreadable, *engine.DATABASE_ERRORS)
 
@@ -39,5 +39,6 @@ def accept(inspection: Inspection) -> None:
             raise DataDirectoryError(f"another process is using {path}; close it and try again")
         sync(path)
         page_checksums.seal(path, inspection.applied[0])
+        lineage.record(inspection.path, inspection.generation, None)
     except _WRITE_ERRORS as error:
         raise DataDirectoryError(f"failed to update the checksums of {path}: {error}") from error

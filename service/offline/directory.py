@@ -26,7 +26,7 @@ from service.agent.membership.identity import (
 )
 from service.errors import StateUnreadable
 from service.features.state import REGISTRY
-from service.store.disk import files
+from service.store.disk import files, lineage
 from service.store.disk.inspection import StateReport, inspect_state
 
 
@@ -204,6 +204,8 @@ def _read_state(inspection: Inspection, *, ignore_checksums: bool) -> None:
     if not path.exists():
         inspection.corruptions.append(Corruption("state", 0, f"{path.name} is missing"))
         return
+    if not ignore_checksums and lineage.read(inspection.path, generation) == lineage.OUTVOTED:
+        inspection.corruptions.append(Corruption("state", 0, "it differs from the majority's"))
     with checkpointed(path) as file:
         inspection.state = inspect_state(
             file, path, REGISTRY.tables, ignore_checksums=ignore_checksums

@@ -104,6 +104,14 @@ class Digests:
         with self._lock:
             return max(self._results, default=0)
 
+    def forget(self) -> None:
+        """Cancel any computation and discard all digests, which describe the previous state."""
+        self._active_index = 0
+        if self._thread is not None:
+            self._thread.join()
+        with self._lock:
+            self._results.clear()
+
     def stop(self) -> None:
         """Cancel any computation and wait for its thread to exit. This is idempotent."""
         with self._lock:

@@ -332,17 +332,17 @@ class BlockingQueries:
     def state_changed(self, state: NodeState) -> None:
         """Handle a node status update, such as a new state file. Never blocks."""
         self._subscriptions.renew()
+        was_replaced = self._generation not in {0, state.generation}
         if state.generation != self._generation:
-            is_first_update = self._generation == 0
             self._generation = state.generation
             try:
                 self._state.reopen()
             except StateUnreadable as error:
                 # The next read tries again, and reports the error.
                 log.warning("failed to open state file %d: %s", state.generation, error)
-            if not is_first_update:
-                self._mark_dirty(self._groups.values(), forced=True)
-                _wake(self._feeds)
+        if was_replaced or state.is_missing_data:
+            self._mark_dirty(self._groups.values(), forced=True)
+            _wake(self._feeds)
 
     def _mark_dirty(self, groups: Iterable[_Group], *, forced: bool = False) -> None:
         for group in list(groups):

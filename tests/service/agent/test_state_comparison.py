@@ -3,6 +3,8 @@
 import asyncio
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import closing
+from io import BytesIO
 from pathlib import Path
 from typing import Any, cast
 
@@ -185,6 +187,10 @@ class FakeServer:
 
     def __init__(self, configuration: Configuration) -> None:
         self.configuration = configuration
+        self.catch_up: Callable[[], object] = lambda: None
+
+    async def barrier(self, _seconds: float) -> None:
+        self.catch_up()
 
     def status(self) -> "FakeServer":
         return self
@@ -247,5 +253,47 @@ def test_malformed_or_foreign_digest_request_is_refused(node: Node) -> None:
     for body in (b"{}", b'{"cluster_id":"\xff","index":1}', b'{"x":' + b"[" * 100_000):
         assert alone.handle_peer(body)[0] == 400
     assert alone.handle_peer(msgspec.json.encode(DigestRequest("other", 1)))[0] == 409
+    assert alone.handle_peer(msgspec.json.encode(DigestRequest(CLUSTER, 1, "n2")))[0] == 409
     with pytest.raises(NotLeader):
         asyncio.run(alone.gather(1))
+
+
+@pytest.mark.parametrize("stage", [Stage.SUPERSEDED, Stage.MISSED])
+@pytest.mark.parametrize("is_behind", [False, True])
+def test_check_follows_the_newer_one_that_replaced_it(
+    make_node: Callable[[str], Node], stage: Stage, is_behind: bool
+) -> None:
+    """That holds even if the peer applied the newer check before the node that's asked."""
+    asked, peer = make_node("n1"), make_node("n2")
+    server = FakeServer(Configuration(voters=(Member("n1", "n1", ""), Member("n2", "n2", ""))))
+    asked.digest(asked.apply(CheckState()))
+    peer.digest(peer.apply(CheckState(), CheckState()))
+    peer.machine.digests._store(1, StateDigest(stage))
+    server.catch_up = lambda: asked.digest(asked.apply(CheckState()))
+    if not is_behind:
+        server.catch_up()
+        server.catch_up = lambda: None
+
+    async def call(_address: str, _path: str, body: bytes, _seconds: float) -> tuple[int, bytes]:
+        return checks(peer, None).handle_peer(body)
+
+    found = asyncio.run(checks(asked, server, call).gather(1))
+    assert (found["index"], found["verdict"]) == (2, "equal")
+
+
+def test_digests_are_forgotten_with_the_state_that_they_describe(
+    make_node: Callable[[str], Node],
+) -> None:
+    """A repaired node would otherwise be outvoted because of its former data."""
+    node, other = make_node("n1"), make_node("n2")
+    assert node.digest(node.apply(CheckState())).sha256
+    other.apply(CheckState(), KvPut(b"a", b"1"))
+    snapshot = BytesIO()
+    with closing(other.machine.capture()) as capture:
+        capture.write(snapshot.write)
+    snapshot.seek(0)
+    node.machine.restore(2, 1, snapshot.read)
+    assert node.digest(1).stage is Stage.MISSED
+    assert node.digest(node.apply(CheckState())).sha256
+    node.machine.replace(node.machine.store)
+    assert node.machine.digests.latest_index() == 0

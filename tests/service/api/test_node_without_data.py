@@ -97,6 +97,39 @@ def test_node_with_a_leader_says_that_it_is_behind(
     assert reply.body.decode() == f"Node is behind the leader's log: {REASON}"
 
 
+def test_outvoted_node_refuses_at_once_and_says_why(
+    worker: Worker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It isn't behind, and it won't catch up."""
+    monkeypatch.setattr(queries, "DATA_WAIT_SECONDS", 0)
+    lose_data(worker, leader_known=True, condition=Condition.DIFFERENT)
+    reply = worker.call("PUT", "/v1/kv/a")
+    assert (reply.status, reply.headers["X-Kvorum-Outcome"]) == (500, "rejected")
+    assert reply.body.decode() == REASON
+
+
+@pytest.mark.parametrize("query", ["", "&stale", "&recurse", "&keys"])
+def test_open_blocking_query_fails_when_the_node_is_outvoted(worker: Worker, query: str) -> None:
+    """Nothing else would wake it, so its client would keep the wrong value for minutes."""
+    index = worker.put("a")
+    waiting = gevent.spawn(worker.call, "GET", f"/v1/kv/a?index={index}{query}")
+    worker.until(lambda: worker.blocking.waiting)
+    gevent.idle()
+    lose_data(worker, leader_known=True, condition=Condition.DIFFERENT)
+    assert waiting.get(timeout=20).status == 500
+
+
+def test_open_stream_ends_when_the_node_is_outvoted(worker: Worker) -> None:
+    """Heartbeats would tell its client that the keys are current."""
+    stream = worker.open("GET", "/v1/watch")
+    next(stream)
+    rest = gevent.spawn(b"".join, stream)
+    worker.put("a")
+    worker.until(lambda: all(feed._is_idle for feed in worker.blocking._feeds))
+    lose_data(worker, leader_known=True, condition=Condition.DIFFERENT)
+    assert b'"Reason":"unavailable"' in rest.get(timeout=20)
+
+
 def test_metrics_omit_the_key_count(worker: Worker) -> None:
     """A count of zero would claim that the data is gone."""
     lose_data(worker)

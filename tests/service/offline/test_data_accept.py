@@ -60,3 +60,20 @@ def test_other_damage_is_rejected(
     assert "failed the integrity check" in capsys.readouterr().err
     (directory / "LOCK").unlink()
     assert contents(directory) == before
+
+
+def test_outvoted_state_is_only_recovered_once_it_is_accepted(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """A recovery would make its wrong data the whole cluster's."""
+    with closing(KvMachine(directory, REGISTRY)) as machine:
+        machine.record_verdict(machine.generation, is_correct=False)
+    recover = ["data", "recover", str(directory), "--assume-fenced", "--yes"]
+    assert run(recover) == 3
+    error = capsys.readouterr().err
+    assert "differs from the majority's" in error
+    assert "kvorum data accept" in error
+    assert run(["data", "accept", str(directory), "--yes"]) == 0
+    assert run(recover) == 0
+    with closing(KvMachine(directory, REGISTRY)) as machine:
+        assert not machine.is_outvoted

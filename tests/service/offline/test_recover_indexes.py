@@ -1,5 +1,6 @@
 """A recovered node never reuses the indexes of writes that it may have lost."""
 
+import time
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -12,6 +13,7 @@ from raft.core.model import HardState
 from raft.ports.storage import WriteBatch
 from raft.storage.sqlite import SqliteLog
 from service.agent.integrity.stores import open_stores
+from service.features.history import past
 from service.features.state import REGISTRY
 from service.store.index_offset import unused_index
 from service.store.machine import KvMachine
@@ -48,6 +50,18 @@ def test_the_first_start_skips_ahead_even_if_it_is_interrupted(
     assert start(directory) == (index, 0)
     with closing(Reader(directory)) as reader:
         assert len(reader.list(b"").rows) == 5
+
+
+def test_the_history_rejects_the_skipped_indexes(tmp_path: Path) -> None:
+    """A lost write may have had one of them, so the value at that index is unknown."""
+    directory = data_directory(tmp_path / "n1")
+    recover(directory)
+    index, _ = start(directory)
+    with closing(KvMachine(directory, REGISTRY)) as machine:
+        kept, state = machine.applied_index, machine._connection
+        lost = [past.replaced_by(state, at) for at in (kept, kept + 1, index - 1, index)]
+        assert lost == [0, index, index, 0]
+        assert past.index_at(state, time.time_ns() // 1_000_000) <= kept
 
 
 def test_nothing_is_skipped_if_no_write_can_be_lost(tmp_path: Path) -> None:

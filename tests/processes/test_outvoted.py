@@ -1,0 +1,114 @@
+"""An outvoted node stops serving, and "Repair a mismatch" in the recovery guide repairs it."""
+
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+import requests
+
+from service.store.dbapi import dbapi2
+from service.store.disk import lineage, page_checksums
+from tests.support.cluster import Cluster, Node, running
+from tests.support.polling import wait_until
+
+pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(600)]
+
+OUTVOTED = "differs from the majority's"
+LOGGED = "this node is outvoted"
+
+
+def kvorum(*words: object, at: str = "") -> subprocess.CompletedProcess[str]:
+    """Run the CLI, optionally against the given addresses."""
+    command = [sys.executable, "-P", "-m", "kvorum", *map(str, words)]
+    command += ["--http-addr", at] if at else []
+    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+
+
+def corrupt(node: Node, value: bytes) -> None:
+    """Restart a node with a wrong value under valid checksums."""
+    wait_until(lambda: node.get("limit", "stale&raw").text == "1000", "it has the value")
+    assert node.terminate() == 0
+    [state] = node.data_dir.glob("state-*.db")
+    with closing(dbapi2.connect(state, isolation_level=None)) as connection:
+        connection.execute("UPDATE kv SET value = ?", (value,))
+        (applied,) = connection.execute("SELECT applied_index FROM meta").fetchone()
+    page_checksums.seal(state, applied)
+    node.start()
+    wait_until(lambda: node.ready() or OUTVOTED in node.unready_reason(), "it restarts")
+
+
+def await_confirmation(cluster: Cluster) -> None:
+    """Compare the replicas until every node counts as evidence."""
+
+    def is_confirmed() -> bool:
+        done = kvorum("check", at=cluster.nodes[0].url)
+        return not done.returncode and done.stdout.count(" log ") == len(cluster.nodes)
+
+    wait_until(is_confirmed, "all replicas match")
+
+
+@pytest.mark.parametrize("count", [3, 5])
+def test_the_guide_repairs_outvoted_nodes(tmp_path: Path, count: int) -> None:
+    """With five nodes, two are wrong, and they mustn't pass the leadership back and forth."""
+    with running(tmp_path, count) as cluster, ThreadPoolExecutor() as pool:
+        wrong, correct = cluster.nodes[: count // 2], cluster.nodes[count // 2 :]
+        everywhere = ",".join(node.url for node in cluster.nodes)
+        cluster.leader().store("limit", b"1000")
+        for number, node in enumerate(wrong):
+            corrupt(node, b"900%d" % number)
+        if wrong[0].ready():  # unless an automatic comparison came first
+            kvorum("member", "transfer", wrong[0].name, at=correct[0].url)
+        blocked = pool.submit(wrong[0].get, "limit", f"raw&index={2**62}&wait=10m", 120)
+
+        assert kvorum("check", at=everywhere).returncode == 1
+        for node in wrong:
+            wait_until(lambda node=node: OUTVOTED in node.unready_reason(), "it's outvoted")
+        assert blocked.result().status_code == 500
+        wait_until(lambda: cluster.leader() in correct, "a correct node leads")
+        wrong[0].kill()
+        wrong[0].start()
+        assert OUTVOTED in wait_until(wrong[0].unready_reason, "it restarts")
+        for node in wrong:
+            for query in ("raw", "stale", "cached", "consistency=available", "recurse"):
+                reply = node.get("limit", query)
+                assert (reply.status_code, OUTVOTED in reply.text) == (500, True)
+                assert "leader" not in reply.text
+            assert not requests.get(f"{node.url}/v1/snapshot?stale", timeout=30).ok
+        assert kvorum("kv", "get", "limit", at=everywhere).stdout.strip() == "1000"
+        assert "different" in kvorum("status", at=everywhere).stdout
+
+        for node in wrong:
+            assert node.terminate() == 0
+            assert kvorum("data", "set-aside", node.data_dir).returncode == 0
+            node.start()
+            wait_until(node.ready, "it rejoins")
+            wait_until(
+                lambda: list(correct[0].suffrages().values()) == ["voter"] * count, "it's a voter"
+            )
+        await_confirmation(cluster)
+        assert {node.get("limit", "stale&raw").text for node in cluster.nodes} == {"1000"}
+        assert [node for node in cluster.nodes if LOGGED in node.log()] == wrong
+
+
+def test_healthy_nodes_are_never_outvoted(tmp_path: Path) -> None:
+    """Simultaneous checks, a restore, and a Raft snapshot leave all replicas matching."""
+    with running(tmp_path) as cluster, ThreadPoolExecutor() as pool:
+        url = cluster.leader().url
+        cluster.leader().store("limit", b"1000")
+        assert kvorum("snapshot", "save", tmp_path / "saved", at=url).returncode == 0
+        checks = pool.map(lambda node: kvorum("check", at=node.url), cluster.nodes * 4)
+        assert kvorum("snapshot", "restore", tmp_path / "saved", "--yes", at=url).returncode == 0
+        assert [done.stderr for done in checks if done.returncode] == []
+
+        follower = cluster.kill_follower()
+        cluster.leader().store("secret", b"1")
+        assert kvorum("purge", "secret", "--yes", at=url).returncode == 0
+        wait_until(lambda: "are erased from" in cluster.leader().log(), "the log is compacted")
+        cluster.start_all()
+        wait_until(lambda: "installed a snapshot" in follower.log(), "it gets a Raft snapshot")
+        await_confirmation(cluster)
+        assert (follower.data_dir / lineage.FILE_NAME).read_text().split()[1] == "0"
+        assert not any(LOGGED in node.log() for node in cluster.nodes)
