@@ -1,0 +1,55 @@
+"""One instance of the application under test, and what it's expected to be running."""
+
+import threading
+from typing import Any
+
+import kvorum
+from tests.support.polling import WAIT_TIMEOUT_SECONDS
+from tests.tools.live.oracle import Store, is_reachable
+
+
+class Instance:
+    """Live settings with two callbacks: one applies each change, and the next may reject it.
+
+    :ivar applied: the settings that the first callback has been given, after the initial ones.
+    :ivar resume: cleared to make that callback block, which builds up a backlog.
+    :ivar held: the stored settings that it ran when it was last checked.
+    """
+
+    def __init__(self, name: str, settings: kvorum.Settings[Any], store: Store) -> None:
+        self.name = name
+        self.settings = settings
+        self.held = settings.current
+        self.applied = [self.held]
+        self.resume = threading.Event()
+        self.resume.set()
+        self._store = store
+        self._position = len(store.history)
+        settings.on_change(self._apply)
+        settings.on_change(_connect)
+
+    def has_seen(self, revision: int) -> bool:
+        """Return whether it has accepted or rejected a revision."""
+        watcher: Any = self.settings._watcher
+        return bool(watcher.status.newest.revision >= revision)
+
+    def expected(self) -> list[Any]:
+        """Return the stored settings that it may run once it has caught up."""
+        return self._store.outcomes(self.held, self._position)
+
+    def runs(self, values: list[Any]) -> bool:
+        """Return whether both its readers and its callbacks have one of ``values``."""
+        return self.applied[-1] == self.settings.current and self.applied[-1] in values
+
+    def confirm(self) -> None:
+        """Make later predictions start from what it runs now."""
+        self.held, self._position = self.settings.current, len(self._store.history)
+
+    def _apply(self, _old: Any, new: Any) -> None:
+        self.applied.append(new)
+        self.resume.wait(WAIT_TIMEOUT_SECONDS)
+
+
+def _connect(_old: Any, new: Any) -> None:
+    if not is_reachable(new):
+        raise ConnectionError("can't connect")

@@ -1,0 +1,264 @@
+"""One seed's random writes, restarts, outages, and rollouts, with a check after each."""
+
+import random
+import time
+from collections import Counter
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import kvorum
+from kvorum.live import backlog
+from tests.support.closed_port import CLOSED_ADDRESS
+from tests.support.polling import WaitTimeout, wait_until
+from tests.support.relay import Relay
+from tests.tools.live import oracle
+from tests.tools.live.instance import Instance
+from tests.tools.live.oracle import Changes, Store
+
+STEPS = 14
+_TIMINGS = kvorum.Timings(60, 60, cache_delay_seconds=0, shutdown_seconds=30, backoff_seconds=0.02)
+
+
+class Violation(Exception):
+    """A process doesn't run what its class gives for the latest valid stored values."""
+
+
+class Scenario:
+    """An application with two instances. It needs a process of its own, since it registers.
+
+    :ivar log: the steps so far.
+    :ivar counts: how often each situation came up.
+    """
+
+    def __init__(self, seed: int, url: str, directory: Path, wait_seconds: float) -> None:
+        self.log: list[str] = []
+        self.counts = Counter[str]()
+        self._random = rng = random.Random(seed)
+        self._url = url
+        self._root = f"seed-{seed}/"
+        self._directory = directory / self._root
+        self._wait_seconds = wait_seconds
+        prefixes = [self._root + it for it in ("base/", "prod/")[: rng.randint(1, 2)]]
+        cls = oracle.CLASSES[seed % len(oracle.CLASSES)]
+        self._store = Store(cls, prefixes, allow_empty=rng.random() < 0.3)
+        self._instances: list[Instance] = []
+        self._cached: dict[str, Any] = {}
+        self._canary_values: list[Any] = []
+        self._is_cut_off = False
+        self._stack = ExitStack()
+        self._admin = self._stack.enter_context(kvorum.Client(url, environ={}, retry_seconds=60))
+        self._relay = self._stack.enter_context(Relay(url))
+        self._client = self._stack.enter_context(kvorum.Client(self._relay.address, environ={}))
+
+    def run(self) -> None:
+        """Play the scenario, and raise :class:`Violation` at the first wrong result."""
+        store = self._store
+        self.log.append(f"{store.cls.__name__} on {store.prefixes}, {store.allow_empty=}")
+        kvorum.register(handle_sigterm=False)
+        with self._stack:
+            self._write(store.repairs() | {f"{store.prefixes[0]}debug": "true"})
+            for _ in range(STEPS):
+                if len(self._instances) < 2:
+                    self._start(f"host-{len(self.log)}")
+                is_broken = not (store.history[-1] and oracle.is_reachable(store.history[-1]))
+                weights: dict[Callable[[], None], float] = {
+                    self._change: 8,
+                    self._restart: 4,
+                    self._outage: 2,
+                    self._backlog: 1,
+                    self._expire: 1,
+                    self._repair: 8 * is_broken,
+                    self._rollout: 1.5 * (not is_broken),
+                }
+                (step,) = self._random.choices(list(weights), list(weights.values()))
+                step()
+                self._check()
+
+    def _pick(self) -> Changes:
+        """Choose one change, which may be a mistake."""
+        rng, store = self._random, self._store
+        prefix = rng.choice(store.prefixes)
+        match rng.choices(["field", "foreign", "mistake", "delete"], [5, 3, 3, 4])[0]:
+            case "delete" if store.keys:
+                return {rng.choice(sorted(store.keys)): None}
+            case "foreign":
+                name = rng.choice(list(oracle.FOREIGN))
+                return {prefix + name: rng.choice(list(oracle.FOREIGN[name]))}
+            case "mistake":
+                mistakes = [oracle.TYPO, oracle.TOO_LARGE, oracle.UNREACHABLE]
+                return {f"{prefix}pool": rng.choice(mistakes)}
+        name = rng.choice(store.fields)
+        return {prefix + name: rng.choice(list(oracle.MEANINGS[name]))}
+
+    def _write(self, changes: Changes) -> None:
+        self.log.append(f"write {changes}")
+        if any(self._store.keys.get(key) != text for key, text in changes.items()):
+            self._admin.apply(self._root, changes)
+            self._store.record({k: v for k, v in changes.items() if self._store.keys.get(k) != v})
+
+    def _change(self) -> None:
+        self._write(self._pick() | (self._pick() if self._random.random() < 0.3 else {}))
+
+    def _repair(self) -> None:
+        self._write(self._store.repairs())
+
+    def _burst(self) -> None:
+        for _ in range(self._random.randint(2, 5)):
+            self._change()
+
+    def _expire(self) -> None:
+        """Give a key a TTL. It may be the last one in its prefix."""
+        ((key, text),) = self._pick().items()
+        text = text or self._store.keys[key]
+        self.log.append(f"write {key}={text}, and let it expire")
+        self._admin.put(key, text, ttl=1)
+        wait_until(lambda: self._admin.get(key) is None, "the key expires")
+        self._store.record({key: text})
+        self._store.record({key: None}, is_expiry=True)
+        self.counts["expirations"] += 1
+
+    def _backlog(self) -> None:
+        """Make changes pile up behind a slow callback."""
+        self.log.append("block the callbacks")
+        for instance in self._instances:
+            instance.resume.clear()
+        self._repair()
+        self._write({f"{self._store.prefixes[-1]}pool": "20"})
+        self._burst()
+        time.sleep(backlog.LAG_SECONDS_MAX + 0.1)
+        self.log.append("release the callbacks")
+        for instance in self._instances:
+            instance.resume.set()
+        self.counts["backlogs"] += 1
+
+    def _outage(self) -> None:
+        """Cut the application off from a cluster that keeps changing."""
+        self.log.append("cut off the application")
+        self._relay.redirect_to(CLOSED_ADDRESS)
+        self._is_cut_off = True
+        for instance in self._instances:
+            self._await(lambda it=instance: it.settings.source != "cluster", "a wrong source")
+        if self._random.random() < 0.5:
+            self._restart()
+        self._burst()
+        for instance in self._instances:
+            self._require(instance, [instance.held])
+        self.log.append("reconnect the application")
+        self._relay.redirect_to(self._url)
+        self._is_cut_off = False
+        self.counts["outages"] += 1
+
+    def _restart(self) -> None:
+        """Replace an instance, on its own host or a new one."""
+        name = f"host-{len(self.log)}"
+        if self._instances:
+            old = self._instances.pop(self._random.randrange(len(self._instances)))
+            self.log.append(f"stop {old.name}")
+            old.settings.close()
+            self._cached[old.name] = old.held
+            name = self._random.choice([name, old.name])
+        self._start(name)
+
+    def _start(self, name: str) -> None:
+        store = self._store
+        self.log.append(f"start {name}")
+        try:
+            settings = kvorum.settings(
+                store.cls,
+                store.prefixes,
+                name=name,
+                client=self._client,
+                allow_empty=store.allow_empty,
+                copy_dir=self._directory / name,
+                timings=_TIMINGS,
+            )
+        except (kvorum.Invalid, kvorum.ClientError) as error:
+            is_invalid = not store.history[-1] or store.is_misnamed()
+            has_reason = is_invalid if isinstance(error, kvorum.Invalid) else self._is_cut_off
+            # The code never changes, so nothing may keep a host from starting again.
+            if name in self._cached or not has_reason:
+                raise Violation(f"{name} refuses to start: {error}") from None
+            self.counts["refused starts"] += 1
+            return
+        self._stack.callback(settings.close)
+        self._instances.append(instance := Instance(name, settings, store))
+        self._stack.callback(instance.resume.set)
+        self.counts[f"starts from {settings.source}"] += 1
+        expected = self._cached.get(name) if self._is_cut_off else store.latest_valid()
+        if instance.held != expected:
+            raise Violation(f"{name} starts with {instance.held!r}, not {expected!r}")
+
+    def _rollout(self) -> None:
+        """Check the canary of a rollout, and then abort or promote it."""
+        store, changes = self._store, self._pick()
+        value = store.build(changes)
+        self.log.append(f"roll out {changes}")
+        try:
+            rollout = self._admin.apply(self._root, changes, steps=[1], bake="1h", confirm="1s")
+        except kvorum.Conflict:  # there's no instance, or one has failed
+            return
+        self._canary_values.append(value)
+        if not rollout.is_active:  # nothing would change
+            return
+
+        def canaries() -> list[Instance]:
+            return [it for it in self._instances if it.settings.source == "trial"]
+
+        def has_ended() -> bool:
+            return not self._admin.rollout(rollout.id).is_active
+
+        if not (value and oracle.is_reachable(value)) and not any(
+            it.held == value for it in self._instances
+        ):
+            self._await(has_ended, "a canary accepts bad values")
+            self.counts["rejected canary values"] += 1
+            return
+        self._await(lambda: canaries() or has_ended(), "no instance becomes a canary")
+        if chosen := canaries():
+            for instance in self._instances:
+                self._require(instance, [value if instance in chosen else instance.held], has_ended)
+            self.counts["canaries"] += 1
+        should_promote = self._random.random() < 0.5
+        self.log.append("promote it" if should_promote else "abort it")
+        with suppress(kvorum.Conflict):
+            (self._admin.promote if should_promote else self._admin.abort)(rollout.id)
+        wait_until(has_ended, "the rollout ends")
+        if self._admin.rollout(rollout.id).index:
+            store.record(changes)
+            self.counts["promotions"] += 1
+
+    def _check(self) -> None:
+        """Wait for every process to settle on the right values."""
+        store = self._store
+        query = "&".join(f"prefix={prefix}" for prefix in store.prefixes)
+        revision = self._admin.call("GET", f"/v1/settings?{query}")["Revision"]
+        for instance in self._instances:
+            self._await(
+                lambda it=instance: it.has_seen(revision) and it.settings.source != "trial",
+                f"{instance.name} doesn't receive revision {revision}",
+            )
+            self._require(instance, instance.expected())
+            instance.confirm()
+            for value in instance.applied:
+                if value not in (*store.history, *self._canary_values):
+                    raise Violation(f"{instance.name} ran {value!r}, which was never stored")
+            self.counts[f"checks of {'valid' if store.history[-1] else 'invalid'} keys"] += 1
+
+    def _require(
+        self, instance: Instance, values: list[Any], excuse: Callable[[], bool] = bool
+    ) -> None:
+        try:
+            self._await(lambda: instance.runs(values) or excuse(), "")
+        except Violation:
+            raise Violation(
+                f"{instance.name} runs {instance.settings.current!r}, and its callbacks have"
+                f" {instance.applied[-1]!r}; expected {' or '.join(map(repr, values))}"
+            ) from None
+
+    def _await(self, condition: Callable[[], object], problem: str) -> None:
+        try:
+            wait_until(condition, problem, self._wait_seconds)
+        except WaitTimeout:
+            raise Violation(problem) from None
