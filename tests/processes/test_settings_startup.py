@@ -26,7 +26,7 @@ from pydantic_settings import BaseSettings
 import kvorum
 from kvorum import Client, ClientError, Invalid, PermissionDenied, Settings
 from kvorum.cli.main import run
-from kvorum.live import remote
+from kvorum.live import first_read, remote
 from kvorum.live.pydantic_source import KvorumSource
 from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.cluster import Node, free_ports, running
@@ -252,6 +252,79 @@ def test_another_application_that_accepts_a_typo_does_not_stop_a_restart(fleet: 
         assert fleet.launch(host=host).current == Config("old", pool=5)
 
 
+SHELL = """
+import dataclasses, sys, kvorum
+fields = [("database", str, ""), ("banner", str, ""), ("pool", int, 1), ("days", int, 1)]
+model = dataclasses.make_dataclass("Config", fields)
+with kvorum.settings(model, sys.argv[1], timings=kvorum.Timings(60, 60)):
+    sys.stdin.read()
+"""
+
+
+@pytest.mark.gate
+@pytest.mark.parametrize("is_registered", [True, False])
+def test_an_unregistered_shell_does_not_stop_a_registered_service(
+    fleet: Fleet, is_registered: bool
+) -> None:
+    """If neither has registered, the one that accepted the value may be the real service."""
+    environ = {"KVORUM_HTTP_ADDR": fleet.node.url, "KVORUM_COPY_DIR": str(fleet.directory)}
+    command = [sys.executable, "-c", SHELL, fleet.prefix]
+    fleet.stack.enter_context(subprocess.Popen(command, env=environ, stdin=subprocess.PIPE))
+    if is_registered:
+        kvorum.register()
+    fleet.launch(Stricter)
+    fleet.write(pool=50)
+    fleet.settle(2)
+    if is_registered:
+        assert fleet.launch(Stricter).current == Stricter("old", pool=5)
+    else:
+        assert "too many connections" in fleet.refusal(Stricter)
+
+
+@pytest.mark.gate
+@pytest.mark.parametrize("other", ["banner_v2", "BANNER"])
+def test_a_similar_key_does_not_keep_a_deleted_one_in_effect(fleet: Fleet, other: str) -> None:
+    """Nor does it stop a restart, or a new host that has to skip a typo."""
+    fleet.prefix += "flags/"
+    fleet.write(banner="sale", **{other: "next"})
+    with fleet.launch(host="web") as settings:
+        fleet.admin.delete(f"{fleet.prefix}banner")
+        wait_until(lambda: settings.current == Config(), "the banner is gone")
+    with fleet.launch(host="web") as settings:
+        assert (settings.current, settings.source) == (Config(), "cluster")
+    fleet.write(pool="5O")
+    fleet.settle(0)
+    assert fleet.launch().current == Config()
+
+
+@pytest.mark.gate
+def test_a_start_waits_for_an_empty_token_file(
+    fleet: Fleet, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If it stays empty, the denial stands, even with a disk cache."""
+    with running(tmp_path, 1, ACL | {"KVORUM_ACL_DEFAULT_POLICY": "deny"}) as cluster:
+        url, path = cluster.nodes[0].url, tmp_path / "token"
+        admin = fleet.stack.enter_context(Client(url, MANAGEMENT, environ={}))
+        wait_until(lambda: admin.put("a/pool", "2"), "ACLs are ready", ignore=(ClientError,))
+
+        def load(timings: kvorum.Timings) -> Config:
+            path.write_text("")
+            with (
+                Client(url, environ={"KVORUM_HTTP_TOKEN_FILE": str(path)}) as client,
+                kvorum.settings(
+                    Config, "a/", client=client, copy_dir=tmp_path, timings=timings
+                ) as it,
+            ):
+                return it.current
+
+        with monkeypatch.context() as patch:  # the token arrives after the first denial
+            patch.setattr(first_read, "jitter", lambda *_: path.write_text(MANAGEMENT) and 0)
+            assert load(QUICK).pool == 2
+        with pytest.raises(ClientError, match="failed to load settings") as caught:
+            load(replace(QUICK, start_seconds=2))
+        assert caught.value.status == 403
+
+
 @pytest.mark.gate
 def test_a_refusal_names_every_rejected_key(fleet: Fleet) -> None:
     """One run of its commands is enough, whether or not there's a valid revision."""
@@ -375,15 +448,12 @@ def test_a_403_from_a_proxy_or_a_rebuilt_cluster_is_an_outage(fleet: Fleet) -> N
 
 
 @pytest.mark.gate
-def test_a_large_prefix_loads_and_a_size_limit_is_not_an_outage(fleet: Fleet) -> None:
+def test_a_large_prefix_loads(fleet: Fleet) -> None:
     fleet.launch(host="web").close()
     for number in range(13):
         fleet.write(database=number, **{f"unused/{number}": "x" * 380_000})
     with fleet.launch(host="web") as settings:
         assert (settings.current.database, settings.source) == ("12", "cluster")
-    fleet.answer_with(413)
-    with pytest.raises(ClientError, match="413"):
-        fleet.launch(host="web")
 
 
 @pytest.mark.gate

@@ -22,6 +22,7 @@ class FakeSettingsNode(ThreadingHTTPServer):
     :ivar receipt: field overrides for the response to each report.
     :ivar refused: path prefixes that return 503.
     :ivar reads: the number of times the settings were read.
+    :ivar history: each revision and its keys.
     :ivar listings: the ``index`` parameter of each ``/v1/kv/`` request, or 0 if it had none.
     :ivar check_headers: the headers of the last ``/status/`` request.
     """
@@ -32,6 +33,7 @@ class FakeSettingsNode(ThreadingHTTPServer):
         self.changed = threading.Condition()
         self.index = self.revision = 0
         self.keys: dict[str, str | None] = {}
+        self.history: list[tuple[int, dict[str, str | None]]] = [(0, {})]
         self.events: list[dict[str, Any]] = []
         self.trial: dict[str, Any] | None = None
         self.reports: list[Report] = []
@@ -64,6 +66,7 @@ class FakeSettingsNode(ThreadingHTTPServer):
         with self.changed:
             self.revision = self.index = self.index + 1
             self.keys |= {row["Key"]: row["New"] for row in _rows(values)}
+            self.history.append((self.index, dict(self.keys)))
             if not silently:
                 self._publish("keys", _rows(values))
             self.changed.notify_all()
@@ -129,12 +132,12 @@ class _Handler(BaseHTTPRequestHandler):
             return
         with node.changed:
             node.reads += 1
-            keys = [
-                {"Key": key, "Value": value}
-                for key, value in node.keys.items()
-                if value is not None
-            ]
-            found = {"Index": node.index, "Revision": node.revision, "Keys": keys}
+            index, revision, stored = node.index, node.revision, node.keys
+            if at := parse_qs(urlsplit(self.path).query).get("at"):
+                index = int(at[0])
+                revision, stored = [it for it in node.history if it[0] <= index][-1]
+            keys = [{"Key": key, "Value": it} for key, it in stored.items() if it is not None]
+            found = {"Index": index, "Revision": revision, "Keys": keys}
         self._respond(json.dumps(found | {"Cluster": node.cluster}))
 
     def do_PUT(self) -> None:

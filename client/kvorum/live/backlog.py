@@ -4,10 +4,8 @@ Skipping needs no requests, so a fleet that falls behind together adds no load t
 """
 
 import time
-from bisect import bisect_left
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
-from dataclasses import dataclass
 from queue import Queue
 from typing import NamedTuple
 
@@ -18,10 +16,12 @@ from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.transport import threads
 
 LAG_SECONDS_MAX = 0.5
-"""Once a change has waited this long, it's combined with all later ones but the newest."""
+"""Once a change has waited this long, it's combined with all the others that have arrived."""
 BYTES_MAX = 32 * 1024 * 1024
 """Beyond this, the backlog ends, and the watcher rereads the keys once it has caught up."""
 _KEY_BYTES = 200
+_RECENT_REVISIONS = 5
+"""How many skipped revisions to try one by one. Bisecting could jump over a short valid stretch."""
 
 
 class _Update(NamedTuple):
@@ -34,41 +34,6 @@ class _Update(NamedTuple):
     @property
     def size(self) -> int:
         return sum(_KEY_BYTES + len(key) + len(value or b"") for key, value in self.keys.items())
-
-
-@dataclass(frozen=True, repr=False)
-class Batch:
-    """Consecutive changes that a process applies as one."""
-
-    prefixes: Prefixes
-    base: Snapshot
-    updates: list[_Update]
-
-    def after(self, count: int) -> Snapshot:
-        """Return the keys as they were stored after the first ``count`` changes."""
-        if not count:
-            return self.base
-        keys = dict(self.base.keys)
-        for update in self.updates[:count]:
-            for key, value in update.keys.items():
-                if value is None:
-                    keys.pop(key, None)
-                else:
-                    keys[key] = value
-        revision = self.updates[count - 1].revision
-        snapshot = Snapshot(self.base.cluster, revision, revision, keys)
-        return self.prefixes.keep_expired(snapshot, self.base)
-
-    def last_valid(self, is_valid: Callable[[Snapshot], bool]) -> Snapshot | None:
-        """Bisect a batch that ends with invalid keys, and return those from before the mistake."""
-        counts = range(1, len(self.updates))
-        count = bisect_left(counts, True, key=lambda count: not is_valid(self.after(count)))
-        return self.after(count) if count else None
-
-    def empties_prefix(self, newest: Snapshot) -> bool:
-        """Return whether a prefix may have lost its last key, which only a new read can explain."""
-        has_deletion = any(None in update.keys.values() for update in self.updates)
-        return has_deletion and bool(self.prefixes.empty(newest.keys) - newest.expired)
 
 
 class Backlog:
@@ -86,8 +51,8 @@ class Backlog:
         self._taken_bytes = 0
         threads.in_background("kvorum-watch", self._receive, events)
 
-    def __iter__(self) -> Iterator[tuple[Batch, Snapshot]]:
-        """Yield each batch and the keys after it. When this stops, reread all keys.
+    def __iter__(self) -> Iterator[tuple[Snapshot, bool]]:
+        """Yield the new keys, and whether any revision was skipped. When this stops, reread them.
 
         :raises ClientError: if the connection fails.
         """
@@ -102,11 +67,11 @@ class Backlog:
             if isinstance(first, _Update):
                 updates = [item for item in items if isinstance(item, _Update) and item.keys]
                 self._taken_bytes += sum(update.size for update in updates)
-                # If a callback rejects the last change, the ones before it must still apply.
-                for part in [updates[:-1], updates[-1:]] if len(updates) > 1 else [updates]:
-                    batch = Batch(self._prefixes, snapshot, part)
-                    snapshot = batch.after(len(part))
-                    yield batch, snapshot
+                snapshot = self._prefixes.keep_expired(_apply(snapshot, updates), snapshot)
+                has_deletion = any(None in update.keys.values() for update in updates)
+                if has_deletion and self._prefixes.empty(snapshot.keys) - snapshot.expired:
+                    return  # only a read can tell whether a prefix's last key expired
+                yield snapshot, len(updates) > 1
             if isinstance(last := items[-1], Exception):
                 raise last
             if last is None:
@@ -127,6 +92,31 @@ class Backlog:
             self._queue.put(error)
         else:
             self._queue.put(None)
+
+
+def search_skipped(
+    read_at: Callable[[int], Snapshot], accept: Callable[[Snapshot], bool], seen: int, rejected: int
+) -> None:
+    """Offer the revisions between two others to ``accept``, ending on the last that it takes.
+
+    Once it has accepted a revision, it's only offered later ones.
+    """
+    attempts = 0
+    while rejected - seen > 1:
+        index = rejected - 1 if attempts < _RECENT_REVISIONS else (seen + rejected) // 2
+        attempts += 1
+        if (snapshot := read_at(index)).revision <= seen or accept(snapshot):
+            seen = index
+        else:
+            rejected = snapshot.revision
+
+
+def _apply(base: Snapshot, updates: list[_Update]) -> Snapshot:
+    if not updates:
+        return base
+    changes = {key: value for update in updates for key, value in update.keys.items()}
+    keys = {key: value for key, value in {**base.keys, **changes}.items() if value is not None}
+    return Snapshot(base.cluster, updates[-1].revision, updates[-1].revision, keys)
 
 
 def _to_update(event: Change | Heartbeat) -> _Update | None:

@@ -32,8 +32,8 @@ class Diagnosis:
     ) -> None:
         self._prefixes = prefixes
         self._parse = parse
-        self._invalid = invalid
-        self._problem = problem
+        self.invalid = invalid
+        self.problem = problem
         self._valid = valid
         self._old = valid.keys if valid else {}
         self._empty_prefixes = sorted(prefixes.empty(invalid.keys) - invalid.expired)
@@ -51,24 +51,24 @@ class Diagnosis:
 
         A deletion doesn't count as one, since undoing it could bring back a key that expired.
         """
-        return self._rejected.keys() <= self._invalid.keys.keys() and self._repaired == fallback
+        return self._rejected.keys() <= self.invalid.keys.keys() and self._repaired == fallback
 
     def refusal(self) -> Invalid:
         """Build the error for a process that can't start. It names keys, but never values."""
         problems = {problem.key: problem for problem in reversed(self._rejected.values())}
-        problems.pop(self._problem.key, None)
-        parts = [self._problem.rule, *map(str, reversed(problems.values()))]
+        problems.pop(self.problem.key, None)
+        parts = [self.problem.rule, *map(str, reversed(problems.values()))]
         if self._valid and self._others and not self._empty_prefixes:
             parts.append(
                 f"starting from revision {self._valid.revision} instead would undo the changes to"
                 f" {format_names(self._others)}"
             )
-        return Invalid(self._problem.key, f"{'; '.join(parts)}. {self._advice()}")
+        return Invalid(self.problem.key, f"{'; '.join(parts)}. {self._advice()}")
 
     def _revert_rejected_keys(self) -> object:
         """Return the settings with the rejected keys reverted, or the problem that remains."""
-        keys = self._invalid.keys
-        outcome: object = self._problem
+        keys = self.invalid.keys
+        outcome: object = self.problem
         while isinstance(problem := outcome, Invalid):
             named = self._named_by(problem)
             # Without a valid revision, reverting means deleting, which breaks any required key.
@@ -114,9 +114,9 @@ class Diagnosis:
                 "If it's meant to be empty, pass allow_empty (--allow-empty on the command line)."
                 f" Otherwise, run: {command}"
             )
-        keys = [key for key in self._rejected if key in self._invalid.keys] or [*self._rejected]
+        keys = [key for key in self._rejected if key in self.invalid.keys] or [*self._rejected]
         commands = "; ".join(map(self._fix, keys)) or _put(self._missing_key())
-        if any(key in self._invalid.keys for key in keys):
+        if any(key in self.invalid.keys for key in keys):
             return f"To start, delete what isn't needed with kvorum kv delete, or run: {commands}"
         return f"To start, run: {commands}"
 
@@ -131,9 +131,9 @@ class Diagnosis:
 
     def _missing_key(self) -> str:
         """Return the key that the problem asks for, or a placeholder if it isn't about one key."""
-        prefix, field = self._prefixes.names[-1], self._problem.key
+        prefix, field = self._prefixes.names[-1], self.problem.key
         with suppress(Invalid):
-            merged = self._prefixes.merge(self._invalid.keys, self._invalid.expired)
+            merged = self._prefixes.merge(self.invalid.keys, self.invalid.expired)
             if any(key.startswith(f"{field}/") for key in merged):
                 field += "/KEY"
         return prefix + (field or "KEY")

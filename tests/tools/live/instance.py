@@ -1,11 +1,50 @@
 """One instance of the application under test, and what it's expected to be running."""
 
+import logging
+import multiprocessing
 import threading
+from collections.abc import Callable
+from multiprocessing.connection import Connection
 from typing import Any
 
 import kvorum
 from tests.support.polling import WAIT_TIMEOUT_SECONDS
 from tests.tools.live.oracle import Store, is_reachable
+
+
+class Child:
+    """An unregistered child process, which reads its settings on request.
+
+    :param load: returns the settings in the child.
+    """
+
+    def __init__(self, method: str, load: Callable[[], kvorum.Settings[Any]]) -> None:
+        context: Any = multiprocessing.get_context(method)
+        self._pipe, other_end = context.Pipe()
+        self._process = context.Process(target=_serve, args=(other_end, load))
+        self._process.start()
+        other_end.close()
+        self.read()
+
+    def read(self) -> Any:
+        """Return the child's current settings."""
+        self._pipe.send(None)
+        if not self._pipe.poll(WAIT_TIMEOUT_SECONDS):
+            raise TimeoutError("the child doesn't respond")
+        return self._pipe.recv()
+
+    def stop(self) -> None:
+        """Kill the child."""
+        self._process.kill()
+        self._process.join()
+
+
+def _serve(pipe: Connection, load: Callable[[], kvorum.Settings[Any]]) -> None:
+    logging.getLogger("kvorum").setLevel(logging.CRITICAL)
+    settings = load()
+    while True:
+        pipe.recv()
+        pipe.send(settings.current)
 
 
 class Instance:
@@ -21,6 +60,7 @@ class Instance:
         self.settings = settings
         self.held = settings.current
         self.applied = [self.held]
+        self.children: list[Child] = []
         self.resume = threading.Event()
         self.resume.set()
         self._store = store
@@ -38,8 +78,21 @@ class Instance:
         return self._store.outcomes(self.held, self._position)
 
     def runs(self, values: list[Any]) -> bool:
-        """Return whether both its readers and its callbacks have one of ``values``."""
-        return self.applied[-1] == self.settings.current and self.applied[-1] in values
+        """Return whether its readers, callbacks, and children all have one of ``values``."""
+        views = list(self.views().values())
+        return any(views == [value] * len(views) for value in values)
+
+    def views(self) -> dict[str, Any]:
+        """Return the settings that each part of the instance has."""
+        children = {f"child {number}": it.read() for number, it in enumerate(self.children)}
+        return {"readers": self.settings.current, "callbacks": self.applied[-1], **children}
+
+    def stop(self) -> None:
+        """Stop the children, and close the settings."""
+        self.resume.set()
+        for child in self.children:
+            child.stop()
+        self.settings.close()
 
     def confirm(self) -> None:
         """Make later predictions start from what it runs now."""

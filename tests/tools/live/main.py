@@ -67,7 +67,7 @@ def _results(
             seed = seeds.pop(0)
             active[os.fork() or _play(seed, url, directory, options.wait)] = seed
         elif (seed := active.pop(os.wait()[0], None)) is not None:
-            yield seed, pickle.loads((directory / f"{seed}.result").read_bytes())  # noqa: S301 - ours
+            yield seed, pickle.loads((directory / f"{seed}.result").read_bytes())
 
 
 def _play(seed: int, url: str, directory: Path, wait_seconds: float) -> NoReturn:

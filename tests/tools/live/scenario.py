@@ -5,6 +5,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.polling import WaitTimeout, wait_until
 from tests.support.relay import Relay
 from tests.tools.live import oracle
-from tests.tools.live.instance import Instance
+from tests.tools.live.instance import Child, Instance
 from tests.tools.live.oracle import Changes, Store
 
 STEPS = 14
@@ -49,8 +50,8 @@ class Scenario:
         self._is_cut_off = False
         self._stack = ExitStack()
         self._admin = self._stack.enter_context(kvorum.Client(url, environ={}, retry_seconds=60))
-        self._relay = self._stack.enter_context(Relay(url))
-        self._client = self._stack.enter_context(kvorum.Client(self._relay.address, environ={}))
+        # A relay for each host, since a spawned child finds its parent's settings by address.
+        self._relays: dict[str, Relay] = {}
 
     def run(self) -> None:
         """Play the scenario, and raise :class:`Violation` at the first wrong result."""
@@ -69,6 +70,7 @@ class Scenario:
                     self._outage: 2,
                     self._backlog: 1,
                     self._expire: 1,
+                    self._add_child: 1.5,
                     self._repair: 8 * is_broken,
                     self._rollout: 1.5 * (not is_broken),
                 }
@@ -136,8 +138,7 @@ class Scenario:
     def _outage(self) -> None:
         """Cut the application off from a cluster that keeps changing."""
         self.log.append("cut off the application")
-        self._relay.redirect_to(CLOSED_ADDRESS)
-        self._is_cut_off = True
+        self._set_cut_off(is_cut_off=True)
         for instance in self._instances:
             self._await(lambda it=instance: it.settings.source != "cluster", "a wrong source")
         if self._random.random() < 0.5:
@@ -146,9 +147,35 @@ class Scenario:
         for instance in self._instances:
             self._require(instance, [instance.held])
         self.log.append("reconnect the application")
-        self._relay.redirect_to(self._url)
-        self._is_cut_off = False
+        self._set_cut_off(is_cut_off=False)
         self.counts["outages"] += 1
+
+    def _set_cut_off(self, *, is_cut_off: bool) -> None:
+        self._is_cut_off = is_cut_off
+        for relay in self._relays.values():
+            relay.redirect_to(self._target)
+
+    @property
+    def _target(self) -> str:
+        return CLOSED_ADDRESS if self._is_cut_off else self._url
+
+    def _add_child(self) -> None:
+        """Start a child, usually by forking, since a new interpreter costs more than a seed."""
+        method = "spawn" if self._random.random() < 0.1 else "fork"
+        for instance in self._instances[-1:]:
+            self.log.append(f"{method} a child of {instance.name}")
+            load = (
+                self._loader(instance.name)
+                if method == "spawn"
+                else lambda it=instance: it.settings
+            )
+            instance.children.append(Child(method, load))
+            self.counts[f"{method}ed children"] += 1
+
+    def _loader(self, name: str) -> Callable[[], kvorum.Settings[Any]]:
+        if name not in self._relays:
+            self._relays[name] = Relay(self._target)
+        return partial(_load, self._store, name, self._relays[name].address, self._directory)
 
     def _restart(self) -> None:
         """Replace an instance, on its own host or a new one."""
@@ -156,7 +183,7 @@ class Scenario:
         if self._instances:
             old = self._instances.pop(self._random.randrange(len(self._instances)))
             self.log.append(f"stop {old.name}")
-            old.settings.close()
+            old.stop()
             self._cached[old.name] = old.held
             name = self._random.choice([name, old.name])
         self._start(name)
@@ -165,15 +192,7 @@ class Scenario:
         store = self._store
         self.log.append(f"start {name}")
         try:
-            settings = kvorum.settings(
-                store.cls,
-                store.prefixes,
-                name=name,
-                client=self._client,
-                allow_empty=store.allow_empty,
-                copy_dir=self._directory / name,
-                timings=_TIMINGS,
-            )
+            settings = self._loader(name)()
         except (kvorum.Invalid, kvorum.ClientError) as error:
             is_invalid = not store.history[-1] or store.is_misnamed()
             has_reason = is_invalid if isinstance(error, kvorum.Invalid) else self._is_cut_off
@@ -182,9 +201,8 @@ class Scenario:
                 raise Violation(f"{name} refuses to start: {error}") from None
             self.counts["refused starts"] += 1
             return
-        self._stack.callback(settings.close)
         self._instances.append(instance := Instance(name, settings, store))
-        self._stack.callback(instance.resume.set)
+        self._stack.callback(instance.stop)
         self.counts[f"starts from {settings.source}"] += 1
         expected = self._cached.get(name) if self._is_cut_off else store.latest_valid()
         if instance.held != expected:
@@ -252,13 +270,22 @@ class Scenario:
         try:
             self._await(lambda: instance.runs(values) or excuse(), "")
         except Violation:
-            raise Violation(
-                f"{instance.name} runs {instance.settings.current!r}, and its callbacks have"
-                f" {instance.applied[-1]!r}; expected {' or '.join(map(repr, values))}"
-            ) from None
+            raise Violation(f"{instance.name} has {instance.views()}, not {values}") from None
 
     def _await(self, condition: Callable[[], object], problem: str) -> None:
         try:
             wait_until(condition, problem, self._wait_seconds)
         except WaitTimeout:
             raise Violation(problem) from None
+
+
+def _load(store: Store, name: str, address: str, directory: Path) -> kvorum.Settings[Any]:
+    return kvorum.settings(
+        store.cls,
+        store.prefixes,
+        name=name,
+        client=kvorum.Client(address, environ={}),
+        allow_empty=store.allow_empty,
+        copy_dir=directory / name,
+        timings=_TIMINGS,
+    )

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import Any
 
+from kvorum.live.errors import Invalid
 from kvorum.live.models.options import Schema
 
 RULES = "$parts"
@@ -35,12 +36,14 @@ class Rules:
     :ivar split: returns the parts of a default, or none if the default is of another class.
     :ivar dependent: the defaults that are computed from the input for the other fields, in order.
     :ivar read_sources: returns what the other sources of a ``BaseSettings`` class provide.
+    :ivar check: returns the problem with a combination of inputs that the class would misread.
     """
 
     model: type
     split: Callable[[Any], Parts]
     dependent: Mapping[str, Callable[[dict[str, Any]], Any]] = field(default_factory=dict)
     read_sources: Callable[[], dict[str, Any]] | None = None
+    check: Callable[[dict[str, Any]], Invalid | None] = lambda _content: None
 
 
 _NO_RULES = Rules(dict, lambda _default: {})
@@ -69,19 +72,19 @@ class UnsetFields:
 
     def __init__(self, option: Schema) -> None:
         rules = option.get(RULES)
-        self._rules = rules if isinstance(rules, Rules) else _NO_RULES
+        self.rules = rules if isinstance(rules, Rules) else _NO_RULES
         provided = _call(option.get(_PROVIDED))
         self._inherited = provided if isinstance(provided, Mapping) else {}
         self.parts: Parts = {}
-        if self._rules is not _NO_RULES and not isinstance(provided, Mapping):
+        if self.rules is not _NO_RULES and not isinstance(provided, Mapping):
             factory = option.get("default")
-            if provided is None and factory is not self._rules.model:
+            if provided is None and factory is not self.rules.model:
                 provided = _call(factory)
-            self.parts = self._rules.split(provided) if provided is not None else {}
+            self.parts = self.rules.split(provided) if provided is not None else {}
             # A default such as Db() sets nothing, so let the class derive its fields from the keys.
             with suppress(Exception):
-                is_plain = self.parts and provided == (plain := self._rules.model())
-                if is_plain and self.parts == self._rules.split(plain):  # == may skip a field
+                is_plain = self.parts and provided == (plain := self.rules.model())
+                if is_plain and self.parts == self.rules.split(plain):  # == may skip a field
                     self.parts = {}
 
     @staticmethod
@@ -95,7 +98,7 @@ class UnsetFields:
 
     def in_reading_order(self, children: dict[str, Any]) -> dict[str, Any]:
         """Move the fields whose defaults depend on other fields to the end."""
-        last = {name: children[name] for name in self._rules.dependent if name in children}
+        last = {name: children[name] for name in self.rules.dependent if name in children}
         return {name: child for name, child in children.items() if name not in last} | last
 
     def take(self, name: str, subschema: Schema | bool, siblings: dict[str, Any]) -> Schema | bool:
@@ -107,9 +110,9 @@ class UnsetFields:
         if names := next((names for names in self.parts if name in names), None):
             part = self.parts.pop(names)
             keywords["default"] = lambda: part
-        elif name in self._rules.dependent:
-            keywords["default"] = partial(self._rules.dependent[name], siblings | self.values())
-        if self._rules.read_sources or name in self._inherited:
+        elif name in self.rules.dependent:
+            keywords["default"] = partial(self.rules.dependent[name], siblings | self.values())
+        if self.rules.read_sources or name in self._inherited:
             keywords[_PROVIDED] = lambda: self._inherited.get(name, self._from_sources.get(name))
         return {"allOf": [subschema], **keywords} if keywords else subschema
 
@@ -123,7 +126,7 @@ class UnsetFields:
 
     @cached_property
     def _from_sources(self) -> dict[str, Any]:
-        return self._rules.read_sources() if self._rules.read_sources else {}
+        return self.rules.read_sources() if self.rules.read_sources else {}
 
 
 def _call(function: object) -> Any:

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from kvorum import Client
 from kvorum.formats.values import TEXT, decode_value
-from kvorum.live.backlog import Batch, _to_update
+from kvorum.live.backlog import _apply, _to_update
 from kvorum.live.canary import RolloutTracker
 from kvorum.live.disk_cache import DiskCache
 from kvorum.live.prefixes import Prefixes
@@ -173,7 +173,7 @@ def test_value_type_is_preserved_in_change_events_rollout_trials_and_the_disk_ca
     before = Remote(None, Prefixes("app/")).read()
     assert not cli.apply("v: '5'")
     update = _to_update(next(iter(Client().changes("app/"))))
-    after = Batch(Prefixes("app/"), before, [update]).after(1)
+    after = _apply(before, [update])
     assert after.keys != before.keys
     copy = DiskCache(cli.folder, [], [], ("", ""))
     copy.store(after)
