@@ -13,4 +13,4 @@ if [[ -x $programs/bin/helm && ! -L $programs/pinned/helm ]]; then
   mkdir -p "$programs/pinned"
   ln -sf ../bin/helm "$programs/pinned/helm"
 fi
-PATH=$programs/pinned:$PATH:$programs/bin exec "$@"
+PATH=$programs/pinned:$PATH:$programs/bin:$programs/lib/dotnet exec "$@"
