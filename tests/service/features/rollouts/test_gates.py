@@ -118,3 +118,42 @@ def test_a_token_that_may_only_read_cannot_be_a_gate(guarded: Fleet, acl: AclAdm
         rules = f'key_prefix "app/" {{ policy = "{policy}" }}'
         guarded.token = acl.token(rules, policy)["SecretID"]
         assert guarded.send("errors", Gate=True)[0] == guarded.call("GET", STEPS)[0] == status
+
+
+@pytest.mark.gate
+def test_a_retry_is_told_about_unpassed_gates_until_a_rollout_passes_them(fleet: Fleet) -> None:
+    """Later rollouts don't count if they lack the gate, skip it, or are for another prefix."""
+    id_, gate = gated(fleet, 3)
+    says(gate, id_)
+    assert fleet.until(id_)["State"] == "unconfirmed"
+    requested: dict[str, bytes | None] = {"app/size": b"2"}
+
+    def named() -> str | None:
+        plan = fleet.request(requested, Steps=["1"], DryRun=True)[1]
+        assert (plan["Count"], plan.get("Failing", [])) == (0, [])
+        return plan.get("Unconfirmed")
+
+    def roll_out(key: str, until: str, **options: Any) -> str:
+        requested[key] = b"1"
+        later = fleet.begin(keys={key: b"1"}, Bake="2s", **options)
+        says(gate, later, Passed=0)
+        assert fleet.until(later, until)["State"] == until
+        return later
+
+    roll_out("app/ungated", "done")
+    assert named() == id_
+    skipped = roll_out("app/skipped", "confirming", Gates=["errors"])
+    assert fleet.call("POST", f"/v1/rollouts/{skipped}/promote")[1]["State"] == "done"
+    assert named() == id_
+    roll_out("app/db/host", "done", Gates=["errors"], Prefix="app/db/")
+    assert named() == id_
+    newer = fleet.begin(keys={"app/kept": b"1", "app/overwritten": b"1"}, Bake="2s")
+    fleet.until(newer, "confirming")
+    fleet.put("app/overwritten", b"0")
+    assert fleet.until(newer)["State"] == "unconfirmed"
+    requested["app/kept"] = b"1"
+    assert named() == id_
+    roll_out("app/gated", "done", Gates=["errors"])
+    assert named() == newer
+    del requested["app/kept"]
+    assert named() is None

@@ -86,3 +86,19 @@ def test_a_plan_names_the_instances_that_reject_another_key(
     held = {"Key": "base/db/port", "Rule": "must be an integer", "Instances": ["web-1", "web-2"]}
     plan = fleet.request({changed: b"1"}, DryRun=True)[1]
     assert plan.get("HeldBack") == ([held] if is_held_back else None)
+
+
+def test_a_group_that_died_after_promotion_only_blocks_the_same_keys(fleet: Fleet) -> None:
+    """A reverted rollout's values are in the history, rather than stored with the rollout."""
+    fleet.start("web")
+    worker = fleet.start("worker", fields=dict(WORKER))
+    id_ = fleet.begin()
+    assert fleet.until(id_, "confirming")["State"] == "confirming"
+    worker.fields["Crash"] = "ZeroDivisionError"
+    rollout = fleet.until(id_)
+    assert (rollout["State"], rollout["Failed"], fleet.value()) == ("withdrawn", ["worker"], b"20")
+    worker.is_silent = True
+    fleet.advance(1)
+    assert "same value" in refusal(fleet)
+    assert "--repair" in refusal(fleet, {"app/size": b"3"})
+    assert not refusal(fleet, {"app/banner": b"hi"})
