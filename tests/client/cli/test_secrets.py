@@ -35,8 +35,8 @@ TOP = Path(__file__).resolve().parents[3]
         *("revert 7 --dry-run", "rollback db/ --to 1 --yes", "rollout show 812"),
         "apply {} --prefix db --dry-run",
         "drill {} --prefix db --dry-run",
-        "apply --prefix copy --from db --dry-run",
-        "apply --prefix copy --from secrets --dry-run",
+        "apply --prefix copy --from db --force --dry-run",
+        "apply --prefix copy --from secrets --force --dry-run",
         *("diff secrets/a/ other/", "diff db/ other/", "diff other/ db/"),
     ],
 )

@@ -9,7 +9,7 @@ import click
 
 from kvorum import Client, Conflict, Content, Plan
 from kvorum.cli.changes.inline_edits import edit_keys
-from kvorum.cli.changes.promotions import copy_prefix, replay_change
+from kvorum.cli.changes.promotions import Promotion, copy_prefix
 from kvorum.cli.console import (
     print_message,
 )
@@ -60,12 +60,19 @@ _INPUT_OPTIONS = (
         help="With --from, copy only this change.",
     ),
     click.option(
+        "--exclude",
+        "excluded",
+        multiple=True,
+        metavar="NAME",
+        help="With --change, leave out a key and any keys under it. Repeatable.",
+    ),
+    click.option(
         "--prune", is_flag=True, help="Delete keys under PREFIX that aren't in the input."
     ),
     click.option(
         "--force",
         is_flag=True,
-        help="With --change, overwrite values that differ from the ones that the change replaced."
+        help="With --from, copy values despite conflicts, embedded settings, or TTLs."
         " With a file, also rewrite keys that have its data under another name, type, or layout.",
     ),
 )
@@ -97,6 +104,7 @@ class ChangeInput(TypedDict):
     deletes: tuple[str, ...]
     origin: str | None
     change: int | None
+    excluded: tuple[str, ...]
     force: bool
 
 
@@ -123,6 +131,8 @@ def plan_input(
         raise click.UsageError("specify exactly one input: PATH, or --set and --delete, or --from")
     if change and origin is None:
         raise click.UsageError("--change requires --from")
+    if inputs["excluded"] and not change:
+        raise click.UsageError("--exclude requires --from and --change")
     if (prune := options["prune"]) and (sets or deletes or change):
         raise click.UsageError(
             "--prune would delete all other keys; use --delete to remove specific keys"
@@ -155,11 +165,11 @@ def plan_input(
         desired = copy_prefix(client, key_prefix, origin, prune=prune, force=inputs["force"])
         return *_plan(client, key_prefix, desired, not prune, options), None
     stored = list(client.entries(key_prefix))
-    desired = (
-        replay_change(client, key_prefix, origin, change, stored, force=inputs["force"])
-        if origin is not None and change
-        else edit_keys(key_prefix, sets, deletes, stored)
-    )
+    if origin is not None and change:
+        promotion = Promotion(client, key_prefix, origin, change, stored)
+        desired = promotion.replay(inputs["excluded"], force=inputs["force"])
+    else:
+        desired = edit_keys(key_prefix, sets, deletes, stored)
     plan = client.plan(key_prefix, desired, **options)
     if as_keys(client.entries(key_prefix)) != as_keys(stored):
         raise _changed_while_planning(key_prefix)
