@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
@@ -9,15 +10,17 @@ from pathlib import Path
 import pytest
 import requests
 
+from service.domain.levels import FEATURE_LEVEL
 from service.store.dbapi import dbapi2
 from service.store.disk import lineage, page_checksums
-from tests.support.cluster import Cluster, Node, running
+from tests.support.cluster import RELAXED_TIMEOUTS, Cluster, Node, running
 from tests.support.polling import wait_until
+from tests.tools.chaos.workloads.equal import OUTVOTED as LOGGED
+from tests.tools.processes import upgrade
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(600)]
 
 OUTVOTED = "differs from the majority's"
-LOGGED = "this node is outvoted"
 
 
 def kvorum(*words: object, at: str = "") -> subprocess.CompletedProcess[str]:
@@ -112,3 +115,32 @@ def test_healthy_nodes_are_never_outvoted(tmp_path: Path) -> None:
         await_confirmation(cluster)
         assert (follower.data_dir / lineage.FILE_NAME).read_text().split()[1] == "0"
         assert not any(LOGGED in node.log() for node in cluster.nodes)
+
+
+def test_no_node_is_outvoted_during_an_upgrade(tmp_path: Path) -> None:
+    """The replicas are compared after each restart, and across the rise in the feature level."""
+    old = upgrade.install(upgrade.previous_release((upgrade.TOP / "CHANGELOG.md").read_text()))
+    cluster = Cluster(tmp_path, settings=RELAXED_TIMEOUTS)
+
+    def write_and_compare() -> int:
+        leader = cluster.leader()
+        leader.store("app/limit", b"%d" % time.monotonic_ns())
+        wait_until(lambda: leader.put("app/lease", b"1", "ttl=1h").ok, "a key gets a TTL")
+        assert leader.compare_replicas() == "equal"
+        return int(leader.status()["node"]["feature_level"])
+
+    try:
+        for node in cluster.nodes:
+            node.python = old
+        cluster.start_all()
+        for node in cluster.nodes:
+            assert write_and_compare() == upgrade.version_of(old).level
+            assert node.terminate() == 0
+            node.python = sys.executable
+            cluster.start_all()
+        wait_until(lambda: write_and_compare() == FEATURE_LEVEL, "the level rises")
+        write_and_compare()
+        await_confirmation(cluster)
+    finally:
+        cluster.kill_all()
+    assert not any(LOGGED in node.log() for node in cluster.nodes)

@@ -106,6 +106,16 @@ async def test_a_task_waits_for_its_feature_level(leader: Leader) -> None:
         await until(lambda: leader.steps, "a step")
 
 
+async def test_a_task_does_not_act_on_an_outvoted_state(leader: Leader) -> None:
+    """For example, a backup would contain the wrong data."""
+    leader.state.record_verdict(leader.state.generation, is_correct=False)
+    async with leader.running():
+        await leader.has_made(0)
+        leader.state.record_verdict(leader.state.generation, is_correct=True)
+        leader.observers[0](None)
+        await leader.has_made(1)
+
+
 async def test_a_task_wakes_when_its_table_changes(leader: Leader) -> None:
     """Other changes don't wake it."""
     async with leader.running(tables=[acl_rows.SWITCH]):

@@ -4,9 +4,11 @@ import re
 import tomllib
 from pathlib import Path
 
+import pytest
 import yaml
 
-from service.settings import SETTINGS
+from service.errors import KvorumError
+from service.settings import SETTINGS, load
 from tests.tools.pages.settings import FIXED_IN_COMPOSE, variables
 
 COMPOSE_FILE = Path(__file__).parents[3] / "docker-compose.yml"
@@ -68,3 +70,18 @@ def test_secrets_come_from_files() -> None:
         assert environment["KVORUM_ACL_INITIAL_MANAGEMENT_FILE"] == f"/run/secrets/{secret}"
         assert secret in node["secrets"]
         assert secret in added["secrets"]
+
+
+def test_no_node_starts_if_the_secrets_override_is_ignored(tmp_path: Path) -> None:
+    """podman-compose reads variables from ``.env``, but not ``COMPOSE_FILE``."""
+    recipe = (COMPOSE_FILE.parent / "docker/secrets.yml").read_text()
+    dotenv = dict(re.findall(r"(?m)^#   echo (\w+)=(\S+) >> \.env$", recipe))
+    passed = yaml.safe_load(variables())["services"]["node"]["environment"]
+    # The secret isn't mounted without the override.
+    environ = {
+        name: value.replace("/run/secrets", str(tmp_path))
+        for name, value in dotenv.items()
+        if name in passed
+    }
+    with pytest.raises(KvorumError, match="MANAGEMENT_FILE: the file can't be read"):
+        load(environ)

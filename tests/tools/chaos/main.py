@@ -27,7 +27,7 @@ from tests.tools.chaos.record import Record
 from tests.tools.chaos.report import document, formatting, page
 from tests.tools.chaos.run import Run
 from tests.tools.chaos.schedule import episodes
-from tests.tools.chaos.workloads import WORKLOADS
+from tests.tools.chaos.workloads import WORKLOADS, equal
 
 
 def main() -> int:
@@ -45,6 +45,7 @@ def main() -> int:
     except (ClusterError, KeyboardInterrupt) as error:
         print(f"chaos: {error or 'interrupted'}", file=sys.stderr)
         return 2
+    equal.check_logs(record, options.output)
     _describe(record, options)
     _publish(record, options.output)
     return 1 if record.violations else 2 if record.cut_short else 0

@@ -1,20 +1,35 @@
 """Checks that all nodes have identical state, as ``kvorum check`` does.
 
 The check runs periodically, because a Raft snapshot could overwrite diverged state before the run
-ends.
+ends. No fault corrupts a state, so no node may ever consider itself outvoted either.
 """
 
 import time
 from collections.abc import Callable, Iterable
+from pathlib import Path
 
 from tests.tools.chaos.connection import RETRY_SECONDS, Answer, Outcome
-from tests.tools.chaos.record import Guarantee
-from tests.tools.chaos.run import Run
+from tests.tools.chaos.record import Guarantee, Record, Violation
+from tests.tools.chaos.run import NothingChecked, Run
 
 PATH = "/v1/cluster/check"
 POLL_SECONDS = 0.2
 COMPUTE_SECONDS = 3.0
 PAUSE_SECONDS = 7.0
+CYCLE_SECONDS_MAX = 60.0
+"""On average, a comparison must succeed this often during the faults."""
+OUTVOTED = "this node is outvoted at index"
+BROKEN = "background task outvoting."
+
+
+def check_logs(record: Record, folder: Path) -> None:
+    """Record a violation if a node was outvoted, however briefly, or couldn't have been."""
+    for node in record.nodes:
+        for line in (folder / f"{node}.log").read_text(errors="replace").splitlines():
+            if OUTVOTED in line or BROKEN in line:
+                sentence = f"The log of {node} says: {line}"
+                record.violations.append(Violation(Guarantee.EQUAL, record.seconds, sentence, ()))
+                break
 
 
 class Equal:
@@ -22,20 +37,26 @@ class Equal:
 
     def __init__(self, run: Run) -> None:
         self._run = run
+        self._comparisons = 0
 
     def clients(self) -> Iterable[Callable[[], None]]:
         """Return the client that compares the nodes during the faults."""
         return [self._compare]
 
     def check(self) -> None:
-        """Compare all nodes."""
+        """Compare all nodes, and check that enough comparisons ran during the faults."""
+        during_faults, seconds = self._comparisons, self._run.record.seconds
         self.judge(self._digests())
+        print(f"Replicas were compared {during_faults} times in {seconds:.0f} seconds.")
+        if during_faults < seconds // CYCLE_SECONDS_MAX:
+            raise NothingChecked(f"only {during_faults} replica comparisons succeeded")
 
     def judge(self, answer: Answer) -> None:
         """Compare the digests of those nodes that have computed one."""
         result = answer.json()
         nodes = [node for node in result["nodes"] if node["stage"] == "done"]
         self._run.checked(Guarantee.EQUAL, len(nodes))
+        self._comparisons += len(nodes) > 1
         if len({node["sha256"] for node in nodes}) > 1:
             sentence = f"The nodes hold different states at the same index, {result['index']}."
             text = "{name} holds {keys} keys, and the digest of its state is {sha256:.12}"
