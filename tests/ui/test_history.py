@@ -13,6 +13,7 @@ from playwright.sync_api import expect
 from kvorum.formats.secrets import line_masks
 from kvorum.formats.values import get_flags, to_keys
 from tests.support.secret_cases import (
+    BOOLEANS,
     DECLARED,
     DECLARED_PATTERNS,
     DOCUMENTS,
@@ -270,6 +271,25 @@ def test_differences_hide_the_same_lines_as_the_command_line(admin: Tab, api: Ap
       return Object.fromEntries(keys.map((key) => [key, isDeclaredSecret(encodeKey(key))]));
     }"""
     assert admin.page.evaluate(script, [DECLARED_PATTERNS, list(DECLARED)]) == DECLARED
+
+
+def test_only_a_schema_makes_a_boolean_secret(admin: Tab, api: Api) -> None:
+    """The cases are the CLI's. A comparison also checks the key's name in the other prefix."""
+    api.put({"login/a/allow_password": b"false", "login/b/allow_password": b"true"})
+    admin.open("keys/login/b/")
+    admin.expect_text("true", "table.keys")
+    admin.open("applications/login/a/?do=compare&with=login/b/")
+    admin.expect_text("1 difference")
+    expect(admin.page.locator(".concealed")).to_have_count(0)
+    script = """async (cases) => {
+      const load = (path) => import(new URL(`static/${path}`, document.baseURI));
+      (await load("values/declared-secrets.js")).setSecretPatterns({ secret_keys: [["marked"]] });
+      const { isSecret } = await load("history/parts.js");
+      const content = (text) => (text ? { value: new TextEncoder().encode(text) } : null);
+      return cases.map(([path, old, next]) =>
+        isSecret({ path, before: content(old), after: content(next) }));
+    }"""
+    assert admin.page.evaluate(script, BOOLEANS) == [is_secret for *_, is_secret in BOOLEANS]
 
 
 def test_previews_and_comparisons_mask_secrets(admin: Tab, api: Api) -> None:

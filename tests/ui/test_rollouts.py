@@ -4,6 +4,7 @@ import re
 from collections.abc import Callable
 
 import pytest
+import requests
 from playwright.sync_api import expect
 
 from kvorum import Client
@@ -221,3 +222,71 @@ def test_a_failing_group_stops_a_rollout_but_leaves_the_repair_option(tab: Tab, 
         tab.press("Start rollout")
         tab.expect_text("has no healthy instance")
         tab.expect_text("This change repairs failing instances")
+
+
+def team_token(tab: Tab, prefix: str, permissions: str) -> str:
+    """Create a token with the form, and return its secret."""
+    tab.open("access/team")
+    tab.type("Description", permissions)
+    tab.type("Prefix", prefix)
+    tab.page.get_by_role("radio", name=permissions).check()
+    tab.press("Create token")
+    tab.expect_text("Copy the token's secret now")
+    notice = tab.page.locator(".notice", has_text="Created token").inner_text()
+    return str(re.findall(r"[0-9a-f-]{36}", notice)[0])
+
+
+def report(api: Api, secret: str, name: str, prefix: str) -> int:
+    """Send one status report, and return the HTTP status."""
+    body = {"Name": name, "Prefixes": [prefix], "Sequence": 1}
+    url = f"{api.url}/v1/clients/process-{secret}"
+    return requests.put(url, json=body, headers={"X-Consul-Token": secret}, timeout=60).status_code
+
+
+def test_only_an_application_token_reports_and_people_do_not_block_rollouts(
+    tab: Tab, api: Api
+) -> None:
+    tab.preset_token(MANAGEMENT)
+    for permissions, status in ("Read only", 403), ("Read and write", 403), ("Application", 200):
+        assert report(api, team_token(tab, "form/", permissions), permissions, "form/") == status
+    names = [row["Name"] for row in api.call("GET", "clients?prefix=form/")["Clients"]]
+    assert names == ["Application"]
+
+
+def test_a_process_that_cannot_report_blocks_a_rollout_until_the_user_goes_ahead(
+    tab: Tab, api: Api
+) -> None:
+    """The page gives its rule, even if it's the only process."""
+    api.put({"shop/forgot/size": b"1"})
+    tab.preset_token(MANAGEMENT)
+    secret = api.limited_token("forgot")["SecretID"]
+    rule = 'service_prefix "shop/forgot/" { policy = "write" }'
+
+    def review() -> None:
+        tab.open("keys/shop/forgot/size?do=edit")
+        tab.type("Value", "2")
+        assert report(api, secret, SCRIPT, "shop/forgot/") == 403
+        tab.press("Review change")
+        tab.expect_text(rule)
+        tab.audit()
+
+    def go_ahead(button: str) -> None:
+        assert report(api, secret, SCRIPT, "shop/forgot/") == 403
+        tab.press(button)
+        tab.expect_text("Nothing was started")
+        tab.page.get_by_role("checkbox", name="Go ahead without these processes").check()
+        press_when_ready(tab, button)
+
+    review()
+    tab.expect_text("Can't start a rollout right now")
+    with Fleet(api, "shop/forgot/", ["web"]).running():
+        review()
+        tab.type("Bake time", "1s")
+        go_ahead("Start rollout")
+        tab.expect_text("Done: 1 key was written.", "h1")
+
+        tab.open("applications/shop/forgot/")
+        tab.type("size", "0")
+        tab.follow("Run as drill")
+        go_ahead("Start drill")
+        tab.expect_text("Drill running", "h1")

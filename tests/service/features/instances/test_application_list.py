@@ -3,7 +3,7 @@
 import pytest
 
 from service.features.ui import application_routes
-from tests.support.acl_admin import AclAdmin
+from tests.support.acl_admin import MAY_REPORT, AclAdmin
 from tests.support.reporting import Agents
 
 
@@ -16,7 +16,7 @@ def test_invented_prefixes_do_not_crowd_out_other_applications(
     guarded.call("PUT", "/v1/schema/wiki/", {"type": "object"})
     guarded.report("shop", Prefixes=["shop/"], Check={"Failing": True})
     guarded.report("blog", Prefixes=["blog/prod/"])
-    guarded.token = acl.token('key_prefix "blog/" { policy = "read" }')["SecretID"]
+    guarded.token = acl.token('key_prefix "blog/" { policy = "read" }' + MAY_REPORT)["SecretID"]
     invented = [f"blog/{number}/" for number in range(5)]
     guarded.report("flood", Prefixes=[*invented, "blog/prod/"], Check={"Failing": False})
     guarded.report("failing", Prefixes=invented, Check={"Failing": True})

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from service.features.instances import states
-from tests.support.acl_admin import AclAdmin
+from tests.support.acl_admin import MAY_REPORT, AclAdmin
 from tests.support.reporting import Agents, run
 
 
@@ -128,7 +128,7 @@ def test_a_suspect_lists_only_the_keys_of_its_instances(guarded: Agents, acl: Ac
     good = guarded.put("app/a")
     operations = [{"KV": {"Verb": "set", "Key": key, "Value": "eA=="}} for key in ("app/a", "z")]
     guarded.call("PUT", "/v1/txn", operations)
-    guarded.token = acl.token('key_prefix "app/" { policy = "read" }')["SecretID"]
+    guarded.token = acl.token('key_prefix "app/" { policy = "read" }' + MAY_REPORT)["SecretID"]
     guarded.report("a", **failing(guarded.listed()["Index"], good))
     (suspect,) = guarded.listed()["Incident"]["Suspects"]
     assert (suspect["Keys"], suspect["Writable"]) == (["app/a"], False)

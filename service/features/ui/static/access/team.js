@@ -59,10 +59,14 @@ export function teamTokenPage({ may, acl }) {
   ];
 }
 
-/** Find or create a policy with exactly this rule. Existing policies are never modified. */
+/** Find or create a policy with exactly these rules. Existing policies are never modified. */
 async function ensurePolicy(folder, level) {
-  const rule = (kind, policy) => `${kind}_prefix ${JSON.stringify(folder)} {\n  policy = "${policy}"\n}\n`;
-  const Rules = level === "run" ? rule("key", "read") + rule("service", "write") : rule("key", level);
+  const rule = (kind, name, policy) =>
+    `${kind}_prefix ${JSON.stringify(name)} {\n  policy = "${policy}"\n}\n`;
+  // Without the deny rule, a person who runs the application would keep rollouts from starting.
+  const Rules = level === "run"
+    ? rule("key", folder, "read") + rule("service", folder, "write")
+    : rule("key", folder, level) + rule("service", "", "deny");
   const stem = folder.replace(/\W+/g, "-").slice(0, NAME_CHARACTERS_MAX).toLowerCase() + level;
   const policies = await get("acl/policies");
   for (let attempt = 1; ; attempt += 1) {

@@ -11,6 +11,7 @@ import { actions, field, form, input, linkButton, select, splitCommas } from "..
 import { pageHeader } from "../parts/layout.js";
 import { errorNotice, notice } from "../parts/notice.js";
 import { rolloutHref, trimDuration } from "../rollouts/api.js";
+import { deniedChoice } from "../rollouts/denied.js";
 import { propose, submitChange } from "../rollouts/proposal.js";
 import { errorHandler, errorRatesChoice } from "../rollouts/release.js";
 import { applicationHref } from "./api.js";
@@ -29,7 +30,7 @@ export async function drillPage(application) {
 /** Return the drill's `plan`, or the `groups` to choose from if there are several. */
 async function planDrill(diffs) {
   try {
-    return { plan: await propose(diffs, { Drill: true, DryRun: true }), groups: [] };
+    return { plan: await propose(diffs, { Drill: true, DryRun: true, Force: true }), groups: [] };
   } catch (error) {
     if (!isProblem(error, "group-required")) throw error;
     return { plan: null, groups: error.problem.groups };
@@ -50,6 +51,7 @@ async function drillForm(application) {
   group.required = true;
   const [gates, reason] = [input(), reasonInput()];
   const ignoreErrorRates = h("input", { type: "checkbox" });
+  const denied = deniedChoice(plan);
 
   async function start() {
     const fields = {
@@ -58,6 +60,7 @@ async function drillForm(application) {
       Group: group.value || undefined,
       Gates: splitCommas(gates),
       IgnoreErrorRates: ignoreErrorRates.checked || undefined,
+      Force: denied.checkbox.checked || undefined,
     };
     // Drills never write keys, so skip conflict detection.
     const values = diffs.map((edit) => ({ ...edit, before: undefined }));
@@ -65,12 +68,13 @@ async function drillForm(application) {
     draft.clear();
     return reason.isConnected && navigate(rolloutHref(ID));
   }
-  return h("div.release", form(() => start().catch(errorHandler(diffs)),
+  return h("div.release", form(() => start().catch(denied.onRefusal).catch(errorHandler(diffs)),
     draftView(application, diffs),
     h("div.blocker",
       notice("warning",
         ["This can break a live instance", plan && [", such as ", untrusted(plan.Hurts)]],
         plan?.Instances === 1 && "It's the only instance, so nothing else can handle its traffic.")),
+    denied.view,
     h("div.rollout-fields",
       field("Bake time", bake, "How long to wait for a failure."),
       groups.length > 0 && field("Group", group, "A drill tests one group at a time."),

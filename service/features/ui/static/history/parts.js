@@ -12,7 +12,7 @@ import { isDeclaredSecret } from "../values/declared-secrets.js";
 import { diffView } from "../values/diff-view.js";
 import { decodeText } from "../values/formats.js";
 import { isItemValue } from "../values/secret-items.js";
-import { concealed, lineMasks, looksSecret, partlyConcealed } from "../values/secrets.js";
+import { areBooleans, concealed, lineMasks, looksSecret, partlyConcealed } from "../values/secrets.js";
 
 export const DIFFS_MAX = 20;
 const UNVERIFIED = "This name was supplied by the client.";
@@ -103,7 +103,8 @@ export const contentText = (content) => (content?.value ? decodeText(content.val
 
 /** Return whether a key's value should be masked. See secret-items.js for `isSecretItem`. */
 export const holdsSecret = (path, text, isSecretItem = isItemValue(path)) =>
-  isSecretItem || isDeclaredSecret(path) || looksSecret(displayName(path), text);
+  isDeclaredSecret(path)
+  || (!areBooleans([text]) && (isSecretItem || looksSecret(displayName(path), text)));
 
 /** An edit's new content has no `isSecretItem` of its own, so it follows the old content. */
 function hasSecretItem({ path, before, after }) {
@@ -111,9 +112,11 @@ function hasSecretItem({ path, before, after }) {
   return isItemValue(path) && (known.includes(true) || !known.includes(false));
 }
 
-export const isSecret = (diff) =>
-  diff.secret || [diff.before, diff.after]
-    .some((content) => holdsSecret(diff.path, contentText(content), hasSecretItem(diff)));
+export function isSecret(diff) {
+  const texts = [diff.before, diff.after].map(contentText);
+  if (areBooleans(texts)) return diff.secret || isDeclaredSecret(diff.path);
+  return diff.secret || texts.some((text) => holdsSecret(diff.path, text, hasSecretItem(diff)));
+}
 
 /** Say when content expires, or that it doesn't although the other side of its diff does. */
 export function ttlNote(content, other) {

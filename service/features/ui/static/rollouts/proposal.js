@@ -55,14 +55,15 @@ function hasInstances(diffs) {
  *   rollout if the error is transient or the keys have instances.
  * - `isUnused`: whether the rollout is blocked and the keys have no instances.
  * - `unregistered`: process names, if only unregistered processes read the keys.
+ * - `denied`: if there are no canaries, messages about processes that aren't allowed to report.
  */
 export async function planRelease(diffs) {
   const blocker = findBlocker(diffs);
   if (blocker) return { blocker, isUnused: diffs.length > 0 && !await hasInstances(diffs) };
-  const dryRun = (Steps) => propose(diffs, { Steps, DryRun: true }).catch((error) => {
-    // A repair can still start, and it's one of the rollout form's options.
+  // Force and Repair are among the rollout form's options, so the form must still appear.
+  const dryRun = (Steps) => propose(diffs, { Steps, DryRun: true, Force: true }).catch((error) => {
     if (!isProblem(error, "group-failing")) throw error;
-    return propose(diffs, { Steps, DryRun: true, Repair: true }, "preview");
+    return propose(diffs, { Steps, DryRun: true, Force: true, Repair: true }, "preview");
   });
   const rule = (await readProtections(commonFolder(diffs)).catch(() => []))
     .find(({ Prefix }) => diffs.some(({ path }) => path.startsWith(encodeExactKey(Prefix))));
@@ -84,11 +85,13 @@ export async function planRelease(diffs) {
     const hasNoCanaries = isProblem(error, "no-instances");
     const isNotSetUp = hasNoCanaries || isProblem(error, "values-not-kept");
     const isPermanent = isNotSetUp || PERMANENT_STATUSES.includes(error.status);
-    const prefersRollout = !isPermanent || await hasInstances(diffs);
+    const denied = error.problem?.denied;
+    const prefersRollout = !isPermanent || denied?.length > 0 || await hasInstances(diffs);
     return {
       plan: error.status === 409 && !isProtected ? await dryRun([]).catch(() => null) : null,
       violations: error.problem?.violations,
       unregistered: error.problem?.unregistered,
+      denied,
       rule,
       isProtected,
       needsEmergency: isProtected,
