@@ -19,6 +19,7 @@ COMMANDS = [
     "fuzz-cluster --inputs 10000 --seed 1",
     "fuzz-http --requests 15000 --seed 1",
     "fuzz-runtime --start 1 --count 100",
+    "live-model --start 1 --count 100",
     "outages --quick",
     "patroni --quick",
     "raft-wheel",

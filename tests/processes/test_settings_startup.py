@@ -26,7 +26,7 @@ from pydantic_settings import BaseSettings
 import kvorum
 from kvorum import Client, ClientError, Invalid, PermissionDenied, Settings
 from kvorum.cli.main import run
-from kvorum.live import first_read, remote
+from kvorum.live import first_read
 from kvorum.live.pydantic_source import KvorumSource
 from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.cluster import Node, free_ports, running
@@ -350,12 +350,12 @@ def test_a_typo_alone_does_not_stop_a_new_host(fleet: Fleet, model: type, typo: 
 
 
 @pytest.mark.gate
-@pytest.mark.parametrize("revisions_max", [remote.REVISIONS_MAX, 1])
+@pytest.mark.parametrize("revisions_max", [first_read.REVISIONS_MAX, 1])
 def test_a_new_host_joins_the_instances_that_hold_back_a_typo(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch, revisions_max: int
 ) -> None:
     """It finds their revision even if that's too far back to search for."""
-    monkeypatch.setattr(remote, "REVISIONS_MAX", revisions_max)
+    monkeypatch.setattr(first_read, "REVISIONS_MAX", revisions_max)
     with fleet.launch(host="web"):
         fleet.write(pool="5O")
         fleet.write(database="new")
@@ -391,6 +391,7 @@ def test_the_last_key_of_a_prefix_stays_gone_once_it_expires(fleet: Fleet, layer
         wait_until(lambda: not settings.current.banner, "the banner expires")
         fleet.write(database="new")
         wait_until(lambda: settings.current.database == "new", "a later change arrives")
+        fleet.listed(State="current", Index=settings.index)  # it's cached after it's applied
     for host in "stopped", "new":
         with fleet.launch(host=host, prefix=layers) as settings:
             assert (settings.current, settings.source) == (Config("new", pool=5), "cluster")

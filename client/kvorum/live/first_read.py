@@ -13,10 +13,13 @@ from kvorum.transport.credentials import TokenFile
 from kvorum.transport.jitter import jitter
 from kvorum.transport.threads import in_background
 
+REVISIONS_MAX = 100
+"""How many past revisions to search for valid settings."""
 _NEXT_NODE_SECONDS = 0.5
 """How long to wait for one node at startup before also querying the next."""
 _LEADER_SEARCH_SECONDS = 1.5
 """How long to look for a node that has a leader, once another has responded without one."""
+_Responses = Queue[tuple[str, Snapshot | ClientError]]
 
 log = logging.getLogger("kvorum")
 
@@ -32,7 +35,6 @@ class FirstRead:
         self._cached = cached
         self._timeout_seconds = timeout_seconds
         self._deadline = time.monotonic() + timeout_seconds
-        self._stale_by_url: dict[str, Snapshot] = {}
 
     def newest(self) -> tuple[str, Snapshot]:
         """Return the URL and snapshot from a node that isn't behind the disk cache.
@@ -59,42 +61,40 @@ class FirstRead:
         The caller validates them in its own thread. That thread may be importing the application,
         so any other thread could block on the import lock.
         """
-        past_snapshots = self._remote.earlier(url, newest)
-        snapshots: Queue[Snapshot | None] = Queue()
-
-        def fetch() -> None:
-            try:
-                snapshots.put(next(past_snapshots, None))
-            except ClientError:  # for example, the history does not reach further back
-                snapshots.put(None)
-
+        responses: _Responses = Queue()
+        at = newest.revision - 1
         with suppress(Empty):
-            while seconds := _seconds_until(self._deadline):
-                in_background("kvorum-start", fetch)
-                snapshot = snapshots.get(timeout=seconds)
-                if snapshot is None or snapshot.is_behind(self._cached):
-                    break
+            for _ in range(REVISIONS_MAX):
+                if at < 1 or not (seconds := _seconds_until(self._deadline)):
+                    return
+                in_background("kvorum-start", self._read, responses, url, at)
+                _, snapshot = responses.get(timeout=seconds)
+                if isinstance(snapshot, ClientError) or snapshot.is_behind(self._cached):
+                    return  # an error usually means that the history ends here
+                at = snapshot.revision - 1
                 yield snapshot
+
+    def _read(self, responses: _Responses, url: str, at: int | None = None) -> None:
+        try:
+            responses.put((url, self._remote.read_from(url, at)))
+        except ClientError as error:
+            # A 403 is only a denial if it comes from the cluster that filled the cache.
+            cached = self._cached if error.status == 403 else None
+            is_outage = cached and not self._remote.is_denied_by(url, cached.cluster)
+            responses.put((url, ClientError(str(error)) if is_outage else error))
 
     def _read_from_any_node(self) -> tuple[tuple[str, Snapshot] | None, list[ClientError]]:
         """Return the first response that a leader confirmed, or else the newest stale one."""
         urls = self._remote.node.urls
         untried_urls = list(urls)
         failures: dict[str, ClientError] = {}
-        responses: Queue[tuple[str, Snapshot | ClientError]] = Queue()
-
-        def read(url: str) -> None:
-            try:
-                responses.put((url, self._remote.read_from(url)))
-            except ClientError as error:
-                responses.put((url, self._as_outage_unless_denied(url, error)))
-
-        stale = self._stale_by_url
+        responses: _Responses = Queue()
+        stale: dict[str, Snapshot] = {}
         deadline = self._deadline
         while len(failures) + len(stale) < len(urls) and (seconds := _seconds_until(deadline)):
             if untried_urls:
                 seconds = min(seconds / len(untried_urls), _NEXT_NODE_SECONDS)
-                in_background("kvorum-start", read, untried_urls.pop(0))
+                in_background("kvorum-start", self._read, responses, untried_urls.pop(0))
             with suppress(Empty):
                 url, response = responses.get(timeout=seconds)
                 if isinstance(response, ClientError):
@@ -110,7 +110,7 @@ class FirstRead:
                     return (url, response), []
         # A node that's cut off may not know that the token was revoked.
         is_denied = any(failure.status == 403 for failure in failures.values())
-        if not is_denied and (newest_stale := self._choose_stale()) is not None:
+        if not is_denied and (newest_stale := self._choose_stale(stale)) is not None:
             return newest_stale, []
         timeout_message = f"did not respond within {self._timeout_seconds:g}s"
         return None, [
@@ -118,13 +118,6 @@ class FirstRead:
             for url in urls
             if url not in stale
         ]
-
-    def _as_outage_unless_denied(self, url: str, error: ClientError) -> ClientError:
-        """Drop the status from a 403 that doesn't come from the cluster that filled the cache."""
-        cached = self._cached
-        if cached and error.status == 403 and not self._remote.is_denied_by(url, cached.cluster):
-            return ClientError(str(error))
-        return error
 
     def _start_leader_search(self) -> float:
         """Return the time at which to stop waiting for a confirmed response.
@@ -136,10 +129,10 @@ class FirstRead:
         self._deadline += seconds
         return time.monotonic() + seconds
 
-    def _choose_stale(self) -> tuple[str, Snapshot] | None:
+    def _choose_stale(self, stale: dict[str, Snapshot]) -> tuple[str, Snapshot] | None:
         """Return the first stale response that isn't behind another from the same cluster."""
-        for url, snapshot in self._stale_by_url.items():
-            if not any(snapshot.is_behind(other) for other in self._stale_by_url.values()):
+        for url, snapshot in stale.items():
+            if not any(snapshot.is_behind(other) for other in stale.values()):
                 # The cluster may still have a leader, since the other nodes could just be slow.
                 log.warning(
                     "loaded settings for %s from %s, which couldn't confirm that they're current",

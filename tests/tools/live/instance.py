@@ -11,6 +11,9 @@ import kvorum
 from tests.support.polling import WAIT_TIMEOUT_SECONDS
 from tests.tools.live.oracle import Store, is_reachable
 
+_START_SECONDS = 400.0
+"""A spawned child imports Pydantic, which can take minutes on a busy machine."""
+
 
 class Child:
     """An unregistered child process, which reads its settings on request.
@@ -24,12 +27,12 @@ class Child:
         self._process = context.Process(target=_serve, args=(other_end, load))
         self._process.start()
         other_end.close()
-        self.read()
+        self.read(_START_SECONDS)
 
-    def read(self) -> Any:
+    def read(self, seconds: float = WAIT_TIMEOUT_SECONDS) -> Any:
         """Return the child's current settings."""
         self._pipe.send(None)
-        if not self._pipe.poll(WAIT_TIMEOUT_SECONDS):
+        if not self._pipe.poll(seconds):
             raise TimeoutError("the child doesn't respond")
         return self._pipe.recv()
 
