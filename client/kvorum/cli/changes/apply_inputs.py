@@ -30,7 +30,7 @@ from kvorum.operations.rollouts import NewValues
 from kvorum.paths import as_folder
 from kvorum.text import counted, is_utf8
 
-FILE_LIMITS = Limits(file_bytes=16 * MIB, keys=10_000)
+FILE_LIMITS = Limits(file_bytes=16 * MIB, keys=10_000, parts=MIB // 4)
 REQUEST_BYTES_MAX = 8 * 1024 * 1024
 """The server's limits, checked here to avoid loading an oversized input into memory."""
 _OVERHEAD_BYTES_PER_KEY = 64
