@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 from kvorum.formats import values
 from kvorum.formats.env_folders import Folders, shapes, variable_name
-from kvorum.formats.json_source import RawLiteral, decode_exactly, reject_constant
+from kvorum.formats.json_source import decode_exactly, reject_constant, write_json
 from kvorum.formats.properties_file import property_names
 from kvorum.formats.shapes import Shape
 
@@ -278,8 +278,8 @@ def _joined(comment: _Comment, keys: values.Keys) -> Item:
     """Turn the keys that were flattened from an object or array back into one JSON value."""
     is_indented = comment.layout == "indented"
     try:
-        text = _dumps(values.to_document(keys, decode_exactly)["v"], "\n" * is_indented)
-    except (TypeError, ValueError):
+        text = write_json(values.to_document(keys, decode_exactly)["v"], "\n" * is_indented)
+    except ValueError:
         raise ValueError(
             f"{comment.key!r} is stored as JSON, which has no dates, binary values, or infinite"
             " numbers; quote the value, or delete the key's '# kvorum:' comment to split it"
@@ -287,15 +287,3 @@ def _joined(comment: _Comment, keys: values.Keys) -> Item:
     suffix, first = next(iter(keys.items()))
     flags = comment.flags or values.ancestor_tag(first, suffix.count("/"))
     return comment.key, text.encode() + b"\n" * is_indented, flags
-
-
-def _dumps(data: Any, newline: str) -> str:
-    """Write JSON that may hold a :class:`RawLiteral`. With no ``newline``, it's compact."""
-    if not (data and isinstance(data, dict | list)):
-        is_raw = isinstance(data, RawLiteral)
-        return str(data) if is_raw else json.dumps(data, ensure_ascii=False, allow_nan=False)
-    inner, colon = (f"{newline}  ", ": ") if newline else ("", ":")
-    if isinstance(data, list):
-        return f"[{','.join(inner + _dumps(item, inner) for item in data)}{newline}]"
-    pairs = (inner + _dumps(name, "") + colon + _dumps(item, inner) for name, item in data.items())
-    return f"{{{','.join(pairs)}{newline}}}"
