@@ -129,3 +129,50 @@ def test_a_forked_child_does_not_use_the_connection_that_a_check_opened(
             [sys.executable, "-c", FORKING_APP], env=environ, timeout=WAIT_TIMEOUT_SECONDS
         )
     assert output.split() == [b"False", b"42", b"True"]
+
+
+POOLS_APP = """
+import dataclasses, gc, os, sqlite3, threading, kvorum, sqlalchemy as sa
+
+class Connection(sqlite3.Connection):
+    def __del__(self):  # asyncpg closes its socket here, even if another process shares it
+        print("finalized", flush=True)
+
+settings = kvorum.settings(dataclasses.make_dataclass("Shop", [("pool_size", int)]), "shop/")
+finalizing = sa.create_engine("sqlite:///a.db", connect_args={"factory": Connection})
+proxied = sa.create_engine("sqlite:///b.db")
+in_memory = [
+    sa.create_engine("sqlite://", poolclass=sa.QueuePool),
+    sa.create_engine("sqlite:///file::memory:?uri=true", poolclass=sa.QueuePool),
+    sa.create_engine("sqlite:///file:a?mode=memory&uri=true", poolclass=sa.QueuePool),
+]
+checked = threading.Event()
+
+def is_own(engine):
+    with engine.connect() as connection:
+        return connection.info.setdefault("pid", os.getpid()) == os.getpid()
+
+settings.health_check(checked.set)
+kvorum.register()
+checked.wait()
+for engine in finalizing, proxied.execution_options(isolation_level="AUTOCOMMIT"), *in_memory:
+    is_own(engine)
+gc.collect()
+if not os.fork():
+    gc.collect()
+    print("new pools:", *map(is_own, [finalizing, proxied, *in_memory]), flush=True)
+else:
+    os.wait()
+os._exit(0)
+"""
+
+
+def test_a_fork_replaces_pools_without_finalizing_or_emptying_any(tmp_path: Path) -> None:
+    """That includes one that was only used through ``execution_options()``."""
+    with FakeSettingsNode(pool_size=1) as node:
+        environ = {"KVORUM_HTTP_ADDR": node.url, "HOME": str(tmp_path)}
+        command = [sys.executable, "-c", POOLS_APP]
+        output = subprocess.check_output(
+            command, cwd=tmp_path, env=environ, timeout=WAIT_TIMEOUT_SECONDS
+        )
+    assert output == b"new pools: True True False False False\n"

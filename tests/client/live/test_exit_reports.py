@@ -154,6 +154,18 @@ def test_a_registered_child_outside_a_pool_must_keep_running(
     assert ends(node, worker=True) == {UNEXPLAINED}
 
 
+def test_a_child_survives_a_sigterm_that_its_own_handler_took(start: Start) -> None:
+    """Libraries often install a handler for one job, and then restore the previous one."""
+    code = f"""def work():
+    kvorum.register()
+    previous = {HANDLER}
+    raise_signal(SIGTERM)
+    signal.signal(SIGTERM, previous)
+    time.sleep(2.5)
+{CHILD.format("work()")}child.join(); print(child.exitcode)"""
+    assert start(code).communicate(timeout=WAIT_TIMEOUT_SECONDS)[0] == "draining\n0\n"
+
+
 def test_exit_waits_for_a_running_validator(node: FakeSettingsNode, start: Start) -> None:
     """Killing a thread inside pydantic's Rust core would abort the process."""
     code = """import pydantic

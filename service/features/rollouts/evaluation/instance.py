@@ -17,7 +17,10 @@ FRESH_SECONDS = 15.0
 RECOVERY_SECONDS = 60.0
 """How long a failing instance must stay healthy to count as recovered."""
 WORKER_RESPAWN_SECONDS = 30.0
-"""How long to wait for a server to respawn its last worker. Gunicorn gives an import as long."""
+"""How long, plus the start period, to wait for a server to respawn its last worker.
+
+It matches Gunicorn's default limit for importing the application.
+"""
 CRASHES_MAX = 1
 FAILURES_MAX = 2
 """An instance that exceeds either limit counts as failing for the rest of the rollout."""
@@ -73,6 +76,8 @@ class TrackedInstance:
     :ivar ended_at: when its most recently exited process last reported.
     :ivar expected_until: until this time, it counts as present even with no processes, because a
         worker may be respawning.
+    :ivar recycled: the last worker that exited in good health. It still vouches for the instance,
+        whose workers may spend nearly all of their time starting.
     :ivar in_other_rollout_until: until this time, its failures are attributed to another rollout.
     :ivar is_present: false if it has shut down or died.
     :ivar died_while_exempt: whether it died while its failures were ignored. Such an instance is
@@ -100,6 +105,7 @@ class TrackedInstance:
     crashed_at: float = NEVER
     ended_at: float = NEVER
     expected_until: float = NEVER
+    recycled: ProcessStatus | None = None
     in_other_rollout_until: float = NEVER
     is_present: bool = True
     died_while_exempt: bool = False
@@ -163,9 +169,15 @@ class TrackedInstance:
     @property
     def is_ready(self) -> bool:
         """Whether it has loaded the change, and its last health check with it has passed."""
-        return self.changed_at < math.inf and any(
-            process.has_change and process.passed_at > NEVER for process in self.processes.values()
-        )
+        return self.changed_at < math.inf and any(process.has_change for process in self._passed)
+
+    @property
+    def _passed(self) -> list[ProcessStatus]:
+        """The processes whose last health check passed."""
+        # A server that's stopping also ends its workers. Only a new one shows that it recycles.
+        is_recycling = self.recycled and (self.processes or self.recycled.joined_at > NEVER)
+        processes = [*self.processes.values(), self.recycled if is_recycling else None]
+        return [process for process in processes if process and process.passed_at > NEVER]
 
     @property
     def has_reported(self) -> bool:
@@ -219,9 +231,7 @@ class TrackedInstance:
 
     def is_healthy(self, now: float) -> bool:
         """Return whether the instance is available and has passed a health check."""
-        return any(
-            process.passed_at > NEVER for process in self.processes.values()
-        ) and self.is_available(now)
+        return bool(self._passed) and self.is_available(now)
 
     def was_healthy_after(self, since: float, *, with_change: bool = True) -> bool:
         """Return whether every process that existed at ``since`` has reported healthy after it.
@@ -230,16 +240,19 @@ class TrackedInstance:
 
         :param with_change: only count reports from processes that are running the change.
         """
-        has_healthy_report = False
+
+        def has_passed(process: ProcessStatus) -> bool:
+            return process.passed_at >= since and (process.has_change or not with_change)
+
         for process in self.processes.values():
-            if process.passed_at >= since and (process.has_change or not with_change):
-                # A prefork parent never runs the health check, so it can't vouch for workers that
-                # are restarting or haven't passed their first check yet.
-                if not (self.has_checked_workers and process.is_unchecked_parent):
-                    has_healthy_report = True
-            elif process.joined_at <= since or process.problem:
+            if not has_passed(process) and (process.joined_at <= since or process.problem):
                 return False
-        return has_healthy_report
+        # A prefork parent never runs the health check, so it can't vouch for workers that are
+        # restarting or haven't passed their first check yet.
+        return any(
+            has_passed(process) and not (self.has_checked_workers and process.is_unchecked_parent)
+            for process in self._passed
+        )
 
     def has_reverted_after(self, since: float) -> bool:
         """Return whether it's back on the stored values and reported healthy after ``since``."""
@@ -312,7 +325,10 @@ class TrackedInstance:
 
     def expect_worker(self, ended: ProcessStatus) -> None:
         """Keep the instance present while its parent process respawns the ``ended`` worker."""
-        self.expected_until = max(self.expected_until, ended.heard_at + WORKER_RESPAWN_SECONDS)
+        until = ended.heard_at + WORKER_RESPAWN_SECONDS + self.start_period
+        self.expected_until = max(self.expected_until, until)
+        if ended.passed_at > NEVER and ended.latest and not ended.latest.process.report.stopped:
+            self.recycled = ended
 
     def end_process(self, key: bytes) -> None:
         """Remove a process that exited, crashed, or stopped reporting."""
@@ -330,6 +346,7 @@ class TrackedInstance:
         self.is_present = bool(self.processes) or now < self.expected_until
         if not self.is_present:
             self.changed_at = self.healthy_at = math.inf
+            self.recycled = None
             if not (self.failure or (self.is_unrepaired and self.died_while_exempt)):
                 self.role = CanaryRole.NONE
 
@@ -372,6 +389,7 @@ class TrackedInstance:
         :param is_exposed: whether the instance may have received the change.
         """
         self.healthy_at = math.inf
+        self.recycled = None
         if self.blame is Blame.NEW:
             self.blame = Blame.COUNTS if is_exposed else Blame.NEVER_HEALTHY
         if self.is_exempt or now < self.in_other_rollout_until:
@@ -399,16 +417,14 @@ class TrackedInstance:
         """Update the instance's health from the last reports of its processes."""
         processes = self.processes.values()
         # changed_at and healthy_at are infinite until they're set, so "> now" means "not yet".
-        if self.changed_at > now and any(
-            process.has_change and process.passed_at > NEVER for process in processes
-        ):
+        if self.changed_at > now and any(process.has_change for process in self._passed):
             lagging = (process for process in processes if not process.has_change)
             if all(process.joined_at > self.chosen_at for process in lagging):
                 self.changed_at = now
         if problem := self.problem:
             self.fail(problem, now, is_exposed=is_exposed)
             return
-        if self.healthy_at > now and any(process.passed_at > NEVER for process in processes):
+        if self.healthy_at > now and self._passed:
             self.healthy_at = now
         if self.blame is Blame.OLD_FAILURE:
             if self.was_healthy_after(self.changed_at):

@@ -51,12 +51,22 @@ def test_a_crashed_canary_only_blocks_rollouts_of_the_same_keys(
     assert fleet.until(fleet.begin())["Failed"] == ["worker"]
     worker.is_silent = True
     fleet.advance(1)
-    assert "--repair" not in (retry := refusal(fleet))
+    assert "Only add --repair if a new release has replaced" in (retry := refusal(fleet))
     assert "restart" in retry
-    assert "--repair" in refusal(fleet, {"app/size": b"3"})
+    assert "is the fix" in refusal(fleet, {"app/size": b"3"})
     assert not refusal(fleet, {"app/banner": b"hi"})
     fleet.start(returns_as[0], fields={"Group": returns_as[1]})
     assert not refusal(fleet)
+
+
+def test_a_repair_retries_a_value_once_a_new_release_has_replaced_the_group(fleet: Fleet) -> None:
+    """The new release has other fields and names, so nothing links it to the dead canary."""
+    worker = fleet.start("worker", fields=dict(WORKER), on_candidate={"Crash": "ZeroDivisionError"})
+    assert fleet.until(fleet.begin())["Failed"] == ["worker"]
+    worker.is_silent = True
+    fleet.start("worker-2", fields={"Group": "NewModel"})
+    assert "--repair" in refusal(fleet)
+    assert fleet.until(fleet.begin(Repair=True))["State"] == "done"
 
 
 def test_a_corrected_value_can_start_while_the_last_canary_recovers(fleet: Fleet) -> None:
