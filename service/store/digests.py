@@ -116,9 +116,8 @@ class Digests:
         """Cancel any computation and wait for its thread to exit. This is idempotent."""
         with self._lock:
             self._stopped = True
-            thread = self._thread
-        if thread is not None:
-            thread.join()
+        if self._thread is not None:
+            self._thread.join()
 
     def _run(self, index: int, pinned: PinnedState) -> None:
         started = time.monotonic()

@@ -42,24 +42,16 @@ class AutomaticComparison:
     """Compares the replicas hourly and on request, while this node is the leader.
 
     :param gather: collects every member's digest at a log index (``StateComparison.gather``).
-    :param latest_index: returns the log index of the last comparison, manual or not, or 0.
     :param clock: returns monotonic time, in seconds.
     """
 
-    def __init__(
-        self,
-        gather: Gather,
-        latest_index: Callable[[], int],
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
+    def __init__(self, gather: Gather, clock: Callable[[], float] = time.monotonic) -> None:
         self._gather = gather
-        self._latest_index = latest_index
         self._clock = clock
         self._not_before = clock()
         self._due_at = clock() + STARTUP_SECONDS
         self._request_reason = ""
         self._mismatch_count = 0
-        self._waiting_since: float | None = None
 
     @property
     def metrics(self) -> dict[str, float]:
@@ -93,29 +85,16 @@ class AutomaticComparison:
         now = self._clock()
         if now < (self._not_before if self._request_reason else self._due_at):
             return
-        if len(server.status().configuration.members) == 1 or await self._should_wait(now):
+        if len(server.status().configuration.members) == 1:
             return
         (result,) = await server.propose([encode(CheckState())])
         reason, self._request_reason = self._request_reason or "scheduled", ""
-        self._waiting_since = None
         self._due_at = now + RETRY_SECONDS
         response = await self._wait_for_verdict(decode(result).index)
         self._not_before = self._clock() + COOLDOWN_SECONDS
         if response["verdict"] == "equal":
             self._due_at = now + INTERVAL_SECONDS
         self._record_verdict(response, reason)
-
-    async def _should_wait(self, now: float) -> bool:
-        """Return whether a member is still hashing its state for the previous comparison.
-
-        A new comparison would cancel that work. The first call starts a timer, and once
-        :data:`TIMEOUT_SECONDS` have passed, this returns False even if a member is still busy.
-        """
-        if self._waiting_since is None:
-            self._waiting_since = now
-        if not (index := self._latest_index()) or now >= self._waiting_since + TIMEOUT_SECONDS:
-            return False
-        return any(node["stage"] == "computing" for node in (await self._gather(index))["nodes"])
 
     async def _wait_for_verdict(self, index: int) -> dict[str, Any]:
         deadline = self._clock() + TIMEOUT_SECONDS

@@ -1,20 +1,14 @@
-"""Triggers integrity checks when a command fails to apply.
+"""Counts the commands that fail to apply, and has the leader compare the replicas after each.
 
-Failures should be deterministic, and therefore identical on every node
-(:mod:`service.store.failures`). To rule out corruption, every node verifies its state checksums
-after a failure, and the leader compares the replicas.
+Failures should be deterministic (:mod:`service.store.failures`), which the comparison confirms.
 """
 
-import asyncio
 import logging
 from collections.abc import Callable
 
 from service.domain.results import CommandFailed
-from service.process.polling import until_next
 
 log = logging.getLogger(__name__)
-
-POLL_SECONDS = 1.0
 
 
 class FailedCommands:
@@ -23,7 +17,7 @@ class FailedCommands:
     def __init__(self) -> None:
         self._count = 0
         self._last_index = 0
-        self._checked_index = 0
+        self.compare: Callable[[str], None] = lambda _reason: None
 
     @property
     def metrics(self) -> dict[str, float]:
@@ -40,12 +34,4 @@ class FailedCommands:
         log.error(
             "the command at index %d failed and changed nothing: %s", failed.index, failed.reason
         )
-
-    async def run(self, *checks: Callable[[str], None]) -> None:
-        """Call each of ``checks`` with a reason after a command fails. Runs until canceled."""
-        while True:
-            if (failed_index := self._last_index) > self._checked_index:
-                self._checked_index = failed_index
-                for check in checks:
-                    check(f"the command at index {failed_index} failed")
-            await asyncio.sleep(until_next(POLL_SECONDS))
+        self.compare(f"the command at index {failed.index} failed")

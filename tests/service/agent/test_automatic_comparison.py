@@ -19,11 +19,10 @@ class Leader:
     def __init__(self, *verdicts: str) -> None:
         self.now = 0
         self.leads = True
-        self.is_busy = False
         self.members = ["n1", "n2"]
         self.verdicts = iter(verdicts)
         self.started: list[int] = []
-        self.comparison = AutomaticComparison(self.gather, lambda: 7, lambda: self.now)
+        self.comparison = AutomaticComparison(self.gather, lambda: self.now)
 
     def status(self) -> SimpleNamespace:
         """Return the membership."""
@@ -37,11 +36,7 @@ class Leader:
         return (encode(WriteResult(ok=True, index=40)),)
 
     async def gather(self, index: int) -> dict[str, Any]:
-        """Return the next verdict, or the progress of the manual check at index 7."""
-        if index == 7:
-            return {
-                "nodes": [{"stage": "done"}, {"stage": "computing" if self.is_busy else "done"}]
-            }
+        """Return the next verdict."""
         nodes = [{"name": "n1", "sha256": "aa"}, {"name": "n2", "sha256": "", "stage": "missed"}]
         return {"index": index, "verdict": next(self.verdicts, "equal"), "nodes": nodes}
 
@@ -105,19 +100,10 @@ def test_request_survives_losing_leadership() -> None:
     assert leader.step_at(2) == [2]
 
 
-def test_comparison_waits_for_a_manual_check_and_a_second_member() -> None:
-    """It would cancel the manual check, and a single node has nothing to compare with."""
+def test_comparison_waits_for_a_second_member() -> None:
+    """A single node has nothing to compare with."""
     leader = Leader()
-    leader.is_busy = True
-    assert leader.step_at(30) == []
-    leader.is_busy, leader.members = False, ["n1"]
+    leader.members = ["n1"]
     assert leader.step_at(31) == []
     leader.members.append("n2")
     assert leader.step_at(32) == [32]
-
-
-def test_member_that_never_finishes_does_not_block_comparisons() -> None:
-    """The leader waits ten minutes at most."""
-    leader = Leader()
-    leader.is_busy = True
-    assert leader.step_at(30, 629, 630) == [630]

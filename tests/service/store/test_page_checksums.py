@@ -151,7 +151,7 @@ def test_checksums_are_repaired_from_the_wal(node: Node) -> None:
     node.machine.checkpoint()
     fill(node, size=298)
     node.machine.checkpoint()
-    page = min(wal.committed_checksums(node.directory / "state-1.db-wal"))
+    page = min(wal.committed_contents(node.directory / "state-1.db-wal"))
     with closing(Reader(node.directory)) as survivor:
         survivor.get(b"k")
         turn(node.directory / "state-1.db", page)
@@ -175,7 +175,7 @@ def test_damage_outside_the_wal_is_found_after_a_crash(node: Node, tmp_path: Pat
     with patch.object(PageChecksums, "record"):
         node.machine.checkpoint()
     killed = image(node.directory, tmp_path / "killed")
-    logged = wal.committed_checksums(killed / "state-1.db-wal")
+    logged = wal.committed_contents(killed / "state-1.db-wal")
     assert logged
     free = next(page for page in range(1, 99) if page not in logged)
     turn(killed / "state-1.db", free)
@@ -188,7 +188,7 @@ def test_damage_outside_the_wal_is_found_after_a_crash(node: Node, tmp_path: Pat
     (killed / "state-1.db-wal").write_bytes(
         content[:1_000] + bytes([content[1_000] ^ 1]) + content[1_001:]
     )
-    assert wal.committed_checksums(killed / "state-1.db-wal") == {}
+    assert wal.committed_contents(killed / "state-1.db-wal") == {}
     with pytest.raises(StateFileCorrupt, match="failed its checksum"):
         KvMachine(killed, REGISTRY)
 
