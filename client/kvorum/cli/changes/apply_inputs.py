@@ -73,7 +73,8 @@ _INPUT_OPTIONS = (
         "--force",
         is_flag=True,
         help="With --from, copy values despite conflicts, embedded settings, or TTLs."
-        " With a file, also rewrite keys that have its data under another name, type, or layout.",
+        " With a file, also rewrite keys that have its data under another name, type, or layout."
+        " Implies --ignore-denied.",
     ),
 )
 
@@ -92,6 +93,7 @@ class ApplyOptions(TypedDict, total=False):
     drill: bool
     group: str | None
     ignore_error_rates: bool
+    force: bool
 
 
 class ChangeInput(TypedDict):

@@ -4,7 +4,7 @@ from typing import Unpack
 
 import click
 
-from kvorum.cli.changes.apply_command import dry_run_option, review_and_apply
+from kvorum.cli.changes.apply_command import dry_run_option, ignore_denied_option, review_and_apply
 from kvorum.cli.changes.apply_inputs import ApplyOptions, ChangeInput, input_options
 from kvorum.cli.commands import Command
 from kvorum.cli.console import ConnectionOptions, output_option, write_options, yes_option
@@ -28,6 +28,7 @@ from kvorum.cli.history.secrets import secrets_option
     is_flag=True,
     help="Don't count failed requests. Requires operator:write on a protected prefix.",
 )
+@ignore_denied_option
 @dry_run_option
 @secrets_option
 @yes_option
@@ -41,6 +42,7 @@ def drill(
     bake: str | None,
     gates: tuple[str, ...],
     ignore_error_rates: bool,
+    ignore_denied: bool,
     dry_run: bool,
     yes: bool,
     output: str,
@@ -63,5 +65,6 @@ def drill(
         bake=bake,
         gates=gates,
         ignore_error_rates=ignore_error_rates,
+        force=ignore_denied or inputs["force"],
     )
     review_and_apply(nodes, prefix, inputs, options, dry_run=dry_run, yes=yes, output=output)
