@@ -52,3 +52,20 @@ def test_random_diffs_turn_the_old_lines_into_the_new(
         rng = random.Random(seed)
         old, new = (rng.choices("abcde", k=rng.randrange(25)) for _ in range(2))
         assert patched(old, list(line_diff.unified(old, new, 1))) == new, f"seed {seed}"
+
+
+def test_the_work_for_shuffled_lines_grows_in_proportion_to_their_number() -> None:
+    class Line(str):
+        __slots__ = ()
+        __hash__ = str.__hash__
+
+        def __eq__(self, other: object) -> bool:
+            comparisons[-1] += 1
+            return super().__eq__(other)
+
+    comparisons = []
+    for count in (100, 1_000):
+        comparisons.append(0)
+        old = [Line(number) for number in range(count)]
+        assert list(line_diff.unified(old, random.Random(1).sample(old, count), 1))
+    assert comparisons[1] <= 15 * comparisons[0]

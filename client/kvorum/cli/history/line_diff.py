@@ -10,6 +10,8 @@ from typing import NamedTuple
 
 STEPS_MAX = 1_000_000
 """The work limit, enough for about 1,000 moved lines. Beyond it, a diff has one large hunk."""
+_STEPS_PER_LINE = 50
+"""Shorter values get a lower limit, so that the time grows in proportion to their length."""
 
 _Match = tuple[int, int]
 """The old and new position of an unchanged line."""
@@ -84,7 +86,7 @@ def _common_subsequence(old: list[str], new: list[str]) -> list[_Match]:
     unreached = (-1, None)
     steps = -len(old)  # one pass over the lines is free
     edits = 0
-    while steps < STEPS_MAX:
+    while steps < min(STEPS_MAX, _STEPS_PER_LINE * (len(old) + len(new) + 1)):
         for diagonal in range(-edits, edits + 1, 2):
             removal, insertion = (furthest.get(diagonal + side, unreached) for side in (-1, 1))
             start, run = insertion if removal[0] < insertion[0] else (removal[0] + 1, removal[1])
