@@ -163,14 +163,13 @@ class Scenario:
         """Start a child, usually by forking, since a new interpreter costs more than a seed."""
         method = "spawn" if self._random.random() < 0.1 else "fork"
         for instance in self._instances[-1:]:
-            self.log.append(f"{method} a child of {instance.name}")
-            load = (
-                self._loader(instance.name)
-                if method == "spawn"
-                else lambda it=instance: it.settings
-            )
-            instance.children.append(Child(method, load))
-            self.counts[f"{method}ed children"] += 1
+            self._start_child(instance, method)
+
+    def _start_child(self, instance: Instance, method: str) -> None:
+        self.log.append(f"{method} a child of {instance.name}")
+        load = self._loader(instance.name) if method == "spawn" else lambda: instance.settings
+        instance.children.append(Child(method, load))
+        self.counts[f"{method}ed children"] += 1
 
     def _loader(self, name: str) -> Callable[[], kvorum.Settings[Any]]:
         if name not in self._relays:
@@ -212,6 +211,9 @@ class Scenario:
         """Check the canary of a rollout, and then abort or promote it."""
         store, changes = self._store, self._pick()
         value = store.build(changes)
+        for instance in self._instances:
+            if not instance.children:
+                self._start_child(instance, "fork")
         self.log.append(f"roll out {changes}")
         try:
             rollout = self._admin.apply(self._root, changes, steps=[1], bake="1h", confirm="1s")
