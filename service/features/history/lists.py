@@ -58,17 +58,20 @@ def find_moved(
     return None
 
 
-def find_gap(connection: Connection, writes: Mapping[bytes, bool], target: bytes) -> bytes | None:
-    """Return the item in a rollback's ``target`` that it would add or remove out of order."""
+def find_gap(
+    connection: Connection, writes: Mapping[bytes, bool], target: bytes, to: int
+) -> bytes | None:
+    """Return the item that rolling ``target`` back to an index would add or remove out of order."""
 
     def exists(name: bytes) -> bool:
         return bool(_select(connection, "1 FROM kv", name, "LIMIT 1"))
 
     for item, own in _items(writes, 0).items():
-        if target.startswith(item.name()) and exists(item.name(-item.position)):
+        first = item.name(-item.position)
+        if target.startswith(item.name()) and any(_existence(connection, first, to)):
             existed, remains = _effect(connection, item, own)
             if existed != remains and (
-                exists(item.name(1)) if existed else not exists(item.name(-1))
+                exists(item.name(1)) if existed else item.position and not exists(item.name(-1))
             ):
                 return item.name()
     return None
@@ -108,7 +111,7 @@ def _find_resized(
 def _find_replaced(
     connection: Connection,
     item: _Item,
-    edits: Mapping[bytes, int],
+    edits: Mapping[bytes, tuple[int, int]],
     seen: int,
     labels: Callable[[Range], set[bytes]],
 ) -> bytes | None:
@@ -120,26 +123,29 @@ def _find_replaced(
     siblings = Range.for_prefix(item.path + item.form[:1])
     query = f"""SELECT 1 FROM revisions WHERE at = ?6 AND key >= ?7 AND key < ?8
         AND NOT {_INSIDE} LIMIT 1"""
-    for at in set(edits.values()):
-        if at > seen and connection.execute(query, (*_bounds(name), at, *siblings)).fetchall():
+    # Only a key's first and last edits are examined, so that a busy key doesn't slow this down.
+    for at in {at for first, last in edits.values() if first > seen for at in (first, last)}:
+        if connection.execute(query, (*_bounds(name), at, *siblings)).fetchall():
             return None if label in labels(siblings) else name
     return None
 
 
 def _edits(
     connection: Connection, names: set[bytes], since: int, seen: int
-) -> dict[bytes, dict[bytes, int]]:
-    """Map items to their keys that changed after ``seen``, and when they first did after ``since``.
+) -> dict[bytes, dict[bytes, tuple[int, int]]]:
+    """Map items' keys that changed after ``seen`` to their first and last edits after ``since``.
 
     This takes one query, because writes wait for it and there can be thousands of items.
     """
-    query = f"""SELECT unhex(value), heads.key, {past.first_after(":since")} FROM json_each(:names)
+    query = f"""SELECT unhex(value), heads.key, {past.first_after(":since")}, heads.at
+        FROM json_each(:names)
         CROSS JOIN (VALUES ('', '00'), ('2f', '30'), ('5b', '5c')) CROSS JOIN heads ON at > :seen
         AND heads.key >= unhex(value || column1) AND heads.key < unhex(value || column2)"""
     listed = json.encode([name.hex() for name in names]).decode()
-    edits: dict[bytes, dict[bytes, int]] = defaultdict(dict)
-    for name, key, at in connection.execute(query, {"names": listed, "since": since, "seen": seen}):
-        edits[name][key] = at
+    parameters = {"names": listed, "since": since, "seen": seen}
+    edits: dict[bytes, dict[bytes, tuple[int, int]]] = defaultdict(dict)
+    for name, key, first, last in connection.execute(query, parameters):
+        edits[name][key] = first, last
     return edits
 
 

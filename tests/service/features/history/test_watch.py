@@ -94,6 +94,21 @@ def test_watch_event_equals_the_history_entry_of_its_change(server: Server, vers
     assert protocol.Interest(b"app/", b"app0", on=True) in server.worker.agent.frames
 
 
+def test_renewing_a_ttl_wakes_neither_a_stream_nor_a_blocking_query(server: Server) -> None:
+    """Adding and clearing the TTL are changes that a stream reports, but keep the ModifyIndex."""
+    index = server.put("app/a")
+    watcher = server.watch("prefix=app/")
+    query = gevent.spawn(server.worker.call, "GET", f"/v1/kv/app/a?raw&index={index}")
+    server.settle()
+    put = commands.KvPut(b"app/a", b"v")
+    added, *_ = (server.apply(commands.KvExpiring(put, hours * 3_600_000)) for hours in (1, 2, 3))
+    cleared = server.apply(put)
+    assert [watcher.next().id, watcher.next().id] == [added, cleared]
+    assert len(json.loads(server.worker.call("GET", "/v1/changes").body)["changes"]) == 3
+    server.put("app/a", b"changed")
+    assert query.get().body == b"changed"
+
+
 def test_stream_starts_after_the_since_parameter_or_last_event_id_header(server: Server) -> None:
     """``since`` is an index or a time, and the header overrides it."""
     first, second, third = (server.put(key) for key in "abc")

@@ -70,7 +70,7 @@ async function revertOptions(change) {
 }
 
 const expiredNotice = ({ Expired }) =>
-  Expired.length > 0 && notice("warning", "Expired values aren't restored",
+  Expired && notice("warning", "Expired values aren't restored",
     `The previous TTL has ended for ${Expired.length > 1
       ? pluralize(Expired.length, "key") : displayName(encodeExactKey(Expired[0]))}.`);
 
@@ -117,7 +117,7 @@ function describeRevert({ Index }, diffs, { Count: count, Expired }) {
   const keys = diffs.length === 1 && count === 1
     ? displayName(diffs[0].path) : pluralize(count, "key");
   return diffs.length === count && diffs.every(({ after }) => after === null)
-    ? `This deletes ${keys}${Expired.length ? "" : `, which did not exist before change ${Index}`}.`
+    ? `This deletes ${keys}${Expired ? "" : `, which did not exist before change ${Index}`}.`
     : `This restores ${keys} to ${count === 1 ? "its" : "their"} state before change ${Index}.`;
 }
 
