@@ -81,7 +81,7 @@ def test_the_guide_repairs_outvoted_nodes(tmp_path: Path, count: int) -> None:
                 assert "leader" not in reply.text
             assert not requests.get(f"{node.url}/v1/snapshot?stale", timeout=30).ok
         assert kvorum("kv", "get", "limit", at=everywhere).stdout.strip() == "1000"
-        assert "different" in kvorum("status", at=everywhere).stdout
+        assert OUTVOTED in kvorum("status", at=correct[0].url).stdout
 
         for node in wrong:
             assert node.terminate() == 0
