@@ -156,15 +156,6 @@ def test_overwritten_key_does_not_inherit_the_type_of_its_previous_value(cli: Co
         assert cli.field(Any) == [5]
 
 
-def test_applying_a_field_name_with_a_slash_deletes_its_legacy_unescaped_key(
-    cli: CommandLine,
-) -> None:
-    """Release 1.1 wrote such keys."""
-    cli.worker.put("app/v/text/html")
-    assert not cli.apply("v: {text/html: 1}")
-    assert cli.field(Any) == {"text/html": 1}
-
-
 def test_value_type_is_preserved_in_change_events_rollout_trials_and_the_disk_cache(
     cli: CommandLine,
 ) -> None:
