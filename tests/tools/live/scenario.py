@@ -72,7 +72,7 @@ class Scenario:
                     self._expire: 1,
                     self._add_child: 1.5,
                     self._repair: 8 * is_broken,
-                    self._rollout: 1.5 * (not is_broken),
+                    self._rollout: 2 * (not is_broken),
                 }
                 (step,) = self._random.choices(list(weights), list(weights.values()))
                 step()
@@ -210,7 +210,8 @@ class Scenario:
     def _rollout(self) -> None:
         """Check the canary of a rollout, and then abort or promote it."""
         store, changes = self._store, self._pick()
-        value = store.build(changes)
+        while (value := store.build(changes)) == store.history[-1]:
+            changes = self._pick()
         for instance in self._instances:
             if not instance.children:
                 self._start_child(instance, "fork")
@@ -220,8 +221,6 @@ class Scenario:
         except kvorum.Conflict:  # there's no instance, or one has failed
             return
         self._canary_values.append(value)
-        if not rollout.is_active:  # nothing would change
-            return
 
         def canaries() -> list[Instance]:
             return [it for it in self._instances if it.settings.source == "trial"]
