@@ -8,7 +8,7 @@ from sqlite3 import Connection
 
 from service.domain.levels import EXACT_UNDO_LEVEL
 from service.domain.stored_texts.changes import TTL_ENDED
-from service.features.history import accounting, pins
+from service.features.history import pins
 from service.store.disk import engine
 
 UNKNOWN = 0
@@ -36,29 +36,22 @@ def is_unknown(connection: Connection, revision: int | None) -> bool:
 
 
 def migrate(connection: Connection) -> None:
-    """Store what :func:`is_unknown` inferred until now, and remove the marks from the addresses.
+    """Store what :func:`is_unknown` inferred until now.
 
     Not every TTL left a mark, so no old value of a key that's still temporary counts as permanent.
+    The marks stay in their rows, because removing them could double the pause in writes.
     """
-    marked = f"FROM changes WHERE {_IS_MARKED}"
     expirations = f"SELECT at FROM changes WHERE {_IS_EXPIRATION}"
-    temporary_keys = (
-        "SELECT key FROM deadlines UNION ALL"
-        f" SELECT key FROM revisions CROSS JOIN heads USING (key, at) WHERE at IN ({expirations})"
-    )
-    for table in ("revisions", pins.TABLE):
-        connection.execute(
-            f"UPDATE {table} SET old_expires_ms = {UNKNOWN} WHERE old_flags IS NOT NULL"
-            f" AND (previous IN (SELECT at {marked}) OR key IN ({temporary_keys}))"
-        )
     connection.execute(
         "UPDATE revisions SET old_expires_ms = (SELECT stamp_ms FROM changes WHERE at ="
         f" revisions.at) WHERE at IN ({expirations}) AND old_flags IS NOT NULL"
     )
-    writer = accounting.writer_sql(connection).of_change
-    sizes = f"SELECT {writer} AS writer, {len(TTL_MARK)} AS record, 0 AS value {marked}"
-    accounting.add(connection, f"{sizes} {accounting.NO_FLATTENING}", {}, sign=-1)
-    connection.execute(
-        f"UPDATE changes SET address = substr(address, 1, length(address) - {len(TTL_MARK)})"
-        f" WHERE at IN (SELECT at {marked})"
-    )
+    for table in ("revisions", pins.TABLE):
+        connection.execute(
+            f"""UPDATE {table} SET old_expires_ms = {UNKNOWN}
+            WHERE old_flags IS NOT NULL AND old_expires_ms IS NULL AND (
+                key IN (SELECT key FROM deadlines)
+                OR previous IN (SELECT at FROM changes WHERE {_IS_MARKED})
+                OR key IN (SELECT key FROM heads WHERE at IN ({expirations}))
+            )"""
+        )
