@@ -98,6 +98,33 @@ def test_backup_restores_whole(site: Site, release: str) -> None:
     assert differences(site, probes) == []
 
 
+@pytest.mark.parametrize("source", ["data", "backup"])
+def test_an_undo_does_not_silently_drop_a_ttl_from_release_3_0(site: Site, source: str) -> None:
+    """That release didn't record deadlines, so an old value that may have had one needs force."""
+    if source == "data":
+        unpack(site, "3.0.0")
+    start(site)
+    if source == "backup":
+        site.kvorum("snapshot", "restore", "--yes", GOLDEN / "3.0.0/backup.snap")
+
+    def revert(key: str, **fields: bool) -> str:
+        latest = site.send("GET", f"history/{key}").json()["revisions"][0]
+        response = site.send("POST", "revert", {"Index": latest["Index"], **fields})
+        return "" if response.ok else response.json()["detail"]
+
+    for prefix in ("ttl/compacted/", "ttl/logged/"):
+        for name in ("added", "cleared", "kept", "deleted"):
+            assert "would never expire" in revert(prefix + name), name
+            assert not revert(prefix + name, Force=True)
+            assert site.send("GET", f"kv/{prefix}{name}?raw").text == "1"
+        assert not revert(prefix + "never")
+        for key in (prefix + "added-alone", prefix + "renewed"):
+            deadline = site.send("GET", f"kv/{key}").headers["X-Kvorum-Expires"]
+            site.send("PUT", f"kv/{key}", b"typo")
+            assert not revert(key)
+            assert site.send("GET", f"kv/{key}").headers["X-Kvorum-Expires"] == deadline
+
+
 @each_release
 def test_application_starts_from_its_cache_during_an_outage(site: Site, release: str) -> None:
     cache = site.cluster.directory / "cache"

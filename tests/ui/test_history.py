@@ -12,6 +12,7 @@ from playwright.sync_api import expect
 
 from kvorum.formats.secrets import line_masks
 from kvorum.formats.values import get_flags, to_keys
+from tests.support.polling import wait_until
 from tests.support.secret_cases import (
     BOOLEANS,
     DECLARED,
@@ -88,6 +89,38 @@ def test_a_user_with_a_token_for_one_prefix_can_revert_on_a_phone_screen(
     tab.expect_text("Reverted by change", ".changes li:has-text('Nothing could be ordered')")
     revert(tab, "EUR → USD")
     tab.expect_text("This change can't be reverted")
+
+
+def test_an_undo_shows_and_restores_a_ttl(admin: Tab, api: Api) -> None:
+    """This holds for reverting a change and for restoring a revision, unless the TTL has ended."""
+
+    def deadline() -> str | None:
+        url, headers = f"{api.url}/v1/kv/ttl/banner", {"X-Consul-Token": MANAGEMENT}
+        return requests.get(url, headers=headers, timeout=60).headers["X-Kvorum-Expires"]
+
+    api.call("PUT", "kv/ttl/banner?ttl=1h", 1)
+    original = deadline()
+    api.by("jonas", "made it permanent").put({"ttl/banner": b"0"})
+    admin.open("changes")
+    admin.expect_text("changed ttl/banner 1 → 0 (no TTL)")
+    revert(admin, "made it permanent")
+    admin.expect_text("After revert · expires")
+    admin.press("Revert 1 key")
+    admin.expect_text("you can undo it")
+    assert deadline() == original
+
+    api.call("DELETE", "kv/ttl/banner")
+    admin.open("keys/ttl/banner")
+    admin.follow("Restore…")
+    admin.press("Restore ttl/banner")
+    admin.expect_text("Restored")
+    assert deadline() == original
+
+    api.call("PUT", "kv/ttl/banner?ttl=1s", 2)
+    wait_until(lambda: not api.entry("ttl/banner"), "the key expires")
+    admin.open("changes")
+    revert(admin, "the TTL has ended")
+    admin.expect_text("The previous TTL has ended for ttl/banner")
 
 
 def test_reverting_a_change_overwrites_later_edits_only_if_the_user_confirms(

@@ -300,6 +300,7 @@ class CommandGenerator:
         return self._choose(
             [
                 Revert(self._index(), self._choose([True, False]), origin, emergency),
+                Revert(self._index(), True, origin, emergency, seen=self._index()),
                 Rollback(key, tree, self._index(), self._maybe(self._index()), origin, emergency),
                 Purge(key, tree, self._maybe(self._index()), origin),
                 SetRetention(days, self._choose([None, 5_000, 50_000, 10**8]), rules, origin),

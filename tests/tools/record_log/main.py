@@ -15,9 +15,10 @@ import msgspec
 from msgspec.structs import replace
 
 from service.domain.acl.login import LogIn, SetAuthRecord
-from service.domain.commands import Command, KvDelete, KvPut, RaiseLevel
+from service.domain.commands import Command, ExpireKeys, KvDelete, KvExpiring, KvPut, RaiseLevel
 from service.domain.levels import BASELINE, FEATURE_LEVEL
 from service.domain.origin import Origin
+from service.features.history.deadlines import TTL_MARK
 from tests.tools.record_log.generator import BATCH_MS, STAMP_MS, CommandGenerator
 from tests.tools.record_log.rare_cases import RareCases
 from tests.tools.record_log.recorder import Batch, Recorder
@@ -73,6 +74,7 @@ def add_random(recorder: Recorder, levels: list[int], seed: int, digest_every: i
     for number, level in enumerate(levels):
         if level > author.level:
             add_login_write(recorder)
+            add_old_ttls(recorder)
             recorder.apply(RaiseLevel(level))
             author.level = level
         ahead = 0 if (number + 1) % WRONG_CLOCK else WRONG_CLOCK // 2
@@ -87,6 +89,7 @@ def add_random(recorder: Recorder, levels: list[int], seed: int, digest_every: i
             batch.append(KvDelete(b""))  # a snapshot can't contain this key
         if number == SAVED:
             add_login_write(recorder)
+            add_old_ttls(recorder)
             restore = recorder.save()
         if number == RESTORED:
             batch += restore
@@ -103,6 +106,18 @@ def add_login_write(recorder: Recorder) -> None:
         KvPut(b"login", accessor.encode(), origin=Origin(accessor)),
         replace(method, document=None),
     )
+
+
+def add_old_ttls(recorder: Recorder) -> None:
+    """Replace values that had TTLs, marked and not, so that the history has deadlines to infer."""
+    marked = KvPut(b"marked", b"1", origin=Origin(address=TTL_MARK))
+    recorder.apply(KvExpiring(marked, 60_000), KvPut(b"marked", b"2"), has_digest=False)
+    for key, ttl_ms in ((b"expired", 1_000), (b"live", 10**8)):
+        recorder.apply(
+            *(KvExpiring(KvPut(key, it), ttl_ms) for it in (b"1", b"2")), has_digest=False
+        )
+    recorder.now_ms += 1_000
+    recorder.apply(ExpireKeys(recorder.now_ms))
 
 
 def write_log(name: str, log: list[Batch]) -> None:
