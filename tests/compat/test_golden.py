@@ -41,12 +41,14 @@ def unpack(site: Site, release: str) -> None:
     subprocess.run(["tar", "-xf", archive], cwd=site.cluster.directory, check=True)
 
 
-def start(site: Site) -> None:
+def start(site: Site, *, is_recovered: bool = False) -> None:
     """Start the node, and wait until it has migrated its data to the current level."""
     node = site.node
     node.start()
     wait_until(lambda: node.ended() or node.ready(), "the node is ready")
     assert not node.ended(), node.log()
+    if is_recovered:  # the lost member is still a learner, so the level would wait for it
+        site.kvorum("member", "remove", "n2", "--yes")
     wait_until(
         lambda: site.send("GET", "cluster/status").json()["node"]["feature_level"] == FEATURE_LEVEL,
         "the node reaches the current level",
@@ -74,7 +76,7 @@ def test_every_readable_level_has_golden_files() -> None:
 @each_release
 def test_data_directory_opens_whole(site: Site, release: str) -> None:
     unpack(site, release)
-    start(site)
+    start(site, is_recovered=RELEASES[release].is_recovered)
     assert differences(site, expected(release)["probes"]) == []
     assert site.send("PUT", "kv/new", b"value").json() is True
 

@@ -62,17 +62,12 @@ def find_gap(
     connection: Connection, writes: Mapping[bytes, bool], target: bytes, to: int
 ) -> bytes | None:
     """Return the item that rolling ``target`` back to an index would add or remove out of order."""
-
-    def exists(name: bytes) -> bool:
-        return bool(_select(connection, "1 FROM kv", name, "LIMIT 1"))
-
     for item, own in _items(writes, 0).items():
         first = item.name(-item.position)
         if target.startswith(item.name()) and any(_existence(connection, first, to)):
             existed, remains = _effect(connection, item, own)
-            if existed != remains and (
-                exists(item.name(1)) if existed else item.position and not exists(item.name(-1))
-            ):
+            neighbor = _select(connection, "1 FROM kv", item.name(1 if existed else -1), "LIMIT 1")
+            if existed != remains and (neighbor if existed else item.position and not neighbor):
                 return item.name()
     return None
 

@@ -16,6 +16,7 @@ from service.domain.origin import Origin
 from service.domain.rollouts import PromoteRollout
 from service.features.backup.restore import rehearse
 from tests.service.features.rollouts.test_steps import FAILING
+from tests.support.history_shares import check_shares
 from tests.tools.undo_model import lists
 from tests.tools.undo_model.world import PROD, STAGING, TEAM_WRITES, State, World, differing
 
@@ -51,7 +52,7 @@ class Episode:
         self._session = json.loads(session)["ID"]
 
     def run(self, steps: int) -> None:
-        """Take random steps, and then check the replicas and a backup."""
+        """Take random steps, and then check the replicas, the history's size, and a backup."""
         for prefix in (PROD, STAGING):
             self.world.admin.apply(prefix, {prefix + "a": "1", prefix + "b": "1"})
             for name in self._lists * 2:
@@ -68,6 +69,7 @@ class Episode:
             self.world.catch_up(worker)
         digests = {worker.agent.machine.digest().sha256 for worker in self.world.workers}
         _require(len(digests) == 1, "the replicas differ")
+        self.world.fleet.read(check_shares)
         rehearse(io.BytesIO(self.world.acl.call("GET", "/v1/snapshot?format=kvorum").body).read)
 
     # Ordinary writes

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from service.domain.commands import ExpireKeys, ReapTombstones
+from service.domain.commands import ReapTombstones
 from service.domain.history import SetRetention, TrimHistory
 from service.features.history import retention, rows
 from service.features.history.removal import RECENT_REVISIONS
@@ -77,7 +77,7 @@ class Run:
 
     def put(self) -> None:
         """Set a key."""
-        query = self.random.choice(("", "", "?flags=18446744073709551615", "?ttl=1s", "?cas=0"))
+        query = self.random.choice(("", "", "?flags=18446744073709551615", "?cas=0"))
         self.write("PUT", f"/v1/kv/{self.random.choice(KEYS)}{query}", self.value())
 
     def put_many(self) -> None:
@@ -118,9 +118,7 @@ class Run:
             self.write("PUT", f"/v1/kv/{key}?{verb}={self.sessions[0]}", self.value())
 
     def expire(self) -> None:
-        """Delete expired keys, and old tombstones."""
-        self.nodes.propose(ExpireKeys(self.nodes.now_ms))
-        self.record("the TTL has ended")
+        """Delete old tombstones. TTLs have their own model, in ``tests/tools/undo_model``."""
         self.nodes.propose(ReapTombstones(self.nodes.index))
 
     def locked(self) -> set[str]:
@@ -172,9 +170,6 @@ class Run:
         allowed = [status for status, holds in ((410, gone), (409, conflict)) if holds] or [200]
         for dry in (True, False):
             reply = self.write("POST", uri, body | {"DryRun": dry})
-            if b"would never expire" in reply.body:  # the model has no TTLs; see test_safety.py
-                assert (reply.status, body.get("Force", False)) == (409, False)
-                allowed = [409]
             assert reply.status in allowed, (body, reply)
             done = reply.status == 200 and not dry
             assert self.model.at(self.nodes.index) == (wanted if done else now)

@@ -106,7 +106,7 @@ export async function restorePage(entry, index) {
     return pathHeader(path, "This value can't be restored because its TTL has ended.",
       linkButton("View revisions", keyHref(path)));
   }
-  if (needsRollback && !plan.Keys && !hasDoubts) {
+  if (!plan.Keys && (after.expires || (needsRollback && !hasDoubts))) {
     return [pathHeader(path), errorNotice(plan, "This value can't be restored")];
   }
   const diff = { path, before: version ? { ...entry, expires: plan.Keys?.[0]?.OldExpires } : null, after };
