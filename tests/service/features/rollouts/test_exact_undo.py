@@ -116,3 +116,11 @@ def test_a_rollout_is_aborted_if_its_list_item_moves(
         store(fleet.worker, f"u: {items}")
     assert fleet.until(id_)["State"] == state
     assert int(load(fleet.worker)["u"][0]["p"]) == (2 if state == "done" else 1)
+
+
+def test_a_rollout_notices_a_shorter_list_directly_under_its_prefix(fleet: Fleet) -> None:
+    store(fleet.worker, "u: [a, b]")
+    fleet.start("web")
+    id_ = fleet.begin(keys={"app/u/2": b"c"}, Prefix="app/u/")
+    store(fleet.worker, "u: [a]")
+    assert (fleet.until(id_)["State"], load(fleet.worker)) == ("withdrawn", {"u": ["a"]})
