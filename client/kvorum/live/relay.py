@@ -4,18 +4,20 @@ The parent writes its keys to a :class:`SharedFile`, and a child looks for chang
 its settings. A forked child inherits the file, and a spawned one finds it among its parent's.
 """
 
+import json
 import math
 import os
-import pickle
 import struct
 import threading
 import time
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Any, NamedTuple
 
+from kvorum.live.canary import Candidate
 from kvorum.live.lifecycle import process
 from kvorum.live.lifecycle.shared_file import SharedFile
+from kvorum.live.prefixes import Snapshot
+from kvorum.live.state import Source
 from kvorum.live.switch import Offer, SettingsSwitcher
 
 _POLL_SECONDS = 0.02
@@ -27,13 +29,13 @@ _LEASE_OFFSET, _SETTINGS_OFFSET = 0, 64
 class _Shared(NamedTuple):
     """A parent's settings.
 
-    :ivar accepted: ``stored``, or the canary values that the parent is running.
+    :ivar canary: what the parent runs instead of ``stored`` during a rollout.
     :ivar pending: the change that its callbacks are applying. Only children that started after
         ``pending_since`` use it, since a callback may be replacing a pool.
     """
 
     stored: Offer
-    accepted: Offer
+    canary: Offer | None
     pending: Offer | None
     pending_since: float
     is_cut_off: bool
@@ -122,7 +124,7 @@ class Relay:
         self._lease = file.read(_LEASE_OFFSET) or self._lease
         version = file.version(_SETTINGS_OFFSET)
         if version != self._version and (shared := _read(file)):
-            self._switch.offer(*shared.accepted)
+            self._switch.offer(*(shared.canary or shared.stored))
             if shared.pending and self._started_at >= shared.pending_since:
                 self._switch.offer(*shared.pending)
             self._version, self._stored, self.is_cut_off = version, shared.stored, shared.is_cut_off
@@ -133,13 +135,13 @@ class Relay:
         if not (self._is_sharing and (file := self._file)):
             return
         status = self._switch.status
-        accepted = self._stored = Offer(status.stored.snapshot, None, status.stored.source)
-        if status.trial and pending and not pending.candidate:
-            accepted = pending  # an abort doesn't wait for callbacks, which can't reject it
-        elif status.trial and status.candidate:
-            accepted = Offer(status.newest, replace(status.candidate, problem=None), "cluster")
-        shared = _Shared(self._stored, accepted, pending, time.monotonic(), self.is_cut_off)
-        if file.write(_SETTINGS_OFFSET, pickle.dumps(shared)):
+        self._stored = Offer(status.stored.snapshot, None, status.stored.source)
+        canary = Offer(status.newest, status.candidate, "cluster") if status.trial else None
+        if canary and pending and not pending.candidate:
+            canary = pending  # an abort doesn't wait for callbacks, which can't reject it
+        offers = [offer and _encode(offer) for offer in (self._stored, canary, pending)]
+        content = json.dumps([offers, time.monotonic(), self.is_cut_off])
+        if file.write(_SETTINGS_OFFSET, content.encode()):
             self._version = file.version(_SETTINGS_OFFSET)
         else:
             self.close()
@@ -151,8 +153,29 @@ class Relay:
 
 
 def _read(file: SharedFile) -> _Shared | None:
-    content = file.read(_SETTINGS_OFFSET)
-    return pickle.loads(content) if content else None  # noqa: S301 - only this user can write it
+    if (content := file.read(_SETTINGS_OFFSET)) is None:
+        return None
+    offers, pending_since, is_cut_off = json.loads(content)
+    stored, canary, pending = (offer and _decode(*offer) for offer in offers)
+    return _Shared(stored, canary, pending, pending_since, is_cut_off)
+
+
+def _encode(offer: Offer) -> list[Any]:
+    snapshot, candidate, source = offer
+    if candidate is None:
+        return [snapshot.to_json(), source]
+    written = candidate.apply_to(Snapshot("", 0, 0, {})).to_json()
+    changes = candidate.rollout, candidate.base, list(candidate.keys), written, candidate.is_first
+    return [snapshot.to_json(), source, changes]
+
+
+def _decode(snapshot: dict[str, Any], source: Source, changes: list[Any] | None = None) -> Offer:
+    candidate = None
+    if changes:
+        rollout, base, names, written, is_first = changes
+        values = Snapshot.from_json(written).keys
+        candidate = Candidate(rollout, base, {name: values.get(name) for name in names}, is_first)
+    return Offer(Snapshot.from_json(snapshot), candidate, source)
 
 
 def _is_held(lease: bytes) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from kvorum import Invalid
+from kvorum.formats.values import TEXT, get_flags, tag_value
 from kvorum.live.application import Application
 from kvorum.live.canary import Candidate
 from kvorum.live.models.fields import Keys
@@ -112,6 +113,22 @@ def test_a_child_forked_during_a_callback_follows_its_verdict(value: str, expect
     application.callback = callback
     switch.offer(stored(2, value), None)
     assert children[0]() == expected
+
+
+def test_a_child_gets_a_canarys_deletions_and_type_tags() -> None:
+    relay, _ = share(switch := start(Database()))
+
+    def read() -> object:
+        relay.start_following()
+        switch.mute()
+        relay.follow()
+        return {key: get_flags(value) for key, value in switch.state.keys.items()}
+
+    child = fork(read)
+    keys = {"shop/database": tag_value(b"1", TEXT), "shop/old": b""}
+    changes = {"shop/old": None, "shop/new": tag_value(b"2", TEXT)}
+    switch.offer(Snapshot("c", 2, 2, keys), Candidate("7", 1, changes))
+    assert child() == str({"database": TEXT, "new": TEXT})
 
 
 def test_a_child_ignores_a_record_that_is_only_partly_written() -> None:
