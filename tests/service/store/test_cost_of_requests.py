@@ -36,15 +36,15 @@ from tests.support.state_node import STAMP_MS, Node
 pytestmark = pytest.mark.slow
 
 RECORDED = {
-    "put": {"steps": 644.06, "calls": 33.63},
-    "idempotent put": {"steps": 794.97, "calls": 62.45},
-    "transaction": {"steps": 459.94, "calls": 4.48},
+    "put": {"steps": 655.44, "calls": 33.67},
+    "idempotent put": {"steps": 806.80, "calls": 62.48},
+    "transaction": {"steps": 438.82, "calls": 4.53},
     "uncached read": {"steps": 36.0, "calls": 52.0},
 }
 TOLERANCE = 1.03
-RECORDED_WITH = {"steps": "SQLite 3.53.4", "calls": "cpython-311"}
+RECORDED_WITH = {"steps": "SQLite 3.54.1", "calls": "cpython-311"}
 RUNNING_WITH = {"steps": f"SQLite {dbapi2.sqlite_version}", "calls": sys.implementation.cache_tag}
-LOCKED_DRIVER = "pysqlite3==0.6.1"
+LOCKED_DRIVER = "pysqlite3==0.6.2"
 
 TOP = Path(__file__).parents[3]
 KEYS = 4_096
