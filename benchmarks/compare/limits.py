@@ -9,8 +9,9 @@ from uuid import uuid4
 import requests
 
 from benchmarks import acl
-from benchmarks.compare.dialects import Kvorum, Names
+from benchmarks.compare.dialects import Kvorum, http
 from benchmarks.compare.systems import ASK_SECONDS, InvalidMeasurement, System
+from benchmarks.compare.variants import Variant
 
 CONNECTIONS = 256
 WRITES_AT_ONCE = 10_000
@@ -19,7 +20,7 @@ STEPS_MAX = 200
 FULL = 0.999
 
 
-def fill(system: System, names: Names) -> str:
+def fill(system: System, variant: Variant) -> str:
     """Write until the cluster reports that both tables are full.
 
     :returns: a summary of how many writes that took.
@@ -45,8 +46,11 @@ def fill(system: System, names: Names) -> str:
         used, limit = history()
         return used >= FULL * limit
 
-    real = Kvorum().real_put(names)  # larger values would only take longer to fill the table
-    txn = system.dialect.txn(names)
+    if variant.history_bytes:
+        body = b'{"Bytes": %d}' % variant.history_bytes
+        system.send(iter([http(b"PUT /v1/retention", body=body)]), 1)
+    real = Kvorum().real_put(variant.keys)  # larger values would only take longer
+    txn = system.dialect.txn(variant.keys)
     writes = until(lambda: _has_evicted_key(system), real, WRITES_AT_ONCE, CONNECTIONS)
     transactions = until(is_history_full, txn, TRANSACTIONS_AT_ONCE, 16)
     return (

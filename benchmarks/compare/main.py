@@ -125,7 +125,7 @@ def _measure_speed(
             log(f"started {system.name} {system.release}")
             if options.fill and system.is_kvorum:
                 log("filling its idempotency table and history, which takes a few minutes")
-                log(limits.fill(system, variant.keys))
+                log(limits.fill(system, variant))
         written = []
         for name in options.only:
             if name not in ROWS:
