@@ -255,7 +255,9 @@ class Scenario:
         revision = self._admin.call("GET", f"/v1/settings?{query}")["Revision"]
         for instance in self._instances:
             self._await(
-                lambda it=instance: it.has_seen(revision) and it.settings.source != "trial",
+                lambda it=instance: (
+                    it.has_seen(revision) and it.settings.source not in {"trial", "stale"}
+                ),
                 f"{instance.name} doesn't receive revision {revision}",
             )
             self._require(instance, instance.expected())
