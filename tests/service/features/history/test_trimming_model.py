@@ -131,7 +131,8 @@ def test_trimming_follows_the_model(
     follower.machine._connection.execute("PRAGMA reverse_unordered_selects = 1")
     state = leader.machine._connection
     large_token = 0 if seed % 4 == 3 else None
-    stream = writes(rng, WEIGHTS[seed % len(WEIGHTS)], large_token)
+    weights = WEIGHTS[seed % len(WEIGHTS)]
+    stream = writes(rng, weights, large_token)
     log: list[Command] = [SetRetention(bytes_max=LIMIT_BYTES)]
     apply(leader, log)
     losers = Counter[int]()
@@ -148,7 +149,8 @@ def test_trimming_follows_the_model(
         check_shares(state)
     if initial_level < BULK_TRIMMING_LEVEL:
         assert max(losers) == 1
-    elif large_token is None:  # otherwise, that token may hold most of the history
+    elif large_token is None and weights[0] == weights[1]:
+        # Only tokens that write at the same rate have their oldest revisions side by side.
         assert max(losers) > 1, "no step trimmed several tokens"
     apply(follower, log)
     assert follower.machine.digest() == leader.machine.digest()
