@@ -124,6 +124,29 @@ def test_the_page_summarizes_10000_instances_and_catches_up_after_an_outage(
     expect(tab.page.locator("main .notice")).to_have_count(0)
 
 
+@pytest.mark.parametrize(
+    ("top", "other", "is_protected", "prefix"),
+    [("list", 0, False, "list/"), ("ids", 7, False, "ids/1/"), ("shards", 0, True, "shards/1/")],
+)
+def test_a_rollout_of_a_list_item_covers_its_list(
+    tab: Tab, api: Api, top: str, other: int, is_protected: bool, prefix: str
+) -> None:
+    """Otherwise, it would edit the wrong item if the list were reordered while it baked."""
+    api.put({f"{top}/{other}/port": b"1", f"{top}/1/port": b"1"})
+    if is_protected:
+        with Client(api.url, MANAGEMENT) as client:
+            client.protect(f"{top}/1/", [1, 2], bake="1h")
+    tab.preset_token(MANAGEMENT)
+    with Fleet(api, f"{top}/", ["a", "b"]).running():
+        tab.open(f"keys/{top}/1/port?do=edit")
+        tab.type("Value", "2")
+        tab.press("Review change")
+        tab.press("Start rollout")
+        tab.expect_text("Step 1 of", "h1")
+        (rollout,) = api.call("GET", f"rollouts?prefix={top}/")["Rollouts"]
+    assert rollout["Prefix"] == prefix
+
+
 def test_editor_of_a_protected_key_starts_the_rules_rollout(tab: Tab, api: Api) -> None:
     """The form uses the protection rule's steps, and the history flags an emergency write."""
     api.put({"safe/size": b"1"})

@@ -1,9 +1,9 @@
 // Plans and submits changes through POST /v1/rollouts, like `kvorum apply`.
 
 import { isSameContent, parseDiff } from "../history/api.js";
-import { ancestry, decodeKey, encodeExactKey } from "../keys/paths.js";
-import { exactJson, readKey, reasonHeaders } from "../keys/store.js";
-import { get, isProblem, send } from "../lib/api.js";
+import { ancestry, decodeKey, encodeExactKey, parentPath } from "../keys/paths.js";
+import { exactJson, listFolder, readKey, reasonHeaders } from "../keys/store.js";
+import { get, isProblem, nullIf, send } from "../lib/api.js";
 import { toBase64 } from "../lib/bytes.js";
 
 /** HTTP statuses that aren't worth retrying. */
@@ -22,11 +22,31 @@ export const commonFolder = (diffs) =>
   ancestry(diffs[0]?.path).findLast((folder) =>
     folder.endsWith("/") && diffs.every(({ path }) => path.startsWith(folder))) ?? "";
 
-export function propose(diffs, fields, reason) {
+/** Return the outermost list whose items include `folder` or one of its parents, or null. */
+async function enclosingList(folder) {
+  for (const list of ancestry(folder).filter((path) => /\/\d+\/$/.test(path)).map(parentPath)) {
+    const { entries: [first] } = await listFolder(list, `${list}0/`, 1);
+    if (first?.path === `${list}0/`) return list;
+  }
+  return null;
+}
+
+export async function propose(diffs, fields, reason) {
   const Keys = diffs.map(({ path, after }) =>
     ({ Key: decodeKey(path), New: after && toBase64(after.value), Flags: after?.flags }));
-  const body = exactJson({ Prefix: decodeKey(commonFolder(diffs)), Keys, ...fields });
-  return send("POST", "rollouts", { body, headers: reasonHeaders(reason), changes: !fields.DryRun });
+  const sendTo = (prefix) => send("POST", "rollouts", {
+    body: exactJson({ Prefix: decodeKey(prefix), Keys, ...fields }),
+    headers: reasonHeaders(reason),
+    changes: !fields.DryRun,
+  });
+  // A rollout only notices that an item has moved if its prefix contains the whole list. But if an
+  // item has its own permissions or protection rule, its number is a name.
+  const folder = commonFolder(diffs);
+  const list = await enclosingList(folder).catch(nullIf(403));
+  return sendTo(list ?? folder).catch((error) => {
+    if (list && (error.status === 403 || isProblem(error, "protected"))) return sendTo(folder);
+    throw error;
+  });
 }
 
 function findBlocker(diffs) {
