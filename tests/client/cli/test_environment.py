@@ -10,6 +10,7 @@ import pytest
 from kvorum.cli.programs.environment import VARIABLE_BYTES_MAX, Environment
 from kvorum.formats.values import TEXT, tag_value, to_keys
 from kvorum.live.errors import Invalid
+from kvorum.live.prefixes import Prefixes
 
 SECRET = b"hunter2"
 
@@ -75,6 +76,34 @@ def test_a_nested_setting_that_would_be_misread_is_refused(style: str, key: str)
         Environment("", [], {}, style).build({"Db/Host": SECRET, key: SECRET})
     assert repr(key)[1:-1].removesuffix("/x") in str(caught.value)
     assert SECRET.decode() not in str(caught.value)
+
+
+@pytest.mark.parametrize("prefix", ["base/", "prod/"])
+@pytest.mark.parametrize("name", ["Db:Pool:Size", "db/pool:size", "Db__Pool:Size", "db/pool/size"])
+def test_names_that_dotnet_treats_as_equal_are_refused(prefix: str, name: str) -> None:
+    def build(keys: dict[str, bytes]) -> dict[bytes, bytes]:
+        merged = Prefixes(["base/", "prod/"], allow_empty=True).merge(keys)
+        return Environment("A_", [], {}, "dotnet").build(merged)
+
+    with pytest.raises(Invalid, match=r"delete one.*spell them alike") as caught:
+        build({"base/Db/Pool/Size": b"33", prefix + name: b"20"})
+    assert {name, "Db/Pool/Size"} <= set(str(caught.value).split())
+    for spelling in (name, "Db/Pool/Size"):
+        built = build({f"base/{spelling}": b"33", f"prod/{spelling}": b"20"})
+        assert list(built.values()) == [b"20"]
+
+
+def test_a_dotnet_setting_overrides_an_inherited_variable_with_either_separator() -> None:
+    inherited = {b"Db:Host": b"old", b"JWT__ISSUER": b"old", "café".encode(): b"old"}
+    keys = dict.fromkeys(["Db/Host", "Jwt:Issuer", "Café"], b"new")
+    assert list(Environment("", [], inherited, "dotnet").build(keys).values()) == [b"new"] * 3
+
+
+def test_the_error_for_a_dotnet_name_suggests_the_style() -> None:
+    keys = {"Jwt:Issuer": b"shop"}
+    with pytest.raises(Invalid, match="add --env-style dotnet"):
+        Environment("A_", [], {}).build(keys)
+    assert Environment("A_", [], {}, "dotnet").build(keys) == {b"A_Jwt:Issuer": b"shop"}
 
 
 PYDANTIC_PROGRAM = """
