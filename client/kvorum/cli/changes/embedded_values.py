@@ -15,18 +15,19 @@ _TOKEN = re.compile(rb"[^\W_]+|[\W_]")
 
 
 def find_embedded(settings: Keys, stored: Keys, writes: Writes) -> Iterator[tuple[str, str]]:
-    """Yield each written key whose value gains one of the settings, and that setting's key."""
-    tokens = {token for new in writes.values() for token in _TOKEN.findall(new or b"")}
-    names = {bytes(part): key for key, part in settings.items() if len(part) > 1}
+    """Yield each written key whose value gains one of the settings, and that setting's key.
+
+    Case is ignored, as it is in host names.
+    """
+    tokens = {token for new in writes.values() for token in _TOKEN.findall((new or b"").lower())}
+    names = {part.lower(): key for key, part in settings.items() if len(part) > 1}
     search = _Search(part for part in names if tokens.issuperset(_TOKEN.findall(part)))
     for key, new in writes.items():
         if new and (parts := search.find(new) - search.find(stored.get(key, b""))):
             # Nobody can spot a part in a masked value, so even a short one counts there.
             is_masked = not new.isdigit() and looks_secret(key, new.decode(errors="replace"))
             for part in parts:
-                if len(part) >= _PART_MIN or (
-                    is_masked and part.lower() not in {b"true", b"false"}
-                ):
+                if len(part) >= _PART_MIN or (is_masked and part not in {b"true", b"false"}):
                     yield key, names[part]
 
 
@@ -56,7 +57,7 @@ class _Search:
     def find(self, text: bytes) -> set[bytes]:
         node = self._root
         reached = {node}
-        for token in _TOKEN.findall(text):
+        for token in _TOKEN.findall(text.lower()):
             suffix = node = self._advance(node, token)
             while suffix not in reached:
                 reached.add(suffix)
