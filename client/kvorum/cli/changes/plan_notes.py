@@ -11,8 +11,14 @@ from kvorum.cli.console import (
 )
 from kvorum.cli.formats.type_changes import type_warnings
 from kvorum.cli.history.common import shell_quote
+from kvorum.formats.properties_file import property_names
 from kvorum.operations.rollouts import NewValues
 from kvorum.text import counted, format_names
+
+_NAMING_ADVICE = (
+    "set unique names with name= in kvorum.settings(), or pass --name to kvorum exec or kvorum"
+    " sidecar"
+)
 
 
 def show_notes(
@@ -32,7 +38,7 @@ def show_notes(
     elif plan.instances == 1:
         print_message(
             "warning: there is only one instance, so the canary is your whole fleet. If several"
-            " servers share a host, give each its own name= in kvorum.settings()"
+            f" servers share a host, {_NAMING_ADVICE}"
         )
     elif plan.groups > 1:
         print_message(f"note: one instance in each of {plan.groups:,} groups gets the change first")
@@ -88,8 +94,7 @@ def _show_instance_warnings(plan: Plan, *, suggests_repair: bool) -> None:
     if plan.shared_names:
         print_message(
             f"warning: several processes share the name {join_names(plan.shared_names)}, so they"
-            " count as one canary; set unique names with name= in kvorum.settings(), or pass --name"
-            " to kvorum exec or kvorum sidecar"
+            f" count as one canary; {_NAMING_ADVICE}"
         )
     if plan.needs_middleware:
         print_message(
@@ -126,8 +131,16 @@ def note_extra_keys(client: Client, key_prefix: str, keys: NewValues) -> None:
         for key in client.keys(key_prefix)
         if key not in keys and not key.endswith("/")
     ]
+    advice = "to delete such keys, add --prune"
+    for key, name in property_names(dict.fromkeys(extra, b"")).items():
+        if keys.get(key_prefix + name) is not None:
+            advice = (
+                f"{name!r} is a separate key from {key!r}, which --prune would delete. To change"
+                " the stored keys, edit a file from kvorum kv export, and keep its comments"
+            )
+            break
     if extra:
         print_message(
             f"note: keeping {counted(len(extra), 'key')} that the input doesn't have:"
-            f" {format_names(extra)}; to delete such keys, add --prune"
+            f" {format_names(extra)}; {advice}"
         )
