@@ -129,7 +129,7 @@ def test_the_page_summarizes_10000_instances_and_catches_up_after_an_outage(
     [("list", 0, False, "list/"), ("ids", 7, False, "ids/1/"), ("shards", 0, True, "shards/1/")],
 )
 def test_a_rollout_of_a_list_item_covers_its_list(
-    tab: Tab, api: Api, top: str, other: int, is_protected: bool, prefix: str
+    tab: Tab, api: Api, *, top: str, other: int, is_protected: bool, prefix: str
 ) -> None:
     """Otherwise, it would edit the wrong item if the list were reordered while it baked."""
     api.put({f"{top}/{other}/port": b"1", f"{top}/1/port": b"1"})
