@@ -139,3 +139,12 @@ def test_a_program_gets_its_own_settings_and_a_crash_aborts_a_rollout(
     wait_until(is_healthy, "the canary has recovered")
     for script in drill:
         assert "unhealthy" in first.run(script)
+
+    def states() -> list[str]:
+        return [row["State"] for row in client.call("GET", "/v1/clients")["Clients"]]
+
+    wait_until(is_healthy, "both instances are healthy")
+    client.put("shop/prod/pool:tls", "false")
+    wait_until(lambda: states() == ["rejected"] * 2, "both instances reject a duplicate")
+    client.delete("shop/prod/pool:tls")
+    wait_until(is_healthy, "both instances have recovered")
