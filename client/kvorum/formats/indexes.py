@@ -1,28 +1,37 @@
-"""List items that are named as in a ``.properties`` file, such as ``servers[0].host``."""
+"""Finds the list positions in a key, such as ``servers/0/host`` or ``servers[0].host``."""
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import TypeVar
 
-from kvorum.formats.values import DEPTH_MAX, POSITION
+from kvorum.formats.values import DEPTH_MAX, POSITION, with_ancestors
 
 _Value = TypeVar("_Value", bound=bytes | None)
 _INDEX = re.compile(rf"(?<=[^/])\[({POSITION.pattern})\](?:(\.)|(?=[\[/])|\Z)")
 
 
+def folder_indexes(key: str) -> Iterator[tuple[str, int]]:
+    """Yield the folder and the position for each numbered segment of a key, outermost first."""
+    for folder, _, name in (path.rpartition("/") for path in with_ancestors([key])):
+        if folder and POSITION.fullmatch(name):
+            yield folder, int(name)
+
+
 def indexes(key: str) -> Iterator[tuple[str, int]]:
-    """Yield the list's name and the position for each index in a key."""
+    """Yield the list's name and the position for each index in brackets."""
     for index in islice(_INDEX.finditer(key), DEPTH_MAX) if "[" in key else ():
         yield key[: index.start()], int(index[1])
 
 
-def positions_by_list(keys: Iterable[str]) -> dict[str, set[int]]:
+def positions_by_list(
+    keys: Iterable[str], find: Callable[[str], Iterable[tuple[str, int]]] = indexes
+) -> dict[str, set[int]]:
     """Return the positions that the keys use in each list."""
     found = defaultdict(set)
     for key in keys:
-        for path, position in indexes(key):
+        for path, position in find(key):
             found[path].add(position)
     return found
 

@@ -1,18 +1,16 @@
 """Layered prefixes, as read by live settings, ``Client.load()``, and ``kvorum kv export``."""
 
-from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from kvorum.errors import KvorumError
-from kvorum.formats.indexes import indexed_lists, indexes, is_whole, positions_by_list
-from kvorum.formats.values import (
-    POSITION,
-    Keys,
-    find_lists,
-    is_placeholder,
-    unescape,
-    with_ancestors,
+from kvorum.formats.indexes import (
+    folder_indexes,
+    indexed_lists,
+    indexes,
+    is_whole,
+    positions_by_list,
 )
+from kvorum.formats.values import Keys, find_lists, is_placeholder, unescape, with_ancestors
 from kvorum.paths import as_folder
 
 PREFIXES_MAX = 16
@@ -85,7 +83,7 @@ class Layers:
         lists: dict[tuple[str, str], set[int]] = {}
         culprits: dict[tuple[str, str], str] = {}
         for prefix, layer in zip(self.names, layers, strict=True):
-            found = _numbered_folders(layer) | _numbered_properties(layer)
+            found = _numbered_paths(layer)
             replaced = {path for (path, _), items in found.items() if is_whole(items)}
             replaced.update(layer)
             lists = {
@@ -140,19 +138,13 @@ def _normalize_prefixes(prefixes: str | Collection[str]) -> list[str]:
     return list(dict.fromkeys(folders[::-1]))[::-1]
 
 
-def _numbered_properties(keys: Keys) -> dict[tuple[str, str], set[int]]:
-    """Return the positions of keys such as ``x[0]``, by path and index format."""
-    return {(path, "[{}]"): items for path, items in positions_by_list(keys).items()}
-
-
-def _numbered_folders(keys: Keys) -> dict[tuple[str, str], set[int]]:
-    """Return the positions of keys such as ``x/0``, by path and index format, omitting maps."""
-    found = defaultdict(set)
-    for path, _, name in (key.rpartition("/") for key in with_ancestors(keys)):
-        if path and POSITION.fullmatch(name):
-            found[path, "/{}"].add(int(name))
-    lists = find_lists(keys) if found else set()
-    return {name: items for name, items in found.items() if 0 not in items or name[0] in lists}
+def _numbered_paths(keys: Keys) -> dict[tuple[str, str], set[int]]:
+    """Return the positions of keys such as ``x/0`` and ``x[0]``, by path and index format."""
+    folders = positions_by_list(keys, folder_indexes)
+    lists = find_lists(keys) if folders else set()
+    maps = {path for path, items in folders.items() if 0 in items} - lists
+    found = {(path, "/{}"): items for path, items in folders.items() if path not in maps}
+    return found | {(path, "[{}]"): items for path, items in positions_by_list(keys).items()}
 
 
 def _without_replaced_properties(earlier: Keys, layer: Keys) -> Keys:

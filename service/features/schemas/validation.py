@@ -8,7 +8,7 @@ from typing import Any
 
 from jsonschema import ValidationError
 
-from kvorum.formats.values import Folder, escape, unescape
+from kvorum.formats.values import POSITION, Folder, escape, unescape
 from kvorum.live.errors import Invalid
 from kvorum.live.models import fields
 from kvorum.live.models.options import TYPES, Schema
@@ -110,7 +110,7 @@ def _options_for_key(reader: KeyReader, options: list[Schema], key: str) -> list
         if option["type"] == "object":
             name = next(iter(reader.children(option, Folder(None, {key: b""}))))
             subschema = reader.field_schema(option, unescape(name))
-        elif option["type"] == "array" and (name := key.partition("/")[0]).isdecimal():
+        elif option["type"] == "array" and POSITION.fullmatch(name := key.partition("/")[0]):
             prefix_items = option.get("prefixItems", ())
             subschema = (
                 prefix_items[int(name)] if int(name) < len(prefix_items) else option.get("items")

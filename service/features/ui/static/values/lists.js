@@ -50,7 +50,7 @@ export function listFinder(prefix, sides) {
   return (path) => boundaries(path).find((folder) => lists.has(folder));
 }
 
-/** Return the paths that gain or lose a numbered key, followed by those that gain a named one. */
+/** Return the paths that gain or lose a numbered key, then those that gain a named one or a value. */
 function possibleLists(diffs) {
   const [numbered, named] = [[], []];
   for (const { path, after } of diffs) {
@@ -62,7 +62,8 @@ function possibleLists(diffs) {
       else if (after) named.push(folder);
     }
   }
-  return [...new Set([...numbered, ...named])].filter(Boolean);
+  const added = diffs.filter(({ after }) => after).map(({ path }) => path);
+  return [...new Set([...numbered, ...named, ...added])].filter(Boolean);
 }
 
 async function listWarning(name, diffs) {
@@ -91,7 +92,11 @@ async function readList(path) {
     return (await readValues(`${path}%5B`)).filter(([key]) => asFolders(key) !== key);
   }
   const entry = await readKey(path);
-  return /^\s*\[/.test(contentText(entry) ?? "") ? [[path, entry]] : [];
+  try {
+    return Array.isArray(JSON.parse(contentText(entry))) ? [[path, entry]] : [];
+  } catch {
+    return [];
+  }
 }
 
 /** Return the names in a folder, ignoring an empty placeholder such as "hosts/". */
