@@ -213,3 +213,13 @@ def test_a_forked_child_follows_a_settings_file(start: Start, tmp_path: Path) ->
     program = start("fork", KVORUM_SETTINGS_FILE=os.fspath(path))
     path.write_text('{"pool_size": 2}')
     program.reaches("child", f"{STATE}, calls", (2, "file", []))
+
+
+def test_a_child_with_an_async_health_check_is_told_not_to_register(start: Start) -> None:
+    """A loop that only runs during the pool's initializer can't run the check."""
+    check = "settings.health_check(lambda: __import__('asyncio').sleep(0))"
+    program = start("fork")
+    program.ask("child", f"{check}, kvorum.register()")
+    thread = "__import__('concurrent.futures').futures.ThreadPoolExecutor()"
+    health = f"{thread}.submit(settings._watcher._run.health._run_check).result()"
+    assert "remove the call if this is a pool's child" in program.ask("child", health)
