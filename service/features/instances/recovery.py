@@ -29,26 +29,27 @@ class InstanceReports(NamedTuple):
 
 def by_instance(view: ClusterReports) -> Iterator[InstanceReports]:
     """Group processes by instance, setting aside the lost ones that have been replaced."""
-    instances: dict[tuple[bytes, str], list[LatestReport]] = defaultdict(list)
     healthy: dict[tuple[tuple[str, ...], str], list[LatestReport]] = defaultdict(list)
     for latest in view.processes.values():
         report = latest.process.report
-        if not report.goodbye:
-            instances[report.group_id, report.name].append(latest)
         if latest.process.was_healthy and report.index and latest.is_running():
             healthy[report.prefixes, report.name].append(latest)
-    for processes in instances.values():
+    for processes in _group(view):
         report = processes[0].process.report
         namesakes = healthy.get((report.prefixes, report.name), [])
         running = [latest for latest in processes if latest.is_running()]
-        lost = [latest for latest in processes if not latest.is_running()]
-        lost.sort(key=lambda latest: latest.age_seconds)
+        lost = [] if _has_left(processes) else _lost(processes)
         streak = _latest_streak([it for it in lost if not _is_superseded_refusal(it, namesakes)])
         if streak and _has_recovered(streak, running):
             streak = []
         if current := running + streak:
             counted = set(map(id, streak))
             yield InstanceReports(current, [it for it in lost if id(it) not in counted])
+
+
+def obsolete(view: ClusterReports) -> list[LatestReport]:
+    """Return the lost processes to forget, before the reports that show their recovery expire."""
+    return [it for processes in _group(view) if _has_left(processes) for it in _lost(processes)]
 
 
 def current_failure(failing: list[LatestReport]) -> list[LatestReport]:
@@ -76,6 +77,32 @@ def is_steadily_healthy(processes: Iterable[LatestReport]) -> bool:
     )
 
 
+def _group(view: ClusterReports) -> Iterable[list[LatestReport]]:
+    instances: dict[tuple[bytes, str], list[LatestReport]] = defaultdict(list)
+    for latest in view.processes.values():
+        instances[latest.process.report.group_id, latest.process.report.name].append(latest)
+    return instances.values()
+
+
+def _lost(processes: list[LatestReport]) -> list[LatestReport]:
+    lost = (it for it in processes if not (it.is_running() or it.process.report.goodbye))
+    return sorted(lost, key=lambda latest: latest.age_seconds)
+
+
+def _has_left(processes: list[LatestReport]) -> bool:
+    """Return whether an instance recovered from losing a process, and has since shut down."""
+    if not (lost := _lost(processes)) or any(latest.is_running() for latest in processes):
+        return False
+    # A crash can make a server stop its other workers, so those prove nothing.
+    successors = [latest for latest in processes if _started_after(latest, lost[0])]
+    return _has_recovered(_latest_streak(lost), successors)
+
+
+def _started_after(latest: LatestReport, lost: LatestReport) -> bool:
+    uptime = latest.process.received_at - latest.process.first_seen_at
+    return latest.age_seconds + uptime < lost.age_seconds
+
+
 def _is_superseded_refusal(lost: LatestReport, namesakes: list[LatestReport]) -> bool:
     """Return whether a process refused to start, and a healthy one has its name and prefixes.
 
@@ -85,9 +112,7 @@ def _is_superseded_refusal(lost: LatestReport, namesakes: list[LatestReport]) ->
     """
     report = lost.process.report
     return report.could_not_start and any(
-        other.process.report.group == report.group
-        or other.age_seconds + other.process.received_at - other.process.first_seen_at
-        < lost.age_seconds
+        other.process.report.group == report.group or _started_after(other, lost)
         for other in namesakes
     )
 

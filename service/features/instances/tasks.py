@@ -12,7 +12,7 @@ from raft.errors import NotLeader
 from service.agent.feature_context import FeatureContext
 from service.errors import StateUnreadable
 from service.features.history import past
-from service.features.instances import peers, samples
+from service.features.instances import peers, recovery, samples
 from service.features.instances.model import (
     Entry,
     Process,
@@ -168,6 +168,8 @@ class InstanceRegistry:
             return
         view = await _merge_survey(await self.peers.survey())
         self._table.set_startup_crashes(view.startup_crashes)
+        for latest in await asyncio.to_thread(recovery.obsolete, view):
+            self._table.forget(latest.process.report_id)
         counts = await asyncio.to_thread(samples.count, view)
         self._table.cached_onsets = await asyncio.to_thread(lambda: Onsets(view).to_cache())
         self._samples.add(view.now_ms, counts, is_complete=not view.unreachable)
