@@ -1,8 +1,9 @@
 """The notes and warnings that follow a plan's diff."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 
-from kvorum import Client, Plan, Rollout
+from kvorum import Client, ClientError, Plan, Rollout
 from kvorum.advice import EXIT_ADVICE, REGISTRATION_ADVICE
 from kvorum.cli.changes.rollout_progress import join_names
 from kvorum.cli.console import (
@@ -22,7 +23,12 @@ _NAMING_ADVICE = (
 
 
 def show_notes(
-    plan: Plan, *, suggests_repair: bool, file_format: str | None = None, key_prefix: str = ""
+    client: Client,
+    plan: Plan,
+    *,
+    suggests_repair: bool,
+    file_format: str | None = None,
+    key_prefix: str = "",
 ) -> None:
     """Print a plan's notes and warnings."""
     for id_ in plan.aborts:
@@ -54,7 +60,7 @@ def show_notes(
             "note: the rollout won't monitor these unregistered processes:"
             f" {join_names(plan.unregistered)}\n  {REGISTRATION_ADVICE}."
         )
-    for warning in type_warnings(plan.keys, file_format, key_prefix):
+    for warning in _type_warnings(client, plan, file_format, key_prefix):
         print_message(printable(warning))
     for violation in plan.warnings:
         print_message(printable(f"warning: {violation.key} {violation.rule}"))
@@ -66,6 +72,16 @@ def show_notes(
             " add one with @settings.health_check, or pass --check to kvorum exec"
         )
     _show_instance_warnings(plan, suggests_repair=suggests_repair)
+
+
+def _type_warnings(client: Client, plan: Plan, file_format: str | None, prefix: str) -> list[str]:
+    """Return warnings for type changes, except those that replace a value that instances reject."""
+    warnings = type_warnings(plan.keys, file_format, prefix)
+    with suppress(ClientError):
+        if warnings and (incident := client.clients(prefix).incident):
+            others = (it for it in plan.keys if it.key not in incident.rejected_keys)
+            return type_warnings(others, file_format, prefix)
+    return warnings
 
 
 def _show_instance_warnings(plan: Plan, *, suggests_repair: bool) -> None:
