@@ -110,10 +110,7 @@ class Diagnosis:
                 if self._valid
                 else _put(f"{prefix}KEY")
             )
-            return (
-                "If it's meant to be empty, pass allow_empty (--allow-empty on the command line)."
-                f" Otherwise, run: {command}"
-            )
+            return f"To start, run: {command}"
         keys = [key for key in self._rejected if key in self.invalid.keys] or [*self._rejected]
         commands = "; ".join(map(self._fix, keys)) or _put(self._missing_key())
         if any(key in self.invalid.keys for key in keys):
