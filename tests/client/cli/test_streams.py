@@ -144,7 +144,7 @@ def test_apply_waits_for_all_keys_before_it_prunes(node: Any, start: Start, pipe
 def test_schema_set_waits_for_the_whole_schema(node: Any, start: Start, pipe: Pipe) -> None:
     node.documents["/v1/schema/app/"] = {"Prefix": "app/", "Mode": "enforce", "Index": 7}
     feed_in_two_parts(start, "schema set app/ -", pipe, b'{"type": "object"}')
-    assert json.loads(node.bodies[-1]) == {"type": "object"}
+    assert [json.loads(body) for body in node.bodies if body] == [{"type": "object"}]
 
 
 def test_restore_waits_for_the_whole_snapshot(node: Any, start: Start, pipe: Pipe) -> None:
