@@ -6,7 +6,7 @@ from urllib.parse import parse_qsl, quote, urlsplit
 
 import requests
 
-from tests.support.acl_admin import AclAdmin
+from tests.support.acl_admin import MAY_REPORT, AclAdmin
 from tests.support.api_worker import Reply, Worker
 from tests.support.identity_provider import CLIENT_SECRET, IdentityProvider
 
@@ -21,7 +21,10 @@ def setup_requests(provider: IdentityProvider) -> list[tuple[str, dict[str, Any]
     """
     rule = {"Selector": "shop in list.groups", "BindType": "role", "BindName": "shop"}
     return [
-        ("policy", {"Name": "shop", "Rules": 'key_prefix "shop/" { policy = "write" }'}),
+        (
+            "policy",
+            {"Name": "shop", "Rules": 'key_prefix "shop/" { policy = "write" }' + MAY_REPORT},
+        ),
         ("role", {"Name": "shop", "Policies": [{"Name": "shop"}]}),
         ("auth-method", provider.jwt_method("ci")),
         ("auth-method", provider.oidc_method("staff", REDIRECT, "https://kv.example/ui/")),
