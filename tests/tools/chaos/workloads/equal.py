@@ -16,8 +16,8 @@ PATH = "/v1/cluster/check"
 POLL_SECONDS = 0.2
 COMPUTE_SECONDS = 3.0
 PAUSE_SECONDS = 7.0
-CYCLE_SECONDS_MAX = 60.0
-"""On average, a comparison must succeed this often during the faults."""
+CYCLE_SECONDS_MAX = 180.0
+"""On average, a comparison must succeed this often. Most fail, since a fault is usually active."""
 OUTVOTED = "this node is outvoted at index"
 BROKEN = "background task outvoting."
 
