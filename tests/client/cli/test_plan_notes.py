@@ -12,6 +12,7 @@ def test_the_warning_about_one_instance_covers_every_way_to_name_it(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     show_notes(
+        MagicMock(),
         MagicMock(instances=1, drill_target="", untried=0, count=0, keys=[], unconfirmed=""),
         suggests_repair=False,
     )
