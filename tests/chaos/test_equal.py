@@ -37,7 +37,7 @@ def test_an_outvoted_node_fails_the_run(tmp_path: Path, line: str) -> None:
 def test_a_run_with_too_few_comparisons_does_not_pass(monkeypatch: pytest.MonkeyPatch) -> None:
     """The final comparison doesn't count, and neither does one with a single digest."""
     run = Run({}, 0)
-    run.record.seconds = 60
+    run.record.seconds = 180
     workload = Equal(run)
 
     def answer(count: int) -> Answer:
