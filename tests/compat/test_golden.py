@@ -117,7 +117,8 @@ def test_an_undo_does_not_silently_drop_a_ttl_from_release_3_0(site: Site, sourc
     for prefix in ("ttl/compacted/", "ttl/logged/"):
         for name in ("added", "cleared", "kept", "deleted"):
             assert "would never expire" in revert(prefix + name), name
-            assert not revert(prefix + name, Force=True)
+            # For a moment after the migration, the node may still refuse the new level's commands.
+            wait_until(lambda key=prefix + name: not revert(key, Force=True), "it's reverted")
             assert site.send("GET", f"kv/{prefix}{name}?raw").text == "1"
         assert not revert(prefix + "never")
         for key in (prefix + "added-alone", prefix + "renewed"):
