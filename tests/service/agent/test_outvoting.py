@@ -118,7 +118,7 @@ async def set_value(node: Node, value: bytes) -> None:
 def test_outvoted_leader_steps_down_until_it_matches_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The verdict survives a restart, and the node still counts toward the quorum."""
+    """The verdict survives a restart. The node sends no snapshots, but counts toward the quorum."""
     monkeypatch.setattr(outvoting, "POLL_SECONDS", 0.05)
 
     async def run() -> None:
@@ -135,6 +135,9 @@ def test_outvoted_leader_steps_down_until_it_matches_again(
             wrong = cluster.start(wrong.flags)
             await until(lambda: wrong.context is not None, "it restarts")
             assert is_outvoted(wrong)
+            await until(lambda: wrong.context and wrong.context.running, "Raft is running")
+            with pytest.raises(OSError, match="outvoted"):
+                await wrong.server._ports.transport.send_snapshot(Mock(), Mock())
             await spare.stop()
             await until(lambda: correct.server.leads, "it votes")
             await correct.catch_up()
