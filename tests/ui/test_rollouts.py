@@ -313,3 +313,18 @@ def test_a_process_that_cannot_report_blocks_a_rollout_until_the_user_goes_ahead
         tab.follow("Run as drill")
         go_ahead("Start drill")
         tab.expect_text("Drill running", "h1")
+
+
+def test_a_reader_does_not_block_the_first_key_of_a_protected_prefix(tab: Tab, api: Api) -> None:
+    """The page must not offer a plain write, which the server would refuse."""
+    api.call("PUT", "protection/shop/first/", {"Steps": [1]})
+    tab.preset_token(MANAGEMENT)
+    tab.open("keys/shop/first/?do=new")
+    tab.type("Name", "size")
+    tab.type("Value", "1")
+    assert report(api, api.limited_token("first")["SecretID"], "laptop", "shop/first/") == 403
+    tab.press("Review change")
+    tab.expect_text('service_prefix "shop/first/" { policy = "write" }')
+    tab.type("Reason", "launch")
+    tab.press("Create shop/first/size as an emergency")
+    tab.expect_text("1", ".value")

@@ -5,9 +5,12 @@ import random
 import re
 from typing import Any
 
+import gevent
 import pytest
 
+from service.api.services import services
 from service.features.instances.documents import DENIALS_MAX
+from service.features.instances.routes.fetchers import Fetchers
 from tests.support.acl_admin import MAY_REPORT, AclAdmin
 from tests.support.simulated_fleet import Fleet, Process
 
@@ -108,6 +111,38 @@ def test_without_a_canary_the_refusal_gives_the_rule_but_does_not_suggest_force(
     assert rules_in(problem["detail"], "write") == 'service_prefix "app/" { policy = "write" }'
     assert problem["denied"][0] in problem["detail"]
     assert "force" not in problem["detail"]
+
+
+@pytest.mark.parametrize("reader", ["registered", "unregistered", "watching"])
+def test_a_reader_cannot_block_the_forced_first_write_to_a_protected_prefix(
+    guarded: Fleet, acl: AclAdmin, reader: str
+) -> None:
+    """It may be a forgotten application, so the write isn't the default. Later ones need a test."""
+    assert guarded.call("PUT", "/v1/protection/new/", PROTECTION)[0] == 200
+    token = acl.token(READS)
+    if reader == "watching":
+        worker, path = guarded.worker, "/v1/kv/new/?recurse&index=999"
+        watch = gevent.spawn(worker.call, "GET", path, X_Consul_Token=token["SecretID"])
+        worker.until(worker.blocking.queries)
+        Fetchers(services(worker.app)).send_updates()
+        watch.kill()
+    else:
+        fields = {"Unregistered": reader == "unregistered"}
+        start_denied(guarded, "laptop", token, prefixes=("new/",), fields=fields)
+    status, problem = guarded.request({"new/a": b"1"}, Prefix="new/")
+    assert guarded.request({"new/a": b"1"}, Prefix="new/", Force=True)[1].get("State") == "done"
+    assert (status, "add --force" in problem["detail"]) == (409, True)
+    status, problem = guarded.request({"new/a": b"2"}, Prefix="new/", Force=True)
+    assert (status, "--force" in problem["detail"]) == (409, False)
+
+
+def test_force_does_not_skip_the_canaries_of_an_empty_protected_prefix(
+    guarded: Fleet, acl: AclAdmin
+) -> None:
+    assert guarded.call("PUT", "/v1/protection/new/", PROTECTION)[0] == 200
+    guarded.start("web", prefixes=("new/",))
+    start_denied(guarded, "laptop", acl.token(READS), prefixes=("new/",))
+    assert guarded.request({"new/a": b"1"}, Prefix="new/", Force=True)[1]["State"] == "trying"
 
 
 def test_the_refusal_stays_short_and_hides_unreadable_prefixes(

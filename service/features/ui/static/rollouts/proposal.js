@@ -81,10 +81,12 @@ export async function planRelease(diffs) {
   const blocker = findBlocker(diffs);
   if (blocker) return { blocker, isUnused: diffs.length > 0 && !await hasInstances(diffs) };
   // Force and Repair are among the rollout form's options, so the form must still appear.
-  const dryRun = (Steps) => propose(diffs, { Steps, DryRun: true, Force: true }).catch((error) => {
-    if (!isProblem(error, "group-failing")) throw error;
-    return propose(diffs, { Steps, DryRun: true, Force: true, Repair: true }, "preview");
-  });
+  const dryRun = (Steps, more = {}) =>
+    propose(diffs, { Steps, DryRun: true, ...more }, more.Repair && "preview").catch((error) => {
+      const option = isProblem(error, "reports-denied") ? "Force" : isProblem(error, "group-failing") && "Repair";
+      if (!option || more[option]) throw error;
+      return dryRun(Steps, { ...more, [option]: true });
+    });
   const rule = (await readProtections(commonFolder(diffs)).catch(() => []))
     .find(({ Prefix }) => diffs.some(({ path }) => path.startsWith(encodeExactKey(Prefix))));
   let isProtected = Boolean(rule);
