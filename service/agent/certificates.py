@@ -117,7 +117,7 @@ class Certificates:
         """Return whether a peer whose certificate is for ``name`` may use the Raft ID ``node``.
 
         An unknown ID could belong to a new member that has since been elected, so it's accepted
-        unless this node is a voter in contact with a known leader (docs/design/security.md).
+        unless this node is a voter in contact with a known leader.
         """
         server = self._server()
         if server is None:

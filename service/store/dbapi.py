@@ -1,4 +1,4 @@
-"""The SQLite driver: ``pysqlite3``, or ``sqlcipher3`` on arm64 (see docs/design/storage.md).
+"""The SQLite driver: ``pysqlite3``, or ``sqlcipher3`` on arm64 (docs/design/dependencies.md).
 
 This duplicates :mod:`raft.storage.dbapi` because web workers don't import the Raft library.
 """

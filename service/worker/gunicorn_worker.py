@@ -1,7 +1,7 @@
 """kvorum's Gunicorn worker class, which serves each connection in a greenlet.
 
 Above ``worker_connections`` open connections, :mod:`service.worker.timeouts` evicts some while new
-ones wait in the kernel's backlog. See docs/design/processes.md.
+ones wait in the kernel's backlog. See docs/design/security.md#overload-protection.
 """
 
 import socket

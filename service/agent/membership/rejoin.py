@@ -1,4 +1,4 @@
-"""Lets a node rejoin after ``kvorum member keep`` removes it (docs/design/raft.md).
+"""Lets a node rejoin after ``kvorum member keep`` removes it (docs/operations/members.md).
 
 The command first marks the member as *released*, meaning that it's allowed to rejoin. A running
 node becomes unready and stays out until it's restarted. A node that discovers its removal at

@@ -1,6 +1,6 @@
 """Discovery and validation of the feature tables in kvorum-format snapshots.
 
-Rows refer to each other, and a restore's commit must not fail (see docs/design/raft.md).
+Rows refer to each other, and a restore's commit must not fail (see docs/design/storage.md).
 The web worker therefore validates the tables in a temporary database before proposing anything.
 """
 

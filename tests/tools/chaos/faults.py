@@ -341,7 +341,7 @@ _NETWORK = (
 _PROCESS = (stop_process, kill_process, pause_process)
 _CLAIMS = {
     # A node only detects a rolled-back disk if its peers respond in time
-    # (docs/design/raft.md).
+    # (docs/operations/recovery.md#restore-a-node-from-a-disk-or-vm-image).
     Claim.CLUSTER: (older_copy, rolling_restart),
     Claim.VOTE: (members, wiped_disk, deleted_data),
     Claim.ALL_NODES: (kill_all,),

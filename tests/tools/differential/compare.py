@@ -18,7 +18,7 @@ IGNORED_HEADERS = frozenset(
     | {f"x-kvorum-{name}" for name in ("consistency", "index", "outcome", "reason", "skipped")}
     | {"x-kvorum-expires"}
 )
-"""Headers to ignore: irrelevant ones and kvorum's extensions (see docs/reference/kv-api.md)."""
+"""Headers to ignore: irrelevant ones and kvorum's extensions (see docs/reference/http-api.md)."""
 RAW_CONTENT_TYPES = ("text/plain", "text/plain; charset=utf-8")
 """A raw value's content type in Consul and in kvorum, which is an intentional difference."""
 
