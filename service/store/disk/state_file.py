@@ -95,14 +95,14 @@ class StateFile:
             salts = self.pages.salts()
             self.frames.check_new()
             _, frames, _ = self.checkpointer.execute("PRAGMA wal_checkpoint(NOOP)").fetchone()
-            self.pages.check_replaced(salts, frames)
+            self.pages.prepare(salts, frames)
             with self.pages.expecting_writes():
-                busy, frames, checkpointed = self.checkpointer.execute(
+                busy, total, checkpointed = self.checkpointer.execute(
                     "PRAGMA wal_checkpoint(PASSIVE)"
                 ).fetchone()
             self.frames.check_copied(salts, checkpointed)
-            if not busy and frames == checkpointed >= 0 and salts == self.pages.salts():
-                self.pages.record(salts, frames, index)
+            if not busy and frames == total == checkpointed >= 0 and salts == self.pages.salts():
+                self.pages.record(index)
                 self.durable_index = index
                 self._pin.execute("COMMIT")
                 return int(frames)

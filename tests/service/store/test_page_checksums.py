@@ -104,9 +104,9 @@ def test_wal_is_not_reset_before_checksums_are_saved(node: Node) -> None:
     fill(node, size=299)
     keep = PageChecksums.record
 
-    def late(pages: PageChecksums, salts: bytes, frames: int, index: int) -> None:
+    def late(pages: PageChecksums, index: int) -> None:
         fill(node, 30, 900)
-        keep(pages, salts, frames, index)
+        keep(pages, index)
 
     with patch.object(PageChecksums, "record", late):
         assert node.machine.checkpoint() == 200
