@@ -98,5 +98,4 @@ class Schemas(Base):
 
 
 def _binding(row: Any) -> Binding:
-    violations = records.violations(row.get("Violations", ()))
-    return Binding(row["Prefix"], row["Mode"], row["Index"], row.get("Schema"), violations)
+    return records.from_json(Binding, row)

@@ -17,7 +17,7 @@ from kvorum import Client
 from kvorum.cli.console import printable
 from kvorum.errors import HistoryGone
 from kvorum.history.points_in_time import format_point_in_time
-from kvorum.history.records import Content, Difference, Retention, Revision
+from kvorum.history.records import Content, Difference, Retention, Revision, json_name
 
 POINT_IN_TIME_HELP = (
     "WHEN can be an index (812, or 812^ for just before it), a time (14:30, '2026-01-31 14:30',"
@@ -110,15 +110,11 @@ def _to_json(value: object) -> object:
         return {"Key": value.key, **old, **new} | {name: at for name, at in times.items() if at}
     if not is_dataclass(value):
         raise TypeError(f"a {type(value).__name__} is not JSON serializable")
-    document = {_json_name(field.name): getattr(value, field.name) for field in fields(value)}
+    document = {json_name(field.name): getattr(value, field.name) for field in fields(value)}
     if isinstance(value, Revision):
         document["Type"] = "put" if document.pop("Content") else "delete"
         document |= _content(value.content, "Value", "Flags")
     return document
-
-
-def _json_name(field: str) -> str:
-    return "ID" if field == "id" else field.title().replace("_", "")
 
 
 def _content(content: Content | None, value_field: str, flags_field: str) -> dict[str, object]:
