@@ -209,12 +209,10 @@ def set_level(level: str) -> None:
     )
 
 
-def _format_time(record: logging.LogRecord) -> str:
-    return (
-        datetime.fromtimestamp(record.created, UTC)
-        .isoformat(timespec="milliseconds")
-        .replace("+00:00", "Z")
-    )
+def format_time(seconds: float) -> str:
+    """Format a log line's Unix time as an RFC 3339 timestamp."""
+    timestamp = datetime.fromtimestamp(seconds, UTC)
+    return timestamp.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def _fields(record: logging.LogRecord) -> Mapping[str, object]:
@@ -239,7 +237,7 @@ class JsonLines(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         line: dict[str, object] = {
-            "ts": _format_time(record),
+            "ts": format_time(record.created),
             "level": record.levelname.lower(),
             "logger": record.name,
             "msg": record.getMessage(),
@@ -261,6 +259,6 @@ class TextLines(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         extra = "".join(f" {name}={_quote(value)}" for name, value in _fields(record).items())
         message = record.getMessage().replace("\n", "\n    ")
-        timestamp = _format_time(record)
+        timestamp = format_time(record.created)
         line = f"{timestamp} {record.levelname:<7} {self._node} {record.name}: {message}{extra}"
         return f"{line}\n{self.formatException(record.exc_info)}" if record.exc_info else line

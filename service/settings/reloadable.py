@@ -9,7 +9,6 @@ web workers and the supervisor.
 """
 
 import json
-import logging
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -30,8 +29,6 @@ WORKER_VARIABLE = "_KVORUM_WORKER"
 Plain = str | int | float | bool
 
 RELOADABLE = tuple(row for row in SETTINGS if row.reloadable)
-
-log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)

@@ -97,7 +97,8 @@ def find_shape_problem(
             is_valid = True
         else:
             # Conversion to a numbered map: replacing [x] with {404: x} mustn't keep y from [x, y].
-            is_valid = path not in source_lists and _names(kept[path]) <= _names(sources[path])
+            allowed = sources[path].children()
+            is_valid = path not in source_lists and kept[path].children().keys() <= allowed.keys()
         if not is_valid:
             return _PROBLEMS[shape].format(repr(path))
     return None
@@ -135,10 +136,6 @@ def folders_at(keys: Keys, writes: Writes) -> dict[str, Folder]:
     return folders
 
 
-def _names(folder: Folder) -> set[str]:
-    return set(folder.children())
-
-
 def shape_of(folder: Folder) -> Shape:
     """Return what a folder's keys represent."""
     if not folder.keys:
@@ -147,5 +144,5 @@ def shape_of(folder: Folder) -> Shape:
         return Shape.CONFLICT
     if folder.is_list(has_gaps=True):
         return Shape.LIST if folder.is_list() else Shape.GAPS
-    has_numbers = any(map(POSITION.fullmatch, _names(folder)))
+    has_numbers = any(map(POSITION.fullmatch, folder.children()))
     return Shape.MIXED if has_numbers and not folder.is_tagged_as_map() else Shape.MAP

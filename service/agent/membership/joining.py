@@ -15,7 +15,8 @@ import msgspec
 from kvorum.addresses import parse_address
 from service.agent.membership import diagnosis
 from service.agent.membership.identity import Identity
-from service.agent.membership.member_requests import send, wrap
+from service.agent.membership.member_requests import send
+from service.agent.membership.members import wrap
 from service.agent.peer_calls import Call
 from service.errors import FormationFailed
 from service.ipc import membership as operations

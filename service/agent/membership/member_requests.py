@@ -25,6 +25,8 @@ from raft.transport.http_response import PLAIN, Origin
 from raft.transport.security import Credential
 from service.agent.membership.changes import MemberChanges
 from service.agent.membership.members import (
+    PATH,
+    Envelope,
     MemberRequestRejected,
     document,
     for_non_member,
@@ -35,31 +37,10 @@ from service.errors import NodeBehind, StateUnreadable
 from service.ipc import membership as operations
 from service.ipc.membership import Reply, problem
 
-PATH = "/kvorum/v1/members"
 TIMEOUT_SECONDS = 7.0
 """Seconds that a request waits for a leader."""
 FORWARD_SECONDS = 12.0
 INTERVAL_SECONDS = 0.05
-
-
-class Envelope(msgspec.Struct, frozen=True):
-    """A membership request in its peer-to-peer wire format.
-
-    :param operation: the result of :func:`service.ipc.membership.encode`.
-    :param forwarded: whether another node has forwarded this request. No request is forwarded
-        twice.
-    :param applicant: in a forwarded request, the credential of the server that asks to join; None
-        if an operator has made the request.
-    """
-
-    operation: msgspec.Raw
-    forwarded: bool = False
-    applicant: Credential | None = None
-
-
-def wrap(operation: operations.Operation) -> Envelope:
-    """Encode a membership operation as a request that can be sent to another node."""
-    return Envelope(msgspec.Raw(operations.encode(operation)))
 
 
 async def send(call: Call, address: str, request: Envelope, seconds: float) -> Reply:

@@ -1,14 +1,39 @@
-"""Helpers for looking up, adding, and serializing the members of a Raft configuration."""
+"""Membership requests, and helpers for the members of a Raft configuration."""
 
 from typing import Any
+
+import msgspec
 
 from raft.core.membership import AddLearner, Change, JointChange, Remove
 from raft.core.model import Configuration, Member
 from raft.core.status import Status
+from raft.transport.security import Credential
 from service.agent.membership.bootstrap import Hello
 from service.ipc import membership as operations
 from service.ipc.membership import problem
 from service.ipc.problems import ProblemType
+
+PATH = "/kvorum/v1/members"
+
+
+class Envelope(msgspec.Struct, frozen=True):
+    """A membership request in its peer-to-peer wire format.
+
+    :param operation: the result of :func:`service.ipc.membership.encode`.
+    :param forwarded: whether another node has forwarded this request. No request is forwarded
+        twice.
+    :param applicant: in a forwarded request, the credential of the server that asks to join; None
+        if an operator has made the request.
+    """
+
+    operation: msgspec.Raw
+    forwarded: bool = False
+    applicant: Credential | None = None
+
+
+def wrap(operation: operations.Operation) -> Envelope:
+    """Encode a membership operation as a request that can be sent to another node."""
+    return Envelope(msgspec.Raw(operations.encode(operation)))
 
 
 class MemberRequestRejected(Exception):

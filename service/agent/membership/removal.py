@@ -20,7 +20,7 @@ from raft.errors import StorageCorrupt
 from raft.runtime.server import RaftServer
 from raft.transport.resolver import Resolver
 from service.agent.membership.identity import Identity
-from service.agent.membership.member_requests import PATH, Envelope, wrap
+from service.agent.membership.members import PATH, Envelope, wrap
 from service.agent.membership.shared_names import all_addresses
 from service.agent.peer_calls import Call, PeerRoute
 from service.ipc import membership as operations

@@ -110,18 +110,10 @@ def _fields(value: Pairs, decoders: Mapping[str, FieldDecoder], target: str) -> 
     return decoded
 
 
-def _string(value: Any, target: str) -> str:
-    return gojson.text(value, target)
-
-
 def _boolean(value: Any, target: str) -> bool:
     if not isinstance(value, bool):
         raise gojson.type_mismatch(value, target, "bool")
     return value
-
-
-def _number(value: Any, target: str) -> int:
-    return gojson.unsigned(value, target)
 
 
 def _list(value: Any, target: str, kind: str, read: FieldDecoder) -> list[Any]:
@@ -190,41 +182,41 @@ def _time(value: Any, _target: str) -> int:
     return (delta.days * 86_400 + delta.seconds - offset) * _NANOSECONDS + fraction
 
 
-_LINK = {"ID": _string, "Name": _string}
-_SERVICE = {"ServiceName": _string, "Datacenters": _strings}
-_NODE = {"NodeName": _string, "Datacenter": _string}
-_INDEXES = {"CreateIndex": _number, "ModifyIndex": _number}
+_LINK = {"ID": gojson.text, "Name": gojson.text}
+_SERVICE = {"ServiceName": gojson.text, "Datacenters": _strings}
+_NODE = {"NodeName": gojson.text, "Datacenter": gojson.text}
+_INDEXES = {"CreateIndex": gojson.unsigned, "ModifyIndex": gojson.unsigned}
 _POLICY: dict[str, FieldDecoder] = {
-    "ID": _string,
-    "Name": _string,
-    "Description": _string,
-    "Rules": _string,
+    "ID": gojson.text,
+    "Name": gojson.text,
+    "Description": gojson.text,
+    "Rules": gojson.text,
     "Datacenters": _strings,
-    "Hash": _string,
+    "Hash": gojson.text,
     **_INDEXES,
 }
 _COMMON_FIELDS: dict[str, FieldDecoder] = {
     "ServiceIdentities": _structs("ACLServiceIdentity", _SERVICE),
     "NodeIdentities": _structs("ACLNodeIdentity", _NODE),
-    "Hash": _string,
+    "Hash": gojson.text,
     **_INDEXES,
 }
 _ROLE: dict[str, FieldDecoder] = {
-    "ID": _string,
-    "Name": _string,
-    "Description": _string,
+    "ID": gojson.text,
+    "Name": gojson.text,
+    "Description": gojson.text,
     "Policies": _structs("ACLRolePolicyLink", _LINK),
     **_COMMON_FIELDS,
 }
 _TOKEN: dict[str, FieldDecoder] = {
-    "AccessorID": _string,
-    "SecretID": _string,
-    "Description": _string,
+    "AccessorID": gojson.text,
+    "SecretID": gojson.text,
+    "Description": gojson.text,
     "Policies": _structs("ACLTokenPolicyLink", _LINK),
     "Roles": _structs("ACLTokenRoleLink", _LINK),
-    "Rules": _string,
+    "Rules": gojson.text,
     "Local": _boolean,
-    "AuthMethod": _string,
+    "AuthMethod": gojson.text,
     "ExpirationTTL": _duration,
     "ExpirationTime": _time,
     "CreateTime": _time,

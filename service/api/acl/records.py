@@ -62,7 +62,7 @@ def write_params() -> Params:
 
 
 def read_params() -> Params:
-    """Parse the query parameters of an ACL read."""
+    """Parse the query parameters of a read, and validate its ``Cache-Control`` header."""
     params = request_params()
     parameters.check_cache_control(request.environ)
     return params

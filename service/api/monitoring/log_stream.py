@@ -10,7 +10,6 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from datetime import UTC, datetime
 
 from gevent.event import Event
 
@@ -19,6 +18,7 @@ from service.api.http.errors import ApiError
 from service.errors import BackendError
 from service.ipc.client import AgentClient
 from service.ipc.protocol import Logged
+from service.process.logs import format_time
 
 SUBSCRIBERS_MAX = 32
 LINES_MAX = 512
@@ -116,7 +116,7 @@ class LogStreams:
 def as_text(line: Logged) -> str:
     """Format a log line as Consul does: time, level, logger name and message."""
     name = f"[{_level_name(line.level)}]"
-    return f"{_time(line)} {name:<7} {line.logger}: {line.message}"
+    return f"{format_time(line.milliseconds / 1000)} {name:<7} {line.logger}: {line.message}"
 
 
 def as_json(line: Logged) -> str:
@@ -125,7 +125,7 @@ def as_json(line: Logged) -> str:
         "@level": _level_name(line.level).lower(),
         "@message": line.message,
         "@module": line.logger,
-        "@timestamp": _time(line),
+        "@timestamp": format_time(line.milliseconds / 1000),
     }
     return json.dumps(fields, ensure_ascii=False)
 
@@ -138,11 +138,3 @@ def _level_name(level: int) -> str:
         (logging.DEBUG, "DEBUG"),
     )
     return next((name for threshold, name in names if level >= threshold), "TRACE")
-
-
-def _time(line: Logged) -> str:
-    return (
-        datetime.fromtimestamp(line.milliseconds / 1000, UTC)
-        .isoformat(timespec="milliseconds")
-        .replace("+00:00", "Z")
-    )

@@ -8,6 +8,7 @@ from flask import Blueprint, request
 from service.api.access import read_body
 from service.api.acl.guard import checked_in_view, permission
 from service.api.acl.permissions import PLACEHOLDER_INDEX_HEADERS
+from service.api.acl.records import read_params
 from service.api.acl.resolver import denied
 from service.api.http import params as parameters
 from service.api.http.errors import ApiError
@@ -53,7 +54,7 @@ _REQUIRES_OWNERSHIP = checked_in_view(
 @documented(openapi.GET_SESSION)
 def show_session(session_id: bytes) -> ResponseTuple:
     """Return an array containing the session, or an empty array if it doesn't exist."""
-    params = _read_params()
+    params = read_params()
     id_ = _required(session_id, "Missing session")
     return _read(params, lambda: Query(_SESSION, _canonical(id_).encode()))
 
@@ -63,7 +64,7 @@ def show_session(session_id: bytes) -> ResponseTuple:
 @documented(openapi.LIST_NODE_SESSIONS)
 def list_sessions_of_node(name: bytes) -> ResponseTuple:
     """List a node's sessions."""
-    params = _read_params()
+    params = read_params()
     node = _required(name, "Missing node name")
     return _read(params, lambda: Query(_SESSIONS, node.lower().encode("utf-8", "surrogateescape")))
 
@@ -73,7 +74,7 @@ def list_sessions_of_node(name: bytes) -> ResponseTuple:
 @documented(openapi.LIST_SESSIONS)
 def list_sessions() -> ResponseTuple:
     """List all sessions."""
-    return _read(_read_params(), lambda: Query(_SESSIONS))
+    return _read(read_params(), lambda: Query(_SESSIONS))
 
 
 @blueprint.put("/create")
@@ -137,7 +138,7 @@ def destroy(session_id: bytes) -> ResponseTuple:
 @documented(openapi.RENEW_SESSION)
 def renew(session_id: bytes) -> ResponseTuple:
     """Renew a session, and return it once the renewal is committed."""
-    params = _read_params()
+    params = read_params()
     id_ = _required(session_id, "Missing session")
     services().access.check_datacenter(params)
     # Without ACLs, don't wait to catch up with the leader, or a slow follower would cost its
@@ -228,13 +229,6 @@ def _with_write_headers(
     """Add ``X-Kvorum-Index`` and ``extra_headers`` to a response."""
     body, status, headers = response
     return body, status, [*headers, (INDEX, str(index)), *extra_headers]
-
-
-def _read_params() -> Params:
-    """Parse the parameters of a read, or of a renewal, which also returns the session."""
-    params = request_params()
-    parameters.check_cache_control(request.environ)
-    return params
 
 
 def _write_params() -> Params:

@@ -62,12 +62,7 @@ def read_progress(connection: Connection) -> RestoreProgress:
     row = connection.execute(
         "SELECT restore, parts, touched_at_ms, committed FROM restoring"
     ).fetchone()
-    if row is None:
-        return RestoreProgress()
-    restore, parts, touched_at_ms, committed = row
-    return RestoreProgress(
-        restore=restore, parts=parts, touched_at_ms=touched_at_ms, committed=committed
-    )
+    return RestoreProgress(*row) if row else RestoreProgress()
 
 
 def store_progress(connection: Connection, progress: RestoreProgress) -> None:

@@ -3,10 +3,11 @@
 import json
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple
 
 from jsonschema import Draft202012Validator, FormatChecker, SchemaError
 
+from kvorum.formats.json_source import reject_constant
 from kvorum.live.models.options import Options, resolve
 from service.domain.quoting import quote_short
 from service.features.schemas.content import parser_for
@@ -67,7 +68,7 @@ def parse(text: bytes, *, checks_content: bool = False) -> Parsed:
     :raises InvalidSchema: if the schema is malformed or unsafe.
     """
     try:
-        root = json.loads(text.decode(), parse_constant=_reject_constant)
+        root = json.loads(text.decode(), parse_constant=reject_constant)
         # Re-encoding raises on lone surrogates and on numbers that overflowed to infinity.
         json.dumps(root, ensure_ascii=False, allow_nan=False).encode()
     except (ValueError, RecursionError) as error:
@@ -130,10 +131,6 @@ def _validate_schema(text: bytes, budget: Budget) -> None:
         except ValueError as error:
             problem = f"a pattern at {quote_short(pointer)} is not supported by RE2"
             raise InvalidSchema(f"{problem}: {str(error)[:200]}") from None
-
-
-def _reject_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is not a number")
 
 
 def _subschemas(subschema: dict[str, Any]) -> Iterator[tuple[str, Any, Any]]:

@@ -15,8 +15,7 @@ from service.agent.membership import bootstrap, member_requests
 from service.agent.membership.bootstrap import VERSION, Hello
 from service.agent.membership.identity import FORMAT, Cluster, Identity
 from service.agent.membership.joining import Joined, Joiner
-from service.agent.membership.member_requests import Envelope
-from service.agent.membership.members import MemberRequestRejected, addition, find
+from service.agent.membership.members import PATH, Envelope, MemberRequestRejected, addition, find
 from service.agent.membership.removal import MemberView, check_disk, until_removed
 from service.domain.levels import FEATURE_LEVEL
 from service.errors import FormationFailed
@@ -203,7 +202,7 @@ async def test_change_has_an_unknown_outcome_if_the_leader_is_silent(
         asked.append(body)
         raise failure
 
-    membership.at[leader, member_requests.PATH] = broken
+    membership.at[leader, PATH] = broken
     assert kind(await membership.ask(others(membership)[0], operation)) == expected
     assert (len(asked) == 1) is (expected == ask.OUTCOME_UNKNOWN)
 

@@ -10,9 +10,13 @@ import pytest
 from raft.core.messages import AppendRequest, Message
 from raft.testing.servers import FAST_CONFIG, Servers, until
 from service.agent.membership import changes
-from service.agent.membership.changes import Admission
 from service.ipc import membership as ask
-from tests.support.agent.membership_cluster import MembershipCluster, kind, shorten_retry_intervals
+from tests.support.agent.membership_cluster import (
+    Admission,
+    MembershipCluster,
+    kind,
+    shorten_retry_intervals,
+)
 from tests.support.steady_loop import hide_process_pauses  # noqa: F401 - a fixture
 
 Build = Callable[[str], ask.Operation]

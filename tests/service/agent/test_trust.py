@@ -21,7 +21,7 @@ from raft.transport.http_server import HttpServer
 from raft.transport.security import Credential
 from service.agent.integrity import repair, state_comparison
 from service.agent.membership import discovery, trust
-from service.agent.membership import member_requests as membership
+from service.agent.membership import members as membership
 from service.certificates import authority
 from service.features.ui import status_poller
 from service.ipc import membership as ask

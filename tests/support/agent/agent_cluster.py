@@ -15,7 +15,7 @@ from raft.testing.servers import until
 from raft.transport.http_client import call
 from raft.transport.security import Security, load_contexts
 from service.agent.agent import Agent
-from service.agent.membership import member_requests, node_keys
+from service.agent.membership import members, node_keys
 from service.agent.node_context import NodeContext
 from service.agent.worker_requests import WorkerRequests
 from service.certificates import node_dir
@@ -176,8 +176,8 @@ class RoguePeer:
 
     async def ask(self, node: Node, operation: ask.Operation) -> ask.Reply:
         """Send a membership request."""
-        envelope = msgspec.json.encode(member_requests.Envelope(msgspec.Raw(ask.encode(operation))))
-        status, body = await self.call(node.address, member_requests.PATH, envelope)
+        envelope = msgspec.json.encode(members.Envelope(msgspec.Raw(ask.encode(operation))))
+        status, body = await self.call(node.address, members.PATH, envelope)
         return status, msgspec.json.decode(body)
 
     async def is_member_at(self, node: Node) -> bool:

@@ -9,9 +9,9 @@ import pytest
 from raft.core.model import Boundary, HardState
 from raft.storage.memory import MemorySnapshots
 from raft.testing.servers import FAST_CONFIG, ListMachine, Servers, SlowLog
-from service.agent.membership import bootstrap, changes, joining, member_requests, removal
+from service.agent.membership import bootstrap, changes, joining, member_requests, members, removal
 from service.agent.membership.bootstrap import VERSION, Hello
-from service.agent.membership.changes import Admission, MemberChanges
+from service.agent.membership.changes import MemberChanges
 from service.agent.membership.identity import Cluster
 from service.agent.membership.member_requests import MemberRequests
 from service.domain.levels import FEATURE_LEVEL
@@ -29,6 +29,34 @@ def shorten_retry_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(removal, "INTERVAL_SECONDS", 0.01)
 
 
+class Admission:
+    """Stands in for ``Invitations`` in a cluster without TLS, where any server may join."""
+
+    def __init__(self, call: Any) -> None:
+        self._call = call
+
+    def describe(self) -> dict[str, Any]:
+        return {}
+
+    def released(self) -> dict[str, str]:
+        return {}
+
+    async def identify(self, address: str) -> tuple[Hello, None]:
+        return await bootstrap.fetch_hello(self._call, address), None
+
+    async def check(self, *_arguments: object) -> None:
+        pass
+
+    async def admit(self, *_arguments: object, **_options: object) -> str:
+        return ""
+
+    async def revoke(self, _member: object) -> str:
+        return ""
+
+    async def release(self, _member: object, *, is_released: bool) -> None:
+        pass
+
+
 def make_member_requests(
     server: Any, call: Any, level: Callable[[], int] = lambda: FEATURE_LEVEL
 ) -> MemberRequests:
@@ -37,8 +65,9 @@ def make_member_requests(
     async def health() -> dict[str, Any]:
         return {}
 
+    admission: Any = Admission(call)
     made = MemberChanges(
-        CLUSTER_ID, server, call, config=FAST_CONFIG, required_level=level, admission=Admission()
+        CLUSTER_ID, server, call, config=FAST_CONFIG, required_level=level, admission=admission
     )
     return MemberRequests(
         CLUSTER_ID, server, call, changes=made, tick_ms=FAST_CONFIG.tick_ms, health=health
@@ -56,7 +85,7 @@ class MembershipCluster:
 
     def _serve(self, name: str) -> MemberRequests:
         made = make_member_requests(self.servers[name], self.call, lambda: self.required_level)
-        self.at[name, member_requests.PATH] = made.handle_peer
+        self.at[name, members.PATH] = made.handle_peer
         self.introduce(
             Hello(VERSION, name, name, [], Cluster(CLUSTER_ID, []), level=FEATURE_LEVEL), name
         )

@@ -29,7 +29,7 @@ from raft.transport import codec
 from raft.transport.http_server import MESSAGES_PATH, SNAPSHOT_PATH
 from raft.transport.security import PROOF_PATH
 from service.agent.integrity import state_comparison
-from service.agent.membership import bootstrap, discovery, member_requests
+from service.agent.membership import bootstrap, discovery, members
 from service.features.instances import peers as instances
 from service.features.ui import status_poller
 from tests.tools.fuzz.by_type import maker_of
@@ -189,9 +189,9 @@ def _question(rng: Random) -> Input:
             (status_poller.PATH, _survey(rng)),
             (instances.PATH, _about_clients(rng)),
             (state_comparison.PATH, {"cluster_id": CLUSTER_ID, "index": rng.choice(NUMBERS)}),
-            (member_requests.PATH, {"operation": {"type": "members", "stale": chance(rng, 0.5)}}),
-            (member_requests.PATH, {"operation": {"type": "health"}}),
-            (member_requests.PATH, {"operation": _change(rng), "forwarded": chance(rng, 0.5)}),
+            (members.PATH, {"operation": {"type": "members", "stale": chance(rng, 0.5)}}),
+            (members.PATH, {"operation": {"type": "health"}}),
+            (members.PATH, {"operation": _change(rng), "forwarded": chance(rng, 0.5)}),
         )
     )
     if chance(rng, 0.5):
@@ -237,9 +237,7 @@ def _change(rng: Random) -> dict[str, Any]:
 
 def _no_request(rng: Random) -> Input:
     """Generate an incomplete request, or one that isn't part of the peer protocol."""
-    path = rng.choice(
-        (MESSAGES_PATH, SNAPSHOT_PATH, member_requests.PATH, PROOF_PATH, "/", "/raft/v1/")
-    )
+    path = rng.choice((MESSAGES_PATH, SNAPSHOT_PATH, members.PATH, PROOF_PATH, "/", "/raft/v1/"))
     whole = _request(rng.randrange(NODES), path, b"{}", rng.choice(("GET", "POST", "PUT")))
     head = b"POST " + path.encode() + b" HTTP/1.1\r\nHost: x\r\n"
     data = rng.choice(

@@ -3,6 +3,7 @@
 import io
 import json
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import gevent
@@ -289,7 +290,7 @@ def test_restore_is_refused_without_disk_space(
     worker: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The check happens before anything is decompressed or proposed."""
-    monkeypatch.setattr(restore, "free_disk_bytes", lambda _: 100)
+    monkeypatch.setattr(restore, "disk_usage", lambda _: SimpleNamespace(free=100))
     commands: list[Command] = []
     worker.agent.on_command = commands.append
     reply = worker.call("PUT", SNAPSHOT, REAL.read_bytes())
