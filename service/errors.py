@@ -63,8 +63,6 @@ class CommandUnknown(KvorumError):
             f"a command of feature level {needs}, but this version only supports level {has};"
             " upgrade the node"
         )
-        self.needs = needs
-        self.has = has
 
 
 class UpgradeNeeded(KvorumError):
@@ -162,8 +160,6 @@ class LevelTooLow(BackendError):
             f"this needs feature level {needs}; the cluster uses level {has} until all its nodes"
             " are upgraded"
         )
-        self.needs = needs
-        self.has = has
 
 
 class OutcomeUnknown(BackendError):

@@ -89,7 +89,6 @@ def _raft_fields(server: RaftServer, tick_ms: int) -> dict[str, Any]:
                 member.name,
                 member.id,
                 member.address,
-                "",
                 status.configuration.is_voter(member.id),
                 member.id == status.leader,
             )

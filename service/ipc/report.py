@@ -51,13 +51,11 @@ class MemberReport(msgspec.Struct, frozen=True):
 
     :param id: the member's ID. If the member loses its data directory, it gets a new ID.
     :param peer: the address for other nodes, ``host:port``.
-    :param api: the address for clients, ``host:port``; empty if unknown.
     """
 
     name: str = ""
     id: str = ""
     peer: str = ""
-    api: str = ""
     voter: bool = True
     leader: bool = False
 

@@ -39,14 +39,12 @@ def configure(level: str, form: str, node: str, stream: TextIO | None = None) ->
     """
     target = sys.stderr if stream is None else stream
     handler = make_handler(form, node, target)
-    handler.setLevel(_LEVELS[level])
     root = logging.getLogger()
-    listeners = [old for old in root.handlers if isinstance(old, Listener)]
     for old in root.handlers[:]:
-        if old not in listeners:
+        if not isinstance(old, Listener):
             root.removeHandler(old)
     root.addHandler(handler)
-    root.setLevel(min([_LEVELS[level], *(old.level for old in listeners)]))
+    set_level(level)
 
 
 def make_handler(form: str, node: str, stream: TextIO) -> logging.Handler:

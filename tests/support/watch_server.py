@@ -74,11 +74,15 @@ class Server:
         """Trim history to 1 KiB, which removes whole revisions as well as old values."""
         self.apply(SetRetention(None, KIB), *[TrimHistory(0)] * 10)
 
+    def streams(self) -> list[feeds.Stream]:
+        """Return all open streams."""
+        return [stream for feed in self.feeds._feeds.values() for stream in feed.streams]
+
     def close(self) -> None:
         """Close all streams, and assert that no waiters or buffers leaked."""
         for watcher in self._watchers:
             watcher.close()
         self.worker.fast.release()
         gevent.joinall(self.served, WAIT_TIMEOUT_SECONDS, raise_error=True)
-        assert (self.worker.blocking.waiting, self.feeds.streams()) == (0, [])
+        assert (self.worker.blocking.waiting, self.streams()) == (0, [])
         assert (self.buffers.memory.total, self.buffers.disk.total) == (0, 0)

@@ -228,7 +228,7 @@ class Reader:
                 self._metadata_files[name] = self._read_exactly(size)
                 sha.update(self._metadata_files[name])
             self._digests[name] = sha.hexdigest()
-            self._skip(-size % _BLOCK_BYTES)  # tar pads each file to a whole block
+            self._read_exactly(-size % _BLOCK_BYTES)  # tar pads each file to a whole block
         self._check_end()
         self._check_sums()
         if problem is not None:
@@ -287,9 +287,6 @@ class Reader:
         while chunk := self._read_some(self._remaining):
             parts.append(chunk)
         return b"".join(parts)
-
-    def _skip(self, count: int) -> None:
-        self._read_exactly(count)
 
     def _read_some(self, count: int) -> bytes:
         if not self._remaining or not count:

@@ -183,7 +183,7 @@ def _time(value: Any, _target: str) -> int:
 
 
 _LINK = {"ID": gojson.text, "Name": gojson.text}
-_SERVICE = {"ServiceName": gojson.text, "Datacenters": _strings}
+_SERVICE: dict[str, FieldDecoder] = {"ServiceName": gojson.text, "Datacenters": _strings}
 _NODE = {"NodeName": gojson.text, "Datacenter": gojson.text}
 _INDEXES = {"CreateIndex": gojson.unsigned, "ModifyIndex": gojson.unsigned}
 _POLICY: dict[str, FieldDecoder] = {

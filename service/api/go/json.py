@@ -148,11 +148,10 @@ class _Scanner:
         if self._peek_past_space() == _CLOSE[stack[-1]]:
             self._offset += 1
             stack.pop()
-        elif stack[-1] == ord("{"):
+            return
+        if stack[-1] == ord("{"):
             self._name()
-            self._begin_value(stack)
-        else:
-            self._begin_value(stack)
+        self._begin_value(stack)
 
     def _continue_container(self, stack: list[int]) -> None:
         """Continue with the enclosing object or array after a nested value."""

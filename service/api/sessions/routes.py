@@ -199,10 +199,7 @@ def _authorize_write(name: str, error_prefix: str = "") -> tuple[Authorizer, int
     authorizer = permissions.fresh(request.environ)
     if authorizer is ALLOW_ALL:
         return authorizer, 0
-    try:
-        id_ = canonical_id(name)
-    except OperationFailed as rejection:
-        raise ApiError(500, error_prefix + text_of(rejection.failure)) from None
+    id_ = _canonical(name, error_prefix)
     access = services().access
     session, index = access.reads.in_short_transaction(
         lambda state: (session_rows.find(state, id_), session_rows.table_index(state))
@@ -243,8 +240,8 @@ def _required(name: bytes, error_message: str) -> str:
     return name.decode("utf-8", "surrogateescape")
 
 
-def _canonical(name: str) -> str:
+def _canonical(name: str, error_prefix: str = "") -> str:
     try:
         return canonical_id(name)
     except OperationFailed as rejection:
-        raise ApiError(500, text_of(rejection.failure)) from None
+        raise ApiError(500, error_prefix + text_of(rejection.failure)) from None

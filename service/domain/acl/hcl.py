@@ -8,7 +8,7 @@ Error messages match Consul's, including the line and column.
 """
 
 import json
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple
 
 from service.domain.acl.scanner import (
     BOOL,
@@ -211,10 +211,6 @@ def _syntax_error(token: Token, problem: str) -> HclError:
 class _Pairs(list[tuple[str, Any]]):
     """A JSON object as a list of pairs, which preserves duplicate names."""
 
-    @classmethod
-    def of(cls, pairs: list[tuple[str, Any]]) -> Self:
-        return cls(pairs)
-
 
 def _parse_json(text: str) -> list[Item]:
     """Parse a JSON policy.
@@ -223,7 +219,7 @@ def _parse_json(text: str) -> list[Item]:
     """
     try:
         parsed, _ = json.JSONDecoder(
-            object_pairs_hook=_Pairs.of,
+            object_pairs_hook=_Pairs,
             parse_int=_number,
             parse_float=_float,
             parse_constant=_float,

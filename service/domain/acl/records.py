@@ -144,11 +144,6 @@ def row_id_of(record: Record) -> str:
     return row_id(kind_of(record), record.accessor if isinstance(record, Token) else record.id)
 
 
-def token_hash(token: Token) -> bytes:
-    """Hash a token's editable fields."""
-    return _digest(*_hash_inputs(token))
-
-
 def legacy_token_type(token: Token) -> str:
     """Return a token's type in Consul's legacy ACL system.
 
@@ -222,7 +217,7 @@ def resolve_timestamps(token: Token, timestamp_ms: int) -> Token:
 
 def with_hash(token: Token) -> Token:
     """Return a copy of a token with its ``hash`` recomputed."""
-    return msgspec.structs.replace(token, hash=token_hash(token))
+    return msgspec.structs.replace(token, hash=_digest(*_hash_inputs(token)))
 
 
 def _hash_inputs(token: Token, *legacy_types: str) -> list[str]:

@@ -37,13 +37,11 @@ _ENTRIES = msgspec.msgpack.Decoder(list[Entry])
 class LatestReport(NamedTuple):
     """A process's most recent report to any node, which may be its exit report.
 
-    :param node: the name of the node that received it.
     :param age_seconds: the time since it was received.
     :param silent_seconds: the age, excluding any time when the node couldn't receive reports.
     """
 
     process: Process
-    node: str
     age_seconds: float
     silent_seconds: float
 
@@ -82,7 +80,7 @@ class ClusterReports:
             for entry in _ENTRIES.decode(chunk):
                 age = page.now - entry.received_at
                 if isinstance(entry, Process):
-                    latest = LatestReport(entry, page.node, age, page.heard - entry.heard_at)
+                    latest = LatestReport(entry, age, page.heard - entry.heard_at)
                     newest = self.gates if entry.report.gate else self.processes
                     existing = newest.setdefault((entry.accessor, entry.id), latest)
                     if existing is not latest and _recency(latest) > _recency(existing):

@@ -138,7 +138,7 @@ def test_leader_reports_indexes_members_and_peer_progress(tmp_path: Path) -> Non
     assert (
         told.leader
         == told.members[0]
-        == report.MemberReport("n1", "i1", "h1:8300", "", voter=True, leader=True)
+        == report.MemberReport("n1", "i1", "h1:8300", voter=True, leader=True)
     )
     assert [(member.name, member.voter, member.leader) for member in told.members] == [
         ("n1", True, True),

@@ -27,7 +27,9 @@ def test_decoding_a_too_new_entry_fails_with_the_required_feature_level() -> Non
     told = f"feature level {later}, .* level {later - 1}"
     with pytest.raises(CommandUnknown, match=told) as raised:
         decode(stamp(bytes([later]) + b"anything", 1))
-    assert (raised.value.needs, raised.value.has) == (later, levels.FEATURE_LEVEL)
+    assert f"level {later}, but this version only supports level {levels.FEATURE_LEVEL};" in str(
+        raised.value
+    )
     for data in (b"", b"\0", bytes([levels.FIRST]), bytes([levels.FIRST]) + b"rest"):
         with pytest.raises(CommandInvalid):
             decode(stamp(data, 1))

@@ -5,6 +5,7 @@ import logging
 import os
 import re
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -67,9 +68,7 @@ def _parse_loopback_address(text: str) -> Address:
     ],
 )
 @instance_options
-@click.option(
-    "--dir", "directory", type=Path, metavar="DIR", help="Write each key as a file in DIR/current/."
-)
+@click.option("--dir", type=Path, metavar="DIR", help="Write each key as a file in DIR/current/.")
 @click.option(
     "--render",
     type=_parse_render_name,
@@ -127,22 +126,9 @@ def _parse_loopback_address(text: str) -> Address:
 def sidecar(
     *,
     nodes: ConnectionOptions,
-    prefixes: tuple[str, ...],
-    allow_empty: tuple[str, ...],
-    directory: Path | None,
-    render: tuple[str, ...],
-    modes: tuple[tuple[str, int], ...],
-    file_group: int | None,
-    listen: Address | None,
-    validate: str | None,
-    reload: str | None,
-    restart: str | None,
-    check: str | None,
-    process: str | None,
-    timeout: float,
     start_period: float | None,
-    name: str | None,
-    group: str | None,
+    modes: tuple[tuple[str, int], ...],
+    **others: Any,
 ) -> None:
     """Serve keys to an application as files or over HTTP.
 
@@ -157,27 +143,10 @@ def sidecar(
     as a failure.
     """
     if start_period is None:
-        start_period = START_SECONDS if restart else RELOAD_SECONDS
-    if file_group is not None:
+        start_period = START_SECONDS if others["restart"] else RELOAD_SECONDS
+    if others["file_group"] is not None:
         modes = (("*", 0o640), *modes)
-    options = Options(
-        prefixes=prefixes,
-        allow_empty=allow_empty,
-        dir=directory,
-        render=render,
-        modes=modes,
-        file_group=file_group,
-        listen=listen,
-        validate=validate,
-        reload=reload,
-        restart=restart,
-        check=check,
-        process=process,
-        timeout=timeout,
-        start_period=start_period,
-        name=name,
-        group=group,
-    )
+    options = Options(modes=modes, start_period=start_period, **others)
     if not options.dir and (options.render or options.validate or not options.listen):
         raise click.UsageError("specify --dir or --listen; --render and --validate require --dir")
     run_as_init_if_pid1()

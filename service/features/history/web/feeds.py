@@ -116,10 +116,6 @@ class Feeds:
         self.unreported: set[Stream] = set()
         self._feeds: dict[Topic, _Feed] = {}
 
-    def streams(self) -> list[Stream]:
-        """Return all open streams."""
-        return [stream for feed in self._feeds.values() for stream in feed.streams]
-
     def serve(self, stream: Stream) -> Iterator[bytes]:
         """Send changes to a stream until it ends. Without direct socket access, yield the bytes.
 

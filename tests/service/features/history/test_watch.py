@@ -168,10 +168,10 @@ def test_change_is_read_once_for_all_streams_that_watch_the_same_keys(
     assert len(reads) == 1
     facts = {
         (*stream.topic.prefixes, stream.address, stream.cursor.after)
-        for stream in guarded.feeds.streams()
+        for stream in guarded.streams()
     }
     assert facts == {(b"app/", "a", index)}
-    assert len({stream.authorizer.accessor for stream in guarded.feeds.streams()}) == 3
+    assert len({stream.authorizer.accessor for stream in guarded.streams()}) == 3
 
 
 @pytest.mark.slow
@@ -214,9 +214,7 @@ def test_slow_clients_delay_nobody_and_miss_nothing(server: Server) -> None:
     fast = server.watch()
     indexes = [server.put("small")]
     assert fast.next().id == indexes[0]
-    server.worker.until(
-        lambda: {stream.cursor.after for stream in server.feeds.streams()} == {*indexes}
-    )
+    server.worker.until(lambda: {stream.cursor.after for stream in server.streams()} == {*indexes})
     for number in range(6):
         indexes.append(server.put("large", bytes([number]) * 100 * KIB))
         assert fast.next().id == indexes[-1]
@@ -435,8 +433,8 @@ def test_streams_that_share_their_first_read_each_keep_their_own_token(
         [gevent.spawn(guarded.watch, "prefix=app/", X_Consul_Token=t["SecretID"]) for t in tokens],
         raise_error=True,
     )
-    guarded.worker.until(lambda: len(guarded.feeds.streams()) == len(tokens))
-    found = {(stream.token, stream.authorizer.accessor) for stream in guarded.feeds.streams()}
+    guarded.worker.until(lambda: len(guarded.streams()) == len(tokens))
+    found = {(stream.token, stream.authorizer.accessor) for stream in guarded.streams()}
     assert found == {(token["SecretID"], token["AccessorID"]) for token in tokens}
 
 

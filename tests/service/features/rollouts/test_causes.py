@@ -135,7 +135,7 @@ def test_the_end_of_a_rollout_is_small_whatever_the_clients_report() -> None:
     cause = Cause(CauseKind.CONFIRMED, remarks=Remarks(skipped, unread=Names(("k" * 100_000,))))
     command = recording.end_command(ROLLOUT, Decision("done", cause))
     assert len(codec.encode(command)) < 10_000
-    assert wording.reason(command.reason).endswith("skipped 4980 more groups")
+    assert wording.reason(command.reason).endswith("skipped 4,980 more groups")
 
 
 def test_only_its_own_module_assigns_to_the_fields_of_an_instance() -> None:

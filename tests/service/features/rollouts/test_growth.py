@@ -27,7 +27,7 @@ def calls_of_trial(rollout: rows.Rollout, count: int, group_size: int) -> int:
             group = str(number // group_size)
             trial = CanaryStatus(str(rollout.id)) if name in chosen else None
             report = Report(name, ("app/",), now, trial=trial, group=group, restarts=True)
-            seen[name.encode()] = LatestReport(Process("", name, "", now, now, report), "n1", 0, 0)
+            seen[name.encode()] = LatestReport(Process("", name, "", now, now, report), 0, 0)
         with profile:
             decision = recorder.evaluator.evaluate(rollout, FleetSnapshot(now, seen))
             list(recorder.updates(rollout, 100_000, unread=[]))
