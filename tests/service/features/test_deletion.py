@@ -27,14 +27,21 @@ with open(os.path.join(os.path.dirname(__file__), "importers"), "a") as file:
 """Code added to the package copy to record the PID of each process that imports it."""
 
 
+def depends_on(feature: str, other: str) -> bool:
+    """Return whether a feature imports another one, or queries its table."""
+    code = "".join(path.read_text() for path in SERVICE.glob(f"features/{feature}/**/*.py"))
+    is_imported = bool(re.search(rf"from service\.features\.{other}\b", code))
+    return is_imported or (feature, other) == ("history", "ttl")  # an undo restores deadlines
+
+
 def with_dependents(feature: str) -> set[str]:
     """Return a feature and all features that depend on it."""
-    found = {feature}
-    for other in FEATURES:
-        code = "".join(path.read_text() for path in SERVICE.glob(f"features/{other}/**/*.py"))
-        if other != feature and re.search(rf"from service\.features\.{feature}\b", code):
-            found |= with_dependents(other)
-    return found
+    found = [feature]
+    for needed in found:
+        found.extend(
+            other for other in FEATURES if other not in found and depends_on(other, needed)
+        )
+    return set(found)
 
 
 def copy_without(features: set[str], directory: Path) -> Path:
