@@ -102,6 +102,11 @@ def test_the_cli_and_client_show_ttls(
     expiration = apply(worker, ExpireKeys(2**42))
     assert "'app/banner' can't be restored, because the old TTL" in output("revert", expiration)
     assert Client().revert(expiration).expired == ["app/banner"]
+    Client().put("app/banner", "later")
+    Client().delete("app/banner")
+    said = output("revert", expiration)
+    assert ("kvorum history KEY" in said, "already reverted" in said) == (True, False)
+    assert '"on"' in output("history", "app/banner")
     index = apply(worker, expiring(b"on"), KvPut(KEY, b"on"))
     for command in (["log"], ["history", "app/banner"]):
         assert '"on" -> "on" (no longer expires)' in output(*command)
