@@ -138,7 +138,7 @@ def test_a_snapshot_with_token_secrets_needs_a_token_while_acls_are_off(tmp_path
     with running(tmp_path / "new", 1) as cluster:
         [node] = cluster.nodes
         assert not kvorum(node, "snapshot", "restore", path, "--yes", "--unprotected").returncode
-        assert "'kvorum acl enable --default-policy allow' and 'kvorum acl bootstrap'" in save(node)
+        assert "'kvorum acl enable --default-policy allow', and then follow" in save(node)
         run(node, "enable", "--default-policy", "allow")
         assert requests.get(f"{node.url}/v1/snapshot", timeout=20).status_code == 403
         assert not save(node, replace_lost_token(node))
