@@ -83,7 +83,8 @@ class Data:
         self.ask(self._nodes[0], "PUT", "operator/autopilot/configuration", configuration)
         archive = self.ask(self._nodes[1], "GET", "snapshot").content
         self.ask(self._nodes[2], "DELETE", f"kv/{PREFIX}?recurse")
-        self.ask(self._nodes[2], "PUT", "snapshot", archive)
+        # A new cluster may not have stored its ACL mode yet, so the snapshot would count as "deny."
+        self.ask(self._nodes[2], "PUT", "snapshot?unprotected=true", archive)
         self.ask(self._nodes[0], "PUT", f"kv/{PREFIX}expiring?ttl=24h", b"value")
 
     def shown(self, node: Node) -> dict[str, Any]:
