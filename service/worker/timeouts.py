@@ -74,6 +74,14 @@ class ConnectionTimeouts:
         self._epoll_watcher.start(self._report_disconnects)
         self._greenlet = gevent.spawn(self._check_loop)
 
+    def close(self) -> None:
+        """Stop monitoring connections."""
+        if self._greenlet is not None:
+            self._greenlet.kill()
+        self._epoll_watcher.stop()
+        self._epoll_watcher.close()
+        self._epoll.close()
+
     def check(self, now: float) -> None:
         """Close timed-out connections and start watching long-running requests for disconnects."""
         for position, connection in zip(count(1), tuple(self.connections)):

@@ -88,11 +88,7 @@ class InProcessWorker:
         self.worker.alive = False
         self.worker._stop_event.set()
         self._greenlet.get(timeout=WAIT_TIMEOUT_SECONDS)
-        timeouts = self.worker._timeouts  # in production, these end with the process
-        timeouts._greenlet.kill()
-        timeouts._epoll_watcher.stop()
-        timeouts._epoll_watcher.close()
-        timeouts._epoll.close()
+        self.worker._timeouts.close()
         self.worker.tmp.close()
 
 
