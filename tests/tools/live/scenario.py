@@ -48,6 +48,7 @@ class Scenario:
         self._cached: dict[str, Any] = {}
         self._canary_values: list[Any] = []
         self._is_cut_off = False
+        self._unreported_exits: set[str] = set()
         self._stack = ExitStack()
         self._admin = self._stack.enter_context(kvorum.Client(url, environ={}, retry_seconds=60))
         # A relay for each host, since a spawned child finds its parent's settings by address.
@@ -184,6 +185,8 @@ class Scenario:
             self.log.append(f"stop {old.name}")
             old.stop()
             self._cached[old.name] = old.held
+            if self._is_cut_off:
+                self._unreported_exits.add(old.name)
             name = self._random.choice([name, old.name])
         self._start(name)
 
@@ -244,9 +247,22 @@ class Scenario:
         with suppress(kvorum.Conflict):
             (self._admin.promote if should_promote else self._admin.abort)(rollout.id)
         wait_until(has_ended, "the rollout ends")
-        if self._admin.rollout(rollout.id).index:
-            store.record(changes)
-            self.counts["promotions"] += 1
+        self._record_outcome(self._admin.rollout(rollout.id), changes)
+
+    def _record_outcome(self, rollout: kvorum.Rollout, changes: Changes) -> None:
+        """Note what a rollout wrote. A promotion must last, unless an instance seems to crash."""
+        if not rollout.index:
+            return
+        previous = {key: self._store.keys.get(key) for key in changes}
+        self._store.record(changes)
+        self.counts["promotions"] += 1
+        self.log.append(f"the rollout is {rollout.state}: {rollout.summary}")
+        # The cluster can't tell a crash from an exit that it never heard about.
+        cause = rollout.cause
+        is_silent = cause and cause.failure == "silent" and cause.instance in self._unreported_exits
+        if rollout.state == "withdrawn" and is_silent:
+            self._store.record(previous)
+            self.counts["reverts after unreported exits"] += 1
 
     def _check(self) -> None:
         """Wait for every process to settle on the right values."""
