@@ -133,7 +133,9 @@ def test_live_settings_resume_watching_and_reporting_after_a_long_outage(
             index = node.write(pool_size=2)
             wait_until(lambda: set(failures.values()) == {FAILURES}, "the outage ends", 120)
             node.wait_for_report(lambda report: report["Index"] == index)
-            wait_until(lambda: open_files() <= files + 5, "only a stream and a report are open")
+            # The settings hold two files. The node runs in this process, so a stream takes three
+            # descriptors and a report two, and the node may still have its end of an old stream.
+            wait_until(lambda: open_files() <= files + 8, "only a stream and a report are open")
 
 
 async def test_full_disk_backoff_never_overflows(
