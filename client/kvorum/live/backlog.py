@@ -57,6 +57,7 @@ class Backlog:
         :raises ClientError: if the connection fails.
         """
         snapshot = self._start
+        is_waiting = False
         while True:
             items = [first := self._queue.get()]
             if (
@@ -68,9 +69,12 @@ class Backlog:
                 updates = [item for item in items if isinstance(item, _Update) and item.keys]
                 self._taken_bytes += sum(update.size for update in updates)
                 snapshot = self._prefixes.keep_expired(_apply(snapshot, updates), snapshot)
-                has_deletion = any(None in update.keys.values() for update in updates)
-                if has_deletion and self._prefixes.empty(snapshot.keys) - snapshot.expired:
-                    return  # only a read can tell whether a prefix's last key expired
+                # Only a read can tell whether a prefix is empty on purpose. A deletion may take a
+                # few seconds to count, so ask again after every event but the initial heartbeat.
+                is_unexplained = bool(self._prefixes.empty(snapshot.keys) - snapshot.expired)
+                if is_unexplained and (updates or is_waiting):
+                    return
+                is_waiting = is_unexplained
                 yield snapshot, len(updates) > 1
             if isinstance(last := items[-1], Exception):
                 raise last

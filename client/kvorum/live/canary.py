@@ -59,6 +59,7 @@ class RolloutTracker:
     :ivar next_seconds: the maximum delay before the next report.
     :ivar has_active_rollout: whether the last response indicated a rollout under the process's
         prefixes. Unlike :attr:`is_watched`, it keeps its value during an outage.
+    :ivar index: the index of the newest response. The watcher resets it if the cluster loses data.
     """
 
     def __init__(
@@ -67,10 +68,10 @@ class RolloutTracker:
         self.candidate = candidate
         self.next_seconds = math.inf
         self.has_active_rollout = False
+        self.index = 0
         self._canary_seconds = canary_seconds
         self._on_change = changed
         self._cluster = ""
-        self._index = 0
 
     @property
     def is_watched(self) -> bool:
@@ -84,9 +85,9 @@ class RolloutTracker:
         """
         with decoding():
             if (index := response_body.get("Index")) is not None:
-                if cluster == self._cluster and int(index) < self._index:
+                if cluster == self._cluster and int(index) < self.index:
                     return
-                self._cluster, self._index = cluster, int(index)
+                self._cluster, self.index = cluster, int(index)
             self.next_seconds = max(_NEXT_SECONDS_MIN, float(response_body.get("Next") or math.inf))
             self.has_active_rollout = self.next_seconds < math.inf
             candidate = (

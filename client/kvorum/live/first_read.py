@@ -27,7 +27,7 @@ log = logging.getLogger("kvorum")
 class FirstRead:
     """The requests of one startup, which share a deadline.
 
-    :param cached: the disk cache's snapshot. Anything older is ignored.
+    :param cached: the disk cache's snapshot. Anything older only counts if a leader confirms it.
     """
 
     def __init__(self, remote: Remote, cached: Snapshot | None, timeout_seconds: float) -> None:
@@ -37,7 +37,7 @@ class FirstRead:
         self._deadline = time.monotonic() + timeout_seconds
 
     def newest(self) -> tuple[str, Snapshot]:
-        """Return the URL and snapshot from a node that isn't behind the disk cache.
+        """Return the URL and snapshot from a node that has a leader or isn't behind the cache.
 
         Transient failures are retried until the startup deadline.
         """
@@ -99,7 +99,7 @@ class FirstRead:
                 url, response = responses.get(timeout=seconds)
                 if isinstance(response, ClientError):
                     failures[url] = response
-                elif response.is_behind(self._cached):
+                elif response.is_behind(self._cached) and not response.is_confirmed:
                     failures[url] = ClientError(f"{url} returned data older than the disk cache")
                 elif response.is_stale:
                     if not stale:

@@ -32,6 +32,11 @@ class AcceptedSettings(Generic[T]):
         self._revision[0] = max(self._revision[0], state.snapshot.revision)
         self._states = [state]
 
+    def rewind(self, state: State[T]) -> None:
+        """Start over from these settings, even though their revision is lower."""
+        self._revision[0] = state.snapshot.revision
+        self._states = [state]
+
     def add_untested(self, state: State[T]) -> None:
         """Keep settings that this process hasn't run, since another process may accept them."""
         if state is not self._states[-1]:

@@ -1,4 +1,4 @@
-"""The unregistered children of a process pool follow their parent's settings."""
+"""An unregistered child follows its parent's settings, and runs the callbacks that it adds."""
 
 import os
 import signal
@@ -19,30 +19,48 @@ pytestmark = pytest.mark.processes
 METHODS = ["fork", "forkserver", "preloaded forkserver", "spawn"]
 
 APPLICATION = """
-import dataclasses, os, pathlib, threading, kvorum
+import dataclasses, logging, os, pathlib, threading, kvorum
 
 @dataclasses.dataclass
 class App:
     pool_size: int
 
+    def __post_init__(self):
+        validating()
+
+validating = int
 settings = kvorum.settings(App, "shop/", timings=kvorum.Timings(60, 60, backoff_seconds=0.05))
 other = kvorum.settings(dataclasses.make_dataclass("Other", []), "shop/")
-calls, gate = [], threading.Event()
+calls, unlucky, gate = [], [13], threading.Event()
 gate.set()
 
 @settings.on_change
 def resize(old, new):
     calls.append((old.pool_size, new.pool_size))
     gate.wait()
-    if new.pool_size == 13:
+    if new.pool_size in unlucky:
         raise kvorum.Invalid("pool_size", "is unlucky")
 
 def evaluate(code):
     return repr(eval(code))
 
+def read_beside_a_stuck_validator():
+    global validating
+    started = threading.Event()
+    validating = lambda: (started.set(), threading.Event().wait())
+    settings.on_change(lambda old, new: None)  # so that even a forked child polls
+    print("waiting", flush=True)
+    started.wait()
+    return settings.current.pool_size
+
 def outlive_parent():
     while True:
         print(settings.current.pool_size, settings.source, calls, flush=True)
+        threading.Event().wait(0.05)
+
+def outlive_parent_without_reading():
+    while True:
+        print(calls[-1:], flush=True)
         threading.Event().wait(0.05)
 """
 MAIN = """
@@ -50,10 +68,11 @@ import multiprocessing, sys
 
 if __name__ == "__main__":
     import application, kvorum
-    kvorum.register()
-    *preloaded, method = sys.argv[1].split()
+    *options, method = sys.argv[1].split()
+    if "unregistered" not in options:
+        kvorum.register()
     context = multiprocessing.get_context(method)
-    context.set_forkserver_preload(["application"] * len(preloaded))
+    context.set_forkserver_preload(["application"] * options.count("preloaded"))
     pool = context.Pool(1)
     for line in sys.stdin:
         where, code = line.split(maxsplit=1)
@@ -65,13 +84,13 @@ if __name__ == "__main__":
             with context.Pool(1) as new:
                 print(new.apply(application.evaluate, [code]), flush=True)
         else:
-            context.Process(target=application.outlive_parent).start()
+            context.Process(target=getattr(application, code.strip())).start()
 """
 STATE = "settings.current.pool_size, settings.source"
 
 
 class Program:
-    """A registered process with a long-lived pool, either of which evaluates expressions."""
+    """A process with a long-lived pool, either of which evaluates expressions."""
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self.process = process
@@ -123,7 +142,7 @@ def start(node: FakeSettingsNode, tmp_path: Path) -> Iterator[Start]:
 def test_a_child_follows_changes_canaries_and_outages(
     node: FakeSettingsNode, start: Start, method: str
 ) -> None:
-    """It needs no thread, callback, or report of its own."""
+    """It needs no connection or report of its own."""
     program = start(method)
     revision = node.write(pool_size=2)
     program.reaches("child", f"{STATE}, settings.index", (2, "cluster", revision))
@@ -137,8 +156,106 @@ def test_a_child_follows_changes_canaries_and_outages(
     program.reaches("child", STATE, (2, "stale"))
     node.refused = ()
     program.reaches("child", STATE, (2, "cluster"))
-    assert program.ask("child", "calls, threading.active_count()") == "([], 1)"
     assert len({report["ID"] for report in node.reports if "Goodbye" not in report}) == 2
+
+
+def test_a_forked_child_only_runs_the_callbacks_that_it_adds(
+    node: FakeSettingsNode, start: Start
+) -> None:
+    """The parent's may start or stop its siblings. Until it adds one, it has no thread."""
+    program = start("fork")
+    node.write(pool_size=2)
+    program.reaches("child", STATE, (2, "cluster"))
+    assert program.ask("child", "calls, threading.active_count()") == "([], 1)"
+    program.ask("child", "settings.on_change(lambda old, new: calls.append(new.pool_size))")
+    program.reaches("child", "calls", [2])
+    node.write(pool_size=3)
+    program.reaches("child", "calls", [2, 3])
+
+
+@pytest.mark.parametrize("method", [*METHODS[1:], "unregistered preloaded forkserver"])
+def test_a_child_runs_the_callbacks_of_the_modules_that_it_imports(
+    node: FakeSettingsNode, start: Start, method: str
+) -> None:
+    """Its tasks may only use an engine, and never read the settings."""
+    program = start(method)
+    node.write(pool_size=2)
+    program.reaches("child", "calls", [(1, 2)])
+    assert program.ask("new", "calls") == str([(1, 2)] * ("preloaded" in method))
+
+
+@pytest.mark.parametrize("method", METHODS[1:])
+def test_a_childs_callback_neither_rejects_nor_delays_a_change(
+    node: FakeSettingsNode, start: Start, method: str
+) -> None:
+    """It may be meant for the parent. After a failure, it gets the last values that it applied."""
+    program = start(method)
+    program.ask("child", "unlucky.append(2)")
+    node.write(pool_size=2)
+    program.reaches("child", f"calls, {STATE}", ([(1, 2)], 2, "cluster"))
+    program.ask("child", "gate.clear()")
+    node.write(pool_size=3)
+    program.reaches("child", "calls", [(1, 2), (1, 3)])
+    node.write(pool_size=4)
+    program.reaches("child", STATE, (4, "cluster"))
+    program.ask("child", "gate.set()")
+    program.reaches("child", "calls", [(1, 2), (1, 3), (3, 4)])
+
+
+def test_a_supervisor_does_not_decide_for_the_workers_that_it_spawns(
+    node: FakeSettingsNode, start: Start
+) -> None:
+    """Its callback fails if it needs something that only workers have, such as a pool."""
+    program = start("unregistered spawn")
+    program.ask("parent", "unlucky.append(2)")
+    node.write(pool_size=2)
+    program.reaches("parent", f"calls, {STATE}", ([(1, 2)], 1, "cluster"))
+    program.reaches("child", f"calls, {STATE}", ([(1, 2)], 2, "cluster"))
+    assert program.ask("new", STATE) == "(2, 'cluster')"
+    node.write(pool_size=13)
+    program.reaches("child", f"calls, {STATE}", ([(1, 2), (2, 13)], 2, "cluster"))
+
+
+@pytest.mark.parametrize("method", ["fork", "forkserver", "preloaded forkserver"])
+def test_a_pool_tests_canary_values_if_its_parent_registers_later(
+    node: FakeSettingsNode, start: Start, method: str
+) -> None:
+    program = start(f"unregistered {method}")
+    program.ask("parent", "kvorum.register()")
+    node.begin(pool_size=3)
+    program.reaches("child", STATE, (3, "trial"))
+
+
+def test_a_child_tells_apart_two_classes_with_one_name(
+    node: FakeSettingsNode, start: Start
+) -> None:
+    program = start("spawn")
+    model = 'dataclasses.make_dataclass("App", [("limit", int, 0)])'
+    for where in "parent", "child":
+        program.ask(where, f"globals().update(second=kvorum.settings({model}, 'shop/'))")
+    node.write(pool_size="typo", limit=7)
+    program.reaches("child", "second.current.limit", 7)
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_a_reader_does_not_wait_for_another_threads_update(
+    node: FakeSettingsNode, start: Start, method: str
+) -> None:
+    """That thread may need a lock that the reader holds."""
+    program = start(method)
+    assert program.ask("child", "read_beside_a_stuck_validator()") == "waiting"
+    node.write(pool_size=2)
+    assert program.process.stdout.readline() == "1\n"
+
+
+def test_reading_a_setting_in_a_child_logs_nothing(node: FakeSettingsNode, start: Start) -> None:
+    """The reader may be a log handler."""
+    program = start("fork")
+    logger = "logging.getLogger('kvorum')"
+    program.ask("child", f"{logger}.setLevel('INFO'), {logger}.addFilter(calls.append)")
+    node.write(pool_size=2, unknown=1)
+    program.reaches("child", STATE, (2, "cluster"))
+    assert program.ask("child", "calls") == "[]"
 
 
 @pytest.mark.parametrize("method", METHODS)
@@ -157,7 +274,7 @@ def test_only_a_child_that_starts_during_a_callback_sees_its_values(
     assert [program.ask(where, STATE) for where in ("child", "new")] == ["(1, 'cluster')"] * 2
 
 
-@pytest.mark.parametrize("method", ["fork", "spawn"])
+@pytest.mark.parametrize("method", ["fork", "preloaded forkserver", "spawn"])
 def test_callbacks_catch_up_when_a_child_registers(
     node: FakeSettingsNode, start: Start, method: str
 ) -> None:
@@ -166,12 +283,14 @@ def test_callbacks_catch_up_when_a_child_registers(
     for size in 2, 3:
         node.write(pool_size=size)
         program.reaches("child", STATE, (size, "cluster"))
+        program.reaches("child", "len(calls)", 0 if method == "fork" else size - 1)
+    calls = [(1, 3)] if method == "fork" else [(1, 2), (2, 3)]
     node.refused = ("/",)
     assert program.ask("child", "kvorum.register() or settings.current.pool_size") == "3"
-    program.reaches("child", "calls", [(1, 3)])
+    program.reaches("child", "calls", calls)
     node.refused = ()
     node.write(pool_size=4)
-    program.reaches("child", "calls", [(1, 3), (3, 4)])
+    program.reaches("child", "calls", [*calls, (3, 4)])
 
 
 @pytest.mark.parametrize("ending", ["killed", "closed"])
@@ -186,7 +305,7 @@ def test_an_orphan_drops_canary_values_and_watches_the_cluster(
 
     node.begin(pool_size=2)
     program.reaches("child", STATE, (2, "trial"))
-    assert program.ask("outlive", "-").startswith("2 trial")
+    assert program.ask("process", "outlive_parent").startswith("2 trial")
     node.refused = ("/v1/",)
     if ending == "killed":
         program.process.send_signal(signal.SIGKILL)
@@ -197,6 +316,17 @@ def test_an_orphan_drops_canary_values_and_watches_the_cluster(
     node.refused = ()
     node.write(pool_size=3)
     prints("3 cluster")
+
+
+def test_an_orphan_keeps_up_even_if_nothing_reads_its_settings(
+    node: FakeSettingsNode, start: Start
+) -> None:
+    program = start("spawn")
+    assert program.ask("process", "outlive_parent_without_reading") == "[]"
+    program.process.send_signal(signal.SIGKILL)
+    program.process.wait()
+    node.write(pool_size=2)
+    wait_until(lambda: program.process.stdout.readline() == "[(1, 2)]\n", "the callback runs")
 
 
 def test_the_shared_values_are_private_and_have_no_path(start: Start) -> None:

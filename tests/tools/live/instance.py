@@ -1,53 +1,13 @@
 """One instance of the application under test, and what it's expected to be running."""
 
-import logging
-import multiprocessing
+import os
 import threading
-from collections.abc import Callable
-from multiprocessing.connection import Connection
 from typing import Any
 
 import kvorum
 from tests.support.polling import WAIT_TIMEOUT_SECONDS
+from tests.tools.live.children import Child
 from tests.tools.live.oracle import Store, is_reachable
-
-_START_SECONDS = 400.0
-"""A spawned child imports Pydantic, which can take minutes on a busy machine."""
-
-
-class Child:
-    """An unregistered child process, which reads its settings on request.
-
-    :param load: returns the settings in the child.
-    """
-
-    def __init__(self, method: str, load: Callable[[], kvorum.Settings[Any]]) -> None:
-        context: Any = multiprocessing.get_context(method)
-        self._pipe, other_end = context.Pipe()
-        self._process = context.Process(target=_serve, args=(other_end, load))
-        self._process.start()
-        other_end.close()
-        self.read(_START_SECONDS)
-
-    def read(self, seconds: float = WAIT_TIMEOUT_SECONDS) -> Any:
-        """Return the child's current settings."""
-        self._pipe.send(None)
-        if not self._pipe.poll(seconds):
-            raise TimeoutError("the child doesn't respond")
-        return self._pipe.recv()
-
-    def stop(self) -> None:
-        """Kill the child."""
-        self._process.kill()
-        self._process.join()
-
-
-def _serve(pipe: Connection, load: Callable[[], kvorum.Settings[Any]]) -> None:
-    logging.getLogger("kvorum").setLevel(logging.CRITICAL)
-    settings = load()
-    while True:
-        pipe.recv()
-        pipe.send(settings.current)
 
 
 class Instance:
@@ -68,6 +28,7 @@ class Instance:
         self.resume.set()
         self._store = store
         self._position = len(store.history)
+        self._pid = os.getpid()
         settings.on_change(self._apply)
         settings.on_change(_connect)
 
@@ -87,8 +48,10 @@ class Instance:
 
     def views(self) -> dict[str, Any]:
         """Return the settings that each part of the instance has."""
-        children = {f"child {number}": it.read() for number, it in enumerate(self.children)}
-        return {"readers": self.settings.current, "callbacks": self.applied[-1], **children}
+        views = {"readers": self.settings.current, "callbacks": self.applied[-1]}
+        for number, child in enumerate(self.children):
+            views |= {f"child {number}": child.read(), f"its callback {number}": child.applied()}
+        return views
 
     def stop(self) -> None:
         """Stop the children, and close the settings."""
@@ -102,6 +65,8 @@ class Instance:
         self.held, self._position = self.settings.current, len(self._store.history)
 
     def _apply(self, _old: Any, new: Any) -> None:
+        if os.getpid() != self._pid:
+            os._exit(1)  # a forked child mustn't run its parent's callbacks
         self.applied.append(new)
         self.resume.wait(WAIT_TIMEOUT_SECONDS)
 

@@ -122,20 +122,23 @@ class Store:
         self.fields = [it for it in MEANINGS if it.partition("/")[0] in cls.__annotations__]
         self.keys: dict[str, str] = {}
         self.history: list[Any] = []
-        self._expired: set[str] = set()
+        self._required = set() if allow_empty else set(prefixes)
 
-    def record(self, changes: Changes, *, is_expiry: bool = False) -> None:
-        """Note a change that the cluster has made."""
+    def record(self, changes: Changes, *, is_wipe: bool = False) -> None:
+        """Note a change that the cluster has made.
+
+        :param is_wipe: whether it's a raw delete of several keys, which mustn't empty a prefix.
+        """
         self.keys = self._with(changes)
         touched = {it for it in self.prefixes if any(key.startswith(it) for key in changes)}
-        self._expired = self._expired | touched if is_expiry else self._expired - touched
+        is_suspect = is_wipe and not self.allow_empty
+        self._required = self._required | touched if is_suspect else self._required - touched
         self.history.append(self.build({}))
 
     def build(self, changes: Changes) -> Any:
         """Return the instance for the stored keys with ``changes``, or None if they're invalid."""
         keys = self._with(changes)
-        required = set() if self.allow_empty else set(self.prefixes) - self._expired
-        if not all(_layer(keys, prefix) for prefix in required):
+        if not all(_layer(keys, prefix) for prefix in self._required):
             return None
         numbers = {text: int(text) for text in (TOO_LARGE, UNREACHABLE)}
         meanings = MEANINGS | {"pool": MEANINGS["pool"] | numbers}

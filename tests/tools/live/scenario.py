@@ -14,8 +14,9 @@ from kvorum.live import backlog
 from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.polling import WaitTimeout, wait_until
 from tests.support.relay import Relay
-from tests.tools.live import oracle
-from tests.tools.live.instance import Child, Instance
+from tests.tools.live import children, oracle
+from tests.tools.live.children import Child
+from tests.tools.live.instance import Instance
 from tests.tools.live.oracle import Changes, Store
 
 STEPS = 14
@@ -45,6 +46,7 @@ class Scenario:
         cls = oracle.CLASSES[seed % len(oracle.CLASSES)]
         self._store = Store(cls, prefixes, allow_empty=rng.random() < 0.3)
         self._instances: list[Instance] = []
+        self._workers: dict[str, Child] = {}
         self._cached: dict[str, Any] = {}
         self._canary_values: list[Any] = []
         self._is_cut_off = False
@@ -71,7 +73,9 @@ class Scenario:
                     self._outage: 2,
                     self._backlog: 1,
                     self._expire: 1,
+                    self._empty_prefix: 1.5,
                     self._add_child: 1.5,
+                    self._add_worker: 1.5 * (not is_broken and len(self._workers) < 2),
                     self._repair: 8 * is_broken,
                     self._rollout: 2 * (not is_broken),
                 }
@@ -119,8 +123,32 @@ class Scenario:
         self._admin.put(key, text, ttl=1)
         wait_until(lambda: self._admin.get(key) is None, "the key expires")
         self._store.record({key: text})
-        self._store.record({key: None}, is_expiry=True)
+        self._store.record({key: None})
         self.counts["expirations"] += 1
+
+    def _empty_prefix(self) -> None:
+        """Delete all of a prefix's keys, in one of the ways that a person or a script would."""
+        prefix = self._random.choice(self._store.prefixes)
+        keys: Changes = {key: None for key in sorted(self._store.keys) if key.startswith(prefix)}
+        way = self._random.choice(["apply", "one by one", "recursively"])
+        if not keys:
+            return
+        self.log.append(f"empty {prefix} ({way})")
+        self.counts[f"prefixes emptied ({way})"] += 1
+        if way == "apply":
+            self._write(keys)
+            return
+        if way == "recursively":
+            self._admin.delete_tree(prefix)
+            self._store.record(keys, is_wipe=len(keys) > 1)
+            if len(keys) > 1:
+                return
+        else:
+            for key in keys:
+                self._admin.delete(key)
+                self._store.record({key: None})
+        path = f"/v1/settings?prefix={prefix}"
+        self._await(lambda: "Expired" in self._admin.call("GET", path), "the last key stays")
 
     def _backlog(self) -> None:
         """Make changes pile up behind a slow callback."""
@@ -162,15 +190,32 @@ class Scenario:
 
     def _add_child(self) -> None:
         """Start a child, usually by forking, since a new interpreter costs more than a seed."""
-        method = "spawn" if self._random.random() < 0.1 else "fork"
+        (method,) = self._random.choices(["fork", "spawn", "forkserver"], [18, 1, 1])
         for instance in self._instances[-1:]:
             self._start_child(instance, method)
 
     def _start_child(self, instance: Instance, method: str) -> None:
         self.log.append(f"{method} a child of {instance.name}")
-        load = self._loader(instance.name) if method == "spawn" else lambda: instance.settings
+        load = (lambda: instance.settings) if method == "fork" else self._loader(instance.name)
         instance.children.append(Child(method, load))
-        self.counts[f"{method}ed children"] += 1
+        self.counts[f"children by {method}"] += 1
+
+    def _add_worker(self) -> None:
+        """Start the child of an unregistered parent, which either stays or exits."""
+        if self._store.is_misnamed():  # a new host would refuse to start
+            return
+        parent, method = self._random.choices(
+            [(children.supervise, "spawn"), (children.launch, "fork"), (children.launch, "spawn")],
+            [3, 3, 1],
+        )[0]
+        name = f"worker-{len(self.log)}"
+        self.log.append(f"{parent.__name__} {name} by {method}")
+        load = partial(_load, self._store, name, self._url, self._directory)
+        self._workers[name] = worker = Child(method, load, parent)
+        self._stack.callback(worker.stop)
+        if parent is children.launch:
+            worker.reap_parent()
+        self.counts[f"workers of parents that {parent.__name__}"] += 1
 
     def _loader(self, name: str) -> Callable[[], kvorum.Settings[Any]]:
         if name not in self._relays:
@@ -282,6 +327,11 @@ class Scenario:
                 if value not in (*store.history, *self._canary_values):
                     raise Violation(f"{instance.name} ran {value!r}, which was never stored")
             self.counts[f"checks of {'valid' if store.history[-1] else 'invalid'} keys"] += 1
+        expected = store.latest_valid()
+        for name, worker in self._workers.items():
+            problem = f"{name}'s callback doesn't get {expected!r}"
+            self._await(lambda it=worker: it.applied() == expected, problem)
+            self._await(lambda it=worker: it.read() == expected, f"{name} lacks {expected!r}")
 
     def _require(
         self, instance: Instance, values: list[Any], excuse: Callable[[], bool] = bool

@@ -9,9 +9,9 @@ A model's schema carries the functions for this. A field's ``default`` keyword c
 and a class's ``$parts`` keyword holds its :class:`Rules`.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, is_dataclass
 from functools import cached_property, partial
 from typing import Any
 
@@ -52,19 +52,45 @@ _NO_RULES = Rules(dict, lambda _default: {})
 def reproducible(
     values: dict[str, Any], rebuild: Callable[[dict[str, Any]], object]
 ) -> dict[str, Any]:
-    """Return a default's field values, with ``UNAVAILABLE`` for any that validation would change.
+    """Return the field values that it takes to rebuild a default.
 
-    The values have already been validated once, and a validator that adds a suffix or decodes a
-    string gives a different result the second time.
+    Those that the class arrives at by itself are left out, so that it can derive them from the keys
+    instead. Those that validation would change are ``UNAVAILABLE``: they've been validated once,
+    and a validator that adds a suffix or decodes a string gives a different result the second time.
     """
+
+    def reproduced(inputs: dict[str, Any]) -> set[str] | None:
+        with suppress(Exception):
+            copy = rebuild(inputs)
+            return {name for name, value in values.items() if _is_same(getattr(copy, name), value)}
+        return None
+
+    needed, intact = values, reproduced(values)
+    for name in reversed(values):  # of two fields that imply each other, keep the first
+        fewer = {other: value for other, value in needed.items() if other != name}
+        if (found := reproduced(fewer)) and found >= {name, *(intact or ())}:
+            needed, intact = fewer, found
     # If the default doesn't validate, either the keys correct it or they'll be rejected as well.
-    with suppress(Exception):
-        copy = rebuild(values)
-        return {
-            name: value if [getattr(copy, name)] == [value] else UNAVAILABLE  # lists allow for NaN
-            for name, value in values.items()
-        }
-    return values
+    return {
+        name: value if intact is None or name in intact else UNAVAILABLE
+        for name, value in needed.items()
+    }
+
+
+def _is_same(left: Any, right: Any) -> bool:
+    """Compare two values, including the fields that a dataclass leaves out of ``==``."""
+    if [left] != [right]:  # lists allow for NaN
+        return False
+    return left is right or all(map(_is_same, _contents(left), _contents(right)))
+
+
+def _contents(value: Any) -> Iterable[Any]:
+    if isinstance(value, Mapping):
+        return [value[key] for key in sorted(value, key=repr)]
+    if is_dataclass(value) or hasattr(value, "model_fields_set"):
+        names = getattr(value, "__dataclass_fields__", None) or type(value).model_fields
+        return [getattr(value, name, None) for name in names]
+    return value if isinstance(value, list | tuple) else ()
 
 
 class UnsetFields:
@@ -81,11 +107,6 @@ class UnsetFields:
             if provided is None and factory is not self.rules.model:
                 provided = _call(factory)
             self.parts = self.rules.split(provided) if provided is not None else {}
-            # A default such as Db() sets nothing, so let the class derive its fields from the keys.
-            with suppress(Exception):
-                is_plain = self.parts and provided == (plain := self.rules.model())
-                if is_plain and self.parts == self.rules.split(plain):  # == may skip a field
-                    self.parts = {}
 
     @staticmethod
     def apply_to(option: Schema) -> bool:
