@@ -1,25 +1,20 @@
 """Passes a process's settings to its children, which have no connection of their own.
 
-The parent writes its keys to a :class:`SharedFile`, and a child looks for changes whenever it reads
+The parent writes its keys to a :class:`RelayFile`, and a child looks for changes whenever it reads
 its settings. A forked child inherits the file, and a spawned one finds it among its parent's.
 """
 
-import io
-import json
 import math
 import os
-import struct
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterable
+from enum import Enum, auto
+from typing import Any
 
-from kvorum.formats.values import get_flags, tag_value
-from kvorum.live.canary import Candidate
 from kvorum.live.lifecycle import process
 from kvorum.live.lifecycle.shared_file import SharedFile
-from kvorum.live.prefixes import Snapshot
-from kvorum.live.state import Source
+from kvorum.live.relay_file import ParentLease, RelayFile, Shared
 from kvorum.live.switch import Offer, SettingsSwitcher
 from kvorum.transport import threads
 
@@ -28,60 +23,43 @@ _IDLE_POLL_SECONDS = 0.1
 """How often a child's thread looks for changes, since a task may never read the settings."""
 _READER_WAIT_SECONDS = 0.1
 """How long a reader waits for another thread's update, which may need a lock that it holds."""
-_LEASE = struct.Struct("<qd?")
-_LEASE_OFFSET, _SETTINGS_OFFSET = 0, 64
+_FIRST_READ_ATTEMPTS = 50
 
 
-class _Lease(NamedTuple):
-    """A parent's promise to keep its file up to date.
+class Mode(Enum):
+    """What a process does with the file."""
 
-    :ivar until: the monotonic time at which the promise ends unless it's renewed.
-    """
-
-    pid: int = 0
-    until: float = -math.inf
-    is_registered: bool = False
-
-    @property
-    def is_held(self) -> bool:
-        return time.monotonic() < self.until and _is_running(self.pid)
-
-    @property
-    def is_overdue(self) -> bool:
-        """Whether the parent seems to hang, as opposed to having exited or closed its settings."""
-        return -math.inf < self.until <= time.monotonic() and _is_running(self.pid)
+    ALONE = auto()
+    """It has no use for one."""
+    SHARING = auto()
+    """It watches the keys, and writes them to its own file."""
+    FOLLOWING = auto()
+    """It takes the keys from its parent's file."""
+    STANDING_IN = auto()
+    """It watches the keys until its parent, which seems to be paused, has caught up."""
+    CLOSED = auto()
 
 
-class _Shared(NamedTuple):
-    """A parent's settings.
-
-    :ivar canary: what the parent runs instead of ``stored`` during a rollout.
-    :ivar pending: the change that its callbacks are applying. Only children that started after
-        ``pending_since`` use it, since a callback may be replacing a pool.
-    """
-
-    stored: Offer
-    canary: Offer | None
-    pending: Offer | None
-    pending_since: float
-    is_cut_off: bool
-
-
-def stored_by(parent: SharedFile, *, must_be_registered: bool) -> Offer | None:
+def stored_by(parent: RelayFile, *, must_be_registered: bool) -> Offer | None:
     """Return a parent's stored settings, or None if its child shouldn't follow them."""
-    lease = _read_lease(parent)
-    if not (lease and lease.is_held) or (must_be_registered and not lease.is_registered):
-        return None
-    shared = _read(parent)
-    return shared.stored if shared else None
+    for _ in range(_FIRST_READ_ATTEMPTS):  # the parent may be in the middle of a write
+        if lease := parent.read_lease():
+            if not lease.is_held or (must_be_registered and not lease.is_registered):
+                return None
+            if shared := parent.read():
+                return shared.stored
+        threads.pause(_POLL_SECONDS)
+    return None
 
 
 class Relay:
     """One process's end of the file: it either shares its own settings or follows its parent's.
 
+    :param name: identifies the settings, so that a spawned child finds the right file.
     :param lease_seconds: how long children wait for a call to :meth:`renew`.
-    :param parent: the file to follow, in a spawned child.
-    :param orphaned: called if the parent is gone, once its canary values have been dropped.
+    :param start_watching: called when a child can't rely on its parent, once it has dropped any
+        canary values.
+    :param stop_watching: called when the parent is back. Without this, a child leaves for good.
     :ivar is_cut_off: whether the process that watches the cluster has lost contact with it.
     :ivar due_at: the monotonic time at which a child should next call :meth:`follow`.
     """
@@ -89,42 +67,49 @@ class Relay:
     def __init__(
         self,
         switch: SettingsSwitcher[Any],
+        name: str,
         lease_seconds: float,
-        parent: SharedFile | None = None,
-        orphaned: Callable[[], None] = lambda: None,
+        start_watching: Callable[[], None] = lambda: None,
+        stop_watching: Callable[[], None] | None = None,
     ) -> None:
+        self.mode = Mode.ALONE
         self.is_cut_off = False
+        self.due_at = math.inf
         self._switch = switch
+        self._name = name
         self._lease_seconds = lease_seconds
-        self._file = parent
-        self._orphaned = orphaned
+        self._start_watching = start_watching
+        self._stop_watching = stop_watching
+        self._file: RelayFile | None = None
         self._version = b""
-        self._lease = _Lease()
+        self._lease = ParentLease()
         self._stored: Offer | None = None
-        self._is_closed = False
-        self.start_following()
+        self._shared_revision = 0
+        self._reset_for_process()
 
-    def start_following(self) -> None:
-        """Stop writing to the file, which now belongs to this process's parent."""
-        self.due_at = -math.inf
-        self._started_at = process.current.forked_at or time.monotonic()
-        self._lock = threading.RLock()
-        self._is_sharing = self._is_updating = self._has_thread = False
+    def start_following(self, parent: RelayFile | None = None) -> None:
+        """Follow a spawned child's ``parent``, or the file that a forked child has inherited."""
+        self._file = parent or self._file
+        self._reset_for_process()
+        self._set_mode(Mode.FOLLOWING)
 
     def stop_following(self) -> None:
-        """Take the parent's settings one last time, unless this process is already an orphan."""
+        """Leave the parent for good, if there is one, after taking its settings one last time."""
         with self._lock:
-            if self.due_at < math.inf:
-                self._update(orphaned=lambda: None)
-                self.due_at = math.inf
+            if self.mode is Mode.FOLLOWING:
+                self._update()
+            if self.mode in {Mode.FOLLOWING, Mode.STANDING_IN}:
+                self._set_mode(Mode.ALONE)
 
-    def start_sharing(self, name: str) -> None:
-        """Create a file for this process's children, and keep it up to date."""
-        self.due_at = math.inf
-        self._file, self._is_sharing = SharedFile.create(name), True
-        self._switch.announce = self._share
-        self._share(None)
-        self.renew()
+    def start_sharing(self) -> None:
+        """Create a file for this process's children, unless it has one, and keep it up to date."""
+        if self.mode is Mode.ALONE:
+            file = SharedFile.create(self._name)
+            self._file = RelayFile(file) if file else None
+            self._set_mode(Mode.SHARING)
+            self._switch.announce = self._share
+            self._share(None)
+            self.renew()
 
     def adopt(self, callback: Callable[[Any, Any], object]) -> bool:
         """Take charge of a new callback if this is a following child. Return whether it is."""
@@ -159,49 +144,87 @@ class Relay:
 
     def close(self) -> None:
         """Release the file, and tell any children that it will no longer change."""
-        self._is_closed = True
         self._release()
+        self._set_mode(Mode.CLOSED)
 
     def follow(self) -> None:
         """Switch to the parent's settings, unless another thread is slow to do so. Thread-safe."""
         if not self._lock.acquire(timeout=_READER_WAIT_SECONDS):
             return
         try:
-            if not self._is_updating and self.due_at < math.inf:  # a validator may read settings
-                self._update(self._orphaned)
+            # A validator may read the settings during an update.
+            if self.mode is Mode.FOLLOWING and not self._is_updating and not self._update():
+                self._leave_parent()
         finally:
             self._lock.release()
 
+    def _reset_for_process(self) -> None:
+        self._started_at = process.current.forked_at or time.monotonic()
+        self._lock = threading.RLock()
+        self._write_lock = threading.Lock()  # a watcher may be running when sharing starts
+        self._is_updating = False
+        self._has_thread: bool = False
+
+    def _set_mode(self, mode: Mode) -> None:
+        if self.mode is not Mode.CLOSED:
+            self.mode = mode
+            self.due_at = -math.inf if mode is Mode.FOLLOWING else math.inf
+
     def _poll(self) -> None:
-        while self._switch.is_muted and not self._is_closed:
-            # Leaving the parent is final, so an idle child waits for one that's only paused.
-            if self.due_at < math.inf and not self._refresh_lease().is_overdue:
-                self.follow()
+        while self._switch.is_muted and self.mode is not Mode.CLOSED:
+            if self.mode is Mode.STANDING_IN:
+                self._look_for_parent()
+            self.follow()
             self._switch.notify_adopted()
             threads.pause(_IDLE_POLL_SECONDS)
 
-    def _refresh_lease(self) -> _Lease:
+    def _leave_parent(self) -> None:
+        if self._stop_watching is None or self._lease.is_abandoned:
+            self._set_mode(Mode.ALONE)
+            self.start_sharing()
+        else:
+            self._set_mode(Mode.STANDING_IN)
+            self.start_thread()
+        self._start_watching()
+
+    def _look_for_parent(self) -> None:
+        with self._lock:
+            if self.mode is not Mode.STANDING_IN or self._stop_watching is None:
+                return
+            lease = self._refresh_lease()
+            if lease.is_abandoned:
+                self._set_mode(Mode.ALONE)
+                self.start_sharing()
+            elif lease.is_held and lease.revision >= self._switch.status.newest.revision:
+                self._stop_watching()
+                self._version = b""
+                self._set_mode(Mode.FOLLOWING)
+
+    def _refresh_lease(self) -> ParentLease:
         if (file := self._file) is not None:
-            self._lease = _read_lease(file) or self._lease
+            self._lease = file.read_lease() or self._lease
         return self._lease
 
-    def _update(self, orphaned: Callable[[], None]) -> None:
+    def _update(self) -> bool:
+        """Take the parent's settings, and return whether it's still keeping them up to date."""
         self._is_updating = True
         try:
             if (file := self._file) is not None:
                 self._apply_changes(file)
             self.due_at = time.monotonic() + _POLL_SECONDS
-            if not self._refresh_lease().is_held:
-                self.is_cut_off = True
-                if self._stored:
-                    self._switch.offer(*self._stored, is_relayed=True)
-                orphaned()
+            if self._refresh_lease().is_held:
+                return True
+            self.is_cut_off = True
+            if stored := self._stored:
+                self._switch.offer(*stored, is_relayed=True)
+                self._stored = None  # or a later fork would go back to these
+            return False
         finally:
             self._is_updating = False
 
-    def _apply_changes(self, file: SharedFile) -> None:
-        version = file.version(_SETTINGS_OFFSET)
-        if version != self._version and (shared := _read(file)):
+    def _apply_changes(self, file: RelayFile) -> None:
+        version = file.version()
+        if version != self._version and (shared := file.read()):
             self._switch.offer(*(shared.canary or shared.stored), is_relayed=True)
             if shared.pending and self._started_at >= shared.pending_since:
                 self._switch.offer(*shared.pending, is_relayed=True)
@@ -210,87 +233,27 @@ class Relay:
             candidate.until = time.monotonic() + self._lease_seconds
 
     def _share(self, pending: Offer | None) -> None:
-        if not (self._is_sharing and (file := self._file)):
-            return
+        if self.mode is Mode.SHARING and (file := self._file):
+            with self._write_lock:
+                self._write(file, pending)
+
+    def _write(self, file: RelayFile, pending: Offer | None) -> None:
         status = self._switch.status
         self._stored = Offer(status.stored.snapshot, None, status.stored.source)
         canary = Offer(status.newest, status.candidate, "cluster") if status.trial else None
         if canary and pending and not pending.candidate:
             canary = pending  # an abort doesn't wait for callbacks, which can't reject it
-        if _write(file, _Shared(self._stored, canary, pending, time.monotonic(), self.is_cut_off)):
-            self._version = file.version(_SETTINGS_OFFSET)
+        if file.write(Shared(self._stored, canary, pending, time.monotonic(), self.is_cut_off)):
+            self._version, self._shared_revision = file.version(), status.newest.revision
         else:
             self._release()
 
     def _release(self) -> None:
         self._write_lease(-math.inf)
-        self._file, self._is_sharing, self.due_at = None, False, math.inf
+        self._file = None
 
     def _write_lease(self, until: float) -> None:
-        if self._is_sharing and (file := self._file):
-            self._lease = _Lease(os.getpid(), until, process.current.role.is_registered)
-            file.write(_LEASE_OFFSET, _LEASE.pack(*self._lease))
-
-
-def _read_lease(file: SharedFile) -> _Lease | None:
-    content = file.read(_LEASE_OFFSET)
-    return _Lease(*_LEASE.unpack(content)) if content else None
-
-
-def _write(file: SharedFile, shared: _Shared) -> bool:
-    """Write a line of JSON and then the values. Every process pays for this, so they stay raw."""
-    positions: dict[bytes, int] = {}
-    offers = [
-        it and _encode(it, positions) for it in (shared.stored, shared.canary, shared.pending)
-    ]
-    sizes, flags = list(map(len, positions)), list(map(get_flags, positions))
-    header = json.dumps([offers, sizes, flags, shared.pending_since, shared.is_cut_off])
-    return file.write(_SETTINGS_OFFSET, b"".join([header.encode(), b"\n", *positions]))
-
-
-def _read(file: SharedFile) -> _Shared | None:
-    if (content := file.read(_SETTINGS_OFFSET)) is None:
-        return None
-    stream = io.BytesIO(content)
-    offers, sizes, flags, pending_since, is_cut_off = json.loads(stream.readline())
-    values = list(map(tag_value, map(stream.read, sizes), flags))
-    stored, canary, pending = (offer and _decode(values, *offer) for offer in offers)
-    return _Shared(stored, canary, pending, pending_since, is_cut_off)
-
-
-def _encode(offer: Offer, positions: dict[bytes, int]) -> list[Any]:
-    def encode(keys: Mapping[str, bytes | None]) -> dict[str, int | None]:
-        return {
-            key: None if value is None else positions.setdefault(value, len(positions))
-            for key, value in keys.items()
-        }
-
-    it, candidate, source = offer
-    snapshot = it.cluster, it.index, it.revision, encode(it.keys), list(it.expired)
-    if candidate is None:
-        return [snapshot, source]
-    changes = candidate.rollout, candidate.base, encode(candidate.keys), candidate.is_first
-    return [snapshot, source, changes]
-
-
-def _decode(values: list[bytes], snapshot: Any, source: Source, changes: Any = None) -> Offer:
-    def decode(keys: dict[str, int | None]) -> dict[str, Any]:
-        return {key: None if at is None else values[at] for key, at in keys.items()}
-
-    candidate = None
-    if changes:
-        rollout, base, keys, is_first = changes
-        candidate = Candidate(rollout, base, decode(keys), is_first)
-    cluster, index, revision, keys, expired = snapshot
-    stored = Snapshot(cluster, index, revision, decode(keys), frozenset(expired))
-    return Offer(stored, candidate, source)
-
-
-def _is_running(pid: int) -> bool:
-    try:
-        os.kill(pid, 0)
-    except ProcessLookupError:
-        return False
-    except PermissionError:  # this child has switched to another user
-        pass
-    return True
+        if self.mode is Mode.SHARING and (file := self._file):
+            is_registered = process.current.role.is_registered
+            self._lease = ParentLease(os.getpid(), until, is_registered, self._shared_revision)
+            file.write_lease(self._lease)

@@ -29,7 +29,10 @@ class App:
         validating()
 
 validating = int
-settings = kvorum.settings(App, "shop/", timings=kvorum.Timings(60, 60, backoff_seconds=0.05))
+timings = kvorum.Timings(60, 60, backoff_seconds=0.05)
+if os.environ.get("SHORT_LEASE"):
+    timings = dataclasses.replace(timings, canary_seconds=2, report_seconds=0.2)
+settings = kvorum.settings(App, "shop/", timings=timings)
 other = kvorum.settings(dataclasses.make_dataclass("Other", []), "shop/")
 calls, unlucky, gate = [], [13], threading.Event()
 gate.set()
@@ -327,6 +330,32 @@ def test_an_orphan_keeps_up_even_if_nothing_reads_its_settings(
     program.process.wait()
     node.write(pool_size=2)
     wait_until(lambda: program.process.stdout.readline() == "[(1, 2)]\n", "the callback runs")
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_a_child_only_stands_in_for_a_paused_parent(
+    node: FakeSettingsNode, start: Start, method: str
+) -> None:
+    """It tests canary values again afterward, and never goes back to older ones."""
+    program = start(method, SHORT_LEASE="1")
+    sizes = [int(program.ask("process", "outlive_parent").split()[0])]
+
+    def prints(expected: str) -> bool:
+        line = program.process.stdout.readline()
+        sizes.append(int(line.split()[0]))
+        return line.startswith(expected)
+
+    program.process.send_signal(signal.SIGSTOP)
+    node.write(pool_size=2)
+    wait_until(lambda: prints("2 cluster"), "the child watches the cluster")
+    program.process.send_signal(signal.SIGCONT)
+    node.begin(pool_size=3)
+    wait_until(lambda: prints("3 trial"), "the child follows its parent")
+    assert sizes == sorted(sizes)
+    node.end()
+    program.process.send_signal(signal.SIGKILL)
+    node.write(pool_size=4)
+    wait_until(lambda: prints("4 cluster"), "the child watches the cluster again")
 
 
 def test_the_shared_values_are_private_and_have_no_path(start: Start) -> None:

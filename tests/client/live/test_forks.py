@@ -1,6 +1,7 @@
 """What a forked child uses after its parent, or another child, rejects or accepts a change."""
 
 import os
+import random
 from collections.abc import Callable
 
 import pytest
@@ -9,11 +10,13 @@ from kvorum import Invalid
 from kvorum.formats.values import TEXT, get_flags, tag_value
 from kvorum.live.application import Application
 from kvorum.live.canary import Candidate
+from kvorum.live.lifecycle.shared_file import SharedFile
 from kvorum.live.models.fields import Keys
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.relay import Relay
+from kvorum.live.relay_file import RelayFile, Shared
 from kvorum.live.state import State
-from kvorum.live.switch import SettingsSwitcher
+from kvorum.live.switch import Offer, SettingsSwitcher
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork.*:DeprecationWarning")
 
@@ -73,8 +76,8 @@ def fork(function: Callable[[], object]) -> Callable[[], str]:
 
 def share(switch: SettingsSwitcher[str]) -> tuple[Relay, Callable[[], Callable[[], str]]]:
     """Share a process's settings. Also return a function that forks a child that follows them."""
-    relay = Relay(switch, 3600)
-    relay.start_sharing("test")
+    relay = Relay(switch, "test", 3600)
+    relay.start_sharing()
 
     def read() -> str:
         relay.start_following()
@@ -135,8 +138,39 @@ def test_a_child_ignores_a_record_that_is_only_partly_written() -> None:
     relay, new_child = share(switch := start(Database()))
     child = new_child()
     switch.offer(stored(2, "second"), None)
-    os.pwrite(relay._file._descriptor, b"torn", 100)
+    os.pwrite(relay._file._file._descriptor, b"torn", 80)
     assert child() == "first"
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_child_gets_exactly_its_parents_keys_after_any_changes(seed: int) -> None:
+    """The file usually holds differences, and is sometimes rewritten."""
+    rng = random.Random(seed)
+    file = SharedFile.create("test")
+    parent, child = RelayFile(file), RelayFile(file)
+    keys = {f"shop/{number}": b"x" * 200 for number in range(50)}
+    for revision in range(1, 60):
+        keys = dict(keys)
+        for _ in range(rng.choice([1, 1, 1, 30])):
+            key, value = f"shop/{rng.randrange(60)}", rng.choice([b"", b"x" * 200, b"y" * 200])
+            keys[key] = tag_value(value, rng.choice([0, TEXT]))
+            keys.pop(f"shop/{rng.randrange(120)}", None)
+        offer = Offer(Snapshot("c", revision, revision, keys), None, "cluster")
+        assert parent.write(Shared(offer, None, None, 0, is_cut_off=False))
+        if rng.random() < 0.5:
+            assert child.read().stored == RelayFile(file).read().stored == offer
+
+
+def test_sharing_a_change_does_not_write_the_other_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every process does this, since it can't tell whether it has children."""
+    share(switch := start(Database()))
+    files = {f"shop/files/{number}": b"%1000d" % number for number in range(3000)}
+    switch.offer(Snapshot("c", 2, 2, files | {"shop/database": b"second"}), None)
+    written: list[int] = []
+    pwrite = os.pwrite
+    monkeypatch.setattr(os, "pwrite", lambda *args: written.append(len(args[1])) or pwrite(*args))
+    switch.offer(Snapshot("c", 3, 3, files | {"shop/database": b"third"}), None)
+    assert 0 < sum(written) < 2000
 
 
 def test_a_new_worker_goes_back_to_the_last_settings_that_a_worker_accepted() -> None:

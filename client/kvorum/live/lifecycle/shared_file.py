@@ -63,6 +63,11 @@ class SharedFile:
         """Return a few bytes that change whenever the record at ``offset`` does."""
         return self._read(offset, _HEADER.size)
 
+    def end(self, offset: int) -> int:
+        """Return the offset that follows the record at ``offset``."""
+        length: int = _HEADER.unpack(self.version(offset).ljust(_HEADER.size, b"\0"))[0]
+        return offset + _HEADER.size + length
+
     def read(self, offset: int) -> bytes | None:
         """Return the record at ``offset``, or None if it's missing."""
         if len(header := self.version(offset)) < _HEADER.size:
@@ -75,7 +80,7 @@ class SharedFile:
         with suppress(OSError):
             if _is_open(self._descriptor, self._status):
                 size = os.fstat(self._descriptor).st_size  # a damaged length can be anything
-                return os.pread(self._descriptor, min(length, size), offset)
+                return os.pread(self._descriptor, min(length, size), min(offset, size))
         return b""
 
 
