@@ -85,6 +85,7 @@ class Relay:
         self._lease = ParentLease()
         self._stored: Offer | None = None
         self._shared_revision = 0
+        self._has_thread = False
         self._reset_for_process()
 
     def start_following(self, parent: RelayFile | None = None) -> None:
@@ -163,7 +164,7 @@ class Relay:
         self._lock = threading.RLock()
         self._write_lock = threading.Lock()  # a watcher may be running when sharing starts
         self._is_updating = False
-        self._has_thread: bool = False
+        self._has_thread = False
 
     def _set_mode(self, mode: Mode) -> None:
         if self.mode is not Mode.CLOSED:
