@@ -50,6 +50,13 @@ def decode_token(body: bytes) -> Fields:
     return _decode_record(body, "Token", _TOKEN_STRUCT, _TOKEN)
 
 
+def decode_bootstrap_secret(body: bytes) -> str:
+    """Return the secret that a bootstrap request asks for, or an empty string if there's none."""
+    decoders = {"BootstrapSecret": gojson.text}
+    fields = _decode_record(body or b"{}", "Request", "api.BootstrapRequest", decoders)
+    return str(fields.get("BootstrapSecret", ""))
+
+
 @offload_large_input
 def decode_authorizations(body: bytes) -> list[dict[str, str]]:
     """Decode the list of permission checks in a request to ``/v1/internal/acl/authorize``."""
