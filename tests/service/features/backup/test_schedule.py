@@ -211,10 +211,13 @@ def test_a_good_backup_replaces_the_old_one(wanted: Job) -> None:
         rehearse(file.read)
 
 
+@pytest.mark.parametrize("has_stored_mode", [True, False])
 def test_a_backup_records_acl_settings_that_are_ahead_of_the_mode(
-    leader: Leader, tmp_path: Path
+    leader: Leader, tmp_path: Path, has_stored_mode: bool
 ) -> None:
-    leader.node.apply(SwitchAcl(False, False))
+    """A new cluster can take its first backup before it has stored any mode."""
+    if has_stored_mode:
+        leader.node.apply(SwitchAcl(False, False))
     place = tmp_path / "backups"
     leader.context.settings = replace(
         leader.settings, data_dir=leader.node.directory, backup_to=str(place)
