@@ -82,3 +82,26 @@ def test_demo_explains_a_port_in_use(port: int, tmp_path: Path) -> None:
     assert "make demo PORT=" in printed
     assert "kvorum apply" not in printed
     assert list(tmp_path.iterdir()) == []
+
+
+TWO_SIGNALS = """
+import runpy, signal, sys
+
+def show(*_):
+    both = signal.SIGINT, signal.SIGTERM
+    signal.pthread_sigmask(signal.SIG_BLOCK, both)
+    for number in both:
+        signal.raise_signal(number)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, both)
+
+main = runpy.run_path(sys.argv.pop())["main"]
+main.__globals__.update(show=show, Demo=lambda *_: None)
+main()
+"""
+
+
+def test_demo_stops_quietly_on_two_signals_at_once() -> None:
+    """A terminal's Ctrl-C reaches the demo directly, and ``make`` may also pass on a signal."""
+    command = [sys.executable, "-c", TWO_SIGNALS, str(DEMO)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
