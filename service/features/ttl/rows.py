@@ -1,5 +1,7 @@
 """Queries for key expiration times, which are stored as Unix milliseconds."""
 
+from contextlib import closing
+from itertools import takewhile
 from sqlite3 import Connection
 
 from service.domain.commands import KvPut
@@ -29,6 +31,13 @@ def take_if_renewed(connection: Connection, put: KvPut, at_ms: int) -> int | Non
         (put.key, at_ms, to_signed(put.flags), put.value),
     ).fetchall()
     return renewed[0][0] if renewed else None
+
+
+def under(connection: Connection, prefix: bytes) -> list[tuple[bytes, int]]:
+    """Return each key that has a prefix and a TTL, with its expiration time."""
+    query = "SELECT key, at_ms FROM deadlines WHERE key >= ? ORDER BY key"
+    with closing(connection.execute(query, (prefix,))) as found:
+        return list(takewhile(lambda row: row[0].startswith(prefix), found))
 
 
 def next_expiration(connection: Connection) -> int | None:

@@ -27,6 +27,18 @@ def store(acl: Any, *keys: str) -> None:
         assert acl.put(f"/v1/kv/{key}", b"v") == (200, "true")
 
 
+def test_expirations_only_name_readable_keys_under_the_prefix(acl: Any) -> None:
+    for key in "app/a%20b", "app/hidden/a", "apple":
+        assert acl.put(f"/v1/kv/{key}?ttl=1h", b"v") == (200, "true")
+
+    def listed(token: str) -> list[str]:
+        return list(json.loads(acl.call("GET", "/v1/expirations?prefix=app/", token=token).body))
+
+    assert listed(acl.secret) == ["app/a%20b", "app/hidden/a"]
+    assert listed(acl.token(APP)["SecretID"]) == ["app/a%20b"]
+    assert listed("") == []
+
+
 @pytest.mark.parametrize("uri", ["/v1/kv/{}?recurse", "/v1/kv/{}?keys", "/v1/scan?prefix={}"])
 def test_listing_is_marked_as_filtered_unless_the_token_may_read_the_whole_prefix(
     acl: Any, uri: str
