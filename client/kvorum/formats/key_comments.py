@@ -4,6 +4,7 @@ No text format has flags, the flat ones (``.env`` and ``.properties``) have no f
 a nested document can't show that an object is stored in one key. For each key that would come back
 differently, an export ends with a line such as ``# kvorum: {"key": "db/zip", "type": "string"}``,
 which an import then follows. A flat export also names its lists: ``# kvorum: {"list": "hosts"}``.
+A key with a TTL gets a line like ``# kvorum: {"ttl": "paused", "expires": "2027-01-09T15:00Z"}``.
 
 A comment never repeats a string or a JSON value, which could leave a secret in the file after
 someone has edited it out. That's why a JSON value keeps its data, but not its formatting.
@@ -13,18 +14,22 @@ import json
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from datetime import date, time
+from contextlib import suppress
+from datetime import date, datetime, time
 from itertools import count
 from typing import Any, NamedTuple
 
 from kvorum.formats import values
 from kvorum.formats.env_folders import Folders, shapes, variable_name
 from kvorum.formats.json_source import decode_exactly, reject_constant, write_json
-from kvorum.formats.properties_file import property_names
+from kvorum.formats.properties_file import property_names, property_text
 from kvorum.formats.shapes import Shape
 
 Item = tuple[str, bytes, int]
 """A key's name relative to the prefix, its value, and its flags."""
+
+Deadlines = dict[str, datetime]
+"""When each key with a TTL expires."""
 
 FLAT_FORMATS = ("env", "properties")
 FORMATS = ("yaml", "toml", *FLAT_FORMATS)
@@ -74,8 +79,8 @@ def name_in_file(key: str, file_format: str) -> str:
         return variable_name(key)
     if "~" not in key:
         return key
-    first, *rest = map(values.unescape, key.split("/"))  # a top-level ~2F becomes a separator
-    return "/".join(map(values.escape, [*first.split("/"), *rest]))
+    first, *rest = map(values.unescape, key.split("/"))  # a top-level ~2F can become a separator
+    return "/".join([values.top_level_key(first), *map(values.escape, rest)])
 
 
 def _names_in_file(keys: values.Keys, file_format: str) -> dict[str, str]:
@@ -91,19 +96,22 @@ def comment_for(item: Item, file_format: str, *, keeps_spelling: bool) -> str:
         boolean, date, or null.
     """
     key, value, flags = item
+    tagged = values.tag_value(value, flags)
     fields: dict[str, Any] = {}
     if file_format in FLAT_FORMATS:
         imported_flags = values.tag_for_text(value)
-        if imported_flags and imported_flags != flags:
+        is_respelled = file_format == "properties" and property_text(key, tagged) != value
+        if is_respelled or (imported_flags and imported_flags != flags):
             fields["spelling"] = value.decode()
         has_other_flags = flags != imported_flags
     else:
-        data = values.decode_value(values.tag_value(value, flags))
+        data = values.decode_value(tagged)
         if data and isinstance(data, dict | list):
             fields["json"] = "indented" if b"\n" in value.strip() else "compact"
         elif not (isinstance(data, str | bytes) or keeps_spelling):
             fields["spelling"] = value.decode()
-        has_other_flags = not values.is_type_tag(flags)
+        adds_quotes = file_format == "toml" and values.is_unquoted(tagged)
+        has_other_flags = adds_quotes or not values.is_type_tag(flags)
     if flags and (has_other_flags or "spelling" in fields):
         fields |= {"type": _TYPE_NAMES[flags]} if flags in _TYPE_NAMES else {"flags": flags}
     if not fields and name_in_file(key, file_format) == key:
@@ -126,20 +134,38 @@ def flat_comments(items: list[Item], file_format: str) -> Iterator[str]:
             yield comment_line(list=path) + "\n"
 
 
+def deadline_comments(deadlines: Deadlines) -> Iterator[str]:
+    """Yield the comment lines for the keys that have a TTL."""
+    return (comment_line(ttl=key, expires=at.isoformat()) + "\n" for key, at in deadlines.items())
+
+
+def parse_deadline(text: object) -> datetime:
+    """Parse an export's ``expires`` field, or raise ``ValueError``."""
+    with suppress(ValueError):
+        if (deadline := datetime.fromisoformat(str(text))).tzinfo:
+            return deadline
+    raise ValueError(
+        f"the expiration time is {str(text)[:40]!r}; expected one such as 2027-01-09T15:00:00Z"
+    )
+
+
 def has_comments(text: str, file_format: str) -> bool:
     """Return whether a file may have comments for :func:`follow_comments`."""
     return file_format in FORMATS and bool(_COMMENT.search(text))
 
 
-def follow_comments(items: list[Item], text: str, file_format: str) -> tuple[list[Item], set[str]]:
+def follow_comments(
+    items: list[Item], text: str, file_format: str
+) -> tuple[list[Item], set[str], Deadlines]:
     """Store a file's keys as its comments say. Comments for keys that it lacks have no effect.
 
-    :returns: the keys, and the lists among them that the comments name.
+    :returns: the keys, the lists among them that the comments name, and their expiration times.
     :raises ValueError: if a comment is invalid, or an edit doesn't fit a flat export's folders.
     """
     quoted = {line for _, value, _ in items if b"\n" in value for line in value.splitlines()}
     by_key = {}
     lists = set()
+    deadlines: Deadlines = {}
     for match in _COMMENT.finditer(text):
         if match[0].encode() in quoted:
             continue  # this is part of a multiline value
@@ -153,6 +179,8 @@ def follow_comments(items: list[Item], text: str, file_format: str) -> tuple[lis
             ) from None
         if isinstance(comment, str):
             lists.add(comment)
+        elif isinstance(comment, dict):
+            deadlines.update(comment)
         else:
             by_key[comment.key] = comment
     tags = {key: values.tag_value(b"", comment.flags) for key, comment in by_key.items()}
@@ -161,10 +189,16 @@ def follow_comments(items: list[Item], text: str, file_format: str) -> tuple[lis
         names |= {name: name for name, _, _ in items}
     comments = {names[key]: comment for key, comment in by_key.items()}
     if file_format not in FLAT_FORMATS:
-        return list(_follow(items, comments, file_format)), set()
+        return list(_follow(items, comments, file_format)), set(), deadlines
     comments |= _place_new_names(items, comments, file_format, is_export=HEADING in text)
     items = list(_follow(items, comments, file_format))
-    return items, _check_lists(items, lists)
+    paths = set(values.with_ancestors(key for key, _, _ in items))
+    items += [  # an empty map has no property, so only its comment is left
+        (key, b"{}", comment.flags)
+        for key, comment in by_key.items()
+        if file_format == "properties" and comment.spelling == "{}" and key not in paths
+    ]
+    return items, _check_lists(items, lists), deadlines
 
 
 def _place_new_names(
@@ -208,11 +242,13 @@ def _check_lists(items: list[Item], lists: set[str]) -> set[str]:
     return {path for path in lists if found.get(path) in {Shape.LIST, Shape.VALUE}}
 
 
-def _parse(text: str) -> _Comment | str:
-    """Return a key's comment, or the name of a list."""
+def _parse(text: str) -> _Comment | Deadlines | str:
+    """Return a key's comment or deadline, or the name of a list."""
     fields = json.loads(text, parse_constant=reject_constant)
     if fields.keys() == {"list"} and isinstance(name := fields["list"], str):
         return name
+    if fields.keys() == {"ttl", "expires"} and isinstance(name := fields["ttl"], str):
+        return {name: parse_deadline(fields["expires"])}
     kind = fields.pop("type", None)
     comment = _Comment(
         key=fields.pop("key", None),
@@ -250,7 +286,8 @@ def _restored(comment: _Comment, value: bytes, *, is_text: bool) -> Item:
     """
     if comment.spelling is not None:
         stored = values.tag_value(comment.spelling.encode(), comment.flags)
-        if (is_text and bytes(stored) == bytes(value)) or _is_same_scalar(stored, value):
+        is_unedited = is_text and property_text(comment.key, stored) == bytes(value)
+        if is_unedited or _is_same_scalar(stored, value):
             return comment.key, bytes(stored), comment.flags
     own = values.get_flags(value)
     if comment.flags and not values.is_type_tag(comment.flags):

@@ -1,18 +1,19 @@
 """Turns the input to ``kvorum apply`` or ``kvorum drill`` into writes, and plans them."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TypedDict
+from typing import NamedTuple, TypedDict
 
 import click
 
 from kvorum import Client, Conflict, Content, Plan
 from kvorum.cli.changes.inline_edits import edit_keys
-from kvorum.cli.changes.promotions import Promotion, copy_prefix
+from kvorum.cli.changes.promotions import Promotion, copy_prefix, read_change, read_release
 from kvorum.cli.console import (
     print_message,
 )
+from kvorum.cli.formats.deadlines import keys_to_leave
 from kvorum.cli.formats.leftovers import check_skipped_files, find_leftovers
 from kvorum.cli.formats.options import (
     note_nested_export,
@@ -34,6 +35,9 @@ FILE_LIMITS = Limits(file_bytes=16 * MIB, keys=10_000, parts=MIB // 4)
 REQUEST_BYTES_MAX = 8 * 1024 * 1024
 """The server's limits, checked here to avoid loading an oversized input into memory."""
 _OVERHEAD_BYTES_PER_KEY = 64
+
+_Finder = Callable[[], dict[str, str]]
+"""Returns the stored keys to delete, each with the reason."""
 
 _INPUT_OPTIONS = (
     click.option("--prefix", required=True, metavar="PREFIX", help="Key prefix to update."),
@@ -64,7 +68,7 @@ _INPUT_OPTIONS = (
         "excluded",
         multiple=True,
         metavar="NAME",
-        help="With --change, leave out a key and any keys under it. Repeatable.",
+        help="With --from, leave out a key and any keys under it. Repeatable.",
     ),
     click.option(
         "--prune", is_flag=True, help="Delete keys under PREFIX that aren't in the input."
@@ -73,7 +77,8 @@ _INPUT_OPTIONS = (
         "--force",
         is_flag=True,
         help="With --from, copy values despite conflicts, embedded settings, or TTLs."
-        " With a file, also rewrite keys that have its data under another name, type, or layout."
+        " With a file, also rewrite keys that have its data under another name, type, or layout,"
+        " and write keys without their TTLs."
         " Implies --ignore-denied.",
     ),
 )
@@ -110,6 +115,19 @@ class ChangeInput(TypedDict):
     force: bool
 
 
+class PlannedInput(NamedTuple):
+    """The writes for an input, and their plan.
+
+    :ivar file_format: the input's format, if it's a file or directory.
+    :ivar left: the file's keys that aren't among the writes, because they have a TTL.
+    """
+
+    keys: NewValues
+    plan: Plan
+    file_format: str | None = None
+    left: Collection[str] = ()
+
+
 def input_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add ``--prefix``, ``--prune``, and the arguments in :class:`ChangeInput` to a command."""
     for option in reversed(_INPUT_OPTIONS):
@@ -119,10 +137,11 @@ def input_options(command: Callable[..., None]) -> Callable[..., None]:
 
 def plan_input(
     client: Client, key_prefix: str, options: ApplyOptions, inputs: ChangeInput
-) -> tuple[NewValues, Plan, str | None]:
-    """Load the new values and return them with their plan, and their file's format if any.
+) -> PlannedInput:
+    """Load the new values and plan them.
 
-    :param options: the request options. For file input, ``typed`` is set in place.
+    :param options: the request options, which are updated in place. A file sets ``typed``. If some
+        keys must be left alone, ``prune`` is cleared, and the writes delete the others by name.
     """
     path = inputs["path"]
     origin = inputs["origin"]
@@ -133,49 +152,76 @@ def plan_input(
         raise click.UsageError("specify exactly one input: PATH, or --set and --delete, or --from")
     if change and origin is None:
         raise click.UsageError("--change requires --from")
-    if inputs["excluded"] and not change:
-        raise click.UsageError("--exclude requires --from and --change")
+    if inputs["excluded"] and origin is None:
+        raise click.UsageError("--exclude requires --from")
     if (prune := options["prune"]) and (sets or deletes or change):
         raise click.UsageError(
             "--prune would delete all other keys; use --delete to remove specific keys"
         )
     if path is not None:
-        source = read_source(
-            path, inputs["file_format"], key_prefix, inputs["everything"], FILE_LIMITS
-        )
-        if not inputs["force"]:
-            source = keep_stored_forms(client, source, key_prefix)
-        options["typed"] = source.is_nested
-        desired = _load_values(source, path, key_prefix)
-        if prune:
-            check_skipped_files(client, source, key_prefix)
-        keys, plan = _plan(
-            client,
-            key_prefix,
-            desired,
-            source.has_lists and not prune,
-            options,
-            is_nested=source.is_nested,
-            lists=source.lists,
-        )
-        return keys, plan, source.file_format
+        return _plan_file(client, key_prefix, path, options, inputs)
     if origin is not None and (
         key_prefix.startswith(origin := as_folder(origin)) or origin.startswith(key_prefix)
     ):
         raise click.UsageError(f"--from {origin!r} and --prefix {key_prefix!r} overlap")
-    if origin is not None and not change:
+    if origin is not None and not (change or inputs["excluded"]):
         desired = copy_prefix(client, key_prefix, origin, prune=prune, force=inputs["force"])
-        return *_plan(client, key_prefix, desired, not prune, options), None
+        find = None if prune else _leftover_finder(client, key_prefix, desired)
+        return PlannedInput(*_plan(client, key_prefix, desired, find, options))
     stored = list(client.entries(key_prefix))
-    if origin is not None and change:
-        promotion = Promotion(client, key_prefix, origin, change, stored)
+    if origin is not None:
+        copied = (
+            read_change(client, key_prefix, origin, change)
+            if change
+            else read_release(
+                client, key_prefix, origin, stored, prune=prune, force=inputs["force"]
+            )
+        )
+        options["prune"] = False
+        promotion = Promotion(key_prefix, origin, copied, stored)
         desired = promotion.replay(inputs["excluded"], force=inputs["force"])
     else:
         desired = edit_keys(key_prefix, sets, deletes, stored)
     plan = client.plan(key_prefix, desired, **options)
     if as_keys(client.entries(key_prefix)) != as_keys(stored):
         raise _changed_while_planning(key_prefix)
-    return desired, plan, None
+    return PlannedInput(desired, plan)
+
+
+def _plan_file(
+    client: Client, key_prefix: str, path: Path, options: ApplyOptions, inputs: ChangeInput
+) -> PlannedInput:
+    source = read_source(path, inputs["file_format"], key_prefix, inputs["everything"], FILE_LIMITS)
+    if not inputs["force"]:
+        source = keep_stored_forms(client, source, key_prefix)
+    source = _without_doubled_prefix(source, key_prefix)
+    options["typed"] = source.is_nested
+    desired = _load_values(source, path, key_prefix)
+    if options["prune"]:
+        check_skipped_files(client, source, key_prefix)
+    left = keys_to_leave(client, source.records, force=inputs["force"])
+    find: _Finder | None = None
+    if options["prune"] and left:
+        options["prune"] = False
+        find = partial(_find_extra_keys, client, key_prefix, desired)
+    elif source.has_lists and not options["prune"]:
+        find = _leftover_finder(
+            client, key_prefix, desired, is_nested=source.is_nested, lists=source.lists
+        )
+    writes = {key: new for key, new in desired.items() if key not in left}
+    keys, plan = _plan(client, key_prefix, writes, find, options)
+    return PlannedInput(keys, plan, source.file_format, left)
+
+
+def _without_doubled_prefix(source: Source, key_prefix: str) -> Source:
+    """Let an export with full keys be applied to the prefix that it came from."""
+    if not source.has_full_keys:
+        return source
+    if not all(record.key.startswith(key_prefix * 2) for record in source.records):
+        note_nested_export(source, key_prefix)
+        return source
+    records = [it._replace(key=it.key.removeprefix(key_prefix)) for it in source.records]
+    return source._replace(records=records)
 
 
 def _changed_while_planning(key_prefix: str) -> Conflict:
@@ -194,12 +240,6 @@ def _load_values(source: Source, path: Path, key_prefix: str) -> NewValues:
             f"{path} has no keys, so nothing was changed; to delete all keys, run:"
             f" kvorum kv delete --recurse {shell_quote(key_prefix)}"
         )
-    # Exports contain full keys, so applying one to its original prefix would double the prefix.
-    has_full_keys = source.is_export and all(
-        record.key.startswith(key_prefix * 2) for record in source.records
-    )
-    if source.is_export and not has_full_keys:
-        note_nested_export(source, key_prefix)
     desired: dict[str, bytes | Content] = {}
     size = 0
     for record in source.records:
@@ -213,37 +253,41 @@ def _load_values(source: Source, path: Path, key_prefix: str) -> NewValues:
                 f"{path} is too large: its keys and values exceed {REQUEST_BYTES_MAX:,} bytes in"
                 " base64; split it across several prefixes"
             )
-        key = record.key.removeprefix(key_prefix) if has_full_keys else record.key
-        desired[key] = Content(value, record.flags) if source.is_export or record.flags else value
+        has_flags = source.is_export or record.flags
+        desired[record.key] = Content(value, record.flags) if has_flags else value
     return desired
 
 
-def _plan(
+def _leftover_finder(
     client: Client,
     key_prefix: str,
     desired: NewValues,
-    delete_leftovers: bool,
-    options: ApplyOptions,
     *,
     is_nested: bool = True,
     lists: frozenset[str] = frozenset(),
-) -> tuple[NewValues, Plan]:
-    """Request a dry run, and return the keys for the real request along with the plan.
-
-    :param delete_leftovers: also delete stored keys that conflict with a list or map in the file,
-        such as the trailing items of a shortened list.
-    :param is_nested: see :func:`find_leftovers`.
-    :param lists: see :func:`find_leftovers`.
-    """
-    # Finding leftovers only takes each key's name and type tag, not its value.
+) -> _Finder:
+    """Prepare a call to :func:`find_leftovers`, which only needs each key's name and type tag."""
     type_tags = {
         key: tag_value(b"", getattr(content, "flags", 0)) for key, content in desired.items()
     }
-    find = partial(find_leftovers, client, key_prefix, type_tags, is_nested=is_nested, lists=lists)
-    leftovers = find() if delete_leftovers else {}
+    return partial(find_leftovers, client, key_prefix, type_tags, is_nested=is_nested, lists=lists)
+
+
+def _find_extra_keys(client: Client, key_prefix: str, desired: NewValues) -> dict[str, str]:
+    return {key: "isn't in the file" for key in client.keys(key_prefix) if key not in desired}
+
+
+def _plan(
+    client: Client, key_prefix: str, desired: NewValues, find: _Finder | None, options: ApplyOptions
+) -> tuple[NewValues, Plan]:
+    """Request a dry run, and return the keys for the real request along with the plan.
+
+    :param find: finds the stored keys to delete too, such as the last items of a shortened list.
+    """
+    leftovers = find() if find else {}
     keys = {**desired, **dict.fromkeys(leftovers)}
     plan = client.plan(key_prefix, keys, **options)
-    if delete_leftovers and find() != leftovers:
+    if find and find() != leftovers:
         raise _changed_while_planning(key_prefix)
     if leftovers:
         key, problem = next(iter(leftovers.items()))

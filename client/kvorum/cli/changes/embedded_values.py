@@ -1,6 +1,7 @@
 """Finds the settings that a value was built from, such as the host in a database URL."""
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
@@ -14,11 +15,16 @@ _TOKEN = re.compile(rb"[^\W_]+|[\W_]")
 """Matching whole words keeps us from finding ``memory`` in ``inmemory``."""
 
 
-def find_embedded(settings: Keys, stored: Keys, writes: Writes) -> Iterator[tuple[str, str]]:
+def find_embedded(
+    settings: Keys, stored: Keys, writes: Writes, origin: str = ""
+) -> Iterator[tuple[str, str]]:
     """Yield each written key whose value gains one of the settings, and that setting's key.
 
     Case is ignored, as it is in host names.
+
+    :param origin: the source's prefix. A word from it, such as ``staging``, is no coincidence.
     """
+    source_words = set(_TOKEN.findall(origin.encode(errors="replace").lower()))
     tokens = {token for new in writes.values() for token in _TOKEN.findall((new or b"").lower())}
     names = {part.lower(): key for key, part in settings.items() if len(part) > 1}
     search = _Search(part for part in names if tokens.issuperset(_TOKEN.findall(part)))
@@ -26,9 +32,21 @@ def find_embedded(settings: Keys, stored: Keys, writes: Writes) -> Iterator[tupl
         if new and (parts := search.find(new) - search.find(stored.get(key, b""))):
             # Nobody can spot a part in a masked value, so even a short one counts there.
             is_masked = not new.isdigit() and looks_secret(key, new.decode(errors="replace"))
+            coincidences = _lone_words(new) - source_words
             for part in parts:
-                if len(part) >= _PART_MIN or (is_masked and part not in {b"true", b"false"}):
+                is_evidence = len(part) >= _PART_MIN and part not in coincidences
+                if is_evidence or (is_masked and part not in {b"true", b"false"}):
                     yield key, names[part]
+
+
+def _lone_words(value: bytes) -> set[bytes]:
+    """Return the plain words and numbers that aren't part of a longer name, such as a URL.
+
+    Unrelated settings often share ``disabled`` or ``600000``, and nothing was built from them.
+    """
+    tokens = Counter(_TOKEN.findall(value.lower()))
+    words = Counter(word.strip(b".,!?") for word in value.lower().split())
+    return {it for it in words if words[it] == tokens[it] and (it.isalpha() or it.isdigit())}
 
 
 @dataclass(eq=False, slots=True)

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from datetime import datetime
 from hashlib import sha256
 from itertools import chain
 from types import FrameType
@@ -26,6 +27,8 @@ MESSAGES_MAX = 20
 _IN_FLIGHT_PER_THREAD = 4
 _BACKOFF_SECONDS_MIN = 0.1
 _BACKOFF_SECONDS_MAX = 1.0
+_TTL_SECONDS_MIN = 1.0
+_TTL_SECONDS_MAX = 365 * 24 * 3600.0
 IDEMPOTENCY_KEY_EXPIRED = 409
 
 BATCHING_THRESHOLD = 1_000
@@ -119,12 +122,16 @@ class BulkWriter:
         )
         in_flight: set[Future[list[_Outcome]]] = set()
         with self._defer_signals(), ThreadPoolExecutor(self._parallel) as pool:
-            if (outcomes := self._write_atomically(records)) is not None:
+            # A transaction can't set a TTL, so those keys follow it.
+            permanent = [record for record in records if not record.expires]
+            if (outcomes := self._write_atomically(permanent)) is not None:
                 for outcome in outcomes:
                     _record_outcome(stats, outcome)
                     advance()
-                stats.atomic = True
-                return stats
+                if stats.rejected or stats.unknown:
+                    self._stopping.set()
+                stats.atomic = len(permanent) == len(records)
+                batches = ([record] for record in records if record.expires)
             while True:
                 while (
                     len(in_flight) < self._parallel * _IN_FLIGHT_PER_THREAD
@@ -182,7 +189,7 @@ class BulkWriter:
             value = self._read(record)
             if isinstance(value, _Outcome):
                 outcomes.append(value)
-            elif not is_utf8(record.key):
+            elif record.expires or not is_utf8(record.key):
                 outcomes.append(self._put(record, value))
             else:
                 if batch and size + len(value) > BATCH_BYTES_MAX:
@@ -201,9 +208,8 @@ class BulkWriter:
             value = record.read()
         except OSError as error:
             return _Outcome("unreadable", f"{error.filename}: {error.strerror}")
-        if record.key in self._stored_digests and self._stored_digests[record.key] == digest(
-            value, record.flags
-        ):
+        stored = None if record.expires else self._stored_digests.get(record.key)
+        if stored and stored == digest(value, record.flags):
             return _Outcome("unchanged")
         return value
 
@@ -235,12 +241,13 @@ class BulkWriter:
 
     def _put(self, record: Record, value: bytes) -> _Outcome:
         idempotency_key = self._new_idempotency_key()
+        ttl = _seconds_left(record.expires) if record.expires else None
         return _outcome(
             record,
             value,
             *self._with_retries(
                 lambda client: client.put(
-                    record.key, value, flags=record.flags, idempotency_key=idempotency_key
+                    record.key, value, flags=record.flags, ttl=ttl, idempotency_key=idempotency_key
                 ),
                 idempotency_key,
             ),
@@ -302,6 +309,11 @@ def _is_retryable(error: ClientError, idempotency_key: IdempotencyKey | None) ->
         and error.outcome == UNKNOWN
         and error.status != IDEMPOTENCY_KEY_EXPIRED
     )
+
+
+def _seconds_left(expires: datetime) -> float:
+    """Return a TTL that the server accepts, even if this machine's clock is a little off."""
+    return min(max(expires.timestamp() - time.time(), _TTL_SECONDS_MIN), _TTL_SECONDS_MAX)
 
 
 def _record_outcome(stats: ImportStats, outcome: _Outcome) -> None:
