@@ -60,14 +60,46 @@ def test_dotnet_gets_each_name_as_written_and_each_value_as_its_json_provider_sp
     }
 
 
-@pytest.mark.parametrize("style", ["dotnet", "python"])
+@pytest.mark.parametrize("style", ["dynaconf", "pydantic"])
+@pytest.mark.parametrize("key", ["db/pin", "DB/PIN"])
+@pytest.mark.parametrize("value", [b"1234", b"1.10", b"False", b"['a']", b"2026-01-31"])
+def test_a_key_without_a_type_keeps_its_own_variable_and_text(
+    style: str, key: str, value: bytes
+) -> None:
+    """Aliases and classes with a longer ``env_prefix`` only read that variable."""
+    name = "A_" + key.replace("/", "__")
+    assert Environment("A_", [], {}, style).build({key: value}) == {name.encode(): value}
+
+
+@pytest.mark.parametrize(
+    ("style", "key", "table"),
+    [("pydantic", "db/TZ", b'{"TZ": "1"}'), ("dynaconf", "db/a.b", b'@merge {"a.b" = 1}')],
+)
+def test_only_a_name_that_would_be_misread_moves_to_its_section(
+    style: str, key: str, table: bytes
+) -> None:
+    inherited = {b"A_DB__HOST": b"old", b"A_DB__PASSWORD": b"kept"}
+    built = Environment("A_", [], inherited, style).build({"db/host": b"new", key: b"1"})
+    assert built == {b"A_db": table, b"A_db__host": b"new", b"A_DB__PASSWORD": b"kept"}
+
+
+@pytest.mark.parametrize("value", ["@format {env[LEVEL]}", ["a", None]])
+def test_dynaconf_tokens_under_a_dotted_name_are_refused(value: object) -> None:
+    """Dynaconf would split the name in a variable, and ignore the token in a table."""
+    environment = Environment("A_", [], {}, "dynaconf")
+    with pytest.raises(Invalid, match=r"log/a\.b has a null or a token"):
+        environment.build(dict(to_keys({"log": {"a.b": value}})))
+    assert environment.build({"log/a.b": b"@here hi"}) == {b"A_log": b'@merge {"a.b" = "@here hi"}'}
+
+
+@pytest.mark.parametrize("style", ["dotnet", "dynaconf", "pydantic"])
 def test_a_nested_setting_overrides_an_inherited_variable_in_any_case(style: str) -> None:
     inherited = {b"DB__HOST": b"old", b"db__proxy": b"old", b"home": b"/"}
     built = Environment("", [], inherited, style).build({"Db/Host": b"new", "Db/Proxy": b""})
     assert built == {b"Db__Host": b"new", b"home": b"/"}
 
 
-@pytest.mark.parametrize("style", ["dotnet", "python"])
+@pytest.mark.parametrize("style", ["dotnet", "dynaconf", "pydantic"])
 @pytest.mark.parametrize(
     "key", ["Path", "a=b", "a\nb", "a/b__c", "a_/b", "db/host", "Db__Host", "Db", "Db/Host/x"]
 )
@@ -133,7 +165,7 @@ def test_pydantic_settings_gets_nested_models_and_lists() -> None:
     db = {"max_size": 3, "tls": True, "proxy": None, "replicas": replicas, "tags": [], "labels": {}}
     settings = {"db": db, "hosts": ["a", "5"], "credentials": '{"user": "a"}'}
     keys = dict(to_keys(settings)) | {"credentials": b'{"user": "a"}'}
-    environ = Environment("APP_", [], {}, "python").build(keys)
+    environ = Environment("APP_", [], {}, "pydantic").build(keys)
     output = subprocess.check_output([sys.executable, "-c", PYDANTIC_PROGRAM], env=environ)
     assert output.decode().strip() == ascii(settings)
 
@@ -170,3 +202,9 @@ def test_oversized_values_and_values_with_nul_bytes_are_refused() -> None:
 def test_wrong_options_are_usage_errors(kvorum: Callable[..., Any], node: Any, line: str) -> None:
     """No request is sent."""
     assert (kvorum(*line.split(), "--", "true").code, node.requests) == (2, [])
+
+
+def test_the_python_style_names_its_replacements(kvorum: Callable[..., Any]) -> None:
+    done = kvorum("exec", "--prefix", "a", "--env-prefix", "A_", "--env-style", "python", "true")
+    assert done.code == 2
+    assert all(style in done.err for style in ("pydantic", "dynaconf"))
