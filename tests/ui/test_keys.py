@@ -11,7 +11,7 @@ import pytest
 import requests
 from playwright.sync_api import Route, expect
 
-from kvorum.formats.values import TEXT
+from kvorum.formats.values import LITERAL, TEXT, tag_for_text
 from tests.support.polling import wait_until
 from tests.support.ui.shop import DATABASE, Api
 from tests.support.ui.tab import SCRIPT, Tab
@@ -157,6 +157,24 @@ def test_saving_an_edited_value_keeps_its_type(tab: Tab, api: Api) -> None:
         save(tab, text)
         tab.expect_text("Saved")
         assert api.entry("marked/version")["Flags"] == flags
+
+
+def test_the_editor_marks_text_as_kv_put_does(tab: Tab, api: Api) -> None:
+    """Flags that aren't a type marker belong to the user, so they stay."""
+    api.put({"marked/debug": b"true"})
+    tab.open("keys/?key=marked/debug&do=edit")
+    save(tab, "False")
+    tab.expect_text("Saved")
+    assert api.entry("marked/debug")["Flags"] == LITERAL
+    texts = ["TRUE", "false", "False\n", "1234e56", "12e4567", "1e6", "0.50", "-0.0", "100.0", "x"]
+    texts += ["0.00000010", "1234567890.1234567890", "01.23456789012345678901", "0.1" + "0" * 30]
+    texts += ["9" * 400 + ".5", "0." + "0" * 400 + "1", "1" + "0" * 22 + ".0", "1234e56\n"]
+    script = """async (texts) => {
+      const { withText } = await import(new URL("static/application/control.js", document.baseURI));
+      const flagged = { value: new Uint8Array(), flags: 7 };
+      return texts.map((text) => [withText(null, text).flags, withText(flagged, text).flags]);
+    }"""
+    assert tab.page.evaluate(script, texts) == [[tag_for_text(it.encode()), 7] for it in texts]
 
 
 def test_saving_an_edited_value_keeps_the_expiry_time_of_the_key(tab: Tab, api: Api) -> None:

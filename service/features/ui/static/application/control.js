@@ -12,12 +12,16 @@ import { muted } from "../parts/layout.js";
 const [TEXT, SCALAR, BINARY] = [1, 2, 3];
 const BOOLEAN = /^(true|false)$/i;
 const OTHER_SCALAR = /^(true|false|[-+]?(0x[\da-f_]+|0o[0-7_]+|[\d_]*\.?\d+)|\d{4}-\d\d-\d\d([T ][\d:.+Z-]+)?)$/i;
+const DECIMAL = /^-?(0|[1-9]\d*)\.\d+$/;
+const COMMIT_HASH = /^(?=.{7})\d+e\d+$/;
 const CHARACTERS_MAX = 10_000;
 const ROWS_MAX = 8;
 
+const isMarker = (flags) => flags >= TYPE_MARKER && flags < TYPE_MARKER + 2 ** 24;
+
 /** Return the flags without the value's type (the low two bits). */
 function withoutType(flags) {
-  if (flags < TYPE_MARKER || flags >= TYPE_MARKER + 2 ** 24) return flags;
+  if (!isMarker(flags)) return flags;
   return flags < TYPE_MARKER + 4 ? 0 : flags - (flags % 4);
 }
 
@@ -32,13 +36,33 @@ function readsAsText(text) {
   }
 }
 
-/** Return `{ value, flags }` for edited text, keeping the old type marker if it's still needed. */
+/** Return whether a float would round a decimal number, such as a long ID. */
+function losesDigits(text) {
+  const digits = (number) => number.replace(/e.*|\D/g, "").replace(/^0+|0+$/g, "");
+  const number = DECIMAL.test(text) ? Number(text) : Number.NaN;
+  return Number.isFinite(number) && digits(String(number)) !== digits(text);
+}
+
+/** Return the type that `kvorum kv put` marks text with, or 0 if it needs no marker. */
+function typeForText(text) {
+  if (BOOLEAN.test(text)) return text === text.toLowerCase() ? 0 : SCALAR;
+  return COMMIT_HASH.test(text) || losesDigits(text) ? TEXT : 0;
+}
+
+/** Return the type to mark edited text with, given the type of the value that it replaces. */
+function typeAfterEdit(oldType, text) {
+  if (oldType === BINARY) return BINARY;
+  if (oldType === TEXT) return !readsAsText(text) || typeForText(text) ? TEXT : 0;
+  if (oldType === SCALAR && readsAsText(text) && OTHER_SCALAR.test(text)) return SCALAR;
+  return typeForText(text);
+}
+
+/** Return `{ value, flags }` for edited text. Flags that aren't a type marker stay as they are. */
 export function withText(old, text) {
   if (text === contentText(old)) return old;
-  const [type, otherFlags] = [typeOf(old?.flags), withoutType(old?.flags ?? 0)];
-  const needsMarker = type === BINARY
-    || (readsAsText(text) ? type === SCALAR && OTHER_SCALAR.test(text) : type === TEXT);
-  return { value: toBytes(text), flags: needsMarker ? (otherFlags || TYPE_MARKER) + type : otherFlags };
+  const flags = withoutType(old?.flags ?? 0);
+  const type = flags === 0 || isMarker(flags) ? typeAfterEdit(typeOf(old?.flags), text) : 0;
+  return { value: toBytes(text), flags: type ? (flags || TYPE_MARKER) + type : flags };
 }
 
 /** Render a value read-only. */
@@ -50,7 +74,7 @@ export function valueText(content) {
   }
   return h("span", text ? h("code", text) : muted("empty"),
     typeOf(content.flags) === TEXT && h("small", " as text"),
-    content.flags !== 0 && !typeOf(content.flags) && h("small", ` flags ${content.flags}`));
+    content.flags !== 0 && !isMarker(content.flags) && h("small", ` flags ${content.flags}`));
 }
 
 /** Render an input labeled `name` that calls `change(text)`. `subschema` is the key's subschema. */
