@@ -4,14 +4,15 @@ Skipping needs no requests, so a fleet that falls behind together adds no load t
 """
 
 import time
-from collections.abc import Callable, Generator, Iterator
+from collections import deque
+from collections.abc import Callable, Generator
 from contextlib import closing
-from queue import Queue
 from typing import NamedTuple
 
 from kvorum.formats.values import tag_value
 from kvorum.history.records import Change
 from kvorum.history.watch import Heartbeat
+from kvorum.live.planning.events import KeysChanged
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.transport import threads
 
@@ -20,8 +21,10 @@ LAG_SECONDS_MAX = 0.5
 BYTES_MAX = 32 * 1024 * 1024
 """Beyond this, the backlog ends, and the watcher rereads the keys once it has caught up."""
 _KEY_BYTES = 200
-_RECENT_REVISIONS = 5
-"""How many skipped revisions to try one by one. Bisecting could jump over a short valid stretch."""
+
+
+class BacklogEnded(Exception):
+    """The watch can't say what the keys are now."""
 
 
 class _Update(NamedTuple):
@@ -39,47 +42,51 @@ class _Update(NamedTuple):
 class Backlog:
     """The changes that have arrived over one watch connection, but haven't been applied yet.
 
-    :param events: the connection, which the caller must close when it stops iterating.
+    :param events: the connection, which the caller must close when it's done.
+    :param arrived: called from another thread when there's something to take.
     """
 
     def __init__(
-        self, prefixes: Prefixes, start: Snapshot, events: Generator[Change | Heartbeat]
+        self,
+        prefixes: Prefixes,
+        start: Snapshot,
+        events: Generator[Change | Heartbeat],
+        arrived: Callable[[], None],
     ) -> None:
         self._prefixes = prefixes
-        self._start = start
-        self._queue: Queue[_Update | Exception | None] = Queue()
+        self._snapshot = start
+        self._on_arrival = arrived
+        self._updates: deque[_Update] = deque()
+        self._ending: Exception | None = None
         self._taken_bytes = 0
+        self._is_awaiting_explanation = False
         threads.in_background("kvorum-watch", self._receive, events)
 
-    def __iter__(self) -> Iterator[tuple[Snapshot, bool]]:
-        """Yield the new keys, and whether any revision was skipped. When this stops, reread them.
+    @property
+    def has_news(self) -> bool:
+        """Whether there's anything to take."""
+        return bool(self._updates) or self._ending is not None
 
-        :raises ClientError: if the connection fails.
+    def take(self) -> KeysChanged | None:
+        """Return the next keys, or None for a heartbeat. This requires :attr:`has_news`.
+
+        :raises BacklogEnded: if the keys have to be reread.
+        :raises ClientError: if the connection has failed.
         """
-        snapshot = self._start
-        is_waiting = False
-        while True:
-            items = [first := self._queue.get()]
-            if (
-                isinstance(first, _Update)
-                and time.monotonic() > first.received_at + LAG_SECONDS_MAX
-            ):
-                items += [self._queue.get() for _ in range(self._queue.qsize())]
-            if isinstance(first, _Update):
-                updates = [item for item in items if isinstance(item, _Update) and item.keys]
-                self._taken_bytes += sum(update.size for update in updates)
-                snapshot = self._prefixes.keep_expired(_apply(snapshot, updates), snapshot)
-                # Only a read can tell whether a prefix is empty on purpose. A deletion may take a
-                # few seconds to count, so ask again after every event but the initial heartbeat.
-                is_unexplained = bool(self._prefixes.empty(snapshot.keys) - snapshot.expired)
-                if is_unexplained and (updates or is_waiting):
-                    return
-                is_waiting = is_unexplained
-                yield snapshot, len(updates) > 1
-            if isinstance(last := items[-1], Exception):
-                raise last
-            if last is None:
-                return
+        if (ending := self._ending) is not None and not self._updates:
+            raise ending
+        is_lagging = time.monotonic() > self._updates[0].received_at + LAG_SECONDS_MAX
+        taken = [self._updates.popleft() for _ in range(len(self._updates) if is_lagging else 1)]
+        updates = [update for update in taken if update.keys]
+        self._taken_bytes += sum(update.size for update in updates)
+        snapshot = self._prefixes.keep_expired(_apply(self._snapshot, updates), self._snapshot)
+        # Only a read can tell whether a prefix is empty on purpose. A deletion may take a few
+        # seconds to count, so ask again after every event but the initial heartbeat.
+        is_unexplained = bool(self._prefixes.empty(snapshot.keys) - snapshot.expired)
+        if is_unexplained and (updates or self._is_awaiting_explanation):
+            raise BacklogEnded
+        self._snapshot, self._is_awaiting_explanation = snapshot, is_unexplained
+        return KeysChanged(snapshot, has_skipped=len(updates) > 1) if updates else None
 
     def _receive(self, events: Generator[Change | Heartbeat]) -> None:
         received_bytes = 0
@@ -88,31 +95,16 @@ class Backlog:
                 for event in events:
                     if (update := _to_update(event)) is None:
                         break
-                    self._queue.put(update)
+                    self._updates.append(update)
+                    self._on_arrival()
                     received_bytes += update.size
                     if received_bytes - self._taken_bytes > BYTES_MAX:
                         break
-        except Exception as error:  # noqa: BLE001 - raised in the iterating thread
-            self._queue.put(error)
+        except Exception as error:  # noqa: BLE001 - raised in the thread that takes the changes
+            self._ending = error
         else:
-            self._queue.put(None)
-
-
-def search_skipped(
-    read_at: Callable[[int], Snapshot], accept: Callable[[Snapshot], bool], seen: int, rejected: int
-) -> None:
-    """Offer the revisions between two others to ``accept``, ending on the last that it takes.
-
-    Once it has accepted a revision, it's only offered later ones.
-    """
-    attempts = 0
-    while rejected - seen > 1:
-        index = rejected - 1 if attempts < _RECENT_REVISIONS else (seen + rejected) // 2
-        attempts += 1
-        if (snapshot := read_at(index)).revision <= seen or accept(snapshot):
-            seen = index
-        else:
-            rejected = snapshot.revision
+            self._ending = BacklogEnded()
+        self._on_arrival()
 
 
 def _apply(base: Snapshot, updates: list[_Update]) -> Snapshot:

@@ -8,54 +8,21 @@ import math
 import time
 from base64 import b64decode
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, replace
 from typing import Any
 
 from kvorum.formats.values import tag_value
 from kvorum.history.records import decoding
-from kvorum.live.errors import Invalid
-from kvorum.live.prefixes import Snapshot
+from kvorum.live.candidate import NO_LEASE, Candidate, Lease
 
 _NEXT_SECONDS_MIN = 0.05
-
-
-@dataclass(eq=False)
-class Candidate:
-    """The values that a rollout is testing on this process before writing them to the store.
-
-    :ivar base: the minimum index of a snapshot that these values can be applied to.
-    :ivar keys: the new values by full key name, with None for deletions.
-    :ivar is_first: whether this instance is its group's first canary.
-    :ivar until: the monotonic time at which the values expire unless they're renewed.
-    :ivar problem: why this process rejected the values, if it did.
-    """
-
-    rollout: str
-    base: int
-    keys: Mapping[str, bytes | None] = field(repr=False)
-    is_first: bool = False
-    until: float = 0.0
-    problem: Invalid | None = None
-
-    @property
-    def has_expired(self) -> bool:
-        """Whether the cluster failed to renew these values in time."""
-        return time.monotonic() >= self.until
-
-    def apply_to(self, stored: Snapshot) -> Snapshot:
-        """Return a copy of the snapshot ``stored`` with the rollout's changes applied."""
-        keys = {**stored.keys, **self.keys}
-        return replace(
-            stored, keys={key: value for key, value in keys.items() if value is not None}
-        )
 
 
 class RolloutTracker:
     """The cluster's latest rollout instructions. Only the reporting thread modifies them.
 
     :param canary_seconds: how long canary values remain valid without being renewed.
-    :param changed: called when :attr:`candidate` changes.
-    :ivar candidate: the canary values that the process should run, if any.
+    :param changed: called when :attr:`lease` is for different values.
+    :ivar lease: the canary values that the process should run, if any, and until when.
     :ivar next_seconds: the maximum delay before the next report.
     :ivar has_active_rollout: whether the last response indicated a rollout under the process's
         prefixes. Unlike :attr:`is_watched`, it keeps its value during an outage.
@@ -65,13 +32,18 @@ class RolloutTracker:
     def __init__(
         self, candidate: Candidate | None, canary_seconds: float, changed: Callable[[], None]
     ) -> None:
-        self.candidate = candidate
         self.next_seconds = math.inf
         self.has_active_rollout = False
         self.index = 0
         self._canary_seconds = canary_seconds
         self._on_change = changed
         self._cluster = ""
+        self.lease = self._lease_for(candidate)
+
+    @property
+    def candidate(self) -> Candidate | None:
+        """The canary values that the process should run, if any."""
+        return self.lease.candidate
 
     @property
     def is_watched(self) -> bool:
@@ -95,8 +67,6 @@ class RolloutTracker:
                 if (assignment := response_body.get("Trial"))
                 else None
             )
-        if candidate is not None:
-            candidate.until = time.monotonic() + self._canary_seconds
         self._set_candidate(candidate)
 
     def on_report_failed(self) -> None:
@@ -106,7 +76,7 @@ class RolloutTracker:
 
     def expire(self) -> None:
         """Drop the canary values if they've expired."""
-        if self.candidate is not None and self.candidate.has_expired:
+        if time.monotonic() >= self.lease.until:
             self._set_candidate(None)
 
     def _decode_candidate(self, assignment: Mapping[str, Any]) -> Candidate | None:
@@ -126,6 +96,9 @@ class RolloutTracker:
         )
 
     def _set_candidate(self, candidate: Candidate | None) -> None:
-        if candidate is not self.candidate:
-            self.candidate = candidate
+        before, self.lease = self.lease, self._lease_for(candidate)
+        if candidate is not before.candidate:
             self._on_change()
+
+    def _lease_for(self, candidate: Candidate | None) -> Lease:
+        return Lease(candidate, time.monotonic() + self._canary_seconds) if candidate else NO_LEASE

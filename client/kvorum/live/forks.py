@@ -1,48 +1,85 @@
-"""Tells a prefork parent and its workers which settings their callbacks have accepted."""
+"""How a watcher changes course when its process is forked or spawned, and when it registers.
 
-import mmap
+This stays out of the planner's table, since a fork can interrupt any state. A child that starts
+watching gets a new planner instead.
+"""
+
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable
 from typing import Generic, TypeVar
 
+from kvorum.live.lifecycle import hosts
+from kvorum.live.relay import Relay
+from kvorum.live.relay_file import RelayFile
 from kvorum.live.state import State
+from kvorum.live.switch import SettingsSwitcher
 
 T = TypeVar("T")
 
-_UNTESTED_MAX = 8
-"""How many revisions a prefork parent keeps while it waits for a worker to accept one."""
 
+class ForkableWatcher(ABC, Generic[T]):
+    """A watcher that follows its parent in a child process, until it's activated or orphaned.
 
-class AcceptedSettings(Generic[T]):
-    """The last stored settings that the callbacks accepted, in this process or a related one.
-
-    A prefork parent runs no callbacks, so only its workers can tell whether a change is acceptable.
+    :ivar is_paused: whether this is a child that follows its parent instead of the keys' source.
+    :ivar relay: the link to its parent or its children. Available only once it has settings.
     """
 
-    def __init__(self, first: State[T]) -> None:
-        self._revision = memoryview(mmap.mmap(-1, 8)).cast("q")
-        self._revision[0] = first.snapshot.revision
-        self._states = [first]
+    _switch: SettingsSwitcher[T]
+    relay: Relay
+
+    def __init__(self) -> None:
+        self.is_paused = False
+        self._missed_callbacks: list[Callable[[T, T], object]] = []
 
     @property
-    def last(self) -> State[T]:
-        """The newest settings that are known to be accepted."""
-        return self._states[self._last_position()]
+    def state(self) -> State[T]:
+        """The settings in use, with their keys and origin."""
+        if self.is_paused and time.monotonic() >= self.relay.due_at:
+            self.relay.follow()
+        return self._switch.state
 
-    def accept(self, state: State[T]) -> None:
-        """Record that the callbacks accepted these settings."""
-        self._revision[0] = max(self._revision[0], state.snapshot.revision)
-        self._states = [state]
+    def catch_up(self, callback: Callable[[T, T], object]) -> None:
+        """Have the watcher's thread call a newly registered callback for changes it has missed."""
+        self._missed_callbacks.append(callback)
+        self._wake()
 
-    def rewind(self, state: State[T]) -> None:
-        """Start over from these settings, even though their revision is lower."""
-        self._revision[0] = state.snapshot.revision
-        self._states = [state]
+    def after_fork(self) -> None:
+        """Follow the parent in a forked child, until :meth:`activate` is called."""
+        self._follow_parent(None)
 
-    def add_untested(self, state: State[T]) -> None:
-        """Keep settings that this process hasn't run, since another process may accept them."""
-        if state is not self._states[-1]:
-            last, *untested = self._states[self._last_position() :]
-            self._states = [last, *[*untested, state][-_UNTESTED_MAX:]]
+    def activate(self) -> None:
+        """Start whatever the process's role calls for: threads, callbacks, and the health check."""
+        self.relay.stop_following()
+        missed = self._missed_callbacks
+        missed += [callback for callback in self._switch.activate() if callback not in missed]
+        self.relay.start_sharing()
+        if self.is_paused:
+            self._leave_parent()
+        else:
+            self._wake()
 
-    def _last_position(self) -> int:
-        revisions = enumerate(state.snapshot.revision for state in self._states)
-        return max((at for at, revision in revisions if revision <= self._revision[0]), default=0)
+    def _join_spawner(self, parent: RelayFile) -> None:
+        """Follow the parent of a spawned child, whose application has seen no settings yet."""
+        self._follow_parent(parent)
+        self.relay.follow()
+        self._switch.mark_initial()
+        if not hosts.is_fork_server():  # its children would inherit the thread's locks
+            self.relay.start_thread()
+
+    def _follow_parent(self, parent: RelayFile | None) -> None:
+        self.relay.start_following(parent)
+        self._switch.mute()
+        self.is_paused = True
+
+    def _leave_parent(self) -> None:
+        self.is_paused = False
+        self._start_watching()
+
+    @abstractmethod
+    def _start_watching(self) -> None:
+        """Give a child its own threads, sockets, and locks."""
+
+    @abstractmethod
+    def _wake(self) -> None:
+        """Have the watcher's thread notice a new role, or callbacks that missed a change."""

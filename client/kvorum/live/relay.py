@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from enum import Enum, auto
 from typing import Any
 
-from kvorum.live.lifecycle import process
+from kvorum.live.lifecycle import hosts, process
 from kvorum.live.lifecycle.shared_file import SharedFile
 from kvorum.live.relay_file import ParentLease, RelayFile, Shared
 from kvorum.live.switch import Offer, SettingsSwitcher
@@ -40,14 +40,21 @@ class Mode(Enum):
     CLOSED = auto()
 
 
-def stored_by(parent: RelayFile, *, must_be_registered: bool) -> Offer | None:
-    """Return a parent's stored settings, or None if its child shouldn't follow them."""
+def find_parent(name: str) -> tuple[RelayFile, Offer] | None:
+    """Return the file and stored settings of a spawned child's parent, if it should follow them.
+
+    Servers spawn their workers from an unregistered supervisor. That may have old code, or
+    callbacks that only work in a worker, so what it accepts means nothing.
+    """
+    if (file := hosts.find_in_parent(name)) is None:
+        return None
+    parent = RelayFile(file)
     for _ in range(_FIRST_READ_ATTEMPTS):  # the parent may be in the middle of a write
         if lease := parent.read_lease():
-            if not lease.is_held or (must_be_registered and not lease.is_registered):
+            if not (lease.is_held and (lease.is_registered or hosts.uses_fork_server())):
                 return None
             if shared := parent.read():
-                return shared.stored
+                return parent, shared.stored
         threads.pause(_POLL_SECONDS)
     return None
 
@@ -230,8 +237,6 @@ class Relay:
             if shared.pending and self._started_at >= shared.pending_since:
                 self._switch.offer(*shared.pending, is_relayed=True)
             self._version, self._stored, self.is_cut_off = version, shared.stored, shared.is_cut_off
-        if candidate := self._switch.status.candidate:
-            candidate.until = time.monotonic() + self._lease_seconds
 
     def _share(self, pending: Offer | None) -> None:
         if self.mode is Mode.SHARING and (file := self._file):

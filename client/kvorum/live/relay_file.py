@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from kvorum.formats.values import Keys, get_flags, tag_value
-from kvorum.live.canary import Candidate
+from kvorum.live.candidate import Candidate
 from kvorum.live.lifecycle.shared_file import SharedFile
 from kvorum.live.prefixes import Snapshot
 from kvorum.live.switch import Offer

@@ -31,6 +31,7 @@ class Rejected(NamedTuple):
 
     snapshot: Snapshot
     problem: Invalid
+    is_from_callback: bool = False
 
 
 def parse_snapshot(

@@ -117,7 +117,7 @@ def test_the_last_report_says_how_a_program_has_ended(
         ("1 / 0", "uncaught ZeroDivisionError"),
         ("settings.close()", None),
         ("sys.ps1 = '>>> '; 1 / 0", None),
-        ("kvorum.live.watcher._STARTUP_SECONDS = 0; 1 / 0", None),
+        ("kvorum.live.report_builder._STARTUP_SECONDS = 0; 1 / 0", None),
     ],
 )
 def test_an_unregistered_process_may_exit_freely(
@@ -242,7 +242,7 @@ def test_settings_that_are_closing_stay_closed_in_a_forked_child(start: Start) -
     code = f"""from kvorum.live.lifecycle import process
 def fork():
     {child.strip()}; child.join()
-settings._watcher._cache.close = fork
+settings._watcher._context.cache.close = fork
 settings.close()"""
     assert start(code).communicate(timeout=WAIT_TIMEOUT_SECONDS) == ("0 1\n", "")
 

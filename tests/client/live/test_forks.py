@@ -9,7 +9,7 @@ import pytest
 from kvorum import Invalid
 from kvorum.formats.values import TEXT, get_flags, tag_value
 from kvorum.live.application import Application
-from kvorum.live.canary import Candidate
+from kvorum.live.candidate import Candidate
 from kvorum.live.lifecycle.shared_file import SharedFile
 from kvorum.live.models.fields import Keys
 from kvorum.live.prefixes import Prefixes, Snapshot
