@@ -4,8 +4,10 @@ The client, CLI, web workers, rollout driver, and state machines are real. The R
 clock are simulated, so a seed always produces the same run.
 """
 
+import json
 import time
-from collections.abc import Callable
+from base64 import b64encode
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
@@ -17,10 +19,15 @@ import pytest
 
 from kvorum import Client
 from service.domain import codec
+from service.domain.commands import Txn, TxnOperation
+from service.domain.history import SetRetention, TrimHistory
+from service.domain.origin import Origin
+from service.domain.rollouts import EndRollout, PromoteRollout
 from service.features.instances import queries
 from service.features.instances.routes import reports
-from service.features.rollouts import schema_check
+from service.features.rollouts import rows, schema_check
 from service.store.file_format import to_unsigned
+from tests.service.features.rollouts.test_steps import FAILING
 from tests.support.acl_admin import ACL_ENABLED, AclAdmin
 from tests.support.api_worker import Worker
 from tests.support.command_line import CommandLine
@@ -30,6 +37,16 @@ from tests.support.simulated_fleet import Fleet
 PROD, STAGING = "prod/", "staging/"
 TEAM_WRITES = STAGING, PROD + "a"
 """The prefixes that the team's token can write. It can read everything."""
+_STATUSES = {403: "forbidden", 413: "too-large"}
+
+
+class ViolationError(Exception):
+    """A broken rule. The message is its kind, optionally followed by a colon and details."""
+
+
+def require(condition: bool, violation: str) -> None:
+    if not condition:
+        raise ViolationError(violation)
 
 
 @dataclass
@@ -64,14 +81,16 @@ class World(Replicas):
     """Two replicas, their clients, and one application instance that reads ``prod/``.
 
     :ivar changes: every change so far, observed by reading the keys after each log entry.
-    :ivar before_next_entry: runs once, after a worker's checks and before its command is applied.
+    :ivar trace: the steps so far, to print with a violation.
+    :ivar before_next_undo: runs once, between the checks for an undo or promotion and its command.
     """
 
     def __init__(self, directory: Path, random: Random, patch: pytest.MonkeyPatch) -> None:
         self.state: State = {}
         self.locked: set[str] = set()
         self.changes: list[Change] = []
-        self.before_next_entry: Callable[[], object] | None = None
+        self.trace: list[str] = []
+        self.before_next_undo: Callable[[], object] | None = None
         super().__init__(directory, random, 2, **ACL_ENABLED)
         patch.setattr(time, "time_ns", lambda: self.now_ms * 10**6)
         patch.setattr(time, "time", lambda: self.now_ms / 1000)
@@ -93,10 +112,79 @@ class World(Replicas):
                 notify_feature=self.leader.client.notify_feature,
             )
         self.instance = self.fleet.start("app", prefixes=(PROD,))
+        session = self.acl.put("/v1/session/create", {"LockDelay": "0s"})[1]
+        self.session: str = json.loads(session)["ID"]
 
     def call(self, *arguments: Any, **options: Any) -> Any:
         """Send a request to the leader."""
         return self.leader.call(*arguments, **options)
+
+    def post(self, uri: str, body: object, token: str | None = None, **headers: str) -> Any:
+        """Return the response's document, or else the error's type as a string."""
+        reply = self.acl.call("POST", uri, body, token, **headers)
+        document = json.loads(reply.body)
+        if reply.status == 200:
+            return document
+        return _STATUSES.get(reply.status) or document["type"].rpartition(":")[2]
+
+    def write(self, writes: Mapping[str, bytes | None], flags: Mapping[str, int] = {}) -> int:
+        """Write keys atomically, even in the middle of a request, and return the index."""
+        operations = [
+            TxnOperation(
+                "delete" if it is None else "set", key.encode(), it or b"", flags.get(key, 0)
+            )
+            for key, it in writes.items()
+        ]
+        self.propose(Txn(operations))
+        return self.index
+
+    def trim(self) -> None:
+        """Remove all of the history so far, but keep later changes."""
+        self.propose(SetRetention(bytes_max=0))
+        for _ in range(3):
+            self.propose(TrimHistory(self.now_ms))
+        self.propose(SetRetention(bytes_max=10**8))
+
+    def start_rollout(
+        self,
+        prefix: str,
+        writes: Mapping[str, bytes | None],
+        flags: Mapping[str, int] = {},
+        token: str | None = None,
+    ) -> str:
+        """Start a rollout that waits to be promoted, and return its ID."""
+        keys = [
+            {"Key": key, "New": None}
+            if it is None
+            else {"Key": key, "New": b64encode(it).decode(), "Flags": flags.get(key, 0)}
+            for key, it in writes.items()
+        ]
+        self.fleet.send_report(self.instance)
+        body = {"Prefix": prefix, "Keys": keys, "Steps": ["1"], "Bake": "10m"}
+        rollout = self.post("/v1/rollouts", body, token)
+        require(isinstance(rollout, dict), f"a rollout doesn't start: {rollout}")
+        return str(rollout["ID"])
+
+    def rollout_state(self, id_: str) -> str:
+        return str(self.fleet.read(lambda connection: rows.find(connection, int(id_))).state)
+
+    def promote(self, id_: str) -> str:
+        """Have the leader promote a rollout, and return its state."""
+        self.propose(PromoteRollout(int(id_), Origin(reason="a test")))  # its route would wait
+        self.fleet.advance(5, lambda: self.rollout_state(id_) != "trying")
+        return self.rollout_state(id_)
+
+    def fail(self, id_: str) -> str:
+        """Make the instance fail until the leader ends a promoted rollout. Return its state."""
+        self.instance.fields.update(FAILING)
+        self.fleet.advance(60, lambda: self.rollout_state(id_) != "confirming")
+        self.instance.fields.clear()
+        self.fleet.wait(70)  # until the failure no longer counts
+        return self.rollout_state(id_)
+
+    def finish(self, id_: str) -> None:
+        """End a rollout if it's active, without touching its keys."""
+        self.propose(EndRollout(int(id_), aborts=False))
 
     def elect(self, worker: Worker) -> None:
         super().elect(worker)
@@ -108,13 +196,13 @@ class World(Replicas):
         return {key: it for key, it in state.items() if (it.expires_ms or 2**63) > self.now_ms}
 
     def _append(self, worker: Worker, entry: bytes | None) -> bytes:
-        action, self.before_next_entry = self.before_next_entry, None
-        if action:
-            action()
-        result = super()._append(worker, entry)
         command = entry and codec.decode(entry)[1]
         while hasattr(command, "command") and not hasattr(command, "ttl_ms"):
             command = command.command
+        if hasattr(command, "guard") and (action := self.before_next_undo):
+            self.before_next_undo = None
+            action()
+        result = super()._append(worker, entry)
         self._observe(sets_ttl=hasattr(command, "ttl_ms"))
         return result
 

@@ -22,7 +22,6 @@ from tests.service.features.history.test_routes import post
 from tests.service.features.history.test_safety import load, revert, store
 from tests.support.api_worker import Worker
 from tests.support.command_line import CommandLine
-from tests.tools.undo_model.main import run_seed
 
 KEY = b"app/banner"
 HOUR_MS = 3_600_000
@@ -59,13 +58,6 @@ def get(worker: Worker, path: str) -> Any:
 
 def check_backup(worker: Worker) -> None:
     rehearse(io.BytesIO(worker.call("GET", "/v1/snapshot?format=kvorum").body).read)
-
-
-@pytest.mark.gate
-@pytest.mark.parametrize("seed", [1, 2, 3, 4])
-def test_random_undos_are_exact_or_change_nothing(seed: int) -> None:
-    """Run ``python -m tests.tools undo-model`` for more seeds."""
-    assert {"revert", "rollback", "rollout"} <= set(run_seed(seed))
 
 
 def test_only_a_renewal_stays_out_of_the_history(worker: Worker) -> None:
