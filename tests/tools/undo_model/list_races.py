@@ -32,6 +32,7 @@ class Case(NamedTuple):
     """An action on a list that someone else edits.
 
     :param twist: ``race`` edits between the check and the write, and ``busy`` does so every time.
+        ``churn`` adds a key every time, while the action changes the list's length.
         ``merged`` is a race against a guard that's over its size limit. ``long`` and ``huge`` make
         the list too long to read whole, and too large to compare at all. ``prefix`` makes the list
         the rollout's prefix, and ``trimmed`` removes the history of the edit.
@@ -58,6 +59,8 @@ def cases() -> Iterator[Case]:
         yield from (Case(action, verdict, "prefix") for verdict in Verdict)
         yield from (Case(action, verdict, "trimmed") for verdict in (Verdict.SAME, Verdict.GAP))
         yield Case(action, Verdict.REPLACED, "trimmed", is_named=True)
+    for action in ("abort", "forced revert"):
+        yield Case(action, Verdict.SAME, "churn")
     for action in ("promotion", "abort", "revert"):
         yield Case(action, Verdict.MOVED, "huge")
     yield from (Case("promotion", verdict, "long") for verdict in Verdict)
@@ -75,6 +78,9 @@ def run(world: World, random: Random, seed: int) -> Counter[str]:
             outcomes[f"{case.action} of an edited list: {_Race(world, case, trial).run()}"] += 1
     for is_race in (False, True):
         _check_item_rollback(world, random, is_race=is_race)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(lists, "LIST_BYTES_MAX", 1_000)  # only one item fits
+        _check_item_rollback(world, random, is_race=False)
     identities.score(random, CHECKED_TRIALS)
     return outcomes
 
@@ -87,6 +93,8 @@ def _find_trial(random: Random, case: Case) -> Trial:
             trial = trial._replace(spelling=SPELLINGS[0])
         is_simple = not trial.rearranges and trial.edits[0] in {"tick", "reweigh"}
         if len(trial.edits) > 1 or (case.twist == "busy" and not is_simple):
+            continue
+        if case.twist == "churn" and (len(trial.old) == len(trial.new) or 0 in trial.positions):
             continue
         # Otherwise, most of these trials would only edit the items that the change leaves alone.
         is_near = any(trial.old[at:][:1] != trial.later[-1][at:][:1] for at in trial.positions)
@@ -129,6 +137,8 @@ class _Race:
     def _expected_outcomes(self) -> set[str]:
         case, trial = self._case, self._trial
         refusals, is_resized = _REFUSALS[case.action], len(trial.later[-1]) != len(trial.old)
+        if case.twist == "churn":
+            return {"list-busy"}
         if case.action == "revert":
             return {OK} if case.verdict is Verdict.SAME else refusals
         if case.action == "forced revert" and case.verdict is Verdict.EDITED and is_resized:
@@ -147,12 +157,14 @@ class _Race:
                 writes = self._writes(*pair)
                 if twist == "busy":
                     writes = dict.fromkeys(writes, b"tick %d" % next(ticks))
-                    world.before_next_undo = edit
+                elif twist == "churn":
+                    writes = {FOLDER + self._trial.spelling.format(0, f"k{next(ticks)}"): b"new"}
+                world.before_next_undo = edit if twist in {"busy", "churn"} else None
                 world.write(writes)
             self._disturbed = world.state
 
         self._disturbed = world.state
-        if twist in {"race", "merged", "busy"}:
+        if twist in {"race", "merged", "busy", "churn"}:
             world.before_next_undo = edit
         else:
             edit()
@@ -183,12 +195,11 @@ class _Race:
         id_ = world.start_rollout(self._prefix, self._writes(trial.new, trial.old))
         require(world.promote(id_) == "confirming", "a rollout ends for no reason")
         self._disturb()
-        if action == "failure":
-            world.fail(id_)
-        else:
-            world.post(f"/v1/rollouts/{id_}/abort", b"")
-        state = world.rollout_state(id_)
-        return OK if state == "withdrawn" else state
+        abort = partial(world.post, f"/v1/rollouts/{id_}/abort", b"")
+        response = world.fail(id_) if action == "failure" else abort()
+        state, world.before_next_undo = world.rollout_state(id_), None
+        world.finish(id_)
+        return {"withdrawn": OK, "confirming": response}.get(state, state)
 
 
 def _check_item_rollback(world: World, random: Random, *, is_race: bool) -> None:

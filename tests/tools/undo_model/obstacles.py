@@ -8,6 +8,7 @@ import json
 from base64 import b64decode
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
 from itertools import count, product
 from random import Random
 from typing import Any, NamedTuple
@@ -16,7 +17,7 @@ import pytest
 
 from service.domain.acl.records import TOKENS, row_id
 from service.domain.commands import AclChange, KvDeleteTree, KvExpiring, KvLock, KvPut, TxnOperation
-from service.domain.history import Purge, SetRetention
+from service.domain.history import Purge, SetRetention, TrimHistory
 from service.domain.origin import Origin
 from service.domain.rollouts import RolloutPolicy, SetProtection
 from service.features.history import undo as undo_plans
@@ -62,6 +63,7 @@ OUTCOMES: dict[str, dict[str, str]] = {
     "purge and expiration": _all((*REVERTS, "abort")),
     "trimming": _all(REQUESTS, "history-gone") | _all((*ABORTS, "promotion")),
     "trimmed deletion": _all(ABORTS, "unconfirmed"),
+    "restore": {"rollback": "changed-since", "forced rollback": OK, "revert": OK},
     "values not kept": {"promotion": "withdrawn"},
     "new child": {"revert": "needs-force", "forced revert": OK},
     "new parent": {"revert": "needs-force", "forced revert": OK},
@@ -152,6 +154,7 @@ class _Trial:
         if case.obstacle == "revoked token":
             created = world.acl.put("/v1/acl/token", {"Policies": [{"Name": "all"}]})[1]
             self._token, self._accessor = map(json.loads(created).get, ("SecretID", "AccessorID"))
+        self._before_ms = world.now_ms
         self._disturbed = world.state
         """The keys after the last write that isn't the undo's."""
 
@@ -163,6 +166,7 @@ class _Trial:
         for key, edit in edits.items():
             self._write_old(key, edit)
         old, index = world.state, world.index
+        world.now_ms += 1_000  # so that a time tells the change from the old values
         new = {key: _edited(old.get(key), edit, index) for key, edit in edits.items()}
         values = {key: it and it.value for key, it in new.items()}
         flags = {key: it.flags for key, it in new.items() if it}
@@ -171,6 +175,7 @@ class _Trial:
         else:
             author = self._token if case.undo == "promotion" else None
             self._check_rollout(world.start_rollout(FOLDER, values, flags, author), old, new)
+        world.now_ms += 1_000
         require(world.before_next_undo is None, "an undo never sends its command")
         world.propose(SetProtection(FOLDER.encode(), None, Origin(reason=REASON)))
         world.propose(SetRetention(rules={case.key.encode(): None}))
@@ -244,6 +249,10 @@ class _Trial:
                 self._lock(verb)
         elif obstacle in {"new child", "new parent"}:
             world.write({f"{key}/x" if obstacle == "new child" else FOLDER[:-1]: b"nested"})
+        elif obstacle == "restore":
+            snapshot = world.acl.call("GET", "/v1/snapshot?format=kvorum").body
+            require(world.acl.put("/v1/snapshot", snapshot)[0] == 200, "a restore fails")
+            world.propose(TrimHistory(world.now_ms))  # the leader then recounts the history's size
         elif obstacle == "values not kept":
             world.propose(SetRetention(rules={key.encode(): False}))
         elif obstacle == "revoked token":
@@ -267,7 +276,8 @@ class _Trial:
             case "deletion":
                 world.write({key: None})
             case "old content again" if old and old.expires_ms:
-                world.propose(KvExpiring(KvPut(key.encode(), old.value, old.flags), TTL_MS))
+                ttl_ms = old.expires_ms - world.now_ms
+                world.propose(KvExpiring(KvPut(key.encode(), old.value, old.flags), ttl_ms))
             case "old content again":
                 world.write({key: old and old.value}, {key: old.flags if old else 0})
             case obstacle:
@@ -301,7 +311,7 @@ class _Trial:
         if "purge" in obstacle:
             world.propose(Purge(key.encode()))
         if "expir" in obstacle:
-            world.now_ms += TTL_MS - (obstacle == "almost expired")
+            world.now_ms = self._before_ms + TTL_MS - (obstacle == "almost expired")
         if obstacle == "trimmed deletion":
             world.write({key: None})
         if "trim" in obstacle:
@@ -311,6 +321,7 @@ class _Trial:
 
     def _check_request(self, old: State, before: int, change: int) -> None:
         world, case = self._world, self._case
+        seen = world.index
         self._prepare(old)
         body: dict[str, Any] = {"Force": "forced" in case.undo}
         body["Emergency"] = case.obstacle in {"emergency", "protected TTL"}
@@ -323,6 +334,10 @@ class _Trial:
             keys += [INSIDE] * ("Prefix" in body)
             # A forced rollback ignores this index.
             body["Seen"] = before if body["Force"] else world.index
+            if case.obstacle == "restore":
+                body["Seen"] = seen
+            elif case.obstacle != "trimming" and self._random.random() < 0.3:
+                body["To"] = datetime.fromtimestamp(self._before_ms / 1000, UTC).isoformat()
 
         def send(**more: Any) -> Any:
             headers = {"X_Change_Reason": REASON} | more.pop("headers", {})
@@ -365,9 +380,11 @@ class _Trial:
             require(world.promote(id_) == "confirming", "a rollout ends for no reason")
             promotion = world.changes[-1].at
             self._prepare(old)
+            path = self._random.choice([f"{id_}/abort", f"abort?prefix={FOLDER}"])
             if case.undo == "failure":
-                world.fail(id_)
-            response = world.post(f"/v1/rollouts/{id_}/abort", b"", self._token)
+                require(world.fail(id_) != "confirming", "the leader ignores a failure")
+                path = f"{id_}/abort"  # the other route ignores a rollout that has ended
+            response = world.post(f"/v1/rollouts/{path}", b"", self._token)
             state = world.rollout_state(id_)
             outcome = {"withdrawn": OK, "confirming": response}.get(state, state)
             is_honest = (_outcome(response) == OK) == (outcome == OK)
