@@ -123,6 +123,45 @@ def test_a_token_learns_nothing_about_changes_that_it_may_not_read(
     assert guarded.call("GET", "/v1/applications/timeline?prefix=shared/")[0] == 403
 
 
+@pytest.mark.parametrize("problem", ["unhealthy", "crashed", "rejected"])
+def test_a_token_sees_the_suspects_that_it_may_read(
+    guarded: Agents, acl: AclAdmin, problem: str
+) -> None:
+    """It gets the same answer whichever change the instance blames, and never sees the error."""
+    reader = acl.token('key_prefix "app/" { policy = "read" }')["SecretID"]
+    good = guarded.put("app/size")
+    before, own, after = (guarded.put(key, b"2") for key in ("secrets/a", "app/size", "secrets/a"))
+    answers = []
+    for sequence, (bad, seconds) in enumerate([(before, 900), (own, 0), (after, 1)], 1):
+        fields = failing(bad, good, Seconds=seconds) | {"Index": after}
+        fields["Check"] = {"Failing": problem == "unhealthy", "Problem": "hunter2"}
+        if problem == "crashed":
+            fields["Crash"] = "hunter2"
+        elif problem == "rejected":
+            fields |= {"Index": good, "Rejected": {"Index": after, "Key": "a", "Rule": "hunter2"}}
+        guarded.token = acl.secret
+        guarded.report("a", sequence, **fields, Prefixes=["secrets/", "app/"])
+        guarded.token = reader
+        answers.append((guarded.listed(), guarded.call("GET", "/v1/applications")))
+        assert verdict(guarded) == ("hidden", [own])
+    assert answers[0] == answers[1] == answers[2]
+    assert not any(text in str(answers) for text in ("hunter2", "secrets"))
+
+
+def test_a_readable_change_is_no_suspect_if_it_is_old_or_came_after_the_failure(
+    guarded: Agents, acl: AclAdmin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    guarded.put("app/size")
+    index = guarded.put("app/size", b"2")
+    guarded.report("a", **failing(index, index), Prefixes=["secrets/", "app/"])
+    guarded.token = acl.token('key_prefix "app/" { policy = "read" }')["SecretID"]
+    assert verdict(guarded) == ("hidden", [index])
+    guarded.wait(10)  # only the reports get older
+    assert verdict(guarded) == ("hidden", [])
+    skip_an_hour(monkeypatch)
+    assert verdict(guarded) == ("hidden", [])
+
+
 def test_a_suspect_lists_only_the_keys_of_its_instances(guarded: Agents, acl: AclAdmin) -> None:
     """The same transaction also changed a hidden key."""
     good = guarded.put("app/a")
