@@ -16,14 +16,14 @@ class Batcher(Generic[Item, Result]):
     """Collects items from concurrent requests and processes them one batch at a time.
 
     :param process_batch: takes a list of items and returns one result per item.
-    :param interval_seconds: the delay after each batch.
+    :ivar interval_seconds: the delay after each batch.
     """
 
     def __init__(
         self, process_batch: Callable[[list[Item]], Sequence[Result]], interval_seconds: float
     ) -> None:
         self._process_batch = process_batch
-        self._interval_seconds = interval_seconds
+        self.interval_seconds = interval_seconds
         self._queue: list[tuple[Item, Latch[Result]]] = []
         self._greenlet: Any = None
 
@@ -50,6 +50,6 @@ class Batcher(Generic[Item, Result]):
             except Exception as error:  # noqa: BLE001 - each request reports the error
                 for _, latch in batch:
                     latch.fail(error)
-            if self._interval_seconds:
-                gevent.sleep(self._interval_seconds)
+            if self.interval_seconds:
+                gevent.sleep(self.interval_seconds)
         self._greenlet = None

@@ -31,6 +31,7 @@ class Receipt(TypedDict, total=False):
     Index: Annotated[int, note("Ignore this response if an earlier one had a higher index.")]
     Next: Annotated[float, note("Send the next report within this many seconds.")]
     Trial: Candidate
+    Ahead: Annotated[int, note("With WantsPlace, the batches that have to restart first.")]
 
 
 Receipts = Callable[[Report], Receipt]

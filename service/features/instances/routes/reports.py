@@ -17,6 +17,7 @@ from service.api.native.requests import PREFIXES_MAX, Body
 from service.api.native.views import JsonResponse, NativeBlueprint
 from service.api.services import Services, on_start, services
 from service.domain.acl.authorizer import ALLOW_ALL, Authorizer
+from service.domain.acl.records import RESERVED_PREFIX
 from service.domain.acl.rules import READ, WRITE
 from service.domain.quoting import quote_short
 from service.errors import BackendError, NoLeader
@@ -27,13 +28,16 @@ from service.features.instances.model import (
     VERDICTS_MAX,
     Entry,
     Fetcher,
+    PolicyLink,
     Process,
     Rejection,
     Report,
     Store,
 )
+from service.features.instances.queries import TurnQueue
 from service.features.instances.receipts import Receipt, Receipts, ReceiptSource
 from service.features.instances.states import prefix_ranges
+from service.store.rows import grants
 from service.store.rows.subjects import have_same_subject
 
 NAME_CHARACTERS_MAX = 256
@@ -108,16 +112,22 @@ class _ReportHandler:
         address = shared.access.writes.origin(environ, authorizer.accessor).address
         owner = _resolve_owner(shared, environ, report)
         # The agent fills in the two arrival times.
-        receipts = self._batches.submit(Process(owner, id_, address, 0.0, 0.0, report))
+        process = Process(owner, id_, address, 0.0, 0.0, report)
+        receipts = self._batches.submit(process)
         if receipts is None:
             text = "report memory quota exceeded for this token and address on this node"
             raise Problem(429, text, (("Retry-After", "10"),))
+        place = Receipt()
+        if report.wants_place:
+            # Collect the reports after storing this one. Of two processes that claim a turn at the
+            # same time, at least one then sees the other.
+            place["Ahead"] = shared.instance(TurnQueue).batches_ahead(process)
         # ACLs may have been enabled while we waited. Authorize again, since the response could
         # contain canary values from after that point.
         if shared.permissions.epoch != epoch:
             _authorize(shared, environ, id_, report)
-        cluster = cluster_id.HEADER, shared.backend.node_state.cluster_id
-        return JsonResponse(receipts(report), [cluster])
+        receipt = receipts(report) | place
+        return JsonResponse(receipt, [(cluster_id.HEADER, shared.backend.node_state.cluster_id)])
 
 
 def _resolve_owner(shared: Services, environ: Environ, report: Report) -> str:
@@ -151,13 +161,35 @@ def _authorize(shared: Services, environ: Environ, id_: str, report: Report) -> 
     owner = _resolve_owner(shared, environ, report)
     fetcher = Fetcher(owner, id_, address, 0, 0, (), report.index, report.sequence)
     is_person = any(authorizer.has_deny_rule("service", prefix.encode()) for prefix in missing)
+    policy = PolicyLink() if is_person else _policy_to_extend(shared, authorizer, missing[-1])
     if not (is_person or report.goodbye):
         fetcher.ranges = tuple(prefix_ranges(report.prefixes))
         if report.rollouts:
-            fetcher.name, fetcher.missing = report.name, missing
+            fetcher.name, fetcher.missing, fetcher.policy = report.name, missing, policy
     shared.backend.notify_feature(Store([fetcher]))
-    reason = _REPORTS_DENIED if is_person else wording.cannot_report("this process", missing)
-    raise permission_denied(((REASON, header_text(reason)),))
+    advice = wording.cannot_report("this process", policy.name, missing)
+    raise permission_denied(((REASON, header_text(_REPORTS_DENIED if is_person else advice)),))
+
+
+def _policy_to_extend(shared: Services, authorizer: Authorizer, prefix: str) -> PolicyLink:
+    """Return the token's editable policy with the most specific rule for reading ``prefix``.
+
+    That's the one that is least likely to be shared with other applications.
+    """
+    find = partial(grants.find_by_accessor, authorizer.accessor)
+    records = shared.access.reads.in_short_transaction(find)
+    rules = shared.access.resolver.grants(records).rules
+
+    def specificity(link: PolicyLink) -> int:
+        covering = (it for it in rules[link.name] if it.is_prefix and prefix.startswith(it.name))
+        return max((len(it.name) for it in covering if it.resource == "key"), default=-1)
+
+    links = [
+        PolicyLink(policy.id, policy.name)
+        for policy in records.policies
+        if policy.name in rules and not policy.id.startswith(RESERVED_PREFIX)
+    ]
+    return max(links, key=specificity, default=PolicyLink())
 
 
 def _find_denial(authorizer: Authorizer, report: Report) -> ApiError | None:
@@ -200,6 +232,7 @@ def _validate_and_sanitize(report: Report) -> None:
     report.source = _sanitize(report.source)
     report.cluster = _sanitize(report.cluster)
     report.group = _sanitize(report.group)
+    report.turn = _sanitize(report.turn)
     report.crash = _sanitize(report.crash)
     report.command = _sanitize(report.command)
     report.startup_crash = _sanitize(report.startup_crash)

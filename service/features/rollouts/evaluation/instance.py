@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from service.domain.rollouts import Blame, CanaryRole, Failure, FailureKind, InstanceRecord, Names
+from service.features.instances.model import WAITING
 from service.features.instances.states import LatestReport
 
 NEVER = -math.inf
@@ -196,6 +197,12 @@ class TrackedInstance:
         if not (self.restarts and self.is_canary):
             return False
         return not (self.failure or self.problem or self.was_healthy_after(self.chosen_at))
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether it's waiting for its turn to restart."""
+        reports = (process.latest for process in self.processes.values() if process.latest)
+        return any(latest.process.report.turn == WAITING for latest in reports)
 
     @property
     def is_exempt(self) -> bool:

@@ -74,6 +74,17 @@ def test_pasting_either_rule_lifts_the_refusal_at_the_next_report(
     assert (plan["Instances"], plan["Untried"]) == (2 if level == "write" else 1, 0)
 
 
+def test_the_command_names_the_applications_own_policy(guarded: Fleet, acl: AclAdmin) -> None:
+    """A shared one would let others report too. Without acl:read, a token only sees its ID."""
+    (shared,) = acl.token(READS, "shared")["Policies"]
+    (own,) = acl.token('key_prefix "app/" { policy = "read" }', "own")["Policies"]
+    guarded.start("web")
+    start_denied(guarded, "a", guarded.call("PUT", "/v1/acl/token", {"Policies": [shared, own]})[1])
+    assert f"policy update {own['Name']} --add-rules '" in refusal(guarded)["detail"]
+    writer = acl.token('key_prefix "app/" { policy = "write" }', "writer")["SecretID"]
+    assert f"policy update {own['ID']} " in refusal(guarded, X_Consul_Token=writer)["detail"]
+
+
 @pytest.mark.parametrize("node", [0, 1])
 def test_a_denied_process_stops_counting_when_it_exits(
     guarded: Fleet, acl: AclAdmin, node: int
