@@ -1,6 +1,7 @@
 """Follows the advice in the refusal to start a rollout beside a process that can't report."""
 
 import re
+import shlex
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -123,6 +124,64 @@ def test_every_command_goes_ahead_with_force(shop: Shop) -> None:
         status, text = shop.cli(*command, "--force")
         assert (status, shop.stored()["pool_size"]) == (18 * ("drill" in command), pool_size), text
         assert "warning: Rollouts can't test or monitor 'worker'" in text
+
+
+@pytest.mark.parametrize("command", ["revert", "rollback"])
+def test_an_undo_can_go_ahead_without_overwriting_later_changes(shop: Shop, command: str) -> None:
+    """With ``--force``, a revert would also discard them."""
+    client, prefix = shop.client, shop.prefix
+    client.put(f"{prefix}other", "1")
+    first = client.index
+    client.put(f"{prefix}pool_size", "2")
+    second = client.index
+    client.put(f"{prefix}other", "2")
+    client.protect(prefix, steps=["1"], bake="1s")
+    assert shop.cli("revert", str(first), "--ignore-denied")[0]
+    target = [str(second)] if command == "revert" else [f"{prefix}pool_size", "--to", str(first)]
+    assert "--ignore-denied" in shop.refusal(command, *target)
+    code, text = shop.cli(command, *target, "--ignore-denied")
+    assert (code, shop.stored()) == (0, {"other": b"2", "pool_size": b"1"}), text
+
+
+def test_pasting_the_command_keeps_the_policys_other_rules(shop: Shop) -> None:
+    """It can be pasted twice, even if the policy ends with a comment."""
+    shop.set_worker_rules("# reviewed")
+    apply = "apply", "--prefix", shop.prefix, "--set", "pool_size=2", *QUICK
+    (command,) = re.findall(r"run: kvorum (acl .*?') ", shop.refusal(*apply))
+    for _ in range(2):
+        done = run(shop.node, *shlex.split(command), token=MANAGEMENT)
+        assert not done.returncode, done.stderr
+    wait_until(lambda: shop.states() == ["current"] * 2, "the worker has reported again")
+    assert shop.cli(*apply)[0] == 0
+
+
+def test_rules_are_not_added_to_a_json_policy(shop: Shop) -> None:
+    """Text after the JSON would have no effect."""
+    rules = '{"key_prefix": {"": {"policy": "read"}}}'
+    policy = shop.client.call("PUT", "/v1/acl/policy", {"Name": uuid4().hex, "Rules": rules})
+    update = "acl", "policy", "update", policy["Name"], "--add-rules", MAY_REPORT
+    assert "pass all of them to --rules" in run(shop.node, *update, token=MANAGEMENT).stderr
+    assert shop.client.call("GET", f"/v1/acl/policy/{policy['ID']}")["Rules"] == rules
+
+
+def test_every_added_rule_is_kept(shop: Shop) -> None:
+    rules = [f'key_prefix "{name}/" {{ policy = "read" }}' for name in "abc"]
+    policy = shop.client.call("PUT", "/v1/acl/policy", {"Name": uuid4().hex, "Rules": rules[0]})
+    options = [f"--add-rules={rule}" for rule in rules[1:]]
+    run(shop.node, "acl", "policy", "update", policy["Name"], *options, token=MANAGEMENT)
+    assert shop.client.call("GET", f"/v1/acl/policy/{policy['ID']}")["Rules"] == "\n".join(rules)
+
+
+def test_promoting_a_rollout_by_its_id_names_the_change_to_use(shop: Shop) -> None:
+    rollout = shop.client.apply(
+        shop.prefix, {f"{shop.prefix}pool_size": "2"}, steps=["1"], bake="1s", force=True
+    )
+    wait_until(lambda: shop.client.rollout(rollout.id).state == "done", "the rollout is done")
+    written = shop.client.rollout(rollout.id).index
+    promote = "apply", "--prefix", f"{uuid4().hex}/", "--from", shop.prefix, "--force", "--change"
+    for index in (rollout.id, next(shop.client.changes(shop.prefix)).index):
+        assert f"--change {written}" in shop.cli(*promote, str(index))[1]
+    assert shop.cli(*promote, str(written))[0] == 0
 
 
 def test_a_file_can_go_ahead_without_rewriting_keys(shop: Shop, tmp_path: Path) -> None:

@@ -328,3 +328,45 @@ def test_a_reader_does_not_block_the_first_key_of_a_protected_prefix(tab: Tab, a
     tab.type("Reason", "launch")
     tab.press("Create shop/first/size as an emergency")
     tab.expect_text("1", ".value")
+
+
+def test_the_user_can_choose_the_first_canary(tab: Tab, api: Api) -> None:
+    """Both forms suggest the names, and refuse an unknown one without starting anything."""
+    api.put({"shop/chosen/size": b"1"})
+    tab.preset_token(MANAGEMENT)
+
+    def start(button: str, name: str) -> None:
+        expect(tab.page.locator("#canary-names option")).to_have_count(3)
+        canary = tab.page.get_by_role("combobox", name="First canary")
+        canary.fill("web-9")
+        tab.press(button)
+        tab.expect_text('Choose one of these instead: "web-1", "web-2", "web-3"')
+        tab.audit()
+        canary.fill(name)
+        press_when_ready(tab, button)
+        tab.page.wait_for_url(re.compile(r"rollouts/\d+"))
+        rollout = api.call("GET", "rollouts?prefix=shop/chosen/")["Rollouts"][0]
+        assert rollout["Instances"] == [name]
+        api.call("POST", f"rollouts/{rollout['ID']}/abort")
+
+    with Fleet(api, "shop/chosen/", ["web-1", "web-2", "web-3"]).running():
+        tab.open("keys/shop/chosen/size?do=edit")
+        tab.type("Value", "2")
+        tab.press("Review change")
+        start("Start rollout", "web-3")
+
+        tab.open("applications/shop/chosen/")
+        tab.type("size", "0")
+        tab.follow("Run as drill")
+        start("Start drill", "web-2")
+
+
+def test_the_editor_says_when_an_override_keeps_a_rollout_from_starting(tab: Tab, api: Api) -> None:
+    api.put({"shop/hidden/size": b"1", "shop/override/size": b"5"})
+    tab.preset_token(MANAGEMENT)
+    body = {"Name": "web", "Prefixes": ["shop/hidden/", "shop/override/"], "Sequence": 1}
+    api.call("PUT", "clients/overridden-1", body)
+    tab.open("keys/shop/hidden/size?do=edit")
+    tab.type("Value", "2")
+    tab.press("Review change")
+    tab.expect_text("overridden in shop/override/")

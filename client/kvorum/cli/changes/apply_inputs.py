@@ -97,6 +97,7 @@ class ApplyOptions(TypedDict, total=False):
     repair: bool
     drill: bool
     group: str | None
+    canary: str | None
     ignore_error_rates: bool
     force: bool
 

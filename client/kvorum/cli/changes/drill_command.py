@@ -4,7 +4,12 @@ from typing import Unpack
 
 import click
 
-from kvorum.cli.changes.apply_command import dry_run_option, ignore_denied_option, review_and_apply
+from kvorum.cli.changes.apply_command import (
+    canary_option,
+    dry_run_option,
+    ignore_denied_option,
+    review_and_apply,
+)
 from kvorum.cli.changes.apply_inputs import ApplyOptions, ChangeInput, input_options
 from kvorum.cli.commands import Command
 from kvorum.cli.console import ConnectionOptions, output_option, write_options, yes_option
@@ -21,6 +26,7 @@ from kvorum.cli.history.secrets import secrets_option
 )
 @input_options
 @click.option("--group", metavar="NAME", help="The group to test. Required if there are several.")
+@canary_option
 @click.option("--bake", type=Duration(), help="How long to wait for a failure. Default: 2m.")
 @click.option("--gate", "gates", multiple=True, metavar="NAME", help="Also test this gate.")
 @click.option(
@@ -39,6 +45,7 @@ def drill(
     prefix: str,
     prune: bool,
     group: str | None,
+    canary: str | None,
     bake: str | None,
     gates: tuple[str, ...],
     ignore_error_rates: bool,
@@ -62,6 +69,7 @@ def drill(
         drill=True,
         prune=prune,
         group=group,
+        canary=canary,
         bake=bake,
         gates=gates,
         ignore_error_rates=ignore_error_rates,

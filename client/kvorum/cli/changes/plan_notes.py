@@ -74,6 +74,14 @@ def show_notes(
     _show_instance_warnings(plan, suggests_repair=suggests_repair)
 
 
+def note_canary(plan: Plan, *, is_chosen: bool, dry_run: bool) -> None:
+    """Name the instance that gets a rollout's change first. A drill's warning already does."""
+    if not (plan.canary and (is_chosen or dry_run)) or plan.drill_target:
+        return
+    text = f"note: the first canary is {plan.canary}"
+    print_message(printable(text if is_chosen else f"{text} for now; choose one with --canary"))
+
+
 def _type_warnings(client: Client, plan: Plan, file_format: str | None, prefix: str) -> list[str]:
     """Return warnings for type changes, except those that replace a value that instances reject."""
     warnings = type_warnings(plan.keys, file_format, prefix)

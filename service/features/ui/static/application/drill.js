@@ -11,6 +11,7 @@ import { actions, field, form, input, linkButton, select, splitCommas } from "..
 import { pageHeader } from "../parts/layout.js";
 import { errorNotice, notice } from "../parts/notice.js";
 import { rolloutHref, trimDuration } from "../rollouts/api.js";
+import { canaryField } from "../rollouts/canary.js";
 import { deniedChoice } from "../rollouts/denied.js";
 import { propose, submitChange } from "../rollouts/proposal.js";
 import { errorHandler, errorRatesChoice } from "../rollouts/release.js";
@@ -52,12 +53,14 @@ async function drillForm(application) {
   const [gates, reason] = [input(), reasonInput()];
   const ignoreErrorRates = h("input", { type: "checkbox" });
   const denied = deniedChoice(plan);
+  const canary = canaryField(plan);
 
   async function start() {
     const fields = {
       Drill: true,
       Bake: bake.value.trim() || undefined,
       Group: group.value || undefined,
+      Canary: canary.read(),
       Gates: splitCommas(gates),
       IgnoreErrorRates: ignoreErrorRates.checked || undefined,
       Force: denied.checkbox.checked || undefined,
@@ -78,6 +81,7 @@ async function drillForm(application) {
     h("div.rollout-fields",
       field("Bake time", bake, "How long to wait for a failure."),
       groups.length > 0 && field("Group", group, "A drill tests one group at a time."),
+      canary.view,
       field("Gates (optional)", gates, "Gates from protection rules also apply.")),
     h("fieldset", errorRatesChoice(ignoreErrorRates, Boolean(plan?.Steps),
       "Use this to test a health check or a gate on its own.")),

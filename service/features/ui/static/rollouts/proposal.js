@@ -12,6 +12,11 @@ const PERMANENT_STATUSES = [400, 403, 404, 413, 422, 501];
 const NO_INSTANCES =
   "no instances are available as canaries (they must be healthy and not in another rollout)";
 
+const whyNoCanaries = ({ overrides }) =>
+  (overrides
+    ? `the keys are overridden in ${overrides.join(", ") || "another prefix"}, so no instance can test them until the overrides are deleted or expire`
+    : NO_INSTANCES);
+
 /** Fetch the protection rules that overlap a prefix, longest prefix first. */
 export const readProtections = async (path) =>
   (await get(`protections?prefix=${path}&consistency=available`)).Protections
@@ -117,7 +122,7 @@ export async function planRelease(diffs) {
       rule,
       isProtected,
       needsEmergency: isProtected,
-      blocker: hasNoCanaries ? NO_INSTANCES : error.message,
+      blocker: hasNoCanaries ? whyNoCanaries(error.problem) : error.message,
       prefersRollout,
       isUnused: isNotSetUp && !prefersRollout,
     };
