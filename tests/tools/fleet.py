@@ -2,7 +2,8 @@
 
 Each simulated instance follows docs/reference/client-protocol.md over two connections: it loads and
 watches its settings, and reports its health every ten seconds and after each change. ACLs and peer
-TLS are enabled. The run ends by rolling out several bad changes and a good one.
+TLS are enabled. The run ends by rolling out several bad changes and a good one. With --turns, the
+instances instead take turns to restart, while another client measures its latency.
 """
 
 import argparse
@@ -12,15 +13,19 @@ import multiprocessing
 import random
 import re
 import secrets
+import statistics
 import tempfile
 import time
 from base64 import b64encode
+from collections.abc import Callable
+from itertools import accumulate
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
 
 import requests
 
+from kvorum.cli.programs.restarts import RESTART_DELAY_SECONDS, restart_delays
 from service.process.gc_tuning import tune_gc
 from service.process.open_files import raise_limit
 from tests.support.acl_admin import MAY_REPORT
@@ -32,6 +37,8 @@ REPORT_SECONDS = 10.0
 STARTED_AT_ONCE = 50
 POLL_SECONDS = 0.1
 BAKE_SECONDS = 10
+RESTART_SECONDS = 4.0
+PROBE_SECONDS = 0.01
 GOOD, BAD = (b64encode(value).decode() for value in (b"good", b"bad"))
 ACL = {"KVORUM_ACL_ENABLED": "true", "KVORUM_ACL_DEFAULT_POLICY": "deny"}
 _CHANGE = re.compile(rb"event: change\nid: (\d+)\n")
@@ -72,14 +79,17 @@ class Instance(asyncio.Protocol):
         pause = random.uniform(0, REPORT_SECONDS)
         while True:
             self._due.clear()
-            self._state["Sequence"] += 1
-            body = json.dumps(self._state)
-            receipt = json.loads(await self._ask(f"PUT /v1/clients/{self._id}", body))
+            receipt = await self._report()
             self._try(receipt.get("Trial"))
             timer = loop.call_later(min(pause, receipt.get("Next", pause)), self._due.set)
             await self._due.wait()
             timer.cancel()
             pause = REPORT_SECONDS * random.uniform(0.9, 1.0)
+
+    async def _report(self, **fields: object) -> Any:
+        self._state["Sequence"] += 1
+        body = json.dumps(self._state | fields)
+        return json.loads(await self._ask(f"PUT /v1/clients/{self._id}", body))
 
     def _try(self, trial: Any) -> None:
         """Apply or discard canary values. Bad ones fail at a random point in the bake time."""
@@ -108,11 +118,52 @@ class Instance(asyncio.Protocol):
         return content
 
 
-def simulate(port: int, token: str, count: int, pipe: Connection) -> None:
+class RestartingInstance(Instance):
+    """A simulated ``kvorum exec --check``, which takes turns to restart with each change."""
+
+    stopped_at = started_at = 0.0
+    _newest = 0
+
+    def data_received(self, data: bytes) -> None:
+        """Remember a change, which isn't loaded until the restart."""
+        if found := _CHANGE.findall(data):
+            self._newest = int(found[-1])
+            self._due.set()
+
+    async def keep_reporting(self) -> None:
+        """Report periodically, and restart after each change."""
+        pause = random.uniform(0, REPORT_SECONDS)
+        while True:
+            await self._report(Turn="idle")
+            try:
+                await asyncio.wait_for(self._due.wait(), pause)
+            except TimeoutError:
+                pause = REPORT_SECONDS * random.uniform(0.9, 1.0)
+            else:
+                await self._restart_in_turn()
+
+    async def _restart_in_turn(self) -> None:
+        await asyncio.sleep(restart_delays(RESTART_DELAY_SECONDS)[0])
+        while ahead := await self._place("waiting") or await self._place("claiming"):  # noqa: ASYNC110 - the protocol polls
+            await asyncio.sleep(ahead * random.uniform(0.5, 1.0))
+        self._due.clear()
+        self._state["Index"], self.stopped_at = self._newest, time.monotonic()
+        while time.monotonic() < self.stopped_at + RESTART_SECONDS:
+            await asyncio.gather(self._report(Turn="restarting"), asyncio.sleep(2))
+        self.started_at = time.monotonic()
+
+    async def _place(self, turn: str) -> int:
+        ahead = int((await self._report(Turn=turn, WantsPlace=True))["Ahead"])
+        if ahead and turn == "claiming":
+            await self._report(Turn="waiting")
+        return ahead
+
+
+def simulate(kind: type[Instance], port: int, token: str, count: int, pipe: Connection) -> None:
     """Run one node's instances, and respond to the parent's queries for their timestamps."""
 
     async def run() -> None:
-        instances = [Instance(port, token) for _ in range(count)]
+        instances = [kind(port, token) for _ in range(count)]
         async with asyncio.TaskGroup() as tasks:
             for at in range(0, count, STARTED_AT_ONCE):
                 some = instances[at : at + STARTED_AT_ONCE]
@@ -122,7 +173,7 @@ def simulate(port: int, token: str, count: int, pipe: Connection) -> None:
             tune_gc()
             while True:
                 name = await asyncio.to_thread(pipe.recv)
-                pipe.send(max(getattr(instance, name) for instance in instances))
+                pipe.send([getattr(instance, name) for instance in instances])
 
     raise_limit()
     asyncio.run(run())
@@ -149,9 +200,7 @@ class Measurement:
         print(f"without instances: {self._cores(idle_seconds / 3)}")
         before = self._memory()
         began = time.monotonic()
-        self._start(count)
-        self._latest("changed_at")  # waits until all have started
-        wait_until(lambda: self._current() == count, "all instances report")
+        self._start(Instance, count)
         print(f"started {count} instances in {time.monotonic() - began:.1f} s")
         print(f"idle: {self._cores(idle_seconds)}")
         whole, agents = ((now - was) / count for now, was in zip(self._memory(), before))  # noqa: B905 - both are pairs
@@ -191,20 +240,58 @@ class Measurement:
                 print(f"a good change is {found['State']} after {ended - began:.0f} s")
         print(f"Raft term: {term} before the rollouts, {self._term()} after")
 
+    def take_turns(self, count: int, idle_seconds: float, changes: int) -> None:
+        """Restart the fleet for each change, and compare the latency with an idle fleet's."""
+        self._start(RestartingInstance, count)
+        term = self._term()
+        for number in range(changes):
+            self._restart_fleet(number, idle_seconds)
+        print(f"Raft term: {term} before the restarts, {self._term()} after")
+
+    def _restart_fleet(self, value: int, idle_seconds: float) -> None:
+        idle_until = time.monotonic() + idle_seconds
+        print(f"idle: {self._probe(lambda: time.monotonic() > idle_until)}")
+        began = time.monotonic()
+        self._call("PUT", f"kv/{PREFIX}pool_size", value)
+        print(f"turns: {self._probe(lambda: min(self._timestamps('started_at')) > began)}")
+        events = [(at, 1) for at in self._timestamps("stopped_at")]
+        events += [(at, -1) for at in self._timestamps("started_at")]
+        most = max(accumulate(change for _, change in sorted(events)))
+        print(f"  all restarted in {max(events)[0] - began:.1f} s, at most {most} at a time")
+
+    def _probe(self, is_done: Callable[[], bool]) -> str:
+        """Write and read another key until ``is_done()``, and summarize the latencies and CPU."""
+        pids = [pid for node in self._cluster.nodes for pid in node.pids()]
+        began, cpu_seconds = time.monotonic(), total_cpu_seconds(pids)
+        latencies: dict[str, list[float]] = {"PUT": [], "GET": []}
+        while not is_done():
+            for method in [*latencies] * 20:
+                sent_at = time.monotonic()
+                self._call(method, "kv/probe")
+                latencies[method].append(1000 * (time.monotonic() - sent_at))
+                time.sleep(PROBE_SECONDS)
+        cores = (total_cpu_seconds(pids) - cpu_seconds) / (time.monotonic() - began)
+        p99 = {method: statistics.quantiles(it, n=100)[-1] for method, it in latencies.items()}
+        return (
+            f"p99 of {p99['GET']:.1f} ms to read and {p99['PUT']:.1f} to write; {cores:.2f} cores"
+        )
+
     def _term(self) -> str:
         url = f"{self._cluster.nodes[0].url}/metrics"
         metrics = self._session.get(url, timeout=REQUEST_SECONDS).text
         return str(re.findall(r"^kvorum_raft_term\S* (\S+)", metrics, re.MULTILINE)[0])
 
-    def _start(self, count: int) -> None:
+    def _start(self, kind: type[Instance], count: int) -> None:
         for number, node in enumerate(self._cluster.nodes):
             ours, theirs = multiprocessing.Pipe()
             port = int(node.url.rpartition(":")[2])
             share = len(range(number, count, 3))
-            arguments = port, self._token, share, theirs
+            arguments = kind, port, self._token, share, theirs
             multiprocessing.Process(target=simulate, args=arguments, daemon=True).start()
             theirs.close()
             self._pipes.append(ours)
+        self._latest("changed_at")  # waits until all have started
+        wait_until(lambda: self._current() == count, "all instances report")
 
     def _call(self, method: str, path: str, body: object = None) -> Any:
         url = f"{self._cluster.nodes[0].url}/v1/{path}"
@@ -217,9 +304,12 @@ class Measurement:
         return sum(instance["State"] == "current" for instance in found)
 
     def _latest(self, name: str) -> float:
+        return max(self._timestamps(name))
+
+    def _timestamps(self, name: str) -> list[float]:
         for pipe in self._pipes:
             pipe.send(name)
-        return max(pipe.recv() for pipe in self._pipes)
+        return [timestamp for pipe in self._pipes for timestamp in pipe.recv()]
 
     def _cores(self, seconds: float) -> str:
         nodes = self._cluster.nodes
@@ -250,14 +340,18 @@ def main() -> None:
     parser.add_argument("--idle-seconds", type=float, default=30.0)
     parser.add_argument("--changes", type=int, default=5)
     parser.add_argument("--bad-changes", type=int, default=3)
+    parser.add_argument("--turns", action="store_true", help="restart for each change instead")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         cluster = Cluster(Path(directory), 3, ACL)
         try:
             cluster.start_all()
             measurement = Measurement(cluster)
-            measurement.run(options.instances, options.idle_seconds, options.changes)
-            measurement.roll_out(options.bad_changes)
+            if options.turns:
+                measurement.take_turns(options.instances, options.idle_seconds, options.changes)
+            else:
+                measurement.run(options.instances, options.idle_seconds, options.changes)
+                measurement.roll_out(options.bad_changes)
         finally:
             for child in multiprocessing.active_children():
                 child.kill()

@@ -8,6 +8,7 @@ from service.api.services import Services, services
 from service.features.instances import turns
 from service.features.instances.batches import Batcher
 from service.features.instances.model import Process, Survey, SurveyRequest
+from service.features.instances.receipts import Receipt
 from service.features.instances.states import ClusterReports
 from service.ipc.client import AgentClient
 
@@ -30,17 +31,20 @@ class TurnQueue:
         self._backend = shared.backend
         self._batches = Batcher(self._find_places, INTERVAL_SECONDS)
 
-    def batches_ahead(self, process: Process) -> int:
+    def place(self, process: Process) -> Receipt:
         """Return how many batches restart first, according to reports collected after this call."""
         return self._batches.submit(process)
 
-    def _find_places(self, processes: list[Process]) -> list[int]:
+    def _find_places(self, processes: list[Process]) -> list[Receipt]:
         (view,) = _collect_reports(self._backend, [None])
         # A large fleet asks constantly, and each collection costs more.
         seconds = len(view.processes) / _TURN_REPORTS_PER_SECOND
         self._batches.interval_seconds = min(max(INTERVAL_SECONDS, seconds), _TURN_SECONDS_MAX)
         places = turns.places(view)
-        return [places.get((process.accessor, process.id), 0) for process in processes]
+        return [
+            Receipt(Ahead=places.get((it.accessor, it.id), 0), Unreachable=len(view.unreachable))
+            for it in processes
+        ]
 
 
 def _create_batcher(shared: Services) -> Batcher[None, ClusterReports]:

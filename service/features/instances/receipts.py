@@ -32,6 +32,7 @@ class Receipt(TypedDict, total=False):
     Next: Annotated[float, note("Send the next report within this many seconds.")]
     Trial: Candidate
     Ahead: Annotated[int, note("With WantsPlace, the batches that have to restart first.")]
+    Unreachable: Annotated[int, note("With Ahead, how many nodes' reports are missing.")]
 
 
 Receipts = Callable[[Report], Receipt]

@@ -117,11 +117,9 @@ class _ReportHandler:
         if receipts is None:
             text = "report memory quota exceeded for this token and address on this node"
             raise Problem(429, text, (("Retry-After", "10"),))
-        place = Receipt()
-        if report.wants_place:
-            # Collect the reports after storing this one. Of two processes that claim a turn at the
-            # same time, at least one then sees the other.
-            place["Ahead"] = shared.instance(TurnQueue).batches_ahead(process)
+        # Collect the reports after storing this one. Of two processes that claim a turn at the same
+        # time, at least one then sees the other.
+        place = shared.instance(TurnQueue).place(process) if report.wants_place else Receipt()
         # ACLs may have been enabled while we waited. Authorize again, since the response could
         # contain canary values from after that point.
         if shared.permissions.epoch != epoch:

@@ -142,7 +142,9 @@ def test_healthy_processes_wait_one_batch_for_all_the_unhealthy_ones(agents: Age
 def test_an_unreachable_node_blocks_nobody(agents: Agents) -> None:
     ask(agents, "a", "restarting", 1)
     agents.nodes[1].condition = "paused"
-    assert ask(agents, "b", "waiting") == 0
+    agents.at = agents.nodes[0]
+    receipt = agents.send("b", Turn="waiting", WantsPlace=True)[1]
+    assert (receipt["Ahead"], receipt["Unreachable"]) == (0, 1)
 
 
 def test_a_token_that_cannot_report_cannot_hold_a_turn(guarded: Agents, acl: AclAdmin) -> None:
