@@ -83,6 +83,11 @@ def test_only_a_name_that_would_be_misread_moves_to_its_section(
     assert built == {b"A_db": table, b"A_db__host": b"new", b"A_DB__PASSWORD": b"kept"}
 
 
+def test_pydantic_keeps_the_case_of_a_name_in_a_camel_case_section() -> None:
+    built = Environment("A_", [], {}, "pydantic").build({"myJob/API_KEY": b"k"})
+    assert built == {b"A_myJob": b'{"API_KEY": "k"}'}
+
+
 @pytest.mark.parametrize("value", ["@format {env[LEVEL]}", ["a", None]])
 def test_dynaconf_tokens_under_a_dotted_name_are_refused(value: object) -> None:
     """Dynaconf would split the name in a variable, and ignore the token in a table."""

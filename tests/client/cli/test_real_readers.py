@@ -12,8 +12,8 @@ docs/reference/values.md lists them under "What a reader can get differently".
 - Across formats, the values that only one has, and ``1e6``, which PyYAML reads as a string.
 - For Spring, a top-level ``[]`` or ``{}``, which may be a ``.properties`` file's own text.
 - For variables, nulls, which they can't hold, and names that differ only in case (refused).
-- For Dynaconf, :data:`DYNACONF_SYNTAX`, time zones, which its YAML reader converts to UTC, and
-  references under a name with a dot, which are refused.
+- For Dynaconf, :data:`DYNACONF_SYNTAX`, references under a name with a dot, which are refused, and
+  two things that only its file reader does: convert times to UTC, and uppercase ``db.host``.
 - For pydantic-settings, ``0x1F``, ``Any`` fields, and capitalized sections, whose variables may be
   meant for aliases.
 """
@@ -271,7 +271,7 @@ def annotation(value: Any, data: st.DataObject) -> Any:
 @generated
 def test_pydantic_settings_gets_the_same_settings(data: st.DataObject) -> None:
     scalars = [*STRINGS, *NUMBERS, "True", ".5", "+1"]
-    tree = draw_tree(data, scalars, ["db", "pool_size"])
+    tree = draw_tree(data, scalars, ["db", "pool_size", "dataSource"])
     content = yaml.safe_load(text := source(tree, "yaml"))
     fields: Any = {name: annotation(content[name], data) for name in content}
     model = create_model("Generated", __base__=Settings, **fields)

@@ -110,16 +110,13 @@ def _for_pydantic(document: dict[str, Any], plain: Variables) -> Variables:
     sections: dict[str, Any] = {}
     for key, text in plain.items():
         section, *names = path = _path(key)
-        if text is not None and _is_lowercase(section) and not all(map(_is_lowercase, names)):
+        has_capitals = any(name != name.lower() for name in names)
+        if text is not None and has_capitals and not section[:1].isupper():
             data = _find(document, path)
             # A number stays text, as it is in a variable, since a str field would reject it.
             _insert(sections, path, text.decode() if isinstance(data, int | float) else data)
             variables[key] = None
     return variables | {escape(name): _as_json(data) for name, data in sections.items()}
-
-
-def _is_lowercase(name: str) -> bool:
-    return name == name.lower()
 
 
 def _for_dynaconf(keys: Keys, plain: Variables) -> Variables:
