@@ -88,6 +88,20 @@ def test_pydantic_keeps_the_case_of_a_name_in_a_camel_case_section() -> None:
     assert built == {b"A_myJob": b'{"API_KEY": "k"}'}
 
 
+def test_pydantic_gets_a_deep_value_with_its_type() -> None:
+    """In a ``dict[str, Any]``, the text ``false`` would be truthy."""
+    built = Environment("A_", [], {}, "pydantic").build({"flags/beta/isOn": b"false"})
+    assert built == {b"A_flags": b'{"beta": {"isOn": false}}'}
+
+
+@pytest.mark.parametrize(
+    ("value", "variable"),
+    [(b"2024#Secret", b'"2024#Secret"'), (b"5\nb=2", b'"5\\nb=2"'), (b"['#a']", b"['#a']")],
+)
+def test_dynaconf_does_not_lose_the_end_of_a_value(value: bytes, variable: bytes) -> None:
+    assert Environment("A_", [], {}, "dynaconf").build({"v": value}) == {b"A_v": variable}
+
+
 @pytest.mark.parametrize("value", ["@format {env[LEVEL]}", ["a", None]])
 def test_dynaconf_tokens_under_a_dotted_name_are_refused(value: object) -> None:
     """Dynaconf would split the name in a variable, and ignore the token in a table."""

@@ -1,7 +1,6 @@
 """Finds the settings that a value was built from, such as the host in a database URL."""
 
 import re
-from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
@@ -30,23 +29,20 @@ def find_embedded(
     search = _Search(part for part in names if tokens.issuperset(_TOKEN.findall(part)))
     for key, new in writes.items():
         if new and (parts := search.find(new) - search.find(stored.get(key, b""))):
-            # Nobody can spot a part in a masked value, so even a short one counts there.
-            is_masked = not new.isdigit() and looks_secret(key, new.decode(errors="replace"))
-            coincidences = _lone_words(new) - source_words
+            is_secret = _is_secret(key, new)
             for part in parts:
-                is_evidence = len(part) >= _PART_MIN and part not in coincidences
-                if is_evidence or (is_masked and part not in {b"true", b"false"}):
+                # Unrelated settings often share a whole value such as disabled or 600000.
+                is_plain = (part.isalpha() or part.isdigit()) and part not in source_words
+                has_secret = is_secret or _is_secret(names[part], settings[names[part]])
+                is_coincidence = is_plain and part == new.strip().lower() and not has_secret
+                # Nobody can spot a part in a masked value, so even a short one counts there.
+                is_hidden = is_secret and not new.isdigit() and part not in {b"true", b"false"}
+                if is_hidden or (len(part) >= _PART_MIN and not is_coincidence):
                     yield key, names[part]
 
 
-def _lone_words(value: bytes) -> set[bytes]:
-    """Return the plain words and numbers that aren't part of a longer name, such as a URL.
-
-    Unrelated settings often share ``disabled`` or ``600000``, and nothing was built from them.
-    """
-    tokens = Counter(_TOKEN.findall(value.lower()))
-    words = Counter(word.strip(b".,!?") for word in value.lower().split())
-    return {it for it in words if words[it] == tokens[it] and (it.isalpha() or it.isdigit())}
+def _is_secret(key: str, value: bytes) -> bool:
+    return looks_secret(key, value.decode(errors="replace"))
 
 
 @dataclass(eq=False, slots=True)

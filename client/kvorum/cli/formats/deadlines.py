@@ -70,8 +70,9 @@ def keys_to_leave(client: Client, records: Sequence[Record], *, force: bool) -> 
         problem = f"{format_names(changed)} would lose the TTL that the export recorded"
         if not force:
             raise ImportInvalid(
-                f"nothing was changed, because {problem}; use kvorum kv import to keep the TTL, or"
-                " add --force to write it permanently"
+                f"nothing was changed, because {problem}; to keep the stored value, remove the key"
+                " from the file and don't use --prune. To write the file's value, use kvorum kv"
+                " import, or add --force to make it permanent"
             )
         print_message(printable(f"warning: {problem}"))
     return {record.key for record in expiring} - changed

@@ -113,8 +113,10 @@ def _for_pydantic(document: dict[str, Any], plain: Variables) -> Variables:
         has_capitals = any(name != name.lower() for name in names)
         if text is not None and has_capitals and not section[:1].isupper():
             data = _find(document, path)
-            # A number stays text, as it is in a variable, since a str field would reject it.
-            _insert(sections, path, text.decode() if isinstance(data, int | float) else data)
+            # Whatever the field's type, the library never parses a number at this level. It may
+            # parse a deeper one, where text could silently become an Any field's value.
+            is_text_anyway = len(names) == 1 and isinstance(data, int | float)
+            _insert(sections, path, text.decode() if is_text_anyway else data)
             variables[key] = None
     return variables | {escape(name): _as_json(data) for name, data in sections.items()}
 
@@ -135,7 +137,8 @@ def _for_dynaconf(keys: Keys, plain: Variables) -> Variables:
         section, *names = path = _path(key)
         data = _find(document, path)
         if isinstance(data, str) and not (is_text(keys[key]) or is_unquoted(keys[key])):
-            data = _parse(text)  # it may have been written for Dynaconf, as in False or ['a']
+            # It may have been written for Dynaconf, as in False or ['a'].
+            data = data if _has_remainder(text) else _parse(text)
         if any("." in name for name in names):
             _check_mergeable(key, data)
             _insert(sections, [*section.split("."), *names], data)
@@ -191,6 +194,13 @@ def _parse(value: bytes) -> Any:
         is_boolean = text.strip() in {"True", "False"}
         return tomllib.loads(f"value={text.lower() if is_boolean else text}")["value"]
     return text
+
+
+def _has_remainder(value: bytes) -> bool:
+    """Return whether TOML would ignore the end of a value, as it does in ``2024#Secret``."""
+    text = value.strip()
+    # A comment would swallow the closing brace, and a second line would need a comma.
+    return (b"#" in text or b"\n" in text) and isinstance(_parse(b"{value=%b}" % text), str)
 
 
 def _spell_nulls(data: Any) -> Any:
