@@ -21,10 +21,8 @@ def on_pre_vote(state: State, message: PreVoteResponse) -> None:
     if state.is_electing_early and not message.granted:
         return  # the voter may be waiting for the lease to expire, so the next tick asks again
     # A granted pre-vote echoes the proposed term (ours plus 1). A rejection has the voter's term.
-    if state.role is Role.PRE_CANDIDATE and message.term == state.term + (
-        1 if message.granted else 0
-    ):
-        elections.count(state, message.sender, granted=message.granted)
+    if state.pre_votes and message.term == state.term + (1 if message.granted else 0):
+        elections.count_pre_vote(state, message.sender, granted=message.granted)
 
 
 def on_vote(state: State, message: VoteResponse) -> None:
@@ -32,4 +30,4 @@ def on_vote(state: State, message: VoteResponse) -> None:
     if state.role is Role.CANDIDATE:
         if message.granted:
             state.positions.record(Position(message.sender, message.term, 0))  # the vote is durable
-        elections.count(state, message.sender, granted=message.granted)
+        elections.count_vote(state, message.sender, granted=message.granted)

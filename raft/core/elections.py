@@ -1,4 +1,12 @@
-"""Leader election (paper, section 5.2) with pre-vote (dissertation, section 9.6)."""
+"""Leader election (paper, section 5.2) with pre-vote (dissertation, section 9.6).
+
+An election takes two disk writes in a row, which can outlast any timeout. Two rules let it finish
+however slow the disks are:
+
+* A node that's saving a term or vote neither requests pre-votes nor responds to them, so an
+  election that's waiting for a quorum's disks can't be superseded.
+* A candidate that times out keeps counting votes until it wins a pre-vote for the next term.
+"""
 
 from raft.core.membership import encode_configuration
 from raft.core.messages import PreVoteRequest, PreVoteResponse, VoteRequest, VoteResponse
@@ -26,14 +34,14 @@ def campaign(state: State, *, reason: str, transfer: bool = False) -> None:
 
     A node that isn't eligible to campaign only clears its leader and resets its election timer.
     """
-    abstains = state.tick_count < state.abstains_until
+    abstains = state.tick_count < state.abstains_until or (state.is_saving and not transfer)
     if not state.may_campaign or state.is_starting or abstains:
         state.follow(None)
         state.restart_election_timer()
     elif transfer:
         _become_candidate(state, reason, transfer=True)
     else:
-        _become_pre_candidate(state, reason)
+        _start_pre_vote(state, reason)
 
 
 def campaign_early(state: State) -> None:
@@ -53,28 +61,28 @@ def request_pre_votes(state: State) -> None:
     """Send a pre-vote request to each voter that hasn't been counted yet."""
     log = state.log
     for peer in _other_voters(state):
-        if peer not in state.votes:
+        if peer not in state.pre_votes:
             state.send(
                 PreVoteRequest(state.node_id, peer, state.term + 1, log.last_index, log.last_term)
             )
 
 
-def count(state: State, voter: NodeId, *, granted: bool) -> None:
-    """Tally a vote or pre-vote, ignoring duplicates, and change role once the result is decided."""
-    state.votes.setdefault(voter, granted)
-    match joint_vote(state.configuration.voter_ids, state.configuration.outgoing_ids, state.votes):
-        case VoteResult.LOST:
-            become_follower(state, state.term, None, "lost the election")
-        case VoteResult.WON if state.role is Role.PRE_CANDIDATE:
-            _become_candidate(state, "won the pre-vote", transfer=False)
-        case VoteResult.WON:
-            _become_leader(state)
-        case _:
-            pass
+def count_pre_vote(state: State, voter: NodeId, *, granted: bool) -> None:
+    """Tally a pre-vote, and become a candidate in the next term once a quorum has granted one."""
+    if _tally(state, state.pre_votes, voter, granted=granted):
+        _become_candidate(state, "won the pre-vote", transfer=False)
+
+
+def count_vote(state: State, voter: NodeId, *, granted: bool) -> None:
+    """Tally a vote, and become the leader once a quorum has granted one."""
+    if _tally(state, state.votes, voter, granted=granted):
+        _become_leader(state)
 
 
 def on_pre_vote_request(state: State, message: PreVoteRequest) -> None:
     """Grant or reject a pre-vote without changing this node's term or vote."""
+    if state.is_saving:
+        return  # a rejection could make a candidate withdraw just before it gets this node's vote
     granted = (
         message.term > state.term
         and not state.pre_votes_suppressed
@@ -82,10 +90,11 @@ def on_pre_vote_request(state: State, message: PreVoteRequest) -> None:
     )
     term = message.term if granted else state.term
     state.send(PreVoteResponse(state.node_id, message.sender, term, granted))
-    if granted and state.is_electing_early:
-        # Early elections have no random delay to prevent a split vote, so the lower rank withdraws.
-        own_rank = state.log.last_term, state.log.last_index, state.node_id
-        if (message.last_term, message.last_index, message.sender) > own_rank:
+    own_rank = state.log.last_term, state.log.last_index, state.node_id
+    if granted and (message.last_term, message.last_index, message.sender) > own_rank:
+        # Overlapping pre-votes could both succeed and split the vote, so the lower rank gives up.
+        state.pre_votes = {}
+        if state.is_electing_early:
             become_follower(state, state.term, None, "yielded to another candidate")
 
 
@@ -112,25 +121,23 @@ def on_vote_request(state: State, message: VoteRequest) -> None:
     state.send_after_persist(VoteResponse(state.node_id, message.sender, state.term, granted))
 
 
-def own_vote_durable(state: State, number: int) -> None:
-    """Count a candidate's vote for itself once it has been persisted.
-
-    :param number: the sequence number of the last persisted :class:`~raft.core.ready.Ready`.
-    """
-    if (
-        state.role is Role.CANDIDATE
-        and state.own_vote_number is not None
-        and state.own_vote_number <= number
-    ):
-        count(state, state.node_id, granted=True)
+def _tally(state: State, votes: dict[NodeId, bool], voter: NodeId, *, granted: bool) -> bool:
+    """Record a voter's first response, and return whether this node has won. A loser withdraws."""
+    votes.setdefault(voter, granted)
+    result = joint_vote(state.configuration.voter_ids, state.configuration.outgoing_ids, votes)
+    if result is VoteResult.LOST:
+        become_follower(state, state.term, None, "lost the election")
+    return result is VoteResult.WON
 
 
-def _become_pre_candidate(state: State, reason: str) -> None:
-    state.enter(Role.PRE_CANDIDATE, reason)
+def _start_pre_vote(state: State, reason: str) -> None:
+    if state.role is not Role.CANDIDATE:
+        state.enter(Role.PRE_CANDIDATE, reason)
+    state.pre_votes = {}
     state.follow(None)
     state.restart_election_timer()
     request_pre_votes(state)
-    count(state, state.node_id, granted=True)
+    count_pre_vote(state, state.node_id, granted=True)
 
 
 def _become_candidate(state: State, reason: str, *, transfer: bool) -> None:

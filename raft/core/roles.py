@@ -16,6 +16,6 @@ TRANSITIONS: dict[Role, frozenset[Role]] = {
     # A follower skips the pre-vote when the leader transfers its leadership to it.
     Role.FOLLOWER: frozenset({Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE}),
     Role.PRE_CANDIDATE: frozenset({Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE}),
-    Role.CANDIDATE: frozenset({Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE, Role.LEADER}),
+    Role.CANDIDATE: frozenset({Role.FOLLOWER, Role.CANDIDATE, Role.LEADER}),
     Role.LEADER: frozenset({Role.FOLLOWER}),
 }

@@ -13,9 +13,10 @@ from threading import Thread
 
 from raft.config import RaftConfig
 from raft.core.model import Entry, HardState
+from raft.core.positions import encode_positions
 from raft.core.ready import Ready
 from raft.errors import StorageError, StorageFailed
-from raft.ports.storage import LogStore, WriteBatch
+from raft.ports.storage import POSITIONS_RECORD, LogStore, Records, WriteBatch
 from raft.runtime.inbox import Inbox, Task
 from raft.runtime.measures import Measure, Measured, ignore_duration
 
@@ -75,7 +76,7 @@ class Disk:
         self._thread.start()
 
     def persist(self, ready: Ready) -> None:
-        """Queue a Ready's entries and hard state for writing."""
+        """Queue a Ready's entries, hard state, and positions for writing."""
         self._outstanding += 1
         self._inbox.put(ready)
 
@@ -108,7 +109,7 @@ class Disk:
 
     def _write(self, readies: list[Ready]) -> None:
         batch = _merge(readies)
-        if not batch.entries and batch.hard_state is None:
+        if not batch.entries and batch.hard_state is None and not batch.records:
             return
         started = time.perf_counter()
         self._store.write(batch)
@@ -136,17 +137,20 @@ class Disk:
 
 def _merge(readies: list[Ready]) -> WriteBatch:
     """Merge Ready objects into one write, with later entries replacing any overlapping suffix."""
-    if len(readies) == 1:
+    if len(readies) == 1 and readies[0].positions is None:
         return WriteBatch(readies[0].hard_state, readies[0].entries)
     hard_state: HardState | None = None
     entries: list[Entry] = []
+    records: Records = ()
     for ready in readies:
         hard_state = ready.hard_state or hard_state
+        if ready.positions is not None:
+            records = ((POSITIONS_RECORD, encode_positions(ready.positions)),)
         if ready.entries:
             retained_count = ready.entries[0].index - entries[0].index if entries else 0
             del entries[max(retained_count, 0) :]
             entries.extend(ready.entries)
-    return WriteBatch(hard_state, tuple(entries))
+    return WriteBatch(hard_state, tuple(entries), records)
 
 
 class Stall:

@@ -5,13 +5,11 @@ from collections import deque
 from collections.abc import Callable
 
 from raft.core.messages import Message
-from raft.core.model import Position
 from raft.core.node import RaftNode
-from raft.core.positions import encode_positions
 from raft.core.ready import Ready
 from raft.core.roles import Role
 from raft.errors import RaftError
-from raft.ports.storage import POSITIONS_RECORD, LogStore, StableStore
+from raft.ports.storage import LogStore
 from raft.runtime.disk import Disk
 from raft.runtime.measures import Measure, ignore_duration
 from raft.runtime.snapshotter import Snapshotter
@@ -34,7 +32,6 @@ class Persister:
         self,
         node: RaftNode,
         log_store: LogStore,
-        stable_store: StableStore,
         snapshotter: Snapshotter,
         *,
         send: Callable[[tuple[Message, ...]], None],
@@ -46,7 +43,6 @@ class Persister:
     ) -> None:
         self.disk = Disk(log_store, asyncio.get_running_loop(), self._on_durable, fail, measure)
         self._node = node
-        self._stable_store = stable_store
         self._snapshotter = snapshotter
         self._send = send
         self._before_install = before_install
@@ -57,9 +53,7 @@ class Persister:
         """Ready objects queued behind a snapshot install, or None if none is in progress."""
 
     def handle(self, ready: Ready) -> None:
-        """Make the entries, hard state and snapshot of ``ready`` durable, after earlier writes."""
-        if ready.positions is not None:
-            self._save_positions(ready.positions)
+        """Make the changes in ``ready`` durable, after earlier writes."""
         if not ready.must_persist and not ready.messages_after_persist:
             return
         if self._deferred is not None:
@@ -72,11 +66,6 @@ class Persister:
             self._send(ready.messages_after_persist)
         else:
             self.disk.persist(ready)
-
-    def _save_positions(self, positions: tuple[Position, ...]) -> None:
-        """Persist the members' acknowledged positions in the background."""
-        data = encode_positions(positions)
-        self.disk.call(lambda: self._stable_store.put(POSITIONS_RECORD, data), lambda: None)
 
     def _on_installed(self, ready: Ready) -> None:
         """Report that a snapshot is installed, and resume the log writes that waited for it."""

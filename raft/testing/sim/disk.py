@@ -147,6 +147,8 @@ class Disk:
             self.state = state
         if ready.hard_state is not None:
             self.hard_state = ready.hard_state
+        if ready.positions is not None:
+            self.positions = ready.positions
         if ready.entries:
             del self.entries[ready.entries[0].index - self.boundary.index - 1 :]
             self.entries.extend(ready.entries)

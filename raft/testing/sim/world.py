@@ -3,7 +3,8 @@
 As in TigerBeetle's simulator, there are two phases. The safety phase injects arbitrary faults and
 checks that no rule is violated. The liveness phase stops the faults and heals a majority, which
 must elect a leader and converge before a deadline. If every node was healed, the run finishes with
-a scripted fault (:mod:`raft.testing.sim.scripted_faults`).
+a lasting fault (:mod:`raft.testing.sim.lasting_faults`) and a scripted one
+(:mod:`raft.testing.sim.scripted_faults`).
 """
 
 from collections import Counter
@@ -15,6 +16,7 @@ from raft.testing.sim.churn import Churn, member
 from raft.testing.sim.clients import Clients
 from raft.testing.sim.cluster import Cluster, Node
 from raft.testing.sim.disk_rollbacks import DiskRollbacks
+from raft.testing.sim.lasting_faults import check_slow_quorum
 from raft.testing.sim.lease_attack import LeaseAttack
 from raft.testing.sim.nemesis import Nemesis
 from raft.testing.sim.network import Network
@@ -167,6 +169,8 @@ class World(Cluster):
         for node in healed:
             self.checkers.finish(node)
         if len(healed) == len(self.nodes) and not self.plan.change_every_ms:
+            check_slow_quorum(self, self.network, healed)
+            self.write_and_converge(healed)
             ScriptedFaults(self, self._parts, healed, self.write_and_converge).inject()
 
     def write_and_converge(self, nodes: list[Node], extra_ms: int = 0) -> None:
