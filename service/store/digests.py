@@ -43,6 +43,7 @@ class StateDigest(msgspec.Struct, frozen=True):
     :param keys: the key count. Like ``sha256``, it's only set once the digest is done.
     :param problem: why there's no digest.
     :param snapshot_index: where the state came from (see :mod:`service.store.disk.lineage`).
+    :param outvoted: whether the node has found its own state to be wrong.
     """
 
     stage: Stage
@@ -51,6 +52,7 @@ class StateDigest(msgspec.Struct, frozen=True):
     seconds: float = 0.0
     problem: str = ""
     snapshot_index: int | None = None
+    outvoted: bool = False
 
 
 class Digests:

@@ -53,6 +53,12 @@ def await_confirmation(cluster: Cluster) -> None:
     wait_until(is_confirmed, "all replicas match")
 
 
+def unhealthy(node: Node) -> list[str]:
+    """Return the names of the members that autopilot calls unhealthy."""
+    health = requests.get(f"{node.url}/v1/operator/autopilot/health", timeout=30).json()
+    return sorted(server["Name"] for server in health["Servers"] if not server["Healthy"])
+
+
 @pytest.mark.parametrize("count", [3, 5])
 def test_the_guide_repairs_outvoted_nodes(tmp_path: Path, count: int) -> None:
     """With five nodes, two are wrong, and they mustn't pass the leadership back and forth."""
@@ -82,6 +88,10 @@ def test_the_guide_repairs_outvoted_nodes(tmp_path: Path, count: int) -> None:
             assert not requests.get(f"{node.url}/v1/snapshot?stale", timeout=30).ok
         assert kvorum("kv", "get", "limit", at=everywhere).stdout.strip() == "1000"
         assert OUTVOTED in kvorum("status", at=correct[0].url).stdout
+        assert kvorum("check", at=correct[0].url).stdout.count(" outvoted ") == len(wrong)
+        wait_until(
+            lambda: unhealthy(correct[0]) == [node.name for node in wrong], "autopilot reports them"
+        )
 
         for node in wrong:
             assert node.terminate() == 0
@@ -92,8 +102,31 @@ def test_the_guide_repairs_outvoted_nodes(tmp_path: Path, count: int) -> None:
                 lambda: list(correct[0].suffrages().values()) == ["voter"] * count, "it's a voter"
             )
         await_confirmation(cluster)
+        wait_until(lambda: not unhealthy(correct[0]), "autopilot calls every node healthy")
         assert {node.get("limit", "stale&raw").text for node in cluster.nodes} == {"1000"}
         assert [node for node in cluster.nodes if LOGGED in node.log()] == wrong
+
+
+def test_the_guide_repairs_the_first_node_and_a_learner(tmp_path: Path) -> None:
+    """The first node has no ``join`` setting, and the learner never becomes a voter."""
+    with running(tmp_path, 1, RELAXED_TIMEOUTS) as cluster:
+        (first,) = cluster.nodes
+        second = cluster.new_joining_node("n2", first.peer)
+        cluster.new_joining_node("n3", first.peer)
+        learner = cluster.new_joining_node("n4", second.peer, KVORUM_JOIN_AS="learner")
+        cluster.start_all()
+        roles = {"n1": "voter", "n2": "voter", "n3": "voter", "n4": "learner"}
+        wait_until(lambda: second.suffrages() == roles, "the cluster has grown")
+        cluster.leader().store("limit", b"1000")
+        cluster.transfer_leadership(second)
+        first.environ |= {"KVORUM_INITIAL_CLUSTER": "", "KVORUM_JOIN": second.peer}
+        for node in (first, learner):
+            assert node.terminate() == 0
+            assert kvorum("data", "set-aside", node.data_dir).returncode == 0
+            node.start()
+            wait_until(node.ready, "it rejoins")
+            wait_until(lambda: second.suffrages() == roles, "it has its former role")
+            assert node.get("limit", "stale&raw").text == "1000"
 
 
 def test_healthy_nodes_are_never_outvoted(tmp_path: Path) -> None:

@@ -5,6 +5,7 @@ Every node can then serve the same catalog and health responses, and wake the bl
 watch them. Dead members are only removed if ``CleanupDeadServers`` is enabled.
 """
 
+import asyncio
 import logging
 import time
 from typing import Any
@@ -34,6 +35,7 @@ def register(context: FeatureContext) -> None:
     autopilot = Autopilot(context)
 
     async def health(_request: Health) -> dict[str, Any]:
+        await autopilot.find_outvoted()
         return autopilot.health()
 
     context.add_leader_task(
@@ -55,6 +57,7 @@ class Autopilot:
         self._election_ms = config.election_ticks * config.tick_ms
         # Maps each member ID to (is healthy, Unix time in milliseconds when that last changed).
         self._stable_since: dict[str, tuple[bool, int]] = {}
+        self._outvoted_ids: set[str] = set()
 
     async def poll(self) -> None:
         """Update the stored member list and, if cleanup is enabled, remove one dead member.
@@ -110,6 +113,21 @@ class Autopilot:
             )
         return sorted(result, key=lambda record: (record.name, record.id))
 
+    async def find_outvoted(self) -> None:
+        """Ask the members whether they're outvoted, since Raft sees nothing wrong with such a node.
+
+        Silent members are unhealthy anyway, so they aren't asked and can't delay the response.
+        """
+        status = self._context.server.status()
+        silent = {
+            peer.peer for peer in status.peers if self._last_contact_ms(peer) > self._election_ms
+        }
+        asked = [member for member in status.configuration.members if member.id not in silent]
+        answers = await asyncio.gather(*map(self._context.node.is_outvoted, asked))
+        self._outvoted_ids = {
+            member.id for member, is_outvoted in zip(asked, answers, strict=True) if is_outvoted
+        }
+
     def health(self) -> dict[str, Any]:
         """Return the health of each server, as the leader sees it.
 
@@ -141,6 +159,7 @@ class Autopilot:
         healthy = (
             last_contact_ms <= threshold_ms
             and last_index + configuration.max_trailing_logs >= status.commit_index
+            and member.id not in self._outvoted_ids
         )
         was_healthy, since_ms = self._stable_since.get(member.id, (None, 0))
         if was_healthy is not healthy:

@@ -263,3 +263,19 @@ def test_slow_or_lagging_server_is_unhealthy(cluster: Cluster) -> None:
         False,
         True,
     ]
+
+
+async def test_an_outvoted_server_is_unhealthy(cluster: Cluster) -> None:
+    """A silent server isn't asked, since waiting for it would delay the response."""
+    asked = []
+
+    async def is_outvoted(member: Member) -> bool:
+        asked.append(member.name)
+        return member.name == "n2"
+
+    cluster.context.node.is_outvoted = is_outvoted
+    cluster.silent_ms["i3"] = 2 * ELECTION_MS
+    await cluster.autopilot.find_outvoted()
+    servers = cluster.autopilot.health()["servers"]
+    assert [server["healthy"] for server in servers] == [True, False, False]
+    assert asked == ["n1", "n2"]
