@@ -75,7 +75,7 @@ class HttpLimits:
     receive_seconds: float = 10.0
     server_idle_seconds: float = 600.0
     client_idle_seconds: float = 60.0
-    connect_seconds: float = 1.0
+    connect_seconds: float = 2.0
     sweep_seconds: float = 0.25
     snapshot_chunk_bytes: int = MIB
     snapshot_request_seconds: float = 30.0
@@ -96,6 +96,7 @@ class HttpLimits:
         * Control connections time out after two election timeouts, by which point an unresponsive
           leader has been replaced. Bulk connections get ten, to allow for large messages on slow
           networks.
+        * Connecting gets four, because it takes up to three round trips with TLS.
         * Reconnect backoff ranges from 0.2 to 2 heartbeat intervals, so a recovered peer receives
           one of the next two heartbeats.
         """
@@ -115,7 +116,7 @@ class HttpLimits:
         return replace(
             base,
             body_bytes_max=payload + ENTRY_BYTES * config.snapshot_threshold_entries + MIB,
-            connect_seconds=2 * timeout,
+            connect_seconds=4 * timeout,
             sweep_seconds=timeout / 2,
             snapshot_chunk_bytes=config.snapshot_chunk_bytes,
             control=lane(base.control, 2 * timeout),
