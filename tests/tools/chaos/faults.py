@@ -6,6 +6,7 @@ to recover. Its docstring is the fault's title in the report.
 
 import time
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass
 from enum import Enum, auto
 from random import Random
@@ -154,6 +155,17 @@ def slow_disk(aim: FaultTarget) -> Iterator[str]:
     ms = aim.random.choice((200, 2_000, 8_000))
     with aim.cluster.turned(aim.node, "sync_ms", ms):
         yield f"{aim.node}'s disk takes {ms / 1000:g} seconds per fsync"
+
+
+def slow_failover(aim: FaultTarget) -> Iterator[str]:
+    """A node is killed while every disk is slow."""
+    ms = aim.random.choice((1_000, 2_000))  # two in a row outlast any election timeout
+    with ExitStack() as slow:
+        for node in aim.others:
+            slow.enter_context(aim.cluster.turned(node, "sync_ms", ms))
+        aim.cluster.control("kill", aim.node)
+        yield f"{aim.node} is killed, and the other disks take {ms / 1000:g} seconds per fsync"
+    aim.cluster.control("start", aim.node)
 
 
 def hung_state(aim: FaultTarget) -> Iterator[str]:
@@ -324,6 +336,11 @@ class Kind:
         return self.cause.__name__.replace("_", "-")
 
     @property
+    def leaves_nodes_usable(self) -> bool:
+        """Whether the nodes that it hits keep running, and stay connected."""
+        return self.cause in {slow_disk, clock}
+
+    @property
     def title(self) -> str:
         """The name in the report."""
         return str(self.cause.__doc__).rstrip(".")
@@ -342,7 +359,7 @@ _PROCESS = (stop_process, kill_process, pause_process)
 _CLAIMS = {
     # A node only detects a rolled-back disk if its peers respond in time
     # (docs/operations/recovery.md#restore-a-node-from-a-disk-or-vm-image).
-    Claim.CLUSTER: (older_copy, rolling_restart),
+    Claim.CLUSTER: (older_copy, rolling_restart, slow_failover),
     Claim.VOTE: (members, wiped_disk, deleted_data),
     Claim.ALL_NODES: (kill_all,),
     Claim.NODE: (stop, kill, pause, *_PROCESS, full_disk, hung_state),

@@ -1,11 +1,11 @@
-"""The fault injector (a "nemesis" in Jepsen's terms), which also checks for recovery."""
+"""The fault injector (a "nemesis" in Jepsen's terms), which also checks liveness and recovery."""
 
 import time
 from collections.abc import Callable, Iterable
 from random import Random
 
 from tests.support.containers import ClusterError
-from tests.tools.chaos import observer
+from tests.tools.chaos import liveness, observer
 from tests.tools.chaos.cluster import Cluster
 from tests.tools.chaos.faults import FaultTarget
 from tests.tools.chaos.record import Fault, Guarantee, Step
@@ -70,6 +70,7 @@ class Nemesis:
             self._say(fault.sentence, fault.began)
             active.append((fault, steps))
             time.sleep(planned.seconds)
+        liveness.check(run, [fault for fault, _ in active])
         for fault, steps in active:
             next(steps, None)
             fault.ended = run.now()

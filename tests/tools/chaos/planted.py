@@ -240,7 +240,18 @@ BUGS: tuple[Bug, ...] = (
         "    return True\n",
         "kill",
     ),
-    # Recovery
+    # Liveness and recovery
+    Bug(
+        "impatient-candidate",
+        Guarantee.LIVENESS,
+        "A candidate that times out withdraws, so it ignores the votes from slow disks.",
+        "raft/core/elections.py",
+        "    abstains = state.tick_count <",
+        "    if state.role is Role.CANDIDATE:\n"
+        "        become_follower(state, state.term, None, reason)\n"
+        "    abstains = state.tick_count <",
+        "slow-failover",
+    ),
     Bug(
         "endless-wait",
         Guarantee.RECOVERY,

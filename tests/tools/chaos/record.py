@@ -25,6 +25,7 @@ class Guarantee(Enum):
     CACHED = "Cached reads are at least as fresh as the node that serves them."
     STALE = "Stale reads never report a fully replicated key as missing."
     LOGINS = "Login tokens work until logout or expiry, and never afterward."
+    LIVENESS = "A running, connected majority commits writes, however slow its disks are."
     RECOVERY = "The cluster recovers from every fault automatically."
     EQUAL = "All nodes have identical state."
 
