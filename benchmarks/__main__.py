@@ -7,6 +7,7 @@ from importlib import import_module
 COMMANDS = {
     "compare": ("compare.main", "compare with Consul, etcd, or another checkout (20 minutes)"),
     "publish": ("compare.publish", "regenerate the performance page's tables and chart"),
+    "faults": ("faults.main", "requests served while a fault lasts, beside Consul and etcd"),
     "growth": ("growth.main", "each feature's CPU time and memory at 1, 10, and 100 times"),
     "million": ("million", "load time, memory, disk, and restart time with a million keys"),
     "writers": ("writers", "CPU per write with a full history, after 20 and 10,000 tokens"),

@@ -2,11 +2,12 @@
 
 import os
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
 import requests
 
-from tests.support.cluster import Cluster, Node, free_ports
+from tests.support.cluster import LOCALHOST, Cluster, Host, Node, free_ports
 from tests.support.consul_server import find_consul
 
 SETTINGS = "performance { raft_multiplier = 1 } limits { http_max_conns_per_client = 8000 }"
@@ -18,14 +19,15 @@ def command_line(
     name: str,
     data_dir: Path,
     ports: tuple[int, int, int],
-    join: list[int],
+    join: list[str],
     *,
+    ip: str,
     token: str = "",
 ) -> list[str]:
     """Build the command line for one Consul server.
 
     :param ports: its HTTP, RPC, and gossip ports.
-    :param join: the gossip ports of all servers.
+    :param join: the gossip addresses of all servers.
     :param token: a management token. If set, ACLs are enabled and deny by default.
     """
     http, server, serf = ports
@@ -46,8 +48,8 @@ def command_line(
         f"-data-dir={data_dir}",
     ]
     argv += [
-        "-bind=127.0.0.1",
-        "-client=127.0.0.1",
+        f"-bind={ip}",
+        f"-client={ip}",
         "-log-level=err",
         "-retry-interval=1s",
         "-hcl",
@@ -56,7 +58,7 @@ def command_line(
         SETTINGS,
     ]
     argv += ["-hcl", acl] if token else []
-    return argv + [f"-retry-join=127.0.0.1:{other}" for other in join if other != serf]
+    return argv + [f"-retry-join={other}" for other in join if other != f"{ip}:{serf}"]
 
 
 def environ() -> dict[str, str]:
@@ -73,24 +75,27 @@ class ConsulNode(Node):
         directory: Path,
         *,
         ports: tuple[int, int, int],
-        join: list[int],
+        join: list[str],
         program: str,
         token: str,
+        host: Host,
     ) -> None:
         self.name = name
-        self.url = f"http://127.0.0.1:{ports[0]}"
+        self.host = host
+        self.url = f"http://{host.ip}:{ports[0]}"
         self.data_dir = directory / name
         self.log_path = directory / f"{name}.log"
         self.process = None
         self.environ = environ()
-        self.argv = command_line(program, name, self.data_dir, ports, join, token=token)
+        self.argv = command_line(program, name, self.data_dir, ports, join, ip=host.ip, token=token)
         self._headers = {"X-Consul-Token": token}
         self._count = len(join)
 
     def start(self) -> None:
         """Start the server without waiting for it to be ready."""
         with self.log_path.open("ab") as log:
-            self.process = subprocess.Popen(self.argv, env=self.environ, stdout=log, stderr=log)
+            command = [*self.host.launcher, *self.argv]
+            self.process = subprocess.Popen(command, env=self.environ, stdout=log, stderr=log)
 
     def ready(self) -> bool:
         """Return whether the server knows the leader, and all servers are voters."""
@@ -108,22 +113,33 @@ class ConsulCluster(Cluster):
     :param directory: where to put data and logs.
     :param program: the path to the Consul binary.
     :param token: see :func:`command_line`.
+    :param hosts: where each server runs, if not on localhost.
     """
 
-    def __init__(self, directory: Path, program: str, count: int = 3, token: str = "") -> None:
+    def __init__(
+        self,
+        directory: Path,
+        program: str,
+        count: int = 3,
+        token: str = "",
+        hosts: Sequence[Host] = (),
+    ) -> None:
         self.directory = directory
         self.settings = {}
         self.token = token or None
         ports = free_ports(3 * count)
-        join = ports[2 * count :]
+        hosts = hosts or [LOCALHOST] * count
+        gossip = ports[2 * count :]
+        join = [f"{host.ip}:{port}" for host, port in zip(hosts, gossip, strict=True)]
         self.nodes = [
             ConsulNode(
                 f"c{number + 1}",
                 directory,
-                ports=(ports[number], ports[count + number], join[number]),
+                ports=(ports[number], ports[count + number], gossip[number]),
                 join=join,
                 program=program,
                 token=token,
+                host=hosts[number],
             )
             for number in range(count)
         ]

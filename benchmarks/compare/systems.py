@@ -1,4 +1,4 @@
-"""Fresh three-node clusters of each benchmarked system, on 127.0.0.1."""
+"""Fresh three-node clusters of each benchmarked system."""
 
 import os
 import shutil
@@ -6,7 +6,7 @@ import signal
 import subprocess
 import time
 from base64 import b64decode, b64encode
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -18,7 +18,7 @@ from benchmarks.compare import dialects, load, machine
 from benchmarks.compare.load import Address, LoadResult
 from benchmarks.compare.variants import DEFAULT, NODES, Variant
 from benchmarks.consul_nodes import ConsulCluster, ConsulNode, find_consul, version
-from tests.support.cluster import Cluster, Node, free_ports, total_cpu_seconds
+from tests.support.cluster import LOCALHOST, Cluster, Host, Node, free_ports, total_cpu_seconds
 from tests.support.polling import wait_until
 
 ASK_SECONDS = 30.0
@@ -127,9 +127,12 @@ class System:
 
 
 class _EtcdNode(Node):
-    def __init__(self, name: str, directory: Path, port: int, peers: dict[str, str]) -> None:
+    def __init__(
+        self, name: str, directory: Path, port: int, peers: dict[str, str], host: Host
+    ) -> None:
         self.name = name
-        self.url = f"http://127.0.0.1:{port}"
+        self.host = host
+        self.url = f"http://{host.ip}:{port}"
         self.process = None
         self.log_path = directory / f"{name}.log"
         self._options = {
@@ -144,7 +147,8 @@ class _EtcdNode(Node):
         }
 
     def start(self) -> None:
-        line = [_find_etcd(), *(f"--{name}={value}" for name, value in self._options.items())]
+        options = [f"--{name}={value}" for name, value in self._options.items()]
+        line = [*self.host.launcher, _find_etcd(), *options]
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(line, env={}, stdout=log, stderr=log)
 
@@ -153,10 +157,13 @@ class _EtcdNode(Node):
 
 
 class _EtcdCluster(Cluster):
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, hosts: Sequence[Host]) -> None:
         ports = free_ports(2 * NODES)
-        peers = {f"e{number}": f"http://127.0.0.1:{ports.pop()}" for number in range(NODES)}
-        self.nodes = [_EtcdNode(name, directory, ports.pop(), peers) for name in peers]
+        named = {f"e{number}": host for number, host in enumerate(hosts or [LOCALHOST] * NODES)}
+        peers = {name: f"http://{host.ip}:{ports.pop()}" for name, host in named.items()}
+        self.nodes = [
+            _EtcdNode(name, directory, ports.pop(), peers, host) for name, host in named.items()
+        ]
 
     def leader(self) -> Node:
         def leads(node: Node) -> bool:
@@ -187,20 +194,35 @@ def _checkout(peer: str) -> Path:
     return Path(peer.removeprefix(CHECKOUT)).expanduser().resolve()
 
 
-def _create(name: str, directory: Path, consul_timing: str, variant: Variant) -> System:
+def create(
+    name: str,
+    directory: Path,
+    consul_timing: str = CONSUL_DEFAULT_TIMING,
+    variant: Variant = DEFAULT,
+    *,
+    acls: bool = False,
+    hosts: Sequence[Host] = (),
+) -> System:
+    """Configure a cluster without starting it. See :func:`started` for the other parameters.
+
+    :param acls: whether kvorum and Consul enforce ACLs (see :mod:`benchmarks.acl`).
+    :param hosts: where each node runs, if not on localhost.
+    """
     size = variant.value_bytes
+    token = acl.TOKEN if acls else ""
     if name == "etcd":
         told = subprocess.check_output([_find_etcd(), "--version"], env={}, text=True)
-        return System("etcd", told.split()[2], _EtcdCluster(directory), dialects.Etcd(size))
+        return System("etcd", told.split()[2], _EtcdCluster(directory, hosts), dialects.Etcd(size))
     if name == "consul":
-        servers = ConsulCluster(directory, find_consul(), NODES, acl.TOKEN)
+        servers = ConsulCluster(directory, find_consul(), NODES, token, hosts)
         for node in servers.nodes:
             assert isinstance(node, ConsulNode)
             node.argv += ["-hcl", CONSUL_SETTINGS, "-hcl", consul_timing]
         release = version(find_consul()).split(" v")[-1]
         return System("Consul", release, servers, dialects.Consul(size))
-    cluster = Cluster(directory, variant.nodes, {**acl.SETTINGS, **variant.settings})
-    cluster.token = acl.TOKEN
+    settings = {**(acl.SETTINGS if acls else {}), **variant.settings}
+    cluster = Cluster(directory, variant.nodes, settings, hosts=hosts)
+    cluster.token = token or None
     if name == "kvorum":
         return System(name, machine.commit(), cluster, dialects.Kvorum(size))
     for node in cluster.nodes:
@@ -222,7 +244,7 @@ def started(
     :param consul_timing: Consul's Raft timing, in HCL. Other systems use their defaults.
     """
     directory.mkdir()
-    system = _create(name, directory, consul_timing, variant)
+    system = create(name, directory, consul_timing, variant, acls=True)
     try:
         system.cluster.start_all()
         for node in system.cluster.nodes if system.cluster.token else ():

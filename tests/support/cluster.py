@@ -7,11 +7,11 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import requests
 
@@ -71,6 +71,19 @@ def certificate(directory: Path, name: str) -> dict[str, str]:
     return {f"KVORUM_{key.upper()}": value for key, value in tls_settings(place / name).items()}
 
 
+class Host(NamedTuple):
+    """Where a node runs.
+
+    :ivar launcher: the words to put before its command, for example to enter a network namespace.
+    """
+
+    ip: str = "127.0.0.1"
+    launcher: tuple[str, ...] = ()
+
+
+LOCALHOST = Host()
+
+
 class Node:
     """A ``kvorum server`` process that logs to ``<directory>/<name>.log``.
 
@@ -89,10 +102,12 @@ class Node:
         initial: str,
         settings: Mapping[str, str],
         secure: bool = True,
+        host: Host = LOCALHOST,
     ) -> None:
         self.name = name
-        self.url = f"http://127.0.0.1:{api_port}"
-        self.peer = f"127.0.0.1:{peer_port}"
+        self.host = host
+        self.url = f"http://{host.ip}:{api_port}"
+        self.peer = f"{host.ip}:{peer_port}"
         self.data_dir = directory / name
         self.log_path = directory / f"{name}.log"
         self.process: subprocess.Popen[bytes] | None = None
@@ -102,7 +117,7 @@ class Node:
         } | {
             "KVORUM_NAME": name,
             "KVORUM_DATA_DIR": str(self.data_dir),
-            "KVORUM_API_BIND": f"127.0.0.1:{api_port}",
+            "KVORUM_API_BIND": f"{host.ip}:{api_port}",
             "KVORUM_PEER_BIND": self.peer,
             "KVORUM_INITIAL_CLUSTER": initial,
             **settings,
@@ -123,7 +138,7 @@ class Node:
         It runs outside the checkout because Gunicorn puts the working directory first on the import
         path.
         """
-        command = [Path(self.python).with_name("kvorum"), "server"]
+        command = [*self.host.launcher, Path(self.python).with_name("kvorum"), "server"]
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
                 command, cwd=self.log_path.parent, env=self.environ, stdout=log, stderr=log
@@ -267,6 +282,7 @@ class Cluster:
     :param settings: ``KVORUM_*`` environment variables for every node.
     :param secure: whether to use TLS on the peer port.
     :param prefix: the prefix for node names.
+    :param hosts: where each node runs, if not on localhost.
     :ivar token: the ACL token that :meth:`leader` uses, if any.
     """
 
@@ -280,15 +296,17 @@ class Cluster:
         *,
         secure: bool = True,
         prefix: str = "n",
+        hosts: Sequence[Host] = (),
     ) -> None:
         directory = self.directory = directory.absolute()
         self.settings = dict(settings or {})
         self._secure = secure
         ports = free_ports(2 * count)
         names = [f"{prefix}{number}" for number in range(1, count + 1)]
+        hosts = hosts or [LOCALHOST] * count
         initial = ",".join(
-            f"{name}=http://127.0.0.1:{port}"
-            for name, port in zip(names, ports[count:], strict=True)
+            f"{name}=http://{host.ip}:{port}"
+            for name, host, port in zip(names, hosts, ports[count:], strict=True)
         )
         self.nodes = [
             Node(
@@ -299,8 +317,11 @@ class Cluster:
                 initial=initial,
                 settings=settings or {},
                 secure=secure,
+                host=host,
             )
-            for name, api, peer in zip(names, ports[:count], ports[count:], strict=True)
+            for name, host, api, peer in zip(
+                names, hosts, ports[:count], ports[count:], strict=True
+            )
         ]
 
     def new_joining_node(self, name: str, join: str, **settings: str) -> Node:

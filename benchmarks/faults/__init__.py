@@ -1,0 +1,1 @@
+"""Measures how many requests each system serves while a fault lasts."""
