@@ -42,6 +42,7 @@ class Driver:
         self._context = run.context
         self._switch = switch
         self._missed_callbacks = missed_callbacks
+        self._answer: events.TurnAnswered | None = None
         inherited = switch.status.candidate
         until = time.monotonic() + self._context.timings.canary_seconds
         self._start_planner(Lease(inherited, until) if inherited else NO_LEASE)
@@ -59,6 +60,7 @@ class Driver:
             stored=self._switch.status.stored.snapshot,
             lease=lease,
             is_canary=self._switch.is_canary,
+            turn_seconds=self._context.application.turn_seconds,
         )
 
     def _loop(self) -> None:
@@ -104,12 +106,21 @@ class Driver:
             return events.RetryWanted()
         if time.monotonic() >= run.feed.read_at:
             return self._read()
-        return run.feed.take(is_canary=self._switch.is_canary)
+        return self._queue_news() or run.feed.take(is_canary=self._switch.is_canary)
+
+    def _queue_news(self) -> Event | None:
+        if not self._planner.is_waiting:
+            return None
+        if self._run.health.is_failing:
+            return events.Unhealthy()
+        before, self._answer = self._answer, self._run.turns.answer
+        return None if self._answer is before else self._answer
 
     def _handle(self, event: Event | None) -> None:
         """Pass an event to the planner, and then each result, until it has nothing more to ask."""
         while event is not None:
             planned, event = self._planner.step(event, time.monotonic()), None
+            self._run.turns.show(self._planner.turn_request)
             for action in planned:
                 if self._run.is_stopped:
                     return

@@ -59,6 +59,8 @@ class ReportBuilder:
         failure = run.onsets.describe(report, self.first_revision, applied, has_crashed=has_crashed)
         if failure is not None:
             report["Failure"] = failure
+        if self._context.application.turn_seconds is not None:
+            report |= _describe_turn(run)
         self._context.application.amend(report)
         return report
 
@@ -78,6 +80,17 @@ class ReportBuilder:
         if is_comparable and (role.is_registered or is_starting):
             report["Command"] = self._command_checksum
         return report
+
+
+def _describe_turn(run: Run) -> Report:
+    request = run.turns.request  # read this first, since it's cleared once the restart has begun
+    fields: Report = {"Turn": request.turn if request else "idle"}
+    if request and request.goes_first:
+        fields["GoesFirst"] = True
+    # Any start takes up a turn, including a replacement's and one that didn't wait.
+    if run.health.is_starting:
+        fields["Turn"] = "restarting"
+    return fields
 
 
 def _rejection(rejected: Rejected) -> Rejection:

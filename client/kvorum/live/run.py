@@ -22,6 +22,7 @@ from kvorum.live.report_fields import Report
 from kvorum.live.reports import Reporter
 from kvorum.live.state import State
 from kvorum.live.timings import Timings
+from kvorum.live.turns import Turns
 
 
 @dataclass(frozen=True)
@@ -91,14 +92,20 @@ class Run:
         self.onsets = OnsetTracker()
         timings = context.timings
         self.rollout_tracker = RolloutTracker(candidate, timings.canary_seconds, self.wakeup.set)
+        self.turns = Turns(lambda: self.reporter.wake(), self.wakeup.set)  # noqa: PLW0108 - the reporter is created below
+
+        def on_check(has_passed: bool) -> None:
+            revision = watcher.state.snapshot.revision
+            self.onsets.note_check(revision, watcher.rollout, has_passed=has_passed)
+            if self.reporter.is_restarting:  # the next batch is waiting to hear that it's over
+                self.reporter.wake()
+
         self.health = HealthMonitor(
             context.health_check,
             timings,
             values=lambda: watcher.state.keys.values(),  # noqa: PLW0108 - the state changes
-            changed=lambda: self.reporter.wake(),  # noqa: PLW0108 - the reporter is created below
-            checked=lambda passed: self.onsets.note_check(
-                watcher.state.snapshot.revision, watcher.rollout, has_passed=passed
-            ),
+            changed=self._on_health_change,
+            checked=on_check,
         )
         self.reporter: Reporter = Reporter(
             context.remote.node,
@@ -107,6 +114,7 @@ class Run:
             self.health.check_early,
             timings,
             children=context.celery_children,
+            turns=self.turns,
         )
         self.feed = Feed(
             context.remote,
@@ -115,6 +123,11 @@ class Run:
             arrived=self.wakeup.set,
             set_cut_off=lambda is_cut_off: watcher.relay.set_cut_off(is_cut_off=is_cut_off),
         )
+
+    def _on_health_change(self) -> None:
+        self.reporter.wake()
+        if self.turns.request is not None:  # an unhealthy process stops waiting
+            self.wakeup.set()
 
     @property
     def is_stopped(self) -> bool:

@@ -72,6 +72,7 @@ class VirtualFeed:
 
     :param spend: lets the time pass that a request takes.
     :ivar delivered: the last keys that the process was given.
+    :ivar has_failed: whether the last read failed.
     """
 
     def __init__(
@@ -83,7 +84,7 @@ class VirtualFeed:
     ) -> None:
         self.read_at = -math.inf
         self.delivered = cluster.latest
-        self.has_read_stale = False
+        self.has_read_stale = self.has_failed = False
         self._cluster = cluster
         self._random = rng
         self._clock = clock
@@ -101,6 +102,7 @@ class VirtualFeed:
         """Return the keys, which are old if they come from a lagging node."""
         cluster = self._cluster
         self._spend((3 if is_canary else 10) if cluster.is_down else 0.01)
+        self.has_failed = cluster.is_down
         if cluster.is_down:
             self.avoid_node()
             return None

@@ -18,21 +18,23 @@ from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.state import State
 from kvorum.live.switch import SettingsSwitcher
 from tests.support.planner.cluster import PREFIX, SERIAL, Cluster, VirtualFeed
+from tests.support.planner.queue import AHEAD_MAX, TURN_SECONDS, VirtualQueue
 
 KEY, OTHER = f"{PREFIX}size", f"{PREFIX}other"
 TYPO, REFUSED = b"typo", b"refused"
 QUIET_SECONDS, INTERVALS_MAX, LEASE_SECONDS = 1.0, 4, 30.0
-_CALM_SECONDS = 60.0
+_CALM_SECONDS = 120.0
 _PHASES = 3
 _MISTAKES_MAX = 4
 """With more in a row, a search may miss the valid write before them."""
 
 
 class Program(Application[tuple[bytes, bytes]]):
-    """An application with two settings, which may settle before a change."""
+    """An application with two settings, which may settle and take turns before a change."""
 
     def __init__(self, rng: random.Random, applying: Callable[[], None]) -> None:
         self.settles = rng.random() < 0.6
+        self.turn_seconds = TURN_SECONDS if self.settles and rng.random() < 0.6 else None
         self.running = b"0", b""
         self._random = rng
         self._applying = applying
@@ -75,10 +77,14 @@ class Simulation:
         first = State(self._program.running, {"size": b"0"}, "cluster", cluster.latest)
         self._switch = SettingsSwitcher(Prefixes(PREFIX), self._program, first, None)
         self._feed = VirtualFeed(cluster, rng, lambda: self.now, self._spend)
+        self._queue = VirtualQueue(cluster, rng, lambda: self.now, self._at)
+        self._queued_serial = 0  # the process has been waiting with these keys, so it must get them
         self._tracker = SimpleNamespace(lease=NO_LEASE, index=0)
         self._rollout: Candidate | None = None
         self._promoted: tuple[Candidate, Snapshot] | None = None
         self._leased_until: dict[Candidate | None, float] = {}
+        self._ever_promoted: set[Candidate] = set()
+        self._refused_at = -1.0
         self._applied_serial = 0
         self._restored_at_serial: int | None = None
         self._doubtful_through = 0  # valid writes up to this serial number may have been missed
@@ -113,6 +119,8 @@ class Simulation:
         return SimpleNamespace(
             context=context,
             feed=self._feed,
+            turns=self._queue,
+            health=self._queue,
             rollout_tracker=self._tracker,
             reporter=SimpleNamespace(wake=ignore),
             wakeup=SimpleNamespace(clear=ignore, wait=self._wait),
@@ -136,7 +144,8 @@ class Simulation:
     def _wait(self, seconds: float | None) -> None:
         """Sleep until the next event, since a spurious wakeup is harmless."""
         seconds = math.inf if seconds is None else seconds
-        if self._switch.is_canary:
+        self._check_waiting()
+        if self._switch.is_canary and not self._was_promoted(self._switch.candidate):
             until = self._leased_until[self._switch.candidate]
             self._require(self.now + seconds <= until + 1e-6, "it would outsleep its lease")
         self._spend(max(1e-9, min(seconds, self._agenda[0][0] - self.now)))
@@ -145,6 +154,7 @@ class Simulation:
 
     def _disturb(self) -> None:
         cluster = self._cluster
+        takes_turns = self._program.turn_seconds is not None
         events: dict[str, tuple[float, Callable[[], object]]] = {
             "write": (8, lambda: cluster.write({KEY: self._new_value()})),
             "write another key": (2, lambda: cluster.write({OTHER: self._new_value()})),
@@ -161,7 +171,12 @@ class Simulation:
             "trim the history": (0.3, lambda: setattr(cluster, "is_trimmed", True)),
             "restore": (0.6, self._restore),
             "start or end a rollout": (4, self._step_rollout),
-            "crash": (0.7, lambda: self._switch.reject_candidate(Invalid("", "crashed"))),
+            "crash": (0.7, self._crash),
+            "peers restart": (5 * takes_turns, self._queue.disturb),
+            "become unhealthy": (
+                0.3 * takes_turns,
+                lambda: setattr(self._queue, "is_failing", True),
+            ),
             "retry": (1, lambda: setattr(self._run, "wants_retry", True)),
         }
         (name,) = self._random.choices(list(events), [weight for weight, _ in events.values()])
@@ -169,6 +184,9 @@ class Simulation:
         cluster.index += self._random.choice([0, 0, 3])  # other prefixes' changes
         self._busy_since = min(self._busy_since, self.now)
         events[name][1]()
+
+    def _crash(self) -> None:
+        self._switch.reject_candidate(Invalid("", "crashed"))
 
     def _new_value(self) -> bytes:
         return b"%d" % next(self._numbers)
@@ -185,7 +203,7 @@ class Simulation:
         self.log.append(f"{self.now:.2f} heal")
         cluster = self._cluster
         cluster.is_down = cluster.is_stream_stalled = cluster.is_trimmed = False
-        cluster.is_next_read_stale = False
+        cluster.is_next_read_stale = self._queue.is_failing = False
 
     def _restore(self) -> None:
         cluster, rng = self._cluster, self._random
@@ -197,6 +215,10 @@ class Simulation:
         cluster, rng = self._cluster, self._random
         cluster.index += 1
         ended, self._rollout = self._rollout, None
+        if ended and self._program.turn_seconds and rng.random() < 0.6:
+            self._queue.disturb()  # the other canaries have to go back too
+            if rng.random() < 0.3:
+                self._at(self.now + 8, self._crash)
         if ended is None:
             value = rng.choice([self._new_value()] * 4 + [TYPO, REFUSED])
             self._rollout = Candidate(str(cluster.index), cluster.index, {KEY: value})
@@ -206,6 +228,7 @@ class Simulation:
             self.log.append("  promote")
             cluster.write({KEY: ended.keys[KEY]})
             self._promoted = ended, cluster.history[-1]
+            self._ever_promoted.add(ended)
 
     def _report(self, rollout: Candidate) -> None:
         """Renew the lease every few seconds, until the process has heard that the rollout ended."""
@@ -238,6 +261,8 @@ class Simulation:
     def _on_callback(self) -> None:
         switch, state = self._switch, self._switch.state
         self.log.append(f"{self.now:.2f}   gets {state.value} from {state.source}")
+        if self._program.turn_seconds is not None:
+            self._check_turn()
         if state.source == "trial":
             candidate = switch.candidate
             self._require(self.now < self._leased_until[candidate], "it starts an expired canary")
@@ -248,6 +273,38 @@ class Simulation:
         elif self._restored_at_serial is None:
             self._check_plain_change(int(state.snapshot.keys[SERIAL]))
         self._spend(self._random.choice([0, 0, 0.5, 4]))
+        self._refused_at = self.now if state.value[0] == REFUSED else -1
+
+    def _was_promoted(self, candidate: Candidate | None) -> bool:
+        """Return whether the process may run these values as stored ones until its turn."""
+        return self._program.turn_seconds is not None and candidate in self._ever_promoted
+
+    def _check_waiting(self) -> None:
+        queue, delivered = self._queue, self._feed.delivered
+        if queue.request is None or queue.request.is_granted:
+            return
+        limit = AHEAD_MAX * TURN_SECONDS
+        self._require(self.now <= queue.joined_at + limit + 1e-6, "it waits too long for a turn")
+        if self.now == queue.joined_at and _is_good(delivered):
+            self._queued_serial = int(delivered.keys[SERIAL])
+
+    def _check_turn(self) -> None:
+        """A restart needs a turn and the latest keys, unless canary values have to go."""
+        switch, cluster = self._switch, self._cluster
+        if self._refused_at == self.now:  # it's undoing a change
+            return
+        candidate = switch.candidate
+        has_failed = candidate is not None and switch.problem_with(candidate)
+        if switch.status.trial:
+            is_expired = self.now >= self._leased_until[switch.status.candidate]
+            if has_failed or is_expired:
+                return
+        self._require(self._queue.has_earned_turn, "it restarts out of turn")
+        is_informed = not (cluster.is_down or self._feed.has_read_stale or self._feed.has_failed)
+        is_steady = self._restored_at_serial is None and cluster.written_at[-1] < self.now - 0.1
+        if is_informed and is_steady and _is_good(cluster.latest):
+            is_latest = switch.state.snapshot.revision == cluster.latest.revision
+            self._require(is_latest, "it starts with outdated keys")
 
     def _check_end_of_canary(self) -> None:
         """After a promotion, there's nothing to do, unless something else has gone wrong."""
@@ -282,6 +339,12 @@ class Simulation:
         cluster, status = self._cluster, self._switch.status
         self._require(status.newest.keys == cluster.latest.keys, "it lacks the newest keys")
         self._require(self._program.running == self._switch.state.value, "a callback was missed")
+        self._require(self._queue.request is None, "it's still in the queue")
+        is_plain = self._restored_at_serial is None and not self._leased_until
+        if is_plain and not any(it.keys.get(KEY) == REFUSED for it in cluster.history):
+            serial = int(status.stored.snapshot.keys[SERIAL])
+            self._require(serial >= self._queued_serial, "waiting has cost it valid keys")
+        self._queued_serial = 0
         if self._restored_at_serial is not None:
             self._doubtful_through, self._applied_serial = len(cluster.written_at), 0
         self._restored_at_serial, self._busy_since = None, math.inf

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from kvorum.live.candidate import Lease
+from kvorum.live.planning.queue import TurnRequest
 from kvorum.live.prefixes import Snapshot
 
 
@@ -56,6 +57,24 @@ class RetryWanted:
 
 
 @dataclass(frozen=True, slots=True)
+class TurnAnswered:
+    """The cluster has answered a request for a turn.
+
+    :ivar ahead: how many batches have to restart first, or None if the request failed.
+    :ivar unreachable: how many nodes' reports weren't counted.
+    """
+
+    request: TurnRequest
+    ahead: int | None
+    unreachable: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Unhealthy:
+    """The application is failing its health check while it waits, so a restart costs nothing."""
+
+
+@dataclass(frozen=True, slots=True)
 class TimerFired:
     """The planner's deadline has passed."""
 
@@ -101,6 +120,8 @@ Event = (
     | Assigned
     | CanaryRejected
     | RetryWanted
+    | TurnAnswered
+    | Unhealthy
     | TimerFired
     | Validated
     | Applied

@@ -5,7 +5,8 @@ here. Entering a state starts its work, even if it's the same state again.
 
 A Python application takes each change at once, and so usually only alternates between ``CURRENT``
 and ``APPLY``. For ``kvorum exec`` and the sidecar, a change means a restart or a reload, so they
-*settle* first: they wait until a script has finished its writes.
+*settle* first: they wait until a script has finished its writes. If they restart an
+application that has a health check, they then *queue*, so that the rest of its group keeps serving.
 """
 
 from enum import Enum, auto
@@ -20,6 +21,8 @@ class State(Enum):
     """Finding out whether the newest keys would change anything."""
     SETTLE = auto()
     """Waiting for an interval without changes, which a read then confirms."""
+    QUEUE = auto()
+    """Waiting for a turn to restart. The process keeps its place while newer keys settle."""
     APPLY = auto()
     """Offering keys to the application."""
     SEARCH = auto()
@@ -36,13 +39,15 @@ class Trigger(Enum):
     UNSETTLED = auto()
     """The target is a change, and more writes may follow."""
     READY = auto()
-    """The target is a change, and has settled."""
+    """The target is a change and has settled, and the process has its turn if it needs one."""
+    NEEDS_TURN = auto()
+    """The target is a change and has settled, but other processes may be restarting."""
     HARMLESS = auto()
     """Applying the target is only bookkeeping, or the application never waits."""
     CANARY_STARTED = auto()
-    """There are new canary values. The rollout has already chosen the time for them."""
+    """There are new canary values. Without turns, the rollout has chosen the time for them."""
     CANARY_ENDED = auto()
-    """The cluster has taken back the canary values that the application is running."""
+    """The cluster has taken back the canary values that an application without turns is running."""
     CANARY_LOST = auto()
     """The canary values have failed, or their lease has run out."""
     SKIPPED = auto()
@@ -63,6 +68,7 @@ TRANSITIONS: dict[State, dict[Trigger, State]] = {
     State.VALIDATE: {
         Trigger.UNSETTLED: State.SETTLE,
         Trigger.READY: State.APPLY,
+        Trigger.NEEDS_TURN: State.QUEUE,
         Trigger.HARMLESS: State.APPLY,
         Trigger.CANARY_ENDED: State.APPLY,
     },
@@ -70,7 +76,14 @@ TRANSITIONS: dict[State, dict[Trigger, State]] = {
         Trigger.UNSETTLED: State.SETTLE,
         Trigger.UNCHECKED: State.VALIDATE,
         Trigger.READY: State.APPLY,
+        Trigger.NEEDS_TURN: State.QUEUE,
         Trigger.CANARY_STARTED: State.APPLY,
+        Trigger.CANARY_LOST: State.FALL_BACK,
+        Trigger.READ_FAILED: State.CURRENT,
+    },
+    State.QUEUE: {
+        Trigger.UNCHECKED: State.VALIDATE,
+        Trigger.READY: State.APPLY,
         Trigger.CANARY_LOST: State.FALL_BACK,
         Trigger.READ_FAILED: State.CURRENT,
     },
@@ -83,6 +96,7 @@ TRANSITIONS: dict[State, dict[Trigger, State]] = {
         Trigger.SKIPPED: State.SEARCH,
         Trigger.UNSETTLED: State.SETTLE,
         Trigger.READY: State.APPLY,
+        Trigger.NEEDS_TURN: State.QUEUE,
         Trigger.HARMLESS: State.APPLY,
     },
     State.FALL_BACK: {
