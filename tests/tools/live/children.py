@@ -14,7 +14,7 @@ import kvorum
 from tests.support.polling import WAIT_TIMEOUT_SECONDS
 
 Load = Callable[[], kvorum.Settings[Any]]
-_START_SECONDS = 400.0
+START_SECONDS = 400.0
 """A spawned child imports Pydantic, which can take minutes on a busy machine."""
 
 
@@ -32,7 +32,7 @@ class Child:
         else:
             self._process = _start("fork", parent, method, other_end, load)
         other_end.close()
-        self._pid = self._ask("pid", _START_SECONDS)
+        self._pid = self._ask("pid", START_SECONDS)
 
     def read(self) -> Any:
         """Return the child's current settings."""
@@ -74,7 +74,7 @@ def launch(method: str, pipe: Connection, load: Load) -> None:
     settings = load()
     ours, theirs = multiprocessing.Pipe()
     _start(method, _serve, pipe, (lambda: settings) if method == "fork" else load, theirs)
-    ours.poll(_START_SECONDS)
+    ours.poll(START_SECONDS)
     os._exit(0)
 
 

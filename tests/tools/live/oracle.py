@@ -9,6 +9,8 @@ from pydantic_settings import BaseSettings, NoDecode
 
 Changes = dict[str, str | None]
 """New text by full key name, with None for a deletion."""
+Texts = dict[str, str]
+"""Text by name, once the prefixes have been merged."""
 
 _FLAG = {"true": True, "false": False}
 _ORDINARY = {"debug": _FLAG, "enable_search": _FLAG, "pool": {"1": 1, "8": 8, "20": 20}}
@@ -113,6 +115,7 @@ class Store:
     """The keys that the cluster should hold.
 
     :ivar history: the class's instance after each change, or None where the keys were invalid.
+    :ivar texts: the merged keys after each change, or None where a prefix was wiped.
     """
 
     def __init__(self, cls: type, prefixes: list[str], *, allow_empty: bool) -> None:
@@ -122,6 +125,7 @@ class Store:
         self.fields = [it for it in MEANINGS if it.partition("/")[0] in cls.__annotations__]
         self.keys: dict[str, str] = {}
         self.history: list[Any] = []
+        self.texts: list[Texts | None] = []
         self._required = set() if allow_empty else set(prefixes)
 
     def record(self, changes: Changes, *, is_wipe: bool = False) -> None:
@@ -134,11 +138,19 @@ class Store:
         is_suspect = is_wipe and not self.allow_empty
         self._required = self._required | touched if is_suspect else self._required - touched
         self.history.append(self.build({}))
+        self.texts.append(self.merge({}))
+
+    def merge(self, changes: Changes) -> Texts | None:
+        """Return the stored keys with ``changes`` by name, or None if a prefix was wiped."""
+        keys = self._with(changes)
+        if not all(_layer(keys, prefix) for prefix in self._required):
+            return None
+        return {name: text for it in self.prefixes for name, text in _layer(keys, it).items()}
 
     def build(self, changes: Changes) -> Any:
         """Return the instance for the stored keys with ``changes``, or None if they're invalid."""
         keys = self._with(changes)
-        if not all(_layer(keys, prefix) for prefix in self._required):
+        if self.merge(changes) is None:
             return None
         numbers = {text: int(text) for text in (TOO_LARGE, UNREACHABLE)}
         meanings = MEANINGS | {"pool": MEANINGS["pool"] | numbers}

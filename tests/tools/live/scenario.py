@@ -18,6 +18,7 @@ from tests.tools.live import children, oracle
 from tests.tools.live.children import Child
 from tests.tools.live.instance import Instance
 from tests.tools.live.oracle import Changes, Store
+from tests.tools.live.programs import Exec, Program, Sidecar
 
 STEPS = 14
 _TIMINGS = kvorum.Timings(60, 60, cache_delay_seconds=0, shutdown_seconds=30, backoff_seconds=0.02)
@@ -47,6 +48,9 @@ class Scenario:
         self._store = Store(cls, prefixes, allow_empty=rng.random() < 0.3)
         self._instances: list[Instance] = []
         self._workers: dict[str, Child] = {}
+        self._programs: list[Program] = []
+        self._canary_texts: list[oracle.Texts | None] = []
+        self._emptied_slowly_at = -1
         self._cached: dict[str, Any] = {}
         self._canary_values: list[Any] = []
         self._is_cut_off = False
@@ -76,6 +80,7 @@ class Scenario:
                     self._empty_prefix: 1.5,
                     self._add_child: 1.5,
                     self._add_worker: 1.5 * (not is_broken and len(self._workers) < 2),
+                    self._add_program: 1 * (not self._programs),
                     self._repair: 8 * is_broken,
                     self._rollout: 2 * (not is_broken),
                 }
@@ -147,6 +152,7 @@ class Scenario:
             for key in keys:
                 self._admin.delete(key)
                 self._store.record({key: None})
+            self._emptied_slowly_at = len(self._store.texts)
         path = f"/v1/settings?prefix={prefix}"
         self._await(lambda: "Expired" in self._admin.call("GET", path), "the last key stays")
 
@@ -205,8 +211,13 @@ class Scenario:
         if self._store.is_misnamed():  # a new host would refuse to start
             return
         parent, method = self._random.choices(
-            [(children.supervise, "spawn"), (children.launch, "fork"), (children.launch, "spawn")],
-            [3, 3, 1],
+            [
+                (children.supervise, "spawn"),
+                (children.launch, "fork"),
+                (children.launch, "spawn"),
+                (children.launch, "forkserver"),
+            ],
+            [3, 4, 0.5, 0.5],
         )[0]
         name = f"worker-{len(self.log)}"
         self.log.append(f"{parent.__name__} {name} by {method}")
@@ -216,6 +227,16 @@ class Scenario:
         if parent is children.launch:
             worker.reap_parent()
         self.counts[f"workers of parents that {parent.__name__}"] += 1
+
+    def _add_program(self) -> None:
+        """Start ``kvorum exec`` or a sidecar."""
+        kind = self._random.choice([Exec, Sidecar])
+        if kind.predict(self._store.texts[-1]) is not None:
+            self._programs.append(program := kind(self._store, self._url, self._directory))
+            self._stack.callback(program.stop)
+            self.log.append(f"start {program.name}")
+            self.counts[f"starts of {program.name}"] += 1
+            wait_until(lambda: program.current() is not None, "it starts", children.START_SECONDS)
 
     def _loader(self, name: str) -> Callable[[], kvorum.Settings[Any]]:
         if name not in self._relays:
@@ -257,6 +278,8 @@ class Scenario:
 
     def _rollout(self) -> None:
         """Check the canary of a rollout, and then abort or promote it."""
+        if not self._instances:
+            return
         store, changes = self._store, self._pick()
         while (value := store.build(changes)) == store.history[-1]:
             changes = self._pick()
@@ -269,6 +292,7 @@ class Scenario:
         except kvorum.Conflict:  # there's no instance, or one has failed
             return
         self._canary_values.append(value)
+        self._canary_texts.append(texts := store.merge(changes))
 
         def canaries() -> list[Instance]:
             return [it for it in self._instances if it.settings.source == "trial"]
@@ -276,18 +300,23 @@ class Scenario:
         def has_ended() -> bool:
             return not self._admin.rollout(rollout.id).is_active
 
-        if not (value and oracle.is_reachable(value)) and not any(
-            it.held == value for it in self._instances
-        ):
-            self._await(has_ended, "a canary accepts bad values")
-            self.counts["rejected canary values"] += 1
-            return
-        self._await(lambda: canaries() or has_ended(), "no instance becomes a canary")
-        if chosen := canaries():
+        def is_on_program() -> bool:
+            return any(it.current() == it.predict(texts) for it in self._programs)
+
+        is_good = bool(value and oracle.is_reachable(value))
+        is_good |= any(it.held == value for it in self._instances)
+        if is_good:
+            self._await(lambda: canaries() or is_on_program() or has_ended(), "there's no canary")
+        else:
+            self._await(lambda: has_ended() or is_on_program(), "a canary accepts bad values")
+            self.counts["rejected canary values"] += has_ended()
+        if is_good and (chosen := canaries()):
             for instance in self._instances:
                 self._require(instance, [value if instance in chosen else instance.held], has_ended)
             self.counts["canaries"] += 1
-        should_promote = self._random.random() < 0.5
+        self.counts["canaries among programs"] += is_on_program()
+        is_good &= all(it.predict(texts) is not None for it in self._programs)
+        should_promote = self._random.random() < 0.5 and is_good
         self.log.append("promote it" if should_promote else "abort it")
         with suppress(kvorum.Conflict):
             (self._admin.promote if should_promote else self._admin.abort)(rollout.id)
@@ -332,6 +361,26 @@ class Scenario:
             problem = f"{name}'s callback doesn't get {expected!r}"
             self._await(lambda it=worker: it.applied() == expected, problem)
             self._await(lambda it=worker: it.read() == expected, f"{name} lacks {expected!r}")
+        for program in self._programs:
+            self._check_program(program)
+
+    def _check_program(self, program: Program) -> None:
+        texts = self._store.texts
+        allowed = program.valid_history()[-1:]
+        if program.predict(texts[-1]) is None and self._emptied_slowly_at > program.position:
+            # A program doesn't look for valid keys in what may be a script's wipe.
+            allowed = [program.current() or {}, *program.valid_history(program.position)]
+        else:
+            program.position = len(texts)
+        try:
+            self._await(lambda: program.current() in allowed, "")
+        except Violation:
+            raise Violation(f"{program.name} has {program.current()}, not {allowed}") from None
+        known = [*program.valid_history(), *map(program.predict, self._canary_texts)]
+        for loaded in program.loads():
+            if loaded not in known:
+                raise Violation(f"{program.name} loaded {loaded}, which was never stored")
+        self.counts[f"checks of {program.name}"] += 1
 
     def _require(
         self, instance: Instance, values: list[Any], excuse: Callable[[], bool] = bool
