@@ -86,17 +86,19 @@ def test_the_cli_and_client_show_ttls(
 ) -> None:
     CommandLine(worker, tmp_path, monkeypatch)
 
-    def output(*arguments: object) -> str:
-        assert not run(list(map(str, arguments)))
+    def output(*arguments: object, code: int = 0) -> str:
+        assert (run(list(map(str, arguments))) or 0) == code
         return "".join(capsys.readouterr())
 
     apply(worker, expiring(b"on"), hours_ago=2)
     expiration = apply(worker, ExpireKeys(2**42))
-    assert "'app/banner' can't be restored, because the old TTL" in output("revert", expiration)
+    for options in ([], ["--force"]):
+        said = output("revert", expiration, *options, code=1)
+        assert "'app/banner' can't be restored, because the old TTL" in said
     assert Client().revert(expiration).expired == ["app/banner"]
     Client().put("app/banner", "later")
     Client().delete("app/banner")
-    said = output("revert", expiration)
+    said = output("revert", expiration, code=1)
     assert ("kvorum history KEY" in said, "already reverted" in said) == (True, False)
     assert '"on"' in output("history", "app/banner")
     index = apply(worker, expiring(b"on"), KvPut(KEY, b"on"))
@@ -106,6 +108,14 @@ def test_the_cli_and_client_show_ttls(
     preview = output("revert", index, "--yes")
     assert ('"on" -> "on" (expires 2' in preview, "just now))" in preview) == (True, False)
     assert next(Client().history("app/banner")).expires == Client().get("app/banner").expires  # type: ignore[union-attr]  # it exists
+
+
+def test_repeating_a_revert_that_deleted_an_expired_value_succeeds(
+    worker: Worker, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cli = CommandLine(worker, tmp_path, monkeypatch)
+    index = apply(worker, expiring(b"on"), KvPut(KEY, b"off"), hours_ago=2)
+    assert [cli.run("revert", index, "--yes") for _ in range(2)] == ["", ""]
 
 
 def test_a_protected_key_does_not_get_a_ttl(worker: Worker) -> None:
