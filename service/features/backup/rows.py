@@ -28,9 +28,8 @@ _COPY_KEYS = f"""
 """  # noqa: S608  # no user input
 # The extra 100 bytes approximate a row's other columns.
 _SIZES = "SELECT key, length(key) + length(value) + 100 FROM restoring_kv ORDER BY key"
-_RELEASE_ORPHANED_LOCKS = """
-    UPDATE kv SET session = NULL
-    WHERE session IS NOT NULL AND lower(session) NOT IN (SELECT id FROM sessions)
+_ORPHANED_LOCKS = """
+    SELECT key FROM kv WHERE session IS NOT NULL AND lower(session) NOT IN (SELECT id FROM sessions)
 """
 _APPEND_TO_LAST_ROW = (
     "UPDATE {0} SET {1} = CAST({1} || ? AS BLOB) WHERE rowid = (SELECT max(rowid) FROM {0})"
@@ -145,7 +144,9 @@ def swap_in(
             table_rows.insert(connection, snapshot_tables[name], restore.level, body)
         elif name not in record_kinds.NAMES:  # skip known records for features not in this build
             raise CommandInvalid(f"an archive can't have a record with the name {name!r}")
-    connection.execute(_RELEASE_ORPHANED_LOCKS)
+    # A single statement would keep every value that it rewrites in memory.
+    release = "UPDATE kv SET session = NULL WHERE key = ?"
+    connection.executemany(release, connection.execute(_ORPHANED_LOCKS))
     session_rows.set_table_index(connection, min(sessions_index, entry.index))
     connection.execute("UPDATE meta SET kv_index = ? WHERE id = 1", (min(kv_index, entry.index),))
 

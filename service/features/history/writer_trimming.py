@@ -177,6 +177,7 @@ class WriterTrimmer:
         estimate, take = _ESTIMATE_ROW_BYTES.format(self._source), _TAKE.format(self._source)
         (row_bytes,) = connection.execute(estimate, position).fetchone()
         limit = min(self._limit, excess // row_bytes)
+        limit = removal.limit_by_names(connection, f"{self._source} {_IN_ORDER}", limit, **position)
         while True:
             count = connection.execute(take, position | {"limit": max(1, limit)}).rowcount
             query = "SELECT total(record + change_bytes) + total(value) FROM removed"

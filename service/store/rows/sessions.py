@@ -89,10 +89,11 @@ def held_keys(connection: Connection, id_: str) -> list[bytes]:
     return [key for (key,) in connection.execute(select, (id_,)).fetchall()]
 
 
-def release(connection: Connection, index: int, id_: str) -> None:
-    """Unlock all of a session's keys, preserving their values and LockIndex."""
-    update = f"UPDATE kv SET session = NULL, modify_index = ? WHERE {_LOCKED_BY_SESSION}"  # noqa: S608  # no user input
-    connection.execute(update, (index, id_))
+def release(connection: Connection, index: int, keys: list[bytes]) -> None:
+    """Unlock keys, preserving their values and LockIndex."""
+    # A single statement would keep every value that it rewrites in memory.
+    update = "UPDATE kv SET session = NULL, modify_index = ? WHERE key = ?"
+    connection.executemany(update, ((index, key) for key in keys))
 
 
 def delay(connection: Connection, index: int, key: bytes, duration_ns: int) -> None:
