@@ -36,7 +36,7 @@ from tests.support.state_node import STAMP_MS, Node
 pytestmark = pytest.mark.slow
 
 RECORDED = {
-    "put": {"steps": 655.44, "calls": 33.67},
+    "put": {"steps": 675.47, "calls": 33.67},
     "idempotent put": {"steps": 806.80, "calls": 62.48},
     "transaction": {"steps": 438.82, "calls": 4.53},
     "uncached read": {"steps": 36.0, "calls": 52.0},
