@@ -54,10 +54,15 @@ class ForkableWatcher(ABC, Generic[T]):
         missed = self._missed_callbacks
         missed += [callback for callback in self._switch.activate() if callback not in missed]
         self.relay.start_sharing()
+        self.notify_children()
         if self.is_paused:
             self._leave_parent()
         else:
             self._wake()
+
+    def notify_children(self) -> None:
+        """Let the children that start from now on see the process's current role."""
+        self.relay.renew()
 
     def _join_spawner(self, parent: RelayFile) -> None:
         """Follow the parent of a spawned child, whose application has seen no settings yet."""

@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from enum import Enum, auto
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvorum.live.lifecycle import hosts, process
 from kvorum.live.lifecycle.shared_file import SharedFile
@@ -40,21 +40,29 @@ class Mode(Enum):
     CLOSED = auto()
 
 
-def find_parent(name: str) -> tuple[RelayFile, Offer] | None:
-    """Return the file and stored settings of a spawned child's parent, if it should follow them.
+class Parent(NamedTuple):
+    """The process that spawned this one, and its stored settings.
 
-    Servers spawn their workers from an unregistered supervisor. That may have old code, or
-    callbacks that only work in a worker, so what it accepts means nothing.
+    :ivar should_follow: False if it may be a server's supervisor. That can have old code, or
+        callbacks that only work in a worker, so what it accepts means nothing.
     """
+
+    file: RelayFile
+    stored: Offer
+    should_follow: bool
+
+
+def find_parent(name: str) -> Parent | None:
+    """Return a spawned child's parent, if it's keeping these settings up to date."""
     if (file := hosts.find_in_parent(name)) is None:
         return None
     parent = RelayFile(file)
     for _ in range(_FIRST_READ_ATTEMPTS):  # the parent may be in the middle of a write
         if lease := parent.read_lease():
-            if not (lease.is_held and (lease.is_registered or hosts.uses_fork_server())):
+            if not lease.is_held:
                 return None
             if shared := parent.read():
-                return parent, shared.stored
+                return Parent(parent, shared.stored, lease.is_instance or hosts.uses_fork_server())
         threads.pause(_POLL_SECONDS)
     return None
 
@@ -260,6 +268,6 @@ class Relay:
 
     def _write_lease(self, until: float) -> None:
         if self.mode is Mode.SHARING and (file := self._file):
-            is_registered = process.current.role.is_registered
-            self._lease = ParentLease(os.getpid(), until, is_registered, self._shared_revision)
+            is_instance = process.current.role.is_registered or process.current.will_register
+            self._lease = ParentLease(os.getpid(), until, is_instance, self._shared_revision)
             file.write_lease(self._lease)

@@ -31,12 +31,13 @@ class ParentLease(NamedTuple):
     """A parent's promise to keep its file up to date.
 
     :ivar until: the monotonic time at which the promise ends unless it's renewed.
+    :ivar is_instance: whether the parent has registered, or is about to.
     :ivar revision: the newest revision that the parent has accepted or rejected.
     """
 
     pid: int = 0
     until: float = -math.inf
-    is_registered: bool = False
+    is_instance: bool = False
     revision: int = 0
 
     @property

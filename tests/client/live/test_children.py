@@ -30,10 +30,12 @@ class App:
 
 validating = int
 timings = kvorum.Timings(60, 60, backoff_seconds=0.05)
+if os.environ.get("SHORT_START"):
+    timings = dataclasses.replace(timings, start_seconds=1)
 if os.environ.get("SHORT_LEASE"):
     timings = dataclasses.replace(timings, canary_seconds=2, report_seconds=0.2)
 settings = kvorum.settings(App, "shop/", timings=timings)
-other = kvorum.settings(dataclasses.make_dataclass("Other", []), "shop/")
+other = kvorum.settings(dataclasses.make_dataclass("Other", []), "shop/", timings=timings)
 calls, unlucky, gate = [], [13], threading.Event()
 gate.set()
 
@@ -43,6 +45,16 @@ def resize(old, new):
     gate.wait()
     if new.pool_size in unlucky:
         raise kvorum.Invalid("pool_size", "is unlucky")
+
+def enter_lifespan():
+    import asyncio, kvorum.asgi
+    async def starting(scope, receive, send):
+        entered.set()
+        await asyncio.Event().wait()
+    call = kvorum.asgi.KvorumMiddleware(starting)({"type": "lifespan", "asgi": {}}, None, None)
+    entered = threading.Event()
+    threading.Thread(target=asyncio.run, args=[call], daemon=True).start()
+    entered.wait()
 
 def evaluate(code):
     return repr(eval(code))
@@ -74,6 +86,8 @@ if __name__ == "__main__":
     *options, method = sys.argv[1].split()
     if "unregistered" not in options:
         kvorum.register()
+    if "lifespan" in options:
+        application.enter_lifespan()
     context = multiprocessing.get_context(method)
     context.set_forkserver_preload(["application"] * options.count("preloaded"))
     pool = context.Pool(1)
@@ -125,7 +139,8 @@ def start(node: FakeSettingsNode, tmp_path: Path) -> Iterator[Start]:
     (tmp_path / "main.py").write_text(MAIN)
 
     def run(method: str, **environ: str) -> Program:
-        environ |= {"KVORUM_HTTP_ADDR": node.url, "KVORUM_COPY_DIR": str(tmp_path / "cache")}
+        environ.setdefault("KVORUM_COPY_DIR", str(tmp_path / "cache"))
+        environ["KVORUM_HTTP_ADDR"] = node.url
         command = [sys.executable, "main.py", method]
         pipes = dict.fromkeys(("stdin", "stdout"), subprocess.PIPE)
         made = subprocess.Popen(
@@ -219,7 +234,16 @@ def test_a_supervisor_does_not_decide_for_the_workers_that_it_spawns(
     program.reaches("child", f"calls, {STATE}", ([(1, 2), (2, 13)], 2, "cluster"))
 
 
-@pytest.mark.parametrize("method", ["fork", "forkserver", "preloaded forkserver"])
+def test_a_spawned_child_without_a_disk_cache_starts_in_an_outage(
+    node: FakeSettingsNode, start: Start
+) -> None:
+    """Its parent has valid settings, and a pool would otherwise break."""
+    program = start("unregistered spawn", KVORUM_COPY_DIR="/dev/null/cache", SHORT_START="1")
+    node.refused = ("/",)
+    assert program.ask("process", "outlive_parent").startswith("1 copy")
+
+
+@pytest.mark.parametrize("method", ["fork", "forkserver", "preloaded forkserver", "lifespan spawn"])
 def test_a_pool_tests_canary_values_if_its_parent_registers_later(
     node: FakeSettingsNode, start: Start, method: str
 ) -> None:
