@@ -75,8 +75,8 @@ def show_notes(
 
 
 def note_canary(plan: Plan, *, is_chosen: bool, dry_run: bool) -> None:
-    """Name the instance that gets a rollout's change first. A drill's warning already does."""
-    if not (plan.canary and (is_chosen or dry_run)) or plan.drill_target:
+    """Name the instance that gets the change first, unless a drill's warning has said enough."""
+    if not plan.canary or not (is_chosen or (dry_run and not plan.drill_target)):
         return
     text = f"note: the first canary is {plan.canary}"
     print_message(printable(text if is_chosen else f"{text} for now; choose one with --canary"))

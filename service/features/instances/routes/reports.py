@@ -230,6 +230,7 @@ def _validate_and_sanitize(report: Report) -> None:
     report.source = _sanitize(report.source)
     report.cluster = _sanitize(report.cluster)
     report.group = _sanitize(report.group)
+    report.host = _sanitize(report.host)
     report.turn = _sanitize(report.turn)
     report.crash = _sanitize(report.crash)
     report.command = _sanitize(report.command)

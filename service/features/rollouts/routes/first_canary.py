@@ -27,13 +27,13 @@ def candidates(
 def named(
     wanted: str, members: list[TrackedInstance], available: list[TrackedInstance]
 ) -> list[TrackedInstance]:
-    """Return the instances with this name, or else those whose default name has it as the host.
+    """Return the instances with this name, or else those on this host.
 
     :param available: the members that could be the first canary.
     :raises Problem: if none of those match.
     """
     matches = [instance for instance in members if instance.name == wanted] or [
-        instance for instance in members if f"@{wanted}:" in f"{instance.name}:"
+        instance for instance in members if _is_on_host(instance, wanted)
     ]
     if usable := set(matches).intersection(available):
         return [instance for instance in matches if instance in usable]
@@ -82,6 +82,12 @@ def why_none(members: list[TrackedInstance]) -> str:
     reasons = Counter(map(_why_unavailable, members))
     counts = ", ".join(f"{count} {reason}" for reason, count in sorted(reasons.items()))
     return f"Instances found: {counts or 'none'}"
+
+
+def _is_on_host(instance: TrackedInstance, host: str) -> bool:
+    """Match a default name, which contains the host, or the host that accompanies another name."""
+    reports = (it.latest.process.report for it in instance.processes.values() if it.latest)
+    return f"@{host}:" in f"{instance.name}:" or any(report.host == host for report in reports)
 
 
 def _why_unavailable(instance: TrackedInstance) -> str:

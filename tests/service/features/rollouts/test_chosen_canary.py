@@ -1,11 +1,13 @@
 """``Canary`` chooses the instance that gets a change first."""
 
+import socket
 from functools import partial
 from pathlib import Path
 
 import pytest
 
 from kvorum import Client
+from kvorum.live.identity import Identity
 from service.features.rollouts.evaluation.stages import RETURN_SECONDS
 from tests.support.command_line import CommandLine
 from tests.support.simulated_fleet import BAKE_SECONDS, Fleet
@@ -64,14 +66,21 @@ def test_a_dry_run_names_the_canary(
     assert Client().plan(*change, steps=["1"], canary="web-3").canary == CHOSEN
     options = "--prefix=app/", "--set=size=2", "--dry-run"
     for command in ("apply", "--steps=1"), ("drill",):
-        assert CHOSEN in cli.run(*command, *options, "--canary=web-3")
+        assert f"the first canary is {CHOSEN}" in cli.run(*command, *options, "--canary=web-3")
         assert NAMES[0] in cli.run(*command, *options)
         assert "--canary is empty" in cli.run(*command, *options, "--canary=")
 
 
 def test_a_canary_without_steps_writes_nothing(fleet: Fleet) -> None:
     fleet.start("web-3")
-    assert (fleet.request(Canary="web-3")[0], fleet.value()) == (400, b"20")
+    status, problem = fleet.request(Canary="web-3")
+    assert (status, "add --steps" in problem["detail"], fleet.value()) == (400, True, b"20")
+
+
+def test_a_host_also_matches_an_instance_with_a_name_of_its_own(fleet: Fleet) -> None:
+    fleet.start("a")
+    fleet.start("b", fields=dict(Identity("b").describe(["app/"])))
+    assert fleet.request(Steps=["1"], Canary=socket.gethostname(), DryRun=True)[1]["Canary"] == "b"
 
 
 def test_every_worker_of_the_instance_gets_the_change(fleet: Fleet) -> None:
