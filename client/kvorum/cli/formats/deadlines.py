@@ -3,6 +3,7 @@
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
+from typing import Any
 from urllib.parse import unquote, urlencode
 
 from kvorum import Client, ClientError, Entry
@@ -15,19 +16,48 @@ from kvorum.paths import key_bytes
 from kvorum.text import format_names
 
 
-def read_deadlines(client: Client, prefix: str, consistency: str) -> Deadlines:
-    """Return the stored keys' expiration times, or none on Consul or an earlier release."""
+def read_deadlines(client: Client, prefix: str, consistency: str) -> Deadlines | None:
+    """Return the stored keys' expiration times, or None on Consul or an earlier release."""
     query = urlencode({"prefix": key_bytes(prefix), **read_mode(consistency)})
-    try:
-        found = client.call("GET", f"/v1/expirations?{query}")
-    except ClientError as error:
-        if error.status != 404:
-            raise
-        return {}
+    if (found := _get_if_supported(client, f"/v1/expirations?{query}")) is None:
+        return None
     return {
         unquote(key, errors="surrogateescape"): datetime.fromtimestamp(at_ms / 1000, UTC)
         for key, at_ms in found.items()
     }
+
+
+def is_kvorum(client: Client) -> bool:
+    """Return whether the server is kvorum rather than Consul, whose keys have no TTLs."""
+    return _get_if_supported(client, "/v1/openapi.json") is not None
+
+
+def _get_if_supported(client: Client, path: str) -> Any:
+    try:
+        return client.call("GET", path)
+    except ClientError as error:
+        if error.status != 404:
+            raise
+        return None
+
+
+def with_each_deadline(
+    client: Client, entries: Iterable[Entry], consistency: str
+) -> Iterator[Entry]:
+    """Add expiration times by reading each key, since release 4.0 can't list them."""
+    unknown = []
+    for entry in entries:
+        now = client.get(entry.key, consistency)
+        if now is None or (now.modify_index != entry.modify_index and not now.expires):
+            unknown.append(entry.key)
+        yield entry._replace(expires=now.expires) if now else entry
+    if unknown:
+        print_message(
+            printable(
+                f"warning: {format_names(unknown)} changed during the export, which may lack"
+                " a TTL as a result; export again, or upgrade the servers"
+            )
+        )
 
 
 def with_deadlines(
