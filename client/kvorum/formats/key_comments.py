@@ -106,9 +106,10 @@ def comment_for(item: Item, file_format: str, *, keeps_spelling: bool) -> str:
         has_other_flags = flags != imported_flags
     else:
         data = values.decode_value(tagged)
+        changes_hint = values.needs_hint(key, tagged) != values.has_hint(tagged)
         if data and isinstance(data, dict | list):
             fields["json"] = "indented" if b"\n" in value.strip() else "compact"
-        elif not (isinstance(data, str | bytes) or keeps_spelling):
+        elif changes_hint or not (isinstance(data, str | bytes) or keeps_spelling):
             fields["spelling"] = value.decode()
         adds_quotes = file_format == "toml" and values.is_unquoted(tagged)
         has_other_flags = adds_quotes or not values.is_type_tag(flags)

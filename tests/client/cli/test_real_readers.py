@@ -10,7 +10,7 @@ docs/reference/values.md lists them under "What a reader can get differently".
 - Unquoted YAML names such as ``404`` and ``on``, since every key is a string.
 - YAML that kvorum refuses, such as ``no`` and ``0644``.
 - Across formats, the values that only one has, and ``1e6``, which PyYAML reads as a string.
-- For Spring, a top-level ``[]`` or ``{}``, which may be a ``.properties`` file's own text.
+- For Spring, ``True`` and dates, whose spelling it accepts but doesn't keep.
 - For variables, nulls, which they can't hold, and names that differ only in case (refused).
 - For Dynaconf, :data:`DYNACONF_SYNTAX`, references under a name with a dot, which are refused, and
   two things that only its file reader does: convert times to UTC, and uppercase ``db.host``.
@@ -67,7 +67,7 @@ TEXTS = [
     *["2026-01-31", "2000-10-30T18:24:39Z", "12:30", "08:15:00", "https://x.example/?a=1&b=%20"],
 ]
 DYNACONF_SYNTAX = [
-    *['"quoted"', "0x1F", "10_000", "inf", "False", "{a = 1}", "12e4567"],
+    *['"quoted"', "0x1F", "10_000", "inf", "{a = 1}", "12e4567"],
     *["2026-01-31", "2000-10-30T18:24:39Z", "08:15:00"],
 ]
 """Strings that are stored without a type, and so can't be told from text meant for Dynaconf."""
@@ -207,7 +207,8 @@ def test_python_dotenv_reads_the_same_variables(data: st.DataObject) -> None:
 @generated
 def test_spring_gets_the_properties_that_it_would_make_of_the_yaml(data: st.DataObject) -> None:
     """Spring flattens an empty list to an empty property, and an empty map to nothing."""
-    text = source({"app": draw_tree(data, [*STRINGS, "5432", "true", "null"])}, "yaml")
+    tree = draw_tree(data, [*STRINGS, "5432", "true", "null"])
+    text = source({"app": tree, "hosts": [], "labels": {}, "text": '"[]"'}, "yaml")
     expected = {}
     for path, leaf in leaves(yaml.safe_load(text)).items():
         name = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path)[1:]
