@@ -12,7 +12,7 @@ from kvorum import Client
 from kvorum.cli.main import run
 from service.api import writes
 from service.domain import codec
-from service.domain.commands import Command, ExpireKeys, KvExpiring, KvPut
+from service.domain.commands import Command, ExpireKeys, KvDeleteTree, KvExpiring, KvPut
 from service.domain.history import Purge, Revert
 from service.domain.origin import Origin
 from service.domain.rollouts import RolloutPolicy, SetProtection
@@ -110,11 +110,12 @@ def test_the_cli_and_client_show_ttls(
     assert next(Client().history("app/banner")).expires == Client().get("app/banner").expires  # type: ignore[union-attr]  # it exists
 
 
-def test_repeating_a_revert_that_deleted_an_expired_value_succeeds(
-    worker: Worker, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("change", [KvPut(KEY, b"off"), KvDeleteTree(b"app/")])
+def test_repeating_a_revert_that_left_out_an_expired_value_succeeds(
+    worker: Worker, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, change: Command
 ) -> None:
     cli = CommandLine(worker, tmp_path, monkeypatch)
-    index = apply(worker, expiring(b"on"), KvPut(KEY, b"off"), hours_ago=2)
+    index = apply(worker, KvPut(b"app/size", b"1"), expiring(b"on"), change, hours_ago=2)
     assert [cli.run("revert", index, "--yes") for _ in range(2)] == ["", ""]
 
 
