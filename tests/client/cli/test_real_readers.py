@@ -67,7 +67,7 @@ TEXTS = [
     *["2026-01-31", "2000-10-30T18:24:39Z", "12:30", "08:15:00", "https://x.example/?a=1&b=%20"],
 ]
 DYNACONF_SYNTAX = [
-    *['"quoted"', "0x1F", "10_000", "inf", "{a = 1}", "12e4567"],
+    *['"quoted"', "0x1F", "10_000", "inf", "False", "{a = 1}", "12e4567"],
     *["2026-01-31", "2000-10-30T18:24:39Z", "08:15:00"],
 ]
 """Strings that are stored without a type, and so can't be told from text meant for Dynaconf."""

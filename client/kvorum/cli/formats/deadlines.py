@@ -101,8 +101,8 @@ def keys_to_leave(client: Client, records: Sequence[Record], *, force: bool) -> 
         if not force:
             raise ImportInvalid(
                 f"nothing was changed, because {problem}; to keep the stored value, remove the key"
-                " from the file and don't use --prune. To write the file's value, use kvorum kv"
-                " import, or add --force to make it permanent"
+                " from the file, with any section that it leaves empty, and don't use --prune. To"
+                " write the file's value, use kvorum kv import, or add --force to make it permanent"
             )
         print_message(printable(f"warning: {problem}"))
     return {record.key for record in expiring} - changed
