@@ -277,6 +277,9 @@ class Simulation:
 
     def _was_promoted(self, candidate: Candidate | None) -> bool:
         """Return whether the process may run these values as stored ones until its turn."""
+        # A direct write of the same values counts too.
+        if any(it.keys.get(KEY) == candidate.keys[KEY] for it in self._cluster.history[1:]):
+            self._ever_promoted.add(candidate)
         return self._program.turn_seconds is not None and candidate in self._ever_promoted
 
     def _check_waiting(self) -> None:
