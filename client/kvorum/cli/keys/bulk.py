@@ -80,6 +80,22 @@ def digest(value: bytes, flags: int) -> Digest:
     return sha256(value).digest(), flags
 
 
+@dataclass(frozen=True, slots=True)
+class StoredKey:
+    """What's needed to tell whether a key has to be written."""
+
+    digest: Digest
+    expires: datetime | None
+
+    def satisfies(self, record: Record, value: bytes) -> bool:
+        """Return whether this key matches a record. A TTL may have been renewed since."""
+        if self.digest != digest(value, record.flags):
+            return False
+        if self.expires and record.expires:
+            return self.expires >= record.expires
+        return self.expires == record.expires
+
+
 class BulkWriter:
     """A multithreaded key writer. Keys are written in no particular order.
 
@@ -87,7 +103,7 @@ class BulkWriter:
     :param retry_seconds: how long to retry each write after transient failures.
     :param since: the node's log index before the import, used to create idempotency keys. If 0,
         none are sent, and writes with an unknown outcome aren't retried.
-    :param stored_digests: digests of the stored keys. Matching records are skipped.
+    :param stored: the stored keys. Records that they satisfy are skipped.
     """
 
     def __init__(
@@ -97,13 +113,13 @@ class BulkWriter:
         retry_seconds: float,
         *,
         since: int = 0,
-        stored_digests: Mapping[str, Digest] | None = None,
+        stored: Mapping[str, StoredKey] | None = None,
     ) -> None:
         self._client = client
         self._parallel = parallel
         self._retry_seconds = retry_seconds
         self._since = since
-        self._stored_digests = stored_digests or {}
+        self._stored = stored or {}
         self._stopping = threading.Event()
         self.stopped_by: signal.Signals | None = None
 
@@ -208,8 +224,8 @@ class BulkWriter:
             value = record.read()
         except OSError as error:
             return _Outcome("unreadable", f"{error.filename}: {error.strerror}")
-        stored = None if record.expires else self._stored_digests.get(record.key)
-        if stored and stored == digest(value, record.flags):
+        stored = self._stored.get(record.key)
+        if stored and stored.satisfies(record, value):
             return _Outcome("unchanged")
         return value
 
