@@ -33,6 +33,10 @@ def test_a_few_sequences() -> None:
     play(range(50))
 
 
+def test_a_canary_that_falls_back_after_a_restore_only_rewinds_once() -> None:
+    play(range(5813, 5814))
+
+
 @pytest.mark.gate
 def test_the_sequences_take_every_transition(monkeypatch: pytest.MonkeyPatch) -> None:
     """So the table has no row that's unused or untested."""

@@ -30,7 +30,7 @@ class VirtualQueue:
         at: Callable[[float, Callable[[], None]], None],
     ) -> None:
         self.request: TurnRequest | None = None
-        self.answer: TurnAnswered | None = None
+        self._answer: TurnAnswered | None = None
         self.ahead = 0
         self.is_failing = self.has_earned_turn = False
         self.joined_at = math.inf
@@ -40,6 +40,13 @@ class VirtualQueue:
         self._random = rng
         self._clock = clock
         self._at = at
+
+    @property
+    def answer(self) -> TurnAnswered | None:
+        """The latest answer. One that's replaced during a slow read can't extend the wait."""
+        if (answer := self._answer) and answer.ahead and answer.request is self.request:
+            self._patience_seconds = max(self._patience_seconds, answer.ahead * TURN_SECONDS)
+        return answer
 
     def disturb(self) -> None:
         """Have some peers restart first. Usually, they finish."""
@@ -75,7 +82,5 @@ class VirtualQueue:
             ahead = 1  # a peer has claimed the turn at the same moment
         if ahead == 0 and request.turn == "claiming":
             self._confirmed = request
-        if ahead:
-            self._patience_seconds = max(self._patience_seconds, ahead * TURN_SECONDS)
-        self.answer = TurnAnswered(request, ahead)
+        self._answer = TurnAnswered(request, ahead)
         self._at(self._clock() + 1, lambda: self._respond(request))

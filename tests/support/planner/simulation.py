@@ -306,7 +306,7 @@ class Simulation:
         is_informed = not (cluster.is_down or self._feed.has_read_stale or self._feed.has_failed)
         is_steady = self._restored_at_serial is None and cluster.written_at[-1] < self.now - 0.1
         if is_informed and is_steady and _is_good(cluster.latest):
-            is_latest = switch.state.snapshot.revision == cluster.latest.revision
+            is_latest = switch.state.snapshot.keys.get(SERIAL) == cluster.latest.keys[SERIAL]
             self._require(is_latest, "it starts with outdated keys")
 
     def _check_end_of_canary(self) -> None:
