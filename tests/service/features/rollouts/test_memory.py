@@ -91,11 +91,12 @@ def test_a_body_with_too_many_items_is_refused(fleet: Fleet) -> None:
 def test_worker_loads_trial_values_only_for_instances_in_the_trial(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The second instance reports while the first is the canary."""
+    """The others report while the first is the canary. A worker checks its lists only once."""
     fleet.start("web-1")
     fleet.begin()
-    monkeypatch.setattr(rows, "candidate", load := Mock(wraps=rows.candidate))
     fleet.start("web-2")
+    monkeypatch.setattr(rows, "candidate", load := Mock(wraps=rows.candidate))
+    fleet.start("web-3")
     load.assert_not_called()
 
 

@@ -121,8 +121,8 @@ def test_the_advice_undoes_an_unconfirmed_append_that_has_a_later_item(
     assert fleet.until(id_)["State"] == "unconfirmed"
     if is_protected:
         fleet.apply(PROTECT)
-    revert = advised(r"revert \d+", cli.run("rollout", "show", id_, "--wait"))
-    refusal = cli.run(*shlex.split(revert), "--yes")
+    assert "apply a file with the whole corrected list" in cli.run("rollout", "show", id_, "--wait")
+    refusal = cli.run("revert", Client().rollout(id_).index, "--yes")
     if keeps_later_item:
         (path := cli.folder / "list.yaml").write_text("u: [a, c]")
         command = advised(r"apply FILE [^)]*", refusal).replace("FILE", str(path))
