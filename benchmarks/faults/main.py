@@ -1,6 +1,6 @@
 """Counts the requests that kvorum, Consul, and etcd serve while a fault lasts.
 
-    python -m benchmarks faults                  the published cases, in about seven minutes
+    python -m benchmarks faults                  the published cases, in about ten minutes
     python -m benchmarks faults --publish        the same, and update the performance page
     python -m benchmarks faults --peers '' fsync:all:400+kill:leader
 
