@@ -45,6 +45,11 @@ class LatestReport(NamedTuple):
     age_seconds: float
     silent_seconds: float
 
+    @property
+    def known_seconds(self) -> float:
+        """The time since the process first reported to the same node."""
+        return self.age_seconds + self.process.received_at - self.process.first_seen_at
+
     def is_running(self, silent_seconds_max: float = LOST_SECONDS) -> bool:
         """Return whether the process has reported recently and hasn't exited."""
         report = self.process.report

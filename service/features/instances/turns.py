@@ -31,26 +31,35 @@ def places(view: ClusterReports) -> Places:
     """Return the places of the processes that need or have a turn."""
     groups: dict[bytes, list[LatestReport]] = defaultdict(list)
     for latest in view.processes.values():
-        if latest.process.report.turn and (latest.is_running() or _crashed_in_turn(latest)):
+        if latest.process.report.turn and (latest.is_running() or _ended_in_turn(latest)):
             groups[latest.process.report.group_id].append(latest)
     return {
         (process.accessor, process.id): ahead
         for members in groups.values()
-        if sum(latest.is_running() for latest in members) > 1  # a lone process protects nobody
-        for process, ahead in _queue([latest.process for latest in members])
+        for process, ahead in _queue(_without_replaced(members))
     }
 
 
-def _crashed_in_turn(latest: LatestReport) -> bool:
-    """Return whether a process keeps its turn after a crash, which leaves time to revert a write.
+def _ended_in_turn(latest: LatestReport) -> bool:
+    """Return whether a process that has exited keeps its turn, as it would if it had been killed.
 
-    A canary doesn't, since the next restarts are the rollback. Nor does a process that was never
-    healthy, or one crash loop would always hold up its group.
+    After a signal, that leaves time for a replacement to start, and after a crash, to revert a
+    write. A canary's crash doesn't count, since the next restarts are the rollback. Nor does that
+    of a process that was never healthy, or one crash loop would always hold up its group.
     """
     report = latest.process.report
+    if latest.silent_seconds >= LOST_SECONDS:
+        return False
+    if report.goodbye:
+        return report.stopped and report.turn in (CLAIMING, RESTARTING)
     was_healthy = report.failure is not None and report.failure.good > 0
-    is_recent = bool(report.crash) and latest.silent_seconds < LOST_SECONDS
-    return is_recent and was_healthy and report.turn == RESTARTING and not report.trial
+    return was_healthy and report.turn == RESTARTING and not report.trial
+
+
+def _without_replaced(members: list[LatestReport]) -> list[Process]:
+    """Leave out the processes that exited before any of the running ones had started."""
+    uptime = max((it.known_seconds for it in members if it.is_running()), default=0)
+    return [it.process for it in members if it.is_running() or it.age_seconds < uptime]
 
 
 def _queue(members: list[Process]) -> Iterator[tuple[Process, int]]:

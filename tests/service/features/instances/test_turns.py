@@ -14,6 +14,7 @@ from tests.support.reporting import Agents
 
 FAILING = {"Check": {"Failing": True}}
 CRASHED: dict[str, Any] = {"Crash": "exit code 1", "Failure": {"Seconds": 0, "Index": 2, "Good": 1}}
+STOPPED: dict[str, Any] = {"Goodbye": True, "Stopped": True}
 _SEQUENCE = itertools.count(1)
 
 
@@ -49,7 +50,7 @@ def test_a_batch_is_a_quarter_of_the_group_and_at_least_one(
     assert queue(agents, names) == places
 
 
-def test_a_turn_lasts_until_the_process_is_ready_stops_or_is_lost(agents: Agents) -> None:
+def test_a_turn_lasts_until_the_process_is_ready_finishes_or_is_lost(agents: Agents) -> None:
     assert queue(agents, "abcd") == [0, 1, 2, 3]
     assert (ask(agents, "a", "restarting"), queue(agents, "bcd")) == (0, [1, 2, 3])
     ask(agents, "a", "idle")
@@ -62,11 +63,13 @@ def test_a_turn_lasts_until_the_process_is_ready_stops_or_is_lost(agents: Agents
 
 def test_a_process_that_crashes_with_a_change_delays_the_next_batch(agents: Agents) -> None:
     """A crash at any other time doesn't, and neither does a canary's or a crash loop."""
-    ask(agents, "d", "idle")
+    ask(agents, "d", "idle", 1)
+    agents.wait(1)
     ask(agents, "canary", "restarting", **CRASHED, Trial={"Rollout": "7"})
     ask(agents, "a", "waiting", **CRASHED)
     ask(agents, "loop", "restarting", Crash="exit code 1", Failure={"Seconds": 0, "Index": 2})
     assert queue(agents, "c") == [0]
+    agents.wait(1)
     ask(agents, "b", "restarting", **CRASHED)
     agents.wait(29)
     assert queue(agents, "cd") == [1, 2]
@@ -74,8 +77,37 @@ def test_a_process_that_crashes_with_a_change_delays_the_next_batch(agents: Agen
     assert queue(agents, "cd") == [0, 1]
 
 
-def test_a_lone_process_does_not_wait_for_the_one_that_it_replaced(agents: Agents) -> None:
-    ask(agents, "old", "restarting", **CRASHED)
+@pytest.mark.parametrize("turn", ["claiming", "restarting"])
+def test_a_process_that_is_stopped_in_its_turn_keeps_it_for_its_replacement(
+    agents: Agents, turn: str
+) -> None:
+    """Otherwise, a deploy would take down both of two instances."""
+    ask(agents, "a", turn, 1)
+    assert queue(agents, "b") == [1]
+    agents.wait(1)
+    ask(agents, "a", turn, 1, **STOPPED)
+    agents.wait(29)
+    assert queue(agents, "b") == [1]
+    ask(agents, "replacement", "restarting")
+    agents.wait(1)
+    assert queue(agents, "b") == [1]
+    ask(agents, "replacement", "idle")
+    assert queue(agents, "b") == [0]
+
+
+def test_a_process_that_is_stopped_while_it_waits_delays_nobody(agents: Agents) -> None:
+    assert queue(agents, "ab") == [0, 1]
+    agents.wait(1)
+    ask(agents, "a", "waiting", **STOPPED)
+    assert queue(agents, "b") == [0]
+
+
+@pytest.mark.parametrize("end", [CRASHED, STOPPED])
+def test_a_process_does_not_wait_for_the_one_that_it_replaced(
+    agents: Agents, end: dict[str, Any]
+) -> None:
+    ask(agents, "old", "restarting", **end)
+    agents.wait(1)
     assert (ask(agents, "new", "waiting"), ask(agents, "new", "claiming")) == (0, 0)
 
 
