@@ -158,6 +158,8 @@ class Driver:
         tracker = self._run.rollout_tracker
         reported_index = tracker.index
         if (snapshot := self._run.feed.read(is_canary=self._switch.is_canary)) is None:
+            if self._planner.turn_request is None:  # there's no queue to join during an outage
+                self._switch.repair()
             return events.ReadFailed()
         if snapshot.is_confirmed and snapshot.index < reported_index:
             tracker.index = 0  # the cluster has lost changes, so its receipts would look outdated
@@ -174,6 +176,7 @@ class Driver:
         switch = self._switch
         if switch.offer(snapshot, candidate):
             self._run.reporter.wake()
+        switch.repair()
         self._schedule_cache_write()
         verdict = Verdict.ACCEPTED
         if rejected := switch.status.rejected:

@@ -163,6 +163,39 @@ def test_the_sidecar_needs_a_turn_to_retry_a_failed_restart(node: FakeSettingsNo
         assert is_waiting(node)
 
 
+def test_the_sidecar_needs_a_turn_to_repair_its_files(node: FakeSettingsNode) -> None:
+    """A tool that manages the hosts can overwrite them everywhere at once."""
+    with running(node, command="sidecar") as run:
+        Path("out/current/size").unlink()
+        assert is_waiting(node)
+        assert not Path("out/current/size").exists()
+        node.receipt["Ahead"] = 0
+        assert run.line() == "1"
+        node.wait_for_report(lambda report: report["Turn"] == "idle")
+
+
+def test_the_sidecar_repairs_its_files_during_an_outage(node: FakeSettingsNode) -> None:
+    with running(node, command="sidecar") as run:
+        node.refused = ("/",)
+        Path("out/current/size").unlink()
+        assert run.line() == "1"
+
+
+@pytest.mark.parametrize("command", ["exec", "sidecar"])
+def test_a_process_that_is_stopped_in_its_turn_says_so(
+    node: FakeSettingsNode, command: str
+) -> None:
+    with running(node, command=command) as run:
+        node.receipt["Ahead"] = 0
+        Path("sick").touch()
+        node.write(size=2)
+        assert run.line() == "2"
+        run.process.terminate()
+        run.end()
+    last = next(report for report in node.reports if report.get("Goodbye"))
+    assert (last["Turn"], last["Stopped"]) == ("restarting", True)
+
+
 @pytest.mark.parametrize("reason", ["older cluster", "reports fail", "--restart-delay=0"])
 def test_a_change_arrives_without_turns(node: FakeSettingsNode, reason: str) -> None:
     with running(node, *[reason] * reason.startswith("--")) as run:

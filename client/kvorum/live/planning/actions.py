@@ -71,7 +71,10 @@ class Rewind:
 
 @dataclass(frozen=True, slots=True)
 class Restore:
-    """Reapply the current settings if the application has lost them, and forgive rejected keys."""
+    """Forgive rejected keys, and reapply the current settings if the application has lost them.
+
+    If it takes turns, the loss counts as a change instead, which the next ``Apply`` repairs.
+    """
 
 
 Action = (
