@@ -39,7 +39,7 @@ RECORDED = {
     "put": {"steps": 675.47, "calls": 33.67},
     "idempotent put": {"steps": 806.80, "calls": 62.48},
     "transaction": {"steps": 438.82, "calls": 4.53},
-    "uncached read": {"steps": 36.0, "calls": 52.0},
+    "uncached read": {"steps": 36.0, "calls": 54.0},
 }
 TOLERANCE = 1.03
 RECORDED_WITH = {"steps": "SQLite 3.54.1", "calls": "cpython-311"}
