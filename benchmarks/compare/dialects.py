@@ -87,7 +87,7 @@ class Dialect(ABC):
 
     @abstractmethod
     def read_prefix(self, prefix: bytes) -> bytes:
-        """Encode a recursive read of a prefix that ends with a slash."""
+        """Encode a recursive read of a prefix."""
 
     @abstractmethod
     def transaction(self, writes: Iterable[tuple[bytes, bytes]]) -> bytes:
@@ -236,4 +236,4 @@ class Etcd(Dialect):
 
     @staticmethod
     def _range(prefix: bytes) -> bytes:
-        return field(1, prefix) + field(2, prefix[:-1] + b"0")  # "0" follows the slash
+        return field(1, prefix) + field(2, prefix[:-1] + bytes([prefix[-1] + 1]))

@@ -1,6 +1,6 @@
 """Compares kvorum with Consul, with etcd, or with another checkout of kvorum.
 
-    python -m benchmarks compare            the published benchmarks, in about 20 minutes
+    python -m benchmarks compare            the published benchmarks, in about 25 minutes
     python -m benchmarks compare --quick    a few short rows, in a minute
     python -m benchmarks compare --peers checkout:../before --only put64,real64 --pairs 15
 
@@ -20,7 +20,17 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
-from benchmarks.compare import failover, limits, machine, nodes, report, results, rows, systems
+from benchmarks.compare import (
+    failover,
+    instances,
+    limits,
+    machine,
+    nodes,
+    report,
+    results,
+    rows,
+    systems,
+)
 from benchmarks.compare.rows import ROWS
 from benchmarks.compare.systems import CHECKOUT, InvalidMeasurement, System
 from benchmarks.compare.variants import DEFAULT, KEYS, VARIANTS
@@ -133,7 +143,7 @@ def _measure_speed(
             row = ROWS[name]
             if row.names is KEYS:
                 row = dataclasses.replace(row, names=variant.keys)
-            if options.clients and row.scenario and row.connections > 1:
+            if options.clients and row.names is instances.NAMES:
                 row = dataclasses.replace(row, connections=options.clients)
             if row.names not in written:
                 written.append(row.names)

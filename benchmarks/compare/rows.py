@@ -8,8 +8,15 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
-from benchmarks.compare import instances, nodes
-from benchmarks.compare.dialects import TRANSACTION_OPERATIONS, Dialect, Names, Requests, http
+from benchmarks.compare import bulk, instances, nodes
+from benchmarks.compare.dialects import (
+    TRANSACTION_OPERATIONS,
+    Consul,
+    Dialect,
+    Names,
+    Requests,
+    http,
+)
 from benchmarks.compare.load import quantile
 from benchmarks.compare.systems import InvalidMeasurement, System, settle
 from benchmarks.compare.variants import KEYS
@@ -25,8 +32,8 @@ SCHEMA = b'{"type": "object", "additionalProperties": {"type": "string", "maxLen
 HITS_MAX = 0.01
 """The highest cache hit rate allowed in a workload that's meant to miss the cache."""
 WARM_UP_SECONDS_MAX = 1.0
-IDLE_WRITES_PER_SECOND = 23
-"""Low enough that writes don't overlap, and prime so that they drift against server timers."""
+IDLE_REQUESTS_PER_SECOND = 23
+"""Low enough that requests don't overlap, and prime so that they drift against server timers."""
 SPARSE_READS_PER_SECOND = 199
 
 
@@ -62,7 +69,7 @@ class Row:
     :ivar misses: whether to verify that requests missed kvorum's response cache.
     :ivar pauses_follower: whether one follower is stopped for the duration of each run.
     :ivar setup: prepares a system for :attr:`connections` clients before the first round.
-    :ivar needs_acl: whether to skip etcd, which runs without access control.
+    :ivar runs_on: returns whether a system has the features that the workload needs.
     :ivar optional: whether the workload only runs when selected with ``--only``.
     """
 
@@ -78,7 +85,7 @@ class Row:
     misses: bool = False
     pauses_follower: bool = False
     setup: Callable[[System, int], None] | None = None
-    needs_acl: bool = False
+    runs_on: Callable[[System], bool] = lambda _: True
     optional: bool = False
 
 
@@ -98,8 +105,8 @@ def _traced_list(dialect: Dialect, _names: Names) -> Requests:
     return dialect.traced(itertools.cycle(map(dialect.read_prefix, FOLDERS)))
 
 
-def _list(dialect: Dialect, _names: Names) -> Requests:
-    return itertools.repeat(dialect.read_prefix(b"bench/"))
+def _encoded_scan(dialect: Dialect, names: Names) -> Requests:
+    return dialect.scan([name.replace(b"/", b"%2F") for name in names])
 
 
 def _list_beside_writes(dialect: Dialect, _names: Names) -> Requests:
@@ -112,6 +119,10 @@ def _below_schema(dialect: Dialect, names: Names) -> Requests:
     return dialect.real_put([CHECKED + name.rpartition(b"/")[2] for name in names])
 
 
+def _has_consul_api(system: System) -> bool:
+    return isinstance(system.dialect, Consul)
+
+
 def _add_schema(system: System, _connections: int) -> None:
     if system.is_kvorum:
         system.send(iter([http(b"PUT /v1/schema/" + CHECKED, body=SCHEMA)]), 1)
@@ -121,7 +132,7 @@ def _add_schema(system: System, _connections: int) -> None:
 # because their tokens and schema stay in the cluster.
 ROWS = {
     "write": Row(
-        "Single write on an idle cluster", 1, figure="p50", arrivals=IDLE_WRITES_PER_SECOND
+        "Single write on an idle cluster", 1, figure="p50", arrivals=IDLE_REQUESTS_PER_SECOND
     ),
     "restart": Row(
         "Follower restart, until the first read",
@@ -129,17 +140,57 @@ ROWS = {
         scenario=lambda system, _: [nodes.restart_seconds(system, KEYS[0])],
         figure="last",
     ),
+    "import": Row(
+        "Import 500 keys with the CLI",
+        1,
+        scenario=bulk.import_keys,
+        figure="last",
+        runs_on=_has_consul_api,
+    ),
+    "prune": Row(
+        "Prune 500 keys with the CLI",
+        1,
+        scenario=bulk.prune_keys,
+        figure="last",
+        runs_on=lambda system: system.is_kvorum,
+        optional=True,
+    ),
+    "delete64": Row(
+        "Delete 2,000 keys individually",
+        64,
+        scenario=bulk.delete_keys,
+        figure="last",
+        runs_on=_has_consul_api,
+        optional=True,
+    ),
     "put1": Row("Sequential writes", 1, optional=True),
     "put64": Row("Concurrent writes", 64),
     "real64": Row("Writes with Python client headers", 64, _real),
     "txn64": Row(
         "Keys written in 64-key transactions", 16, Dialect.txn, weight=TRANSACTION_OPERATIONS
     ),
+    "read": Row(
+        "Single read on an idle cluster",
+        1,
+        Dialect.get,
+        figure="p50",
+        arrivals=IDLE_REQUESTS_PER_SECOND,
+    ),
+    "get1": Row("Sequential reads", 1, Dialect.get, figure="p50"),
     "get64": Row("Cached reads", 64, Dialect.get),
     "cget64": Row("Cached reads with ?consistent", 64, _consistent_get),
     "fget64": Row("Cached reads on a follower", 64, Dialect.get, follower=True),
     "tget64": Row("Cached reads with tracing headers", 64, _traced_get),
     "miss64": Row("Uncached reads", 64, Dialect.scan, names=MANY_KEYS, misses=True),
+    "emiss64": Row(
+        "Uncached reads of percent-encoded keys",
+        64,
+        _encoded_scan,
+        names=MANY_KEYS,
+        misses=True,
+        runs_on=_has_consul_api,
+        optional=True,
+    ),
     "mixed64": Row("90% reads, 10% writes", 64, Dialect.mixed),
     "fmixed64": Row("90% reads, 10% writes on a follower", 64, Dialect.mixed, follower=True),
     "flist64": Row(
@@ -152,7 +203,24 @@ ROWS = {
     "tlist64": Row(
         "Cached 100-key listing with tracing headers", 64, _traced_list, names=LISTED_KEYS
     ),
-    "list": Row("Uncached 10,000-key listing", 1, _list, figure="p50", misses=True),
+    "list": Row(
+        "10,000-key listing, first time",
+        1,
+        bulk.first_listings,
+        names=bulk.NAMES,
+        figure="p50",
+        misses=True,
+    ),
+    "relist": Row(
+        "10,000-key listing, unchanged", 1, bulk.same_listing, names=bulk.NAMES, figure="p50"
+    ),
+    "wlist": Row(
+        "10,000-key listing after one write",
+        1,
+        scenario=bulk.list_after_writes,
+        names=bulk.NAMES,
+        figure="p50",
+    ),
     "paused": Row(
         "Occasional reads with a paused follower (p99)",
         4,
@@ -185,7 +253,7 @@ ROWS = {
         names=instances.NAMES,
         figure="last",
         setup=instances.create_tokens,
-        needs_acl=True,
+        runs_on=_has_consul_api,  # etcd runs without access control
     ),
     "schema64": Row(
         "Writes validated by a schema", 64, _below_schema, setup=_add_schema, optional=True
@@ -224,7 +292,7 @@ class Result:
 
 def measure(row: Row, systems: Sequence[System], rounds: int, seconds: float) -> Result:
     """Measure each system once per round. kvorum must come first, and the keys must exist."""
-    eligible = [system for system in systems if system.cluster.token or not row.needs_acl]
+    eligible = [system for system in systems if row.runs_on(system)]
     ours, *peers = [(system.name, _prepare(row, system)) for system in eligible]
     # Run kvorum between the other two systems, so that paired runs are close in time.
     sides = [*peers[:1], ours, *peers[1:]]

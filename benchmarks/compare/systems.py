@@ -4,6 +4,7 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator, Sequence
@@ -46,15 +47,17 @@ class System:
 
     :param name: its column heading in the results.
     :param release: its version or commit.
+    :param cli: the path of its command-line client, if a workload uses it.
     """
 
     def __init__(
-        self, name: str, release: str, cluster: Cluster, dialect: dialects.Dialect
+        self, name: str, release: str, cluster: Cluster, dialect: dialects.Dialect, cli: str = ""
     ) -> None:
         self.name = name
         self.release = release
         self.cluster = cluster
         self.dialect = dialect
+        self.cli = cli
 
     @property
     def is_kvorum(self) -> bool:
@@ -219,15 +222,17 @@ def create(
             assert isinstance(node, ConsulNode)
             node.argv += ["-hcl", CONSUL_SETTINGS, "-hcl", consul_timing]
         release = version(find_consul()).split(" v")[-1]
-        return System("Consul", release, servers, dialects.Consul(size))
+        return System("Consul", release, servers, dialects.Consul(size), find_consul())
     settings = {**(acl.SETTINGS if acls else {}), **variant.settings}
     cluster = Cluster(directory, variant.nodes, settings, hosts=hosts)
     cluster.token = token or None
     if name == "kvorum":
-        return System(name, machine.commit(), cluster, dialects.Kvorum(size))
+        cli = str(Path(sys.executable).with_name("kvorum"))
+        return System(name, machine.commit(), cluster, dialects.Kvorum(size), cli)
     for node in cluster.nodes:
         node.python = str(_checkout(name) / ".venv/bin/python")
-    return System(name, machine.commit(_checkout(name)), cluster, dialects.Kvorum(size))
+    cli = str(_checkout(name) / ".venv/bin/kvorum")
+    return System(name, machine.commit(_checkout(name)), cluster, dialects.Kvorum(size), cli)
 
 
 @contextmanager

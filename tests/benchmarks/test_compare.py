@@ -12,11 +12,12 @@ from uuid import UUID
 import pytest
 
 from benchmarks import acl
-from benchmarks.compare import dialects, failover, main, rows
+from benchmarks.compare import bulk, dialects, failover, main, rows
 from benchmarks.compare.rows import ROWS, Run, Sample
 from benchmarks.compare.systems import InvalidMeasurement
 from benchmarks.compare.variants import KEYS, VARIANTS
 from kvorum import Client
+from service.store import page_cache
 from tests.support.stub_server import OK_RESPONSE, Stub
 
 NAMES = KEYS[:100]
@@ -103,6 +104,19 @@ def test_fill_and_scan_requests_cover_every_key_exactly_once() -> None:
     filled = re.findall(rb'"Key":"(.*?)"', b"".join(dialect.fill(NAMES)))
     scanned = re.findall(rb"/v1/kv/(\S+)", b"".join(islice(dialect.scan(NAMES), len(NAMES))))
     assert sorted(filled) == sorted(scanned) == sorted(NAMES)
+
+
+def test_first_listings_cover_the_same_keys_but_overflow_the_page_cache() -> None:
+    requests = b"".join(islice(bulk.first_listings(dialects.Kvorum(), bulk.NAMES), 100))
+    prefixes = set(re.findall(rb"/v1/kv/(\S+)\?recurse", requests))
+    assert all(bulk.FOLDER.startswith(prefix) for prefix in prefixes)
+    assert len(prefixes) * len(bulk.NAMES) * dialects.VALUE_BYTES > 2 * page_cache.BYTES_MAX
+
+
+def test_only_the_listings_are_timed_when_they_alternate_with_writes() -> None:
+    system = Mock(dialect=dialects.Kvorum())
+    system.send = lambda requests, _: Mock(latencies=[request[:3] for request in requests])
+    assert bulk.list_after_writes(system, 1) == [b"GET"] * bulk.LISTINGS
 
 
 def test_systems_are_measured_in_turn_and_a_failure_spoils_only_one_result() -> None:
