@@ -24,7 +24,7 @@ CHUNK_BYTES = 8 * 1024
 
 Value = None | bool | int | float | bytes | list["Value"] | dict[bytes, "Value"]
 
-_packer = msgpack.Packer()
+_packer = msgpack.Packer(use_bin_type=False)  # the old specification
 
 
 def integer(number: int) -> bytes:
@@ -53,6 +53,11 @@ def mapping(fields: list[tuple[bytes, bytes]]) -> bytes:
     """Encode a map whose values are already encoded. The fields keep their order."""
     pairs = (text(name) + value for name, value in fields)
     return b"".join((_packer.pack_map_header(len(fields)), *pairs))
+
+
+def flat_mapping(fields: dict[bytes, bytes | int | None]) -> bytes:
+    """Encode a map in one call, which is much faster. Its integers must not be negative."""
+    return bytes(_packer.pack(fields))
 
 
 def describe_value(value: Value) -> str:

@@ -6,7 +6,16 @@ match Consul's snapshots.
 
 from typing import Any
 
-from kvorum.snapshots.msgpack import FALSE, NIL, TRUE, integer, mapping, sequence, text
+from kvorum.snapshots.msgpack import (
+    FALSE,
+    NIL,
+    TRUE,
+    flat_mapping,
+    integer,
+    mapping,
+    sequence,
+    text,
+)
 from kvorum.snapshots.state_bin import (
     ACL_MODE,
     AUTOPILOT,
@@ -79,39 +88,23 @@ def pack_table_chunk(chunk: TableChunk) -> bytes:
     )
 
 
-_CREATE = text(b"CreateIndex")
-_FLAGS = text(b"Flags")
-_KEY = text(b"Key")
-_LOCK = text(b"LockIndex")
-_MODIFY = text(b"ModifyIndex")
-_SESSION = text(b"Session")
-_VALUE = text(b"Value")
-
-
 def pack_key(row: Row, type_code: int = KEY) -> bytes:
     """Encode a key or a tombstone (the record of a deleted key). Both have the same fields.
 
     :param type_code: ``KEY`` or ``TOMBSTONE``.
     """
-    # This runs for every key, so it uses a template instead of the slower pack_record(). 0x87 is
-    # MessagePack's header for a map with seven entries.
-    return b"%c\x87%b%b%b%b%b%b%b%b%b%b%b%b%b%b" % (
-        type_code,
-        _CREATE,
-        integer(row.create_index),
-        _FLAGS,
-        integer(row.flags),
-        _KEY,
-        text(row.key),
-        _LOCK,
-        integer(row.lock_index),
-        _MODIFY,
-        integer(row.modify_index),
-        _SESSION,
-        text((row.session or "").encode()),
-        _VALUE,
-        text(row.value) if row.value else NIL,
-    )
+    # This runs for every key, so it avoids the slower pack_record().
+    key, value, flags, lock_index, session, create_index, modify_index = row
+    fields: dict[bytes, bytes | int | None] = {
+        b"CreateIndex": create_index,
+        b"Flags": flags,
+        b"Key": key,
+        b"LockIndex": lock_index,
+        b"ModifyIndex": modify_index,
+        b"Session": session.encode() if session else b"",
+        b"Value": value or None,
+    }
+    return b"%c%b" % (type_code, flat_mapping(fields))
 
 
 def pack_tombstone(key: bytes, index: int) -> bytes:

@@ -45,7 +45,7 @@ def read_indexes(connection: Connection) -> SnapshotIndexes:
 def keys(connection: Connection) -> Iterator[list[Row]]:
     """Yield pages of keys in byte order."""
     for page in scans.chunks(connection.execute(_KEYS)):
-        yield [scans.decode_row(row) for row in page]
+        yield scans.decode_rows(page)
 
 
 def tombstones(connection: Connection) -> Iterator[list[tuple[bytes, int]]]:

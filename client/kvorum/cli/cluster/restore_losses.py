@@ -21,6 +21,8 @@ class RestoreLosses:
 
     def add(self, record: Record) -> None:
         """Inspect one snapshot record, raising an error if a field has the wrong type."""
+        if record.number == state_bin.KEY and record.fields.get(b"Session") in (b"", None):
+            return  # nearly every record is an unlocked key
         fields = FieldReader(record)
         if record.number not in state_bin.RESTORED:
             self._skipped_types.add(record.number)
