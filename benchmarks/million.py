@@ -8,8 +8,9 @@ The systems run one at a time on the same disk, in alternating order. Both use d
 but only kvorum uses TLS between nodes. The output shows medians and kvorum-to-Consul ratios. Consul
 is skipped if it isn't available through CONSUL_BIN, PATH, or ``make consul``.
 
-Exits with 1 if a key is missing or wrong, an empty kvorum node uses more than 115 MiB, or any
-kvorum node reaches 260 MB. Memory is sampled once per second.
+Exits with 1 if a key is missing or wrong, or if a kvorum node reaches 260 MB or grows by more than
+100 MiB. An empty node has no limit of its own, since its memory is mostly Python and its libraries.
+Memory is sampled once per second.
 """
 
 import argparse
@@ -48,7 +49,7 @@ LOAD = "load, keys/s"
 PEAK = "highest PSS of any node, MB"
 PEAK_MB_MAX = 260
 EMPTY = ("leader, total PSS, empty, MiB", "follower, total PSS, empty, MiB")
-EMPTY_MIB_MAX = 115
+GROWTH_MIB_MAX = 100
 SAMPLE_SECONDS = 1.0
 
 
@@ -262,6 +263,11 @@ def report(ours: list[dict[str, float]], theirs: list[dict[str, float]]) -> str:
     return table(["", "kvorum", "Consul", "ratio"], rows)
 
 
+def growth_mib(figures: dict[str, float]) -> float:
+    """Return how far the peak memory of one run exceeds that of its smallest empty node."""
+    return figures[PEAK] * 1e6 / MIB - min(figures[name] for name in EMPTY)
+
+
 def _middle(side: list[dict[str, float]], name: str) -> str:
     if not side or name not in side[0]:
         return ""
@@ -314,7 +320,7 @@ def main() -> int:
     print(
         f"\nkvorum {machine.commit()} with TLS and ACLs; {machine.described(Path())['processors']}"
     )
-    empty = max(figures[name] for figures in sides["kvorum"] for name in EMPTY)
-    print(f"Memory of an empty node: {empty:.1f} MiB (limit: {EMPTY_MIB_MAX} MiB)")
+    growth = max(map(growth_mib, sides["kvorum"]))
+    print(f"Growth from an empty node: {growth:.0f} MiB (limit: {GROWTH_MIB_MAX} MiB)")
     print(f"Peak memory of any node: {peak:.0f} MB (limit: {PEAK_MB_MAX} MB)")
-    return 0 if empty <= EMPTY_MIB_MAX and peak < PEAK_MB_MAX else 1
+    return 0 if growth <= GROWTH_MIB_MAX and peak < PEAK_MB_MAX else 1
