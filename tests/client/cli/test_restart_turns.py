@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from kvorum.cli.programs.restarts import restart_delays
 from tests.support.polling import wait_until
 from tests.support.programs import Run, started
 from tests.support.settings_node import PREFIX, FakeSettingsNode
@@ -203,6 +204,13 @@ def test_a_change_arrives_without_turns(node: FakeSettingsNode, reason: str) -> 
         node.refused = ("/v1/clients",) * (reason == "reports fail")
         node.write(size=2)
         assert run.line() == "2"
+
+
+def test_instances_that_share_no_queue_restart_at_different_times() -> None:
+    """That includes those with a group or a prefix of their own."""
+    waits = [restart_delays(5)[0] for _ in range(200)]
+    assert 1 <= min(waits) < 2
+    assert 5 < max(waits) <= 6
 
 
 def test_sigterm_ends_the_wait(node: FakeSettingsNode) -> None:

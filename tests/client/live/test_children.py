@@ -59,7 +59,7 @@ def enter_lifespan():
 def add_async_callback(*, seconds_ago):
     import time, unittest.mock, kvorum.live.typed
     kvorum.live.typed._LOOP_WAIT_SECONDS = 3600
-    with unittest.mock.patch("kvorum.live.typed.time", create=True) as clock:
+    with unittest.mock.patch("kvorum.live.typed.time") as clock:
         clock.monotonic.return_value = time.monotonic() - seconds_ago
         @settings.on_change
         async def record(old, new):
