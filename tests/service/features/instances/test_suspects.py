@@ -1,13 +1,16 @@
 """Which changes are suspected of causing a failure, and what a token may learn about them."""
 
 import time
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from kvorum.cli import main
 from service.features.instances import states
 from tests.support.acl_admin import MAY_REPORT, AclAdmin
+from tests.support.command_line import CommandLine
 from tests.support.reporting import Agents, run
 
 
@@ -171,3 +174,21 @@ def test_a_suspect_lists_only_the_keys_of_its_instances(guarded: Agents, acl: Ac
     guarded.report("a", **failing(guarded.listed()["Index"], good))
     (suspect,) = guarded.listed()["Incident"]["Suspects"]
     assert (suspect["Keys"], suspect["Writable"]) == (["app/a"], False)
+
+
+def test_no_revert_is_advised_if_it_cannot_restore_the_keys(
+    agents: Agents,
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    """That's so once a deleted key's TTL has ended."""
+    good = agents.put("app/a?ttl=30m")
+    agents.call("DELETE", "/v1/kv/app/a")
+    agents.report("a", **failing(agents.listed()["Index"], good))
+    CommandLine(agents.worker, tmp_path, monkeypatch)
+    assert not main.run(["instances", "app/"])
+    assert "Undo:   kvorum revert" in capsys.readouterr().err
+    skip_an_hour(monkeypatch)
+    assert not main.run(["instances", "app/"])
+    assert "again; to find it: kvorum history app/a" in capsys.readouterr().err

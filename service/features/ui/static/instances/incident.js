@@ -22,9 +22,10 @@ export const formatSince = (incident) =>
  */
 export function incidentDetails(incident, kind = null) {
   const { Cause, Summary, Suspects, LaterChanges, HealthyPeers, More, LastChange, Rollout } = incident;
-  function action({ Index, Writable }) {
+  function action({ Index, Writable, Expired }) {
     // If other instances are healthy with this change, suggest reviewing it instead of reverting.
-    if (HealthyPeers > 0) return linkButton("Review this change", changeHref(Index));
+    // A revert can't restore expired keys.
+    if (HealthyPeers > 0 || Expired) return linkButton("Review this change", changeHref(Index));
     if (!Writable) return h("small", "You don't have permission to revert it.");
     return linkButton("Revert this change…", revertHref(Index), Suspects.length === 1 && kind);
   }
