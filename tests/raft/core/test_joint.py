@@ -59,7 +59,7 @@ def test_commits_elections_and_reads_need_both_majorities() -> None:
         cluster.run(H, "a")
         assert cluster["a"].status().commit_index == commit
         assert context not in cluster.servers["a"].reads
-        cluster.run(T, "a")
+        cluster.run(2 * T, "a")
         assert cluster["a"].role is Role.FOLLOWER, "contact with one half is not enough to lead"
         with pytest.raises(RuntimeError, match="a was not elected"):
             cluster.elect("a")

@@ -128,18 +128,31 @@ def test_voters_grant_pre_votes_after_a_timeout_without_a_leader() -> None:
     ] == [False, True]
 
 
+def test_a_leader_outlasts_a_pause_of_the_only_other_voter() -> None:
+    cluster = led()
+    cluster.cut("c")
+    cluster.cut("b")
+    cluster.propose("a", b"pending")
+    cluster.run(T + T // 2, "a")
+    cluster.heal()
+    cluster.cut("c")
+    cluster.run(2 * H, "a", "b")
+    assert (cluster["a"].role, cluster["a"].term) == (Role.LEADER, 1)
+    assert cluster.commands("a") == [b"pending"]
+
+
 def test_a_leader_steps_down_without_contact_to_a_quorum() -> None:
     cluster = led("abcde")
     for node in "cde":
         cluster.cut("a", node)
     cluster.propose("a", b"pending")
     read = cluster.read("a")
-    cluster.run(T + H, "a", "b")
+    cluster.run(2 * T + H, "a", "b")
     assert cluster.servers["a"].reads == {read: 0}
     assert cluster.commands("a") == cluster.commands("b") == []
     assert (cluster["a"].role, cluster["a"].leader, cluster["a"].term) == (Role.FOLLOWER, None, 1)
     seen = cluster.servers["a"].observations
-    assert RoleChanged(Role.FOLLOWER, 1, "no contact with a quorum for an election timeout") in seen
+    assert RoleChanged(Role.FOLLOWER, 1, "lost contact with a quorum") in seen
     assert LeaderChanged(None, 1) in seen
     with pytest.raises(NotLeader):
         cluster.propose("a", b"x")

@@ -5,7 +5,7 @@
 * vote: a node votes for at most one candidate in each term, also across restarts.
 * monotonic: a node's term never decreases, and its vote does not change within a term.
 * pre-vote: a pre-vote changes no term (dissertation, section 9.6).
-* check-quorum: a leader steps down if it hears from no quorum for an election timeout
+* check-quorum: a leader steps down if it hears from no quorum for two election timeouts
   (dissertation, section 6.2).
 * durability: a vote is sent only after it is durable.
 """
@@ -67,7 +67,7 @@ class ElectionRules:
         state = node.core.state if node.core is not None else None
         if state is None or state.role is not Role.LEADER:
             return
-        cutoff_tick = state.tick_count - state.config.election_ticks
+        cutoff_tick = state.tick_count - 2 * state.config.election_ticks
         active = {
             node.id,
             *(
@@ -86,7 +86,7 @@ class ElectionRules:
                 "check-quorum",
                 node.id,
                 f"leads term {state.term} and has only heard from {sorted(active)} in the last"
-                " election timeout",
+                " two election timeouts",
             )
 
     def saving(self, node: Node, shadow: Shadow, new: HardState) -> None:
