@@ -23,7 +23,7 @@ BYTES_MAX = 16 * 1024 * 1024
 
 
 class TimerKind(Enum):
-    """What a timer measures: the TTL of a session, or the lock delay of a key."""
+    """What a timer measures: the TTL of a session, or the lock delay of its keys."""
 
     SESSION = auto()
     LOCK_DELAY = auto()
@@ -34,9 +34,9 @@ class Timer(NamedTuple):
 
     When a timer fires, the leader proposes a command to expire the session or end the delay.
 
-    :param name: the UTF-8 session ID, or the key that has the lock delay.
+    :param name: the UTF-8 session ID. It's empty for a lock delay, which all its keys share.
     :param index: the index of the log entry that caused the event.
-    :param duration_ns: the timer's duration, or 0 to cancel it.
+    :param duration_ns: the timer's duration, or 0 to cancel it. A lock delay's just runs out.
     """
 
     kind: TimerKind

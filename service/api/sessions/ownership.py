@@ -128,8 +128,9 @@ def _may_use(authorizer: Authorizer, id_: str, connection: Connection) -> bool:
     creator = session_creators.find(connection, id_)
     if creator and creator.accessor == authorizer.accessor:
         return True
-    keys = sessions.held_keys(connection, id_) or (creator.writable if creator else [])
-    return all(authorizer.allows(WRITE, "key", key) for key in keys)
+    writable = creator.writable if creator else []
+    pages = (page or writable for page in sessions.held_keys(connection, id_))
+    return all(authorizer.allows(WRITE, "key", key) for page in pages for key in page)
 
 
 def _canonical_or_empty(id_: str) -> str:

@@ -3,8 +3,9 @@
 Sessions are far fewer than keys and change less often, so their statements aren't batched.
 """
 
+from collections.abc import Iterable, Iterator
 from sqlite3 import Connection
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -18,10 +19,24 @@ _SET_INDEX = (
 )
 _COLUMNS = "id, name, node, lock_delay_ns, behavior, ttl, ttl_ns, checks, create_index"
 _LOCKED_BY_SESSION = "session = ? COLLATE NOCASE AND session IS NOT NULL"
+SORTED_BYTES_MAX = 8 * 1024 * 1024
+"""How many bytes of a session's key names :func:`held_keys` sorts in memory."""
+_BYTES_PER_KEY = 128
+_PAGE_KEYS = 64
 
 _Checks = tuple[list[str] | None, list[ServiceCheck] | None]
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(_Checks)
+
+
+class LockDelay(NamedTuple):
+    """The delay that all the keys of an ended session share.
+
+    :param since_index: the index at which the locks were lost.
+    """
+
+    since_index: int
+    duration_ns: int
 
 
 def find(connection: Connection, id_: str) -> Session | None:
@@ -83,10 +98,22 @@ def delete(connection: Connection, index: int, id_: str) -> None:
     _set_index(connection, index)
 
 
-def held_keys(connection: Connection, id_: str) -> list[bytes]:
-    """Return the sorted keys that a session has locked."""
-    select = f"SELECT key FROM kv WHERE {_LOCKED_BY_SESSION} ORDER BY key"  # noqa: S608  # no user input
-    return [key for (key,) in connection.execute(select, (id_,)).fetchall()]
+def held_keys(connection: Connection, id_: str) -> Iterator[list[bytes]]:
+    """Yield the keys that a session has locked, in sorted pages that the caller may change.
+
+    A session without locks has one empty page.
+    """
+    held = f"FROM kv WHERE {_LOCKED_BY_SESSION}"
+    measure = f"SELECT total(length(key) + {_BYTES_PER_KEY}) {held}"
+    if connection.execute(measure, (id_,)).fetchone()[0] <= SORTED_BYTES_MAX:
+        yield [key for (key,) in connection.execute(f"SELECT key {held} ORDER BY key", (id_,))]
+        return
+    # The unary plus makes SQLite scan all keys in order, instead of sorting this session's.
+    scan = "SELECT key FROM kv WHERE +session = ? COLLATE NOCASE AND key >= ? ORDER BY key LIMIT ?"
+    start = b""
+    while page := [key for (key,) in connection.execute(scan, (id_, start, _PAGE_KEYS))]:
+        yield page
+        start = page[-1] + b"\0"
 
 
 def release(connection: Connection, index: int, keys: list[bytes]) -> None:
@@ -96,29 +123,41 @@ def release(connection: Connection, index: int, keys: list[bytes]) -> None:
     connection.executemany(update, ((index, key) for key in keys))
 
 
-def delay(connection: Connection, index: int, key: bytes, duration_ns: int) -> None:
-    """Start a lock delay, during which no session can lock the key."""
-    connection.execute(
+def delay(connection: Connection, keys: Iterable[bytes], lock_delay: LockDelay) -> None:
+    """Start a lock delay, during which no session can lock these keys."""
+    connection.executemany(
         "INSERT OR REPLACE INTO lock_delays (key, since_index, duration_ns) VALUES (?, ?, ?)",
-        (key, index, duration_ns),
+        ((key, *lock_delay) for key in keys),
     )
 
 
-def end_delay(connection: Connection, key: bytes, since_index: int) -> bool:
+def end_delay(connection: Connection, key: bytes, since_index: int) -> None:
     """Remove a key's lock delay, if this delay began at the index ``since_index``."""
-    return (
-        connection.execute(
-            "DELETE FROM lock_delays WHERE key = ? AND since_index = ?", (key, since_index)
-        ).rowcount
-        > 0
+    connection.execute(
+        "DELETE FROM lock_delays WHERE key = ? AND since_index = ?", (key, since_index)
     )
 
 
-def is_delayed(connection: Connection, key: bytes) -> bool:
-    """Return whether a key has a lock delay."""
-    return (
-        connection.execute("SELECT 1 FROM lock_delays WHERE key = ?", (key,)).fetchone() is not None
+def delay_of(connection: Connection, key: bytes) -> LockDelay | None:
+    """Return a key's lock delay, or None if it has none."""
+    select = "SELECT since_index, duration_ns FROM lock_delays WHERE key = ?"
+    row = connection.execute(select, (key,)).fetchone()
+    return LockDelay(*row) if row else None
+
+
+def delayed_keys(connection: Connection, start: bytes) -> dict[bytes, LockDelay]:
+    """Return the first page of keys from ``start`` on that have a lock delay, in order."""
+    select = (
+        "SELECT key, since_index, duration_ns FROM lock_delays WHERE key >= ? ORDER BY key LIMIT ?"
     )
+    rows = connection.execute(select, (start, _PAGE_KEYS))
+    return {key: LockDelay(since_index, duration_ns) for key, since_index, duration_ns in rows}
+
+
+def delays(connection: Connection) -> list[LockDelay]:
+    """Return the lock delays that some key still has."""
+    select = "SELECT DISTINCT since_index, duration_ns FROM lock_delays"
+    return [LockDelay(*row) for row in connection.execute(select)]
 
 
 def timers(connection: Connection) -> list[Timer]:
@@ -127,10 +166,7 @@ def timers(connection: Connection) -> list[Timer]:
     session_timers = [
         Timer(TimerKind.SESSION, id_.encode(), index, ttl_ns) for id_, index, ttl_ns in with_ttl
     ]
-    delays = connection.execute("SELECT key, since_index, duration_ns FROM lock_delays")
-    return session_timers + [
-        Timer(TimerKind.LOCK_DELAY, key, index, duration_ns) for key, index, duration_ns in delays
-    ]
+    return session_timers + [Timer(TimerKind.LOCK_DELAY, b"", *it) for it in delays(connection)]
 
 
 def set_table_index(connection: Connection, index: int) -> None:

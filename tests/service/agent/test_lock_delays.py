@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, cast
 import pytest
 
 from raft.errors import NotLeader
-from service.agent.tasks import lock_delays
 from service.agent.tasks.lock_delays import LockDelays
 from service.domain.codec import decode, encode, stamp
 from service.domain.commands import (
@@ -26,6 +25,7 @@ from service.domain.commands import (
 from service.domain.conditions import Condition
 from service.domain.entries import Session
 from service.domain.results import decode as decode_result
+from service.store.reader import Reader
 from tests.support.state_node import open_machine
 
 if TYPE_CHECKING:
@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 
 LOSER = "11111111-aaaa-4aaa-8aaa-111111111111"
 TAKER = "22222222-bbbb-4bbb-8bbb-222222222222"
+BATCH_SIZE = 64
 MILLISECOND = 10**6
 DELAY = 15_000 * MILLISECOND
 
@@ -56,7 +57,8 @@ class Leader:
     def __init__(self, directory: Path) -> None:
         self.machine = open_machine(directory)
         self.now_ns = 10**12
-        self.delays = LockDelays(self.machine, lambda: self.now_ns)
+        self.reader = Reader(directory)
+        self.delays = LockDelays(self.machine, self.reader, lambda: self.now_ns)
 
     def apply(self, *log: Command) -> list[bytes]:
         """Apply commands and publish what they changed, as the agent does."""
@@ -87,6 +89,7 @@ def leader(tmp_path: Path) -> Iterator[Leader]:
     made = Leader(tmp_path)
     made.apply(SessionCreate(session(TAKER, 0)))
     yield made
+    made.reader.close()
     made.machine.close()
 
 
@@ -145,11 +148,21 @@ def test_second_lock_loss_starts_a_new_delay(leader: Leader) -> None:
     assert not decode_result(leader.apply(lock(b"k"))[0]).ok
 
 
+def test_a_stored_delay_is_running_until_its_own_timer_ends(leader: Leader) -> None:
+    """The event loop can read a delay before the apply thread has published its timer."""
+    leader.lose(b"old")
+    leader.now_ns += DELAY
+    leader.apply(SessionCreate(session(LOSER, DELAY)), lock(b"k", LOSER))
+    destroy = stamp(encode(SessionDestroy(LOSER)), 1)
+    leader.machine.apply([(leader.machine.applied_index + 1, 1, destroy)])
+    assert leader.expiries_for(lock(b"k")) == []
+
+
 def test_restarted_node_waits_the_whole_delay_again(leader: Leader) -> None:
     """The node doesn't know when the lock was lost, so it restarts the delay."""
     leader.lose(b"k")
     leader.now_ns += DELAY - 1
-    leader.delays = LockDelays(leader.machine, lambda: leader.now_ns)
+    leader.delays = LockDelays(leader.machine, leader.reader, lambda: leader.now_ns)
     leader.now_ns += DELAY - 1
     assert leader.expiries_for(lock(b"k")) == []
     leader.now_ns += 1
@@ -199,7 +212,7 @@ async def test_leader_clears_elapsed_delays_in_batches(
     leader: Leader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = Server(leader)
-    leader.lose(*(b"%d" % number for number in range(lock_delays.BATCH_SIZE + 1)))
+    leader.lose(*(b"%d" % number for number in range(BATCH_SIZE + 1)))
     rounds = asyncio.Queue[None]()
     resting = asyncio.Queue[None]()
 
@@ -214,7 +227,7 @@ async def test_leader_clears_elapsed_delays_in_batches(
     monkeypatch.setattr(asyncio, "sleep", rest)
     task = asyncio.create_task(leader.delays.run(cast("RaftServer", server)))
     await resting.get()
-    assert not leader.delays._updates, "a follower must empty its queue, too"
+    assert not leader.delays._applied, "a follower must empty its queue, too"
     server.leads = True
     await one_round()
     assert server.batches == []
@@ -224,12 +237,13 @@ async def test_leader_clears_elapsed_delays_in_batches(
     assert server.batches == []
     server.leads = server.refusing = True
     await one_round()
-    assert server.batches == [lock_delays.BATCH_SIZE]
+    assert server.batches == [BATCH_SIZE]
     server.refusing = False
     await one_round()
     await one_round()
-    assert server.batches[1:] == [lock_delays.BATCH_SIZE, 1]
+    assert server.batches[1:] == [BATCH_SIZE, 1]
     assert leader.machine.timers() == []
+    assert not leader.delays._ends_ns
     task.cancel()
 
 

@@ -24,6 +24,7 @@ from service.domain.results import SessionResult, WriteResult
 from service.domain.stored_texts.failures import text_of
 from service.store.changes import Timer, TimerKind
 from service.store.reader import Sessions
+from service.store.rows import sessions as session_rows
 from tests.support.state_node import entry, failure_messages
 
 if TYPE_CHECKING:
@@ -209,8 +210,8 @@ def test_lost_lock_cannot_be_taken_during_its_delay(
     apply(lock(b"k"))
     node.machine.take_changes()
     apply(SessionDestroy(ONE))
-    assert Timer(TimerKind.LOCK_DELAY, b"k", 4, DELAY_NS) in node.machine.take_changes().timers
-    assert node.machine.timers() == [Timer(TimerKind.LOCK_DELAY, b"k", 4, DELAY_NS)]
+    assert Timer(TimerKind.LOCK_DELAY, b"", 4, DELAY_NS) in node.machine.take_changes().timers
+    assert node.machine.timers() == [Timer(TimerKind.LOCK_DELAY, b"", 4, DELAY_NS)]
     assert apply(lock(b"k", TWO)) == WriteResult(ok=False, index=5)
     assert apply(lock(b"k", "x")) == WriteResult(ok=False, index=6)
     txn = Txn([TxnOperation("lock", b"k", session=TWO), TxnOperation("get", b"nope")])
@@ -226,7 +227,6 @@ def test_lost_lock_cannot_be_taken_during_its_delay(
     apply(EndLockDelay(b"k", 4))
     assert apply(lock(b"k", TWO)).ok
     assert node.machine.timers() == []
-    assert node.machine.take_changes().timers[-1] == Timer(TimerKind.LOCK_DELAY, b"k", 14, 0)
 
 
 def test_released_or_deleted_key_has_no_lock_delay(apply: CommandApplier) -> None:
@@ -341,7 +341,7 @@ def test_session_commands_give_the_same_state_regardless_of_batch_size(
             ]
         )
         digests.append(node.machine.digest())
-        assert node.machine.timers() == [Timer(TimerKind.LOCK_DELAY, b"k", 9, DELAY_NS)]
+        assert node.machine.timers() == [Timer(TimerKind.LOCK_DELAY, b"", 9, DELAY_NS)]
         assert node.reader.get(b"k").row == Row(b"k", b"3", 0, 0, None, 2, 10)
     assert answers[0] == answers[1] == answers[2]
     assert digests[0] == digests[1] == digests[2]
@@ -375,3 +375,16 @@ def test_finding_the_keys_locked_by_a_session_uses_an_sql_index(node: Node) -> N
         (ONE,),
     ).fetchall()
     assert any("USING INDEX kv_sessions" in row[3] for row in plan)
+
+
+@pytest.mark.parametrize("sorted_bytes_max", [0, session_rows.SORTED_BYTES_MAX])
+def test_held_keys_are_sorted_however_they_are_found(
+    node: Node, monkeypatch: pytest.MonkeyPatch, sorted_bytes_max: int
+) -> None:
+    """The order of deletions numbers the history's rows, so it's part of the replicated state."""
+    monkeypatch.setattr(session_rows, "SORTED_BYTES_MAX", sorted_bytes_max)
+    keys = [b"k" + bytes(length) for length in range(150, 0, -1)]
+    node.apply(SessionCreate(session()), SessionCreate(session(TWO)), lock(b"j", TWO))
+    node.apply(*map(lock, keys), KvPut(b"l", b"v"))
+    pages, _ = node.reader.tables(lambda it: list(session_rows.held_keys(it, ONE.upper())))
+    assert [key for page in pages for key in page] == sorted(keys)

@@ -3,6 +3,7 @@
 Run ``python -m tests.tools worst-commands`` to apply them all at full size.
 """
 
+import tracemalloc
 from contextlib import closing
 from pathlib import Path
 from typing import get_args
@@ -14,7 +15,7 @@ from service.domain.commands import Command
 from tests.service.features.history.test_memory import growing_less_than
 from tests.tools.worst_commands import scenarios
 from tests.tools.worst_commands.main import measure
-from tests.tools.worst_commands.scenarios import MIB, SCENARIOS, VALUE_BYTES, State
+from tests.tools.worst_commands.scenarios import MIB, NAME_BYTES, SCENARIOS, VALUE_BYTES, State
 
 SIZE_MIB = 40
 KEYS = [b"f/%d" % number for number in range(SIZE_MIB * MIB // VALUE_BYTES)]
@@ -35,6 +36,22 @@ def test_a_command_does_not_hold_all_the_values_that_it_touches(tmp_path: Path, 
             state.apply([command])
         with growing_less_than(SIZE_MIB * 3 // 4):
             state.apply([command], age_ms=0)
+
+
+@pytest.mark.gate
+def test_ending_a_session_does_not_hold_all_the_names_that_it_locked(tmp_path: Path) -> None:
+    size = 16 * MIB
+    keys = [(b"%d" % number).ljust(NAME_BYTES) for number in range(size // NAME_BYTES)]
+    with closing(State(tmp_path, size)) as state:
+        for command in scenarios.end_sessions(state, keys, b""):
+            state.node.machine.take_changes()
+            tracemalloc.start()
+            state.apply([command], age_ms=0)
+            _, peak_bytes = tracemalloc.get_traced_memory()
+            tracemalloc.stop()
+            assert peak_bytes < size
+            assert state.node.machine.take_changes().everything
+        assert state.node.reader.totals().keys == 0
 
 
 @pytest.mark.slow

@@ -98,8 +98,8 @@ def end_sessions(state: State, keys: list[bytes], value: bytes) -> Commands:
     """End a session that releases the keys, and one that deletes them."""
     _lock(state, keys, value, "release")
     yield commands.SessionDestroy(SESSION)
-    delays = state.node.reader.tables(session_rows.timers)[0]
-    state.apply(commands.EndLockDelay(it.name, it.index) for it in delays)
+    ended = state.index
+    state.apply(commands.EndLockDelay(key, ended) for key in keys)
     _lock(state, keys, value, "delete")
     renewed = state.node.reader.tables(lambda it: session_rows.renewed_index(it, SESSION))[0]
     yield commands.SessionExpire(SESSION, renewed)

@@ -158,12 +158,12 @@ def test_restore_clears_lock_delays(node: Node) -> None:
         RestoreBegin(ONE),
         *PARTS,
     )
-    assert [timer.name for timer in node.machine.timers()] == [b"a"]
+    assert [timer.kind for timer in node.machine.timers()] == [TimerKind.LOCK_DELAY]
     node.machine.take_changes()
     node.apply(COMMIT)
     assert node.machine.timers() == [Timer(TimerKind.SESSION, NEW.encode(), 7, TTL_NS)]
     assert node.machine.take_changes().timers == (
-        Timer(TimerKind.LOCK_DELAY, b"a", 7, 0),
+        Timer(TimerKind.LOCK_DELAY, b"", 7, 0),
         Timer(TimerKind.SESSION, NEW.encode(), 7, TTL_NS),
     )
 

@@ -15,6 +15,7 @@ from service.domain.commands import Command, RestoreCommit, RestorePart
 from service.domain.entries import Row, Session
 from service.features.backup import consul_records, restore
 from service.features.backup.parts import PART_BYTES, PART_ROWS
+from service.store.rows.sessions import delayed_keys
 
 REAL = Path(__file__).with_name("consul-1.8.7.tgz")
 SNAPSHOT = "/v1/snapshot"
@@ -376,7 +377,7 @@ def test_restore_ends_the_sessions_of_nodes_that_are_not_members(worker: Any) ->
     assert [session.id for session in sessions] == ids[:1]
     assert [(row.session, row.modify_index) for row in rows] == [(ids[0], 3), (None, HIGH + 1)]
     assert worker.index("/v1/kv/2?recurse") == worker.index("/v1/session/list") == HIGH + 1
-    assert {timer.name for timer in worker.agent.machine.timers()} == {b"1", b"2"}
+    assert list(worker.reader.tables(lambda it: delayed_keys(it, b""))[0]) == [b"1", b"2"]
 
 
 def test_idempotency_keys_survive_restoring_an_archive_with_a_much_higher_index(
