@@ -1,6 +1,7 @@
 """An unregistered child follows its parent's settings, and runs the callbacks that it adds."""
 
 import os
+import re
 import signal
 import stat
 import subprocess
@@ -424,3 +425,47 @@ def test_a_child_with_an_async_health_check_is_told_not_to_register(start: Start
     thread = "__import__('concurrent.futures').futures.ThreadPoolExecutor()"
     health = f"{thread}.submit(settings._watcher._run.health._run_check).result()"
     assert "remove the call if this is a pool's child" in program.ask("child", health)
+
+
+GUNICORN_APPLICATION = """
+import multiprocessing, os, application
+
+def app(environ, start_response): ...
+
+with multiprocessing.get_context(os.environ["POOL"]).Pool(1) as pool:
+    print(pool.apply(application.evaluate, ["settings.current.pool_size"]), flush=True)
+"""
+
+
+@pytest.mark.parametrize("method", ["forkserver", "spawn"])
+def test_a_gunicorn_workers_pool_is_not_taken_for_a_server_without_hooks(
+    node: FakeSettingsNode, tmp_path: Path, method: str
+) -> None:
+    """Its children inherit Gunicorn's environment, and import its main script."""
+    (tmp_path / "application.py").write_text(APPLICATION)
+    (tmp_path / "web.py").write_text(GUNICORN_APPLICATION)
+    script = Path(sys.executable).with_name("gunicorn")
+    command = [
+        script,
+        "-c",
+        "python:kvorum.gunicorn",
+        "--no-control-socket",
+        "-b",
+        "unix:s",
+        "web:app",
+    ]
+    environ = {"KVORUM_HTTP_ADDR": node.url, "KVORUM_COPY_DIR": str(tmp_path), "POOL": method}
+    with (
+        (output := tmp_path / "output").open("w") as file,
+        subprocess.Popen(
+            command, cwd=tmp_path, env=environ, stdout=file, stderr=file, process_group=0
+        ) as server,
+    ):
+        try:
+            found = wait_until(
+                lambda: re.search(r"^(1|RuntimeError.*)$", output.read_text(), re.MULTILINE),
+                "a result",
+            )
+        finally:
+            kill_group(server.pid)
+    assert found[1] == "1"
