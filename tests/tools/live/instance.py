@@ -62,7 +62,9 @@ class Instance:
 
     def confirm(self) -> None:
         """Make later predictions start from what it runs now."""
-        self.held, self._position = self.settings.current, len(self._store.history)
+        # Readers briefly see values that a callback is about to reject, even after a backlog.
+        watcher: Any = self.settings._watcher
+        self.held, self._position = watcher.stored, len(self._store.history)
 
     def _apply(self, _old: Any, new: Any) -> None:
         if os.getpid() != self._pid:
