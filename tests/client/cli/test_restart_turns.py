@@ -175,6 +175,37 @@ def test_the_sidecar_needs_a_turn_to_repair_its_files(node: FakeSettingsNode) ->
         node.wait_for_report(lambda report: report["Turn"] == "idle")
 
 
+def test_a_restarted_sidecar_needs_a_turn_for_the_change_that_it_missed(
+    node: FakeSettingsNode,
+) -> None:
+    """Until then, it neither counts as down nor claims to have the change."""
+    with running(node, command="sidecar"):
+        pass
+    index = node.write(size=2)
+    node.reports.clear()
+    arguments = node.url, "sidecar", "--prefix", PREFIX, *CHECK, "--dir=out"
+    restart = "--restart=cat out/current/size; echo"
+    with started(*arguments, restart, before=[sys.executable, "-c", QUICK]) as run:
+        assert is_waiting(node)
+        assert Path("out/current/size").read_text() == "1"
+        assert {it["Turn"] for it in node.reports if it.get("WantsPlace")} == {"waiting"}
+        assert all(it["Index"] < index for it in node.reports)
+        node.receipt["Ahead"] = 0
+        assert run.line() == "2"
+        node.wait_for_report(lambda report: (report["Index"], report["Turn"]) == (index, "idle"))
+
+
+def test_a_restarted_sidecar_does_not_wait_if_its_application_is_down(
+    node: FakeSettingsNode,
+) -> None:
+    with running(node, command="sidecar"):
+        Path("sick").touch()
+    node.write(size=2)
+    arguments = node.url, "sidecar", "--prefix", PREFIX, *CHECK, "--dir=out"
+    with started(*arguments, "--restart=cat out/current/size; echo") as run:
+        assert run.line() == "2"
+
+
 def test_the_sidecar_repairs_its_files_during_an_outage(node: FakeSettingsNode) -> None:
     with running(node, command="sidecar") as run:
         node.refused = ("/",)
