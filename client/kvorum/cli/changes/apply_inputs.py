@@ -9,7 +9,13 @@ import click
 
 from kvorum import Client, Conflict, Content, Plan
 from kvorum.cli.changes.inline_edits import edit_keys
-from kvorum.cli.changes.promotions import Promotion, copy_prefix, read_change, read_release
+from kvorum.cli.changes.promotions import (
+    Promotion,
+    copy_prefix,
+    has_history,
+    read_change,
+    read_release,
+)
 from kvorum.cli.console import (
     print_message,
 )
@@ -21,7 +27,7 @@ from kvorum.cli.formats.options import (
     source_options,
 )
 from kvorum.cli.formats.shapes import as_keys
-from kvorum.cli.formats.stored_forms import keep_stored_forms
+from kvorum.cli.formats.stored_forms import keep_split_names, keep_stored_forms
 from kvorum.cli.history.common import shell_quote
 from kvorum.formats.errors import ImportInvalid
 from kvorum.formats.limits import MIB, Limits
@@ -180,7 +186,9 @@ def plan_input(
         )
         options["prune"] = False
         promotion = Promotion(key_prefix, origin, copied, stored)
-        desired = promotion.replay(inputs["excluded"], force=inputs["force"])
+        desired = promotion.replay(
+            inputs["excluded"], force=inputs["force"], once_existed=partial(has_history, client)
+        )
     else:
         desired = edit_keys(key_prefix, sets, deletes, stored)
     plan = client.plan(key_prefix, desired, **options)
@@ -195,6 +203,8 @@ def _plan_file(
     source = read_source(path, inputs["file_format"], key_prefix, inputs["everything"], FILE_LIMITS)
     if not inputs["force"]:
         source = keep_stored_forms(client, source, key_prefix)
+    elif not options["prune"]:  # the stored spelling would stay beside the file's
+        source = keep_split_names(client, source, key_prefix)
     source = _without_doubled_prefix(source, key_prefix)
     options["typed"] = source.is_nested
     desired = _load_values(source, path, key_prefix)

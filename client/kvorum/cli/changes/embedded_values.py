@@ -12,18 +12,16 @@ _PART_MIN = 6
 """Shorter values, such as ``info`` and ``8080``, appear in other values by chance."""
 _TOKEN = re.compile(rb"[^\W_]+|[\W_]")
 """Matching whole words keeps us from finding ``memory`` in ``inmemory``."""
+_COMMON_VALUE = re.compile(rb"enabled|disabled|default|warning|critical|verbose|[0-9]+00")
+"""Whole values that unrelated settings often share. Any other word or number may name a host, a
+bucket, or an account."""
 
 
-def find_embedded(
-    settings: Keys, stored: Keys, writes: Writes, origin: str = ""
-) -> Iterator[tuple[str, str]]:
+def find_embedded(settings: Keys, stored: Keys, writes: Writes) -> Iterator[tuple[str, str]]:
     """Yield each written key whose value gains one of the settings, and that setting's key.
 
     Case is ignored, as it is in host names.
-
-    :param origin: the source's prefix. A word from it, such as ``staging``, is no coincidence.
     """
-    source_words = set(_TOKEN.findall(origin.encode(errors="replace").lower()))
     tokens = {token for new in writes.values() for token in _TOKEN.findall((new or b"").lower())}
     names = {part.lower(): key for key, part in settings.items() if len(part) > 1}
     search = _Search(part for part in names if tokens.issuperset(_TOKEN.findall(part)))
@@ -31,10 +29,9 @@ def find_embedded(
         if new and (parts := search.find(new) - search.find(stored.get(key, b""))):
             is_secret = _is_secret(key, new)
             for part in parts:
-                # Unrelated settings often share a whole value such as disabled or 600000.
-                is_plain = (part.isalpha() or part.isdigit()) and part not in source_words
+                is_common = part == new.strip().lower() and _COMMON_VALUE.fullmatch(part)
                 has_secret = is_secret or _is_secret(names[part], settings[names[part]])
-                is_coincidence = is_plain and part == new.strip().lower() and not has_secret
+                is_coincidence = is_common and not has_secret
                 # Nobody can spot a part in a masked value, so even a short one counts there.
                 is_hidden = is_secret and not new.isdigit() and part not in {b"true", b"false"}
                 if is_hidden or (len(part) >= _PART_MIN and not is_coincidence):
