@@ -162,8 +162,10 @@ class Twins:
 
     def let_time_pass(self) -> None:
         """Let tokens expire, which takes no log entry, and then keys."""
-        self.clock.seconds += self.dice.choice([3, 10, 60])
-        self.reread()
+        self.recent_reads = [("/v1/kv/b?keys", token) for token in TOKENS]
+        for seconds in (0, 0, self.dice.choice([3, 10, 130])):  # the first reads fill the cache
+            self.clock.seconds += seconds
+            self.reread()
         self.apply(ExpireKeys(self.clock.seconds * 1000))
 
     def replace_session(self) -> None:
@@ -176,6 +178,20 @@ class Twins:
 
     def restore(self) -> None:
         self.administer("PUT", "/v1/snapshot", self.dice.choice(self.snapshots))
+
+    def restore_sibling(self) -> None:
+        """Restore other keys that have the same count and ModifyIndex as those just listed."""
+        folder = self.dice.choice(FOLDERS)
+        path = "/v1/kv/" + quote(folder)
+        sets = [{"KV": {"Verb": "set", "Key": f"{folder}s/{number}"}} for number in range(3)]
+        self.compare("PUT", "/v1/txn", json.dumps(sets).encode(), ADMIN)
+        self.save()
+        for deleted in range(2):
+            self.compare("DELETE", f"{path}s/{deleted}", token=ADMIN)
+            self.compare("GET", f"{path}s/?recurse", token=ADMIN)
+            self.save()
+            self.administer("PUT", "/v1/snapshot", self.snapshots[-2])
+        self.compare("GET", f"{path}s/?recurse", token=ADMIN)
 
     def run(self) -> None:
         for token in TOKENS:
@@ -193,7 +209,8 @@ class Twins:
             self.let_time_pass: 1,
             self.replace_session: 0.5,
             self.save: 0.5,
-            self.restore: 0.5,
+            self.restore: 0.3,
+            self.restore_sibling: 0.3,
         }
         for step in self.dice.choices(list(weights), list(weights.values()), k=STEPS):
             step()
