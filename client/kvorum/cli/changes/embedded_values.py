@@ -12,7 +12,7 @@ _PART_MIN = 6
 """Shorter values, such as ``info`` and ``8080``, appear in other values by chance."""
 _TOKEN = re.compile(rb"[^\W_]+|[\W_]")
 """Matching whole words keeps us from finding ``memory`` in ``inmemory``."""
-_COMMON_VALUE = re.compile(rb"enabled|disabled|default|warning|critical|verbose|[0-9]+00")
+_COMMON_VALUE = re.compile(rb"enabled|disabled|default|warning|critical|verbose|[0-9]{1,3}0{3,}")
 """Whole values that unrelated settings often share. Any other word or number may name a host, a
 bucket, or an account."""
 

@@ -89,6 +89,16 @@ def skip_expired(records: Sequence[Record]) -> list[Record]:
     return [record for record in records if record.key not in expired]
 
 
+def require_ttl_support(client: Client, records: Sequence[Record]) -> None:
+    """Refuse to import keys with a TTL into Consul, which would make them permanent."""
+    if (expiring := [it.key for it in records if it.expires]) and not is_kvorum(client):
+        raise ImportInvalid(
+            f"nothing was imported, because {client.url} doesn't support TTLs, and would make"
+            f" {format_names(expiring)} permanent; remove these keys from the file, or delete their"
+            ' "expires" comments or fields'
+        )
+
+
 def keys_to_leave(client: Client, records: Sequence[Record], *, force: bool) -> set[str]:
     """Return the keys that ``kvorum apply`` must neither write nor delete, as it can't set a TTL.
 
