@@ -57,14 +57,12 @@ def enter_lifespan():
     threading.Thread(target=asyncio.run, args=[call], daemon=True).start()
     entered.wait()
 
-def add_async_callback(*, seconds_ago):
-    import time, unittest.mock, kvorum.live.typed
+def add_async_callback():
+    import kvorum.live.typed
     kvorum.live.typed._LOOP_WAIT_SECONDS = 3600
-    with unittest.mock.patch("kvorum.live.typed.time") as clock:
-        clock.monotonic.return_value = time.monotonic() - seconds_ago
-        @settings.on_change
-        async def record(old, new):
-            calls.append("async")
+    @settings.on_change
+    async def record(old, new):
+        calls.append("async")
 
 def evaluate(code):
     return repr(eval(code))
@@ -230,11 +228,11 @@ def test_a_childs_callback_neither_rejects_nor_delays_a_change(
     program.reaches("child", "calls", [(1, 2), (1, 3), (3, 4)])
 
 
-def test_an_async_callback_does_not_wait_for_a_loop_once_a_child_has_started(
+def test_an_async_callback_does_not_wait_for_a_loop_in_a_child(
     node: FakeSettingsNode, start: Start
 ) -> None:
     program = start("fork")
-    program.ask("child", "add_async_callback(seconds_ago=3600)")
+    program.ask("child", "add_async_callback()")
     node.write(pool_size=2)
     program.reaches("child", "calls", ["async"])
 

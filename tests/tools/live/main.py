@@ -8,6 +8,7 @@ import argparse
 import logging
 import os
 import pickle
+import secrets
 import tempfile
 import traceback
 from collections import Counter
@@ -33,7 +34,9 @@ class Result(NamedTuple):
 def main() -> int:
     """Run the seeds, and return 1 if any of them fails."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--start", type=int, default=1, help="the first seed")
+    parser.add_argument(
+        "--start", type=int, default=secrets.randbelow(10**9), help="first seed (default: random)"
+    )
     parser.add_argument("--count", type=int, default=100, help="the number of seeds")
     parser.add_argument("--jobs", type=int, default=8, help="how many seeds to run at a time")
     parser.add_argument(
