@@ -57,9 +57,19 @@ def _ended_in_turn(latest: LatestReport) -> bool:
 
 
 def _without_replaced(members: list[LatestReport]) -> list[Process]:
-    """Leave out the processes that exited before any of the running ones had started."""
-    uptime = max((it.known_seconds for it in members if it.is_running()), default=0)
-    return [it.process for it in members if it.is_running() or it.age_seconds < uptime]
+    """Leave out the processes that ended before any of the other running ones had started.
+
+    A process that was killed still seems to be running, so it takes a namesake to replace it.
+    """
+    running = [it for it in members if it.is_running()]
+
+    def is_replaced(member: LatestReport) -> bool:
+        if any(it is not member and it.known_seconds > member.age_seconds for it in running):
+            return False
+        names = (it.process.report.name for it in running if it is not member)
+        return not member.is_running() or member.process.report.name in names
+
+    return [it.process for it in members if not is_replaced(it)]
 
 
 def _queue(members: list[Process]) -> Iterator[tuple[Process, int]]:

@@ -164,12 +164,14 @@ def test_the_sidecar_needs_a_turn_to_retry_a_failed_restart(node: FakeSettingsNo
         assert is_waiting(node)
 
 
-def test_the_sidecar_needs_a_turn_to_repair_its_files(node: FakeSettingsNode) -> None:
+def test_the_sidecar_repairs_its_files_at_once_but_restarts_in_its_turn(
+    node: FakeSettingsNode,
+) -> None:
     """A tool that manages the hosts can overwrite them everywhere at once."""
     with running(node, command="sidecar") as run:
         Path("out/current/size").unlink()
         assert is_waiting(node)
-        assert not Path("out/current/size").exists()
+        assert Path("out/current/size").read_text() == "1"
         node.receipt["Ahead"] = 0
         assert run.line() == "1"
         node.wait_for_report(lambda report: report["Turn"] == "idle")
@@ -191,6 +193,8 @@ def test_a_restarted_sidecar_needs_a_turn_for_the_change_that_it_missed(
         assert {it["Turn"] for it in node.reports if it.get("WantsPlace")} == {"waiting"}
         assert all(it["Index"] < index for it in node.reports)
         node.receipt["Ahead"] = 0
+        run.wait_for_error("serving revision")
+        assert Path("out/current/size").read_text() == "2"
         assert run.line() == "2"
         node.wait_for_report(lambda report: (report["Index"], report["Turn"]) == (index, "idle"))
 

@@ -95,6 +95,12 @@ def test_a_process_that_is_stopped_in_its_turn_keeps_it_for_its_replacement(
     assert queue(agents, "b") == [0]
 
 
+def test_a_lone_process_does_not_wait_for_its_killed_predecessor(agents: Agents) -> None:
+    ask(agents, "old", "restarting", Name="web")
+    agents.wait(1)
+    assert ask(agents, "new", "waiting", Name="web") == 0
+
+
 def test_a_process_that_is_stopped_while_it_waits_delays_nobody(agents: Agents) -> None:
     assert queue(agents, "ab") == [0, 1]
     agents.wait(1)
