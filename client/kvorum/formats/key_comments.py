@@ -113,6 +113,8 @@ def comment_for(item: Item, file_format: str, *, keeps_spelling: bool) -> str:
             fields["spelling"] = value.decode()
         adds_quotes = file_format == "toml" and values.is_unquoted(tagged)
         has_other_flags = adds_quotes or not values.is_type_tag(flags)
+    if has_other_flags and tagged != values.without_hints(tagged):
+        fields["spelling"] = value.decode()  # a hint only describes this value, not an edited one
     if flags and (has_other_flags or "spelling" in fields):
         fields |= {"type": _TYPE_NAMES[flags]} if flags in _TYPE_NAMES else {"flags": flags}
     if not fields and name_in_file(key, file_format) == key:
