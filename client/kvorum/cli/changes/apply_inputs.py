@@ -12,7 +12,7 @@ from kvorum.cli.changes.inline_edits import edit_keys
 from kvorum.cli.changes.promotions import (
     Promotion,
     copy_prefix,
-    has_history,
+    had_ttl,
     read_change,
     read_release,
 )
@@ -187,7 +187,7 @@ def plan_input(
         options["prune"] = False
         promotion = Promotion(key_prefix, origin, copied, stored)
         desired = promotion.replay(
-            inputs["excluded"], force=inputs["force"], once_existed=partial(has_history, client)
+            inputs["excluded"], force=inputs["force"], is_temporary=partial(had_ttl, client)
         )
     else:
         desired = edit_keys(key_prefix, sets, deletes, stored)
