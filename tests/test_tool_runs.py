@@ -9,22 +9,22 @@ from tests.tools.__main__ import TOP
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes, pytest.mark.timeout(7200)]
 
-# Seeds are fixed so that failures point to the change under test, except in chaos, which picks and
-# prints a new seed.
+# Seeds are fixed so that failures point to the change under test.
 COMMANDS = [
-    "chaos --minutes 2",
     "crashes --images 500 --seed 1",
     "differential --operations 4000 --jobs 1 --seed 1",
-    "explore --states 200000",
     "fuzz-cluster --inputs 10000 --seed 1",
     "fuzz-http --requests 15000 --seed 1",
-    "fuzz-runtime --start 1 --count 100",
-    "live-model --start 1 --count 100",
-    "outages --quick",
     "patroni --quick",
     "raft-wheel",
-    "test-image",
+    pytest.param("test-image", marks=pytest.mark.docker),
     "upgrade",
+    # A release runs these for longer.
+    pytest.param("chaos --minutes 2", marks=[pytest.mark.weekly, pytest.mark.docker]),
+    pytest.param("explore --states 200000", marks=pytest.mark.weekly),
+    pytest.param("fuzz-runtime --start 1 --count 100", marks=pytest.mark.weekly),
+    pytest.param("live-model --start 1 --count 100", marks=pytest.mark.weekly),
+    pytest.param("outages --quick", marks=pytest.mark.weekly),
 ]
 
 
