@@ -1,5 +1,6 @@
 """Gives HTTP handlers access to the instance reports from all nodes."""
 
+import time
 from functools import partial
 
 import gevent
@@ -7,7 +8,7 @@ import gevent
 from service.api.services import Services, services
 from service.features.instances import turns
 from service.features.instances.batches import Batcher
-from service.features.instances.model import Process, Survey, SurveyRequest
+from service.features.instances.model import WAITING, Process, Survey, SurveyRequest
 from service.features.instances.receipts import Receipt
 from service.features.instances.states import ClusterReports
 from service.ipc.client import AgentClient
@@ -30,21 +31,36 @@ class TurnQueue:
     def __init__(self, shared: Services) -> None:
         self._backend = shared.backend
         self._batches = Batcher(self._find_places, INTERVAL_SECONDS)
+        self._places: turns.Places = {}
+        self._unreachable = 0
+        self._reusable_until = 0.0
 
     def place(self, process: Process) -> Receipt:
-        """Return how many batches restart first, according to reports collected after this call."""
+        """Return how many batches restart first.
+
+        Only a claim needs reports that were collected after this call. Making a large fleet's
+        waiting processes wait for those too would answer hundreds at once, and stall the worker.
+        """
+        if (
+            process.report.turn == WAITING
+            and time.monotonic() < self._reusable_until
+            and (process.accessor, process.id) in self._places
+        ):
+            return self._receipt(process)
         return self._batches.submit(process)
 
     def _find_places(self, processes: list[Process]) -> list[Receipt]:
         (view,) = _collect_reports(self._backend, [None])
         # A large fleet asks constantly, and each collection costs more.
-        seconds = len(view.processes) / _TURN_REPORTS_PER_SECOND
-        self._batches.interval_seconds = min(max(INTERVAL_SECONDS, seconds), _TURN_SECONDS_MAX)
-        places = turns.places(view)
-        return [
-            Receipt(Ahead=places.get((it.accessor, it.id), 0), Unreachable=len(view.unreachable))
-            for it in processes
-        ]
+        seconds = min(len(view.processes) / _TURN_REPORTS_PER_SECOND, _TURN_SECONDS_MAX)
+        self._batches.interval_seconds = max(INTERVAL_SECONDS, seconds)
+        self._reusable_until = time.monotonic() + seconds if seconds > INTERVAL_SECONDS else 0.0
+        self._places, self._unreachable = turns.places(view), len(view.unreachable)
+        return [self._receipt(process) for process in processes]
+
+    def _receipt(self, process: Process) -> Receipt:
+        ahead = self._places.get((process.accessor, process.id), 0)
+        return Receipt(Ahead=ahead, Unreachable=self._unreachable)
 
 
 def _create_batcher(shared: Services) -> Batcher[None, ClusterReports]:

@@ -145,6 +145,23 @@ def test_a_large_fleet_is_surveyed_less_often(
     assert max(pauses) == 0.3
 
 
+def test_a_large_fleet_reuses_a_recent_survey_except_to_claim_a_turn(
+    agents: Agents, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = SimpleNamespace(monotonic=lambda: 100.0)
+    monkeypatch.setattr(queries, "time", clock)
+    monkeypatch.setattr(queries, "_TURN_REPORTS_PER_SECOND", 10)
+    assert queue(agents, "bc") == [0, 1]
+    agents.send("a", Turn="restarting")
+    assert (ask(agents, "b", "waiting"), ask(agents, "b", "claiming")) == (0, 1)
+    assert ask(agents, "c", "waiting") == 1
+    agents.send("a", 2, Turn="idle")
+    agents.send("b", next(_SEQUENCE), Turn="idle")
+    assert ask(agents, "c", "waiting") == 1
+    clock.monotonic = lambda: 101.0
+    assert ask(agents, "c", "waiting") == 0
+
+
 def test_two_processes_cannot_both_claim_the_last_turn(agents: Agents) -> None:
     """The one that joined the queue later sorts first, so both are told that they're next."""
     ask(agents, "a", "idle")
@@ -203,10 +220,15 @@ def test_the_instance_list_says_why_a_process_is_behind(agents: Agents) -> None:
 
 @pytest.mark.gate
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("reports_per_second", [1000, 10], ids=["small fleet", "large fleet"])
 def test_any_interleaving_restarts_every_process_one_batch_at_a_time(
-    agents: Agents, seed: int
+    agents: Agents, seed: int, reports_per_second: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Processes hear of the change, ask, claim, and finish in random order."""
+    ticks = itertools.count(step=0.1)
+    monkeypatch.setattr(queries, "time", SimpleNamespace(monotonic=lambda: next(ticks)))
+    monkeypatch.setattr(queries, "_TURN_REPORTS_PER_SECOND", reports_per_second)
+    monkeypatch.setattr(batches, "gevent", SimpleNamespace(spawn=gevent.spawn, sleep=bool))
     rng = random.Random(seed)
     steps = {f"web-{number}": "unaware" for number in range(9)}
     for name in steps:
