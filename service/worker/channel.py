@@ -11,6 +11,7 @@ complete, so a slow reader doesn't keep the application's objects alive.
 import logging
 import math
 import socket
+import os
 import time
 from collections.abc import Hashable
 from enum import IntEnum
@@ -258,9 +259,7 @@ class Channel:
             while offset < len(part):
                 self._hub.wait(self._writable)
                 try:
-                    sent = self._io.send(
-                        part.read(offset) if isinstance(part, Spool) else memoryview(part)[offset:]
-                    )
+                    sent = self._send_part(part, offset)
                 except BlockingIOError:
                     continue
                 except OSError as error:
@@ -269,6 +268,13 @@ class Channel:
                 offset += sent
         self._unsent = ()
         self.state, self.since = previous_state, time.monotonic()
+
+    def _send_part(self, part: bytes | memoryview | Spool, offset: int) -> int:
+        if not isinstance(part, Spool):
+            return int(self._io.send(memoryview(part)[offset:]))
+        if self._io is self._sock:  # with TLS, the data has to pass through this process
+            return int(self._io.send(part.read(offset)))
+        return os.sendfile(self._io.fileno(), part.fileno(), offset, len(part) - offset)
 
     def _send_chunk(self, data: bytes) -> None:
         """Send a non-final response chunk, blocking until it's written."""

@@ -45,6 +45,10 @@ class Spool:
         """Read up to :data:`CHUNK_BYTES` at ``offset``. Return ``b""`` at EOF."""
         return os.pread(self._file.fileno(), CHUNK_BYTES, offset)
 
+    def fileno(self) -> int:
+        """Return the file's descriptor."""
+        return self._file.fileno()
+
     def __len__(self) -> int:
         return self._bytes
 
