@@ -33,7 +33,7 @@ RUN /opt/build/bin/pip wheel --quiet --no-deps --no-build-isolation --wheel-dir 
  && /opt/kvorum/bin/python -m compileall -q /opt/kvorum/lib
 
 FROM ${BASE_IMAGE}
-ARG VERSION=4.0.0
+ARG VERSION=5.0.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="kvorum" \
       org.opencontainers.image.description="A replicated, Consul-compatible configuration store with canary rollouts." \

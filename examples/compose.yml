@@ -9,7 +9,7 @@ x-shop: &shop
   logging:
     driver: json-file
     options: {max-size: 10m, max-file: "3"}
-  image: ${NODE_IMAGE:-kvorum:4.0.0-local} # includes the client, Flask, and Gunicorn
+  image: ${NODE_IMAGE:-kvorum:5.0.0-local} # includes the client, Flask, and Gunicorn
   pull_policy: never
   depends_on: {shop-settings: {condition: service_completed_successfully}}
   working_dir: /examples

@@ -18,7 +18,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: shop
-          image: kvorum:4.0.0 # includes the client, Flask, and Gunicorn
+          image: kvorum:5.0.0 # includes the client, Flask, and Gunicorn
           workingDir: /examples
           command: [gunicorn, --no-control-socket, -c, "python:kvorum.gunicorn", "--bind=0.0.0.0:8000", "flask_shop:app"]
           env:

@@ -3,7 +3,7 @@
 
 services:
   node:
-    image: ${NODE_IMAGE:-kvorum:4.0.0}
+    image: ${NODE_IMAGE:-kvorum:5.0.0}
     pull_policy: never
     env_file: .env
     environment:

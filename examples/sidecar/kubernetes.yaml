@@ -20,7 +20,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: sidecar
-          image: kvorum:4.0.0
+          image: kvorum:5.0.0
           restartPolicy: Always
           args:
             - sidecar

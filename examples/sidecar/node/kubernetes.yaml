@@ -26,7 +26,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: sidecar
-          image: kvorum:4.0.0
+          image: kvorum:5.0.0
           restartPolicy: Always # a native sidecar, which starts before the app and keeps running
           args:
             - sidecar
