@@ -10,8 +10,8 @@ complete, so a slow reader doesn't keep the application's objects alive.
 
 import logging
 import math
-import socket
 import os
+import socket
 import time
 from collections.abc import Hashable
 from enum import IntEnum
