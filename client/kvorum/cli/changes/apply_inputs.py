@@ -12,9 +12,9 @@ from kvorum.cli.changes.inline_edits import edit_keys
 from kvorum.cli.changes.promotions import (
     Promotion,
     copy_prefix,
-    had_ttl,
     read_change,
     read_release,
+    was_temporary,
 )
 from kvorum.cli.console import (
     print_message,
@@ -187,7 +187,9 @@ def plan_input(
         options["prune"] = False
         promotion = Promotion(key_prefix, origin, copied, stored)
         desired = promotion.replay(
-            inputs["excluded"], force=inputs["force"], is_temporary=partial(had_ttl, client)
+            inputs["excluded"],
+            force=inputs["force"],
+            is_temporary=partial(was_temporary, client, (origin, key_prefix)),
         )
     else:
         desired = edit_keys(key_prefix, sets, deletes, stored)
