@@ -21,7 +21,7 @@ from service.agent.tasks.feature_level import FeatureLevels
 from service.domain.codec import decode, encode
 from service.domain.commands import KvPut, RaiseLevel
 from service.domain.history import Purge
-from service.domain.levels import BASELINE, FEATURE_LEVEL
+from service.domain.levels import BASELINE, FEATURE_LEVEL, WRITABLE_LEVEL
 from service.errors import FormationFailed
 from service.settings.addresses import Member
 from service.store import baseline, file_format
@@ -65,7 +65,7 @@ def corrupt_current(data_dir: Path) -> None:
     (data_dir / files.CURRENT).write_text("garbage")
 
 
-@pytest.mark.parametrize("level", [BASELINE, FEATURE_LEVEL])
+@pytest.mark.parametrize("level", [WRITABLE_LEVEL, FEATURE_LEVEL])
 async def test_first_command_sets_the_level_of_the_founders(
     cluster: AgentCluster, monkeypatch: pytest.MonkeyPatch, level: int
 ) -> None:
@@ -141,12 +141,12 @@ async def test_single_node_keeps_its_old_log_for_the_previous_release(
     assert files.generations(Path(node.flags["data_dir"])) == []
 
 
-def test_founders_must_support_the_baseline() -> None:
-    """An older node couldn't apply the first command."""
+def test_founders_must_support_the_writable_level() -> None:
+    """With an older founder, the cluster would refuse writes."""
     initial = ["a=a:8300", "b=b:8300"]
 
     async def call(*_: object) -> tuple[int, bytes]:
-        hello = bootstrap.Hello(bootstrap.VERSION, "b", "id-b", initial, None, BASELINE - 1)
+        hello = bootstrap.Hello(bootstrap.VERSION, "b", "id-b", initial, None, WRITABLE_LEVEL - 1)
         return 200, msgspec.json.encode(hello)
 
     members = [Member(name, Address(name, 8300)) for name in "ab"]

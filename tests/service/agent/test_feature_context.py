@@ -14,7 +14,8 @@ from raft.testing.servers import until
 from service.agent.tasks import leader_loop
 from service.domain.codec import stamp
 from service.domain.commands import KvPut, RaiseLevel, SwitchAcl
-from service.domain.levels import FEATURE_LEVEL
+from service.domain.levels import FEATURE_LEVEL, WRITABLE_LEVEL
+from service.features.rollouts import tasks as rollout_tasks
 from service.ipc import protocol
 from service.ipc.feature_requests import wrap
 from service.store.reader import Reader
@@ -104,6 +105,21 @@ async def test_a_task_waits_for_its_feature_level(leader: Leader) -> None:
         await leader.has_made(0)
         await leader.context.propose(RaiseLevel(FEATURE_LEVEL))
         await until(lambda: leader.steps, "a step")
+
+
+@pytest.mark.parametrize("initial_level", [WRITABLE_LEVEL - 1])
+async def test_rollouts_wait_for_the_writable_level(
+    leader: Leader, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An older level can't store everything that an evaluation finds."""
+    monkeypatch.setattr(rollout_tasks.Driver, "step", leader.step)
+    monkeypatch.setattr(rollout_tasks.isolation, "share_slots", lambda _: None)
+    rollout_tasks.register(leader.context)
+    async with leader.running(level=FEATURE_LEVEL):  # runs the first task that was registered
+        await leader.has_made(0)
+        await leader.context.propose(RaiseLevel(WRITABLE_LEVEL))
+        leader.observers[0](None)
+        await until(lambda: leader.steps, "an evaluation")
 
 
 async def test_a_task_does_not_act_on_an_outvoted_state(leader: Leader) -> None:

@@ -18,8 +18,9 @@ from raft.errors import (
 )
 from raft.testing.servers import Servers
 from service.agent import worker_requests as module
-from service.domain.levels import FEATURE_LEVEL
+from service.domain.levels import FEATURE_LEVEL, WRITABLE_LEVEL
 from service.domain.results import CommandFailed, encode
+from service.errors import RequestRejected
 from service.ipc import protocol
 from service.ipc.condition import Condition
 from service.ipc.membership import Reply
@@ -28,6 +29,24 @@ from service.settings import load
 from service.settings.reloadable import reloadable_values
 from service.store.changes import Changes
 from tests.support.agent.fake_workers import Node, Worker
+
+
+async def test_only_reads_are_served_below_the_writable_level() -> None:
+    with Node() as node:
+        node.serve()
+        node.machine.store.level = WRITABLE_LEVEL - 1
+        node.ask(protocol.Propose([4, 7], [b"a", b"b"]))
+        assert node.server.proposed == []
+        assert node.worker.last().ids == [4, 7]
+        error = protocol.to_error(node.worker.last())
+        assert type(error) is RequestRejected
+        assert f"migrates from feature level {WRITABLE_LEVEL - 1}" in str(error)
+        node.ask(protocol.Barrier(8))
+        assert node.server.reads
+
+        node.machine.store.level = WRITABLE_LEVEL
+        node.ask(protocol.Propose([9], [b"a"]))
+        assert node.server.proposed
 
 
 async def test_failed_command_does_not_affect_others_in_its_frame() -> None:

@@ -20,11 +20,24 @@ WRITES = [
 ]
 
 
+@pytest.fixture
+def writable_at_level_0(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a test use a level that every command exceeds."""
+    monkeypatch.setattr("service.ipc.client.WRITABLE_LEVEL", 0)
+
+
+def test_worker_leaves_the_decision_to_the_agent_below_the_writable_level(worker: Any) -> None:
+    """Clients don't retry a 501, and the migration may have just finished."""
+    worker.agent.update_state(level=0)
+    worker.until(lambda: worker.client.node_state.level == 0)
+    assert worker.call("PUT", "/v1/kv/a", b"v").status == 200
+
+
+@pytest.mark.usefixtures("writable_at_level_0")
 @pytest.mark.parametrize(("method", "uri", "body"), WRITES, ids=lambda value: str(value)[:40])
 def test_request_that_needs_a_higher_feature_level_gets_501(
     worker: Any, method: str, uri: str, body: bytes | None
 ) -> None:
-    """The test sets the cluster's level to 0, so that every command exceeds it."""
     worker.agent.update_state(level=0)
     worker.until(lambda: worker.client.node_state.level == 0)
     reply = worker.call(method, uri, body)
@@ -37,6 +50,7 @@ def test_request_that_needs_a_higher_feature_level_gets_501(
     assert worker.call(method, uri, body).status != 501
 
 
+@pytest.mark.usefixtures("writable_at_level_0")
 def test_native_route_returns_501_as_problem_json_if_the_feature_level_is_too_low(
     worker: Any,
 ) -> None:
