@@ -30,8 +30,7 @@ FUTURE = bytes([FEATURE_LEVEL + 1]) + b"a command that only a later version know
 class Leader:
     """A fake leader with a real state, two other voters, and a learner.
 
-    :ivar known: The level that each peer reports, or None for a version that predates feature
-        levels. Missing peers are unreachable.
+    :ivar known: The level that each peer reports. Missing peers are unreachable.
     """
 
     node_id = "i1"
@@ -43,7 +42,7 @@ class Leader:
         )
         self.levels = FeatureLevels(self.machine, self.call)
         self.levels.attach(self)  # type: ignore[arg-type]  # partial fake
-        self.known: dict[str, int | None] = {
+        self.known: dict[str, int] = {
             "n2": FEATURE_LEVEL,
             "n3": FEATURE_LEVEL,
             "n4": FEATURE_LEVEL,
@@ -87,10 +86,7 @@ class Leader:
         self.joins = []
         if address not in self.known:
             raise ConnectionRefusedError(address)
-        told = msgspec.to_builtins(Hello(VERSION, address, address.replace("n", "i"), [], None))
-        told["level"] = self.known[address]
-        if told["level"] is None:
-            del told["level"]
+        told = Hello(VERSION, address, address.replace("n", "i"), [], None, self.known[address])
         return 200, msgspec.json.encode(told)
 
     async def propose(self, batch: list[bytes]) -> None:
@@ -115,10 +111,9 @@ def leader(tmp_path: Path) -> Iterator[Leader]:
 
 
 def test_feature_level_rises_once_all_members_support_it(leader: Leader) -> None:
-    """Any member, even a learner, blocks the upgrade if it's down or reports no level."""
+    """Any member, even a learner, blocks the upgrade if it's down or too old."""
     for name, level, told in (
         ("n2", 0, "n2 is unreachable"),
-        ("n3", None, "n3 supports level 1"),
         ("n4", BASELINE, f"n4 supports level {BASELINE}"),
     ):
         before = dict(leader.known)

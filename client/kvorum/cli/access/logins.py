@@ -71,7 +71,7 @@ def revoke(subject: str, *, issuer: str, output: str, nodes: ConnectionOptions) 
     print_message(f"revoked {counted(result.logins, 'login')} for subject {printable(subject)}")
     if result.unattributed_logins:
         print_message(
-            f"warning: also revoked {counted(result.unattributed_logins, 'login')} from kvorum 1.3"
-            " with no stored subject, which may belong to other people; their rollouts continue"
+            f"warning: also revoked {counted(result.unattributed_logins, 'login')} with no stored"
+            " subject, which may belong to other people; their rollouts continue"
         )
     print_message(f"they can sign in again until you disable them at {printable(result.issuer)}")

@@ -140,9 +140,7 @@ class DrillEvaluator:
         # Only blame the restart if the instance hasn't been healthy since. A later failure could
         # have happened with a reload alone.
         if canary_status.restarted and instance.changed_at == math.inf:
-            after_restart = replace(cause, kind=CauseKind.FAILED_AFTER_RESTART)
-            if snapshot.level >= after_restart.needs_level:
-                return after_restart
+            return replace(cause, kind=CauseKind.FAILED_AFTER_RESTART)
         return cause
 
     def _failed_canary_status(self, snapshot: FleetSnapshot) -> CanaryStatus | None:

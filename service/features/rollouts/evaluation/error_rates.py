@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from service.domain.levels import ERROR_RATES_LEVEL, SUCCESS_RATES_LEVEL
 from service.domain.rollouts import RequestCounts
 from service.features.instances.model import LOST_SECONDS, NO_TRAFFIC, Requests, Traffic
 from service.features.instances.states import LatestReport
@@ -57,9 +56,7 @@ class ErrorRates:
         self._rollout = rollout
         elapsed_seconds = snapshot.now - self._now
         self._now = snapshot.now
-        self._is_active = snapshot.level >= ERROR_RATES_LEVEL and not (
-            rollout.ignore_error_rates or rollout.written or rollout.finding
-        )
+        self._is_active = not (rollout.ignore_error_rates or rollout.written or rollout.finding)
         if not self._is_active:
             self._comparisons.clear()
             self._readings.clear()
@@ -70,10 +67,7 @@ class ErrorRates:
         for latest in snapshot.processes.values():
             report = latest.process.report
             if report.rollout_id == rollout.id and report.group_id not in self._comparisons:
-                errors_only = snapshot.level < SUCCESS_RATES_LEVEL
-                self._comparisons[report.group_id] = Comparison(
-                    self._now, rollout.bake_ms / 1000, errors_only
-                )
+                self._comparisons[report.group_id] = Comparison(self._now, rollout.bake_ms / 1000)
         for group, comparison in self._comparisons.items():
             self._count_instances(group, comparison, elapsed_seconds)
         for key, latest in snapshot.processes.items():

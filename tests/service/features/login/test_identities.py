@@ -124,15 +124,12 @@ def test_rule_that_is_deleted_during_a_login_grants_nothing(site: LoginSite) -> 
 
 
 @pytest.mark.gate
-@pytest.mark.parametrize("initial_level", [6])
 def test_limits_stop_only_their_identity(site: LoginSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Too many logins, logouts or identities get status 429. Level 6 can't evict logins."""
-    monkeypatch.setattr(rows, "LOGINS_MAX", 11)
+    """Too many logouts or identities get status 429."""
     monkeypatch.setattr(rows, "IDENTITIES_MAX", 2)
     monkeypatch.setattr("service.features.login.logins.monotonic", lambda: 0.0)
     logins = [site.login() for _ in range(11)] + [site.login(sub="bob")]
-    for subject in ("ada", "third"):
-        assert problem_code(site.try_login(site.provider.jwt(sub=subject))) == "too-many-logins"
+    assert problem_code(site.try_login(site.provider.jwt(sub="third"))) == "too-many-logins"
     logouts = [site.call("POST", "/v1/acl/logout", token=login["SecretID"]) for login in logins]
     assert [reply.status for reply in logouts] == [200] * 10 + [429, 200]
 

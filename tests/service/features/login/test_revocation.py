@@ -225,7 +225,6 @@ def test_logins_without_a_subject_are_revoked_too(site: LoginSite) -> None:
     """They're counted separately, and their identities stay because they may be someone else's."""
     logins = [site.login(), site.login(email="lovelace@example.com"), site.login(sub="bob")]
     assert [entry["Subject"] for entry in site.json("GET", "/v1/acl/logins")] == [None]
-    assert site.call("POST", REVOKE, {"Subject": "ada"}).status == 501
     site.worker.raise_level()
     assert b"specify the issuer" in site.call("POST", REVOKE, {"Subject": "ada"}).body
     site.login()
@@ -241,7 +240,7 @@ def test_logins_without_a_subject_are_revoked_too(site: LoginSite) -> None:
 @pytest.mark.gate
 @pytest.mark.parametrize("initial_level", [6])
 def test_logins_without_sources_depend_on_every_rule_of_their_method(site: LoginSite) -> None:
-    """Until the upgrade is complete, deleting a rule revokes nothing, as in 1.3."""
+    """Level 6 didn't store sources, so deleting a rule revoked nothing."""
     first, second = (add_rule(site, "shop", "shop") for _ in range(2))
     logins = [site.login(), login_with_new_method(site, "scripts", site.provider.url)]
     site.json("DELETE", f"/v1/acl/binding-rule/{first['ID']}")

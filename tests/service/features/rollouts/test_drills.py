@@ -101,14 +101,11 @@ def test_a_rejection_due_to_a_crash_is_a_catch(fleet: Fleet) -> None:
     assert fleet.get_rollout(id_)["Drill"]["Finding"]["Failure"] == "crashed"
 
 
-@pytest.mark.parametrize(
-    ("initial_level", "healthy_seconds", "verdict"),
-    [(7, 0, "inconclusive"), (7, 3, "caught"), (6, 0, "caught")],
-)
+@pytest.mark.parametrize(("healthy_seconds", "verdict"), [(0, "inconclusive"), (3, "caught")])
 def test_a_failure_that_only_a_restart_reveals_is_inconclusive(
     fleet: Fleet, healthy_seconds: int, verdict: str
 ) -> None:
-    """A later failure isn't attributed to the restart, and level 6 can't store the difference."""
+    """A later failure isn't attributed to the restart."""
     chosen = fleet.start("a")
     id_ = begin(fleet)
     chosen.on_candidate = {"Trial": {"Rollout": id_, "Restarted": True}}

@@ -5,12 +5,8 @@ from typing import Any
 
 import pytest
 
-from service.domain import levels
 from service.domain.rollouts import (
     REQUESTS_MAX,
-    Cause,
-    CauseKind,
-    EndRollout,
     PromoteRollout,
     RequestCounts,
     UpdateRollout,
@@ -301,22 +297,3 @@ def test_ignoring_error_rates_takes_the_authority_to_change_the_rule(
     if status == 403:
         assert "ignoring error rates requires operator:write" in found["detail"]
         guarded.begin(keys=keys, Prefix="app/db/")
-
-
-@pytest.mark.gate
-@pytest.mark.parametrize("initial_level", [6])
-def test_error_rates_wait_for_feature_level_7(worker: Worker) -> None:
-    """During a rolling upgrade, the leader proposes nothing that a 1.3 node couldn't apply."""
-    busy = BusyFleet(worker)
-    busy.traffic.canary_failed = 10
-    assert busy.request(Steps=[1], IgnoreErrorRates=True, DryRun=True)[0] == 501
-    assert outcome(busy, busy.begin()) == ("done", "not-evaluated")
-    assert levels.required_level(busy.proposed) == 6
-    assert (
-        levels.required_level(EndRollout(1, aborts=True, reason=Cause(CauseKind.ERROR_RATE))) == 7
-    )
-
-    id_ = busy.begin(keys={"app/size": b"3"})
-    busy.advance(3)
-    worker.raise_level()
-    assert outcome(busy, id_) == ("withdrawn", "exceeded")

@@ -2,12 +2,9 @@
 
 from typing import Any
 
-import msgspec
 import pytest
 
-from service.domain import levels
 from service.domain.rollouts import PromoteRollout
-from service.features.rollouts.rows import Rollout
 from tests.support.api_worker import Worker
 from tests.support.simulated_fleet import BAKE_SECONDS, Fleet, Process
 
@@ -23,7 +20,7 @@ class Site(Fleet):
     """Instances that have been serving their ``usual`` traffic. The first canary is ``a``.
 
     :ivar with_change: the traffic of the canaries.
-    :ivar old_clients: the instances that only send the counts of a 2.0 client.
+    :ivar old_clients: the instances that omit the optional counts.
     """
 
     def __init__(
@@ -239,16 +236,3 @@ def test_old_clients_cause_no_false_abort(worker: Worker, old_clients: str) -> N
     found = site.until(id_)
     assert found["State"] == "done"
     assert ("weren't fully evaluated" in found["ErrorRates"]["Summary"]) == ("a" in old_clients)
-
-
-@pytest.mark.gate
-@pytest.mark.parametrize("initial_level", [7])
-def test_the_new_rules_wait_for_feature_level_8(worker: Worker) -> None:
-    """During a rolling upgrade, we propose and store only what a 2.0 node would."""
-    site = Site(worker, "a")
-    found = site.until(site.change(FAILING))
-    assert (found["State"], found["ErrorRates"]["Status"]) == ("done", "not-evaluated")
-    assert levels.required_level(site.proposed) == 7
-    query = "SELECT record FROM rollouts"
-    (record,) = site.read(lambda connection: connection.execute(query).fetchone())
-    assert len(msgspec.msgpack.decode(record)[Rollout.__struct_fields__.index("requests")]) == 4
