@@ -129,16 +129,16 @@ async def test_current_log_is_only_compacted_to_discard_an_old_snapshot(
 async def test_single_node_keeps_its_old_log_for_the_previous_release(
     cluster: AgentCluster,
 ) -> None:
-    """It stays up to explain the problem, and leaves no blank state behind when it stops."""
+    """It stays up to explain the problem. Release 1.3 rejects the blank state that it leaves."""
     with writing_an_old_log():
         [node] = await cluster.form("a")
     node = await lose_state(cluster, node)
     await until(lambda: "not repaired" in node.waits_for, "the repair is refused")
-    assert "start this node once with kvorum 1.3" in node.waits_for
+    assert "delete CURRENT and state-* from its data directory" in node.waits_for
+    assert "start it once with kvorum 1.3" in node.waits_for
     assert node.context.conditions.is_missing_data
     await node.stop()
     assert node.task.result() == 0
-    assert files.generations(Path(node.flags["data_dir"])) == []
 
 
 def test_founders_must_support_the_writable_level() -> None:
