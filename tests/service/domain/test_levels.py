@@ -10,7 +10,7 @@ from service.domain import codec, commands, levels
 from service.domain.codec import admit, decode, encode, stamp
 from service.domain.commands import IfAclUnchanged, KvPut
 from service.domain.results import Protected
-from service.domain.rollouts import RolloutPolicy
+from service.domain.rollouts import Cause, CauseKind, EndRollout, RolloutPolicy
 from service.errors import CommandInvalid, CommandUnknown
 
 
@@ -50,6 +50,11 @@ def test_command_needs_the_highest_feature_level_of_its_fields_and_nested_comman
     assert levels.required_level(IfAclUnchanged(1, KvPut(b"k", b"v", flags=1))) == 3
     assert levels.required_level([KvPut(b"k", b"v", flags=1)]) == 3
     assert levels.required_level(commands.SessionRenew("s")) == levels.FIRST
+
+
+def test_command_needs_the_feature_level_of_its_enum_members() -> None:
+    command = EndRollout(1, aborts=True, reason=Cause(CauseKind.ERROR_RATE))
+    assert levels.required_level(command) == 7
 
 
 def test_wrapping_a_command_does_not_change_its_feature_level() -> None:
