@@ -1,5 +1,6 @@
 """Gives HTTP handlers access to the instance reports from all nodes."""
 
+import random
 import time
 from functools import partial
 
@@ -18,6 +19,8 @@ INTERVAL_SECONDS = 0.1
 _TURN_REPORTS_PER_SECOND = 1_000
 """How many reports a worker collects per second, at most, to hand out turns."""
 _TURN_SECONDS_MAX = 2.0
+_YIELD_SECONDS = 0.001
+"""A pause that lets the worker read other requests, which ``gevent.sleep(0)`` doesn't."""
 
 
 def fetch_cluster_reports() -> ClusterReports:
@@ -53,8 +56,10 @@ class TurnQueue:
         (view,) = _collect_reports(self._backend, [None])
         # A large fleet asks constantly, and each collection costs more.
         seconds = min(len(view.processes) / _TURN_REPORTS_PER_SECOND, _TURN_SECONDS_MAX)
+        if seconds > INTERVAL_SECONDS:
+            seconds *= random.uniform(1, 1.5)  # noqa: S311 - so that workers don't collect together
+            self._reusable_until = time.monotonic() + seconds
         self._batches.interval_seconds = max(INTERVAL_SECONDS, seconds)
-        self._reusable_until = time.monotonic() + seconds if seconds > INTERVAL_SECONDS else 0.0
         self._places, self._unreachable = turns.places(view), len(view.unreachable)
         return [self._receipt(process) for process in processes]
 
@@ -72,6 +77,6 @@ def _collect_reports(backend: AgentClient, requests: list[None]) -> list[Cluster
     view = ClusterReports(survey.unreachable)
     for page in survey.pages:
         view.add(page)
-        gevent.sleep(0)
+        gevent.sleep(_YIELD_SECONDS)
     view.finish()
     return [view] * len(requests)

@@ -142,7 +142,7 @@ def test_a_large_fleet_is_surveyed_less_often(
     pauses: list[float] = []
     monkeypatch.setattr(batches, "gevent", SimpleNamespace(spawn=gevent.spawn, sleep=pauses.append))
     ask(agents, "c", "waiting")
-    assert max(pauses) == 0.3
+    assert 0.3 <= max(pauses) <= 0.45
 
 
 def test_a_large_fleet_reuses_a_recent_survey_except_to_claim_a_turn(
