@@ -45,6 +45,7 @@ RELEASES = {
     "2.4.6": Release("2e70346eb96546428e048983b139084546fb6d27", is_killed=True, is_encrypted=True),
     "3.0.0": Release("a7558ba780e0899c872b8201fbe53ed740ef3175", is_killed=True),
     "4.0.0": Release("21460b2cb431a6c07043b46669ccc0bcf2a8c037", is_killed=True),
+    "5.0.0": Release("9c4aebbd881617c8a81a8833a1a3034fc8f628dd", is_killed=True),
 }
 
 
