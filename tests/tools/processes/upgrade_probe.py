@@ -12,6 +12,7 @@ from tests.support.cluster import Node
 from tests.support.http_client import Connection
 
 INTERVAL_SECONDS = 0.1
+UNIQUE_INTERVAL_SECONDS = 0.25
 
 
 class WriteProbe:
@@ -62,6 +63,14 @@ class UniqueWrites(WriteProbe):
         self._prefix = prefix
         self.keys: set[str] = set()
         self._numbers = count()
+        self._pause_seconds = UNIQUE_INTERVAL_SECONDS
+
+    @contextmanager
+    def at_full_speed(self) -> Iterator[None]:
+        """Keep a request in flight on every connection during the block."""
+        self._pause_seconds = 0
+        yield
+        self._pause_seconds = UNIQUE_INTERVAL_SECONDS
 
     def check(self, node: Node) -> None:
         """Check that a node has every acknowledged write, and applied no write twice."""
@@ -73,7 +82,7 @@ class UniqueWrites(WriteProbe):
 
     def _write(self, port: int) -> None:
         with closing(Connection([port], 0)) as connection:
-            while not self._stopping.is_set():
+            while not self._stopping.wait(self._pause_seconds):
                 key = f"{self._prefix}{next(self._numbers)}"
                 # Repeating a single write would be a no-op, which leaves the index unchanged.
                 steps = [{"KV": {"Verb": "set", "Key": key, "Flags": flags}} for flags in (1, 2)]

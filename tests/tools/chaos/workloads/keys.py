@@ -56,14 +56,15 @@ class Round:
 class Keys:
     """The workload for :attr:`Guarantee.LINEARIZABLE`."""
 
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: Run, reads_per_second: float = READS_PER_SECOND) -> None:
         self._run = run
+        self._reads_per_second = reads_per_second
         self._rounds = deque([Round(0)])
         self._lock = Lock()
 
     def clients(self) -> Iterable[Callable[[], None]]:
         """Return the writers, the readers, and the client that checks the finished rounds."""
-        rate = READS_PER_SECOND / (len(self._run.urls) + MOVING_READERS)
+        rate = self._reads_per_second / (len(self._run.urls) + MOVING_READERS)
         for node in self._run.urls:
             # Pinning a reader to each node catches stale reads from a deposed leader. These readers
             # only send default reads, which a faulty leader is the most likely to answer.
