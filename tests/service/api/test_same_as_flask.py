@@ -30,7 +30,7 @@ from service.store.rows import scans
 from tests.support.acl_admin import ACL_ENABLED
 from tests.support.api_worker import Reply, Worker
 
-STEPS = 300
+STEPS = 450
 FOLDERS = ["a/", "a/x:y/", "b/", "b c/", "ü/"]
 KEYS = [f"{folder}{number}" for folder in FOLDERS for number in range(8)]
 ODD_PATHS = ["a%2F%2F1", "a/%2e%2e/b/1", "a/%0a", "a/%zz", "a/%ff", ".a", "a/%2e1", "a%2F1", "a/%"]
