@@ -18,7 +18,7 @@ COMMANDS = [
     "patroni --quick",
     "raft-wheel",
     pytest.param("test-image", marks=pytest.mark.docker),
-    "upgrade",
+    "upgrade --history-mib 32",
     # A release runs these for longer.
     pytest.param("chaos --minutes 2", marks=[pytest.mark.weekly, pytest.mark.docker]),
     pytest.param("explore --states 200000", marks=pytest.mark.weekly),

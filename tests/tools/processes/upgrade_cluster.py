@@ -27,10 +27,10 @@ STATE_SCAN_SECONDS = 600
 class UpgradeCluster:
     """The operator's actions and checks. A failed check raises ``AssertionError``."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, *, history_bytes: int) -> None:
         self.cluster = cluster
         self.data = Data(cluster)
-        self.history = upgrade_history.History(self.data)
+        self.history = upgrade_history.History(self.data, history_bytes)
         self._remembered: dict[str, Any] = {}
 
     def create(self, python: str) -> None:
