@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 from kvorum.formats import values
 from kvorum.formats.env_folders import Folders, shapes, variable_name
 from kvorum.formats.json_source import decode_exactly, reject_constant, write_json
-from kvorum.formats.properties_file import property_names, property_text
+from kvorum.formats.properties_file import property_key, property_names, property_text
 from kvorum.formats.shapes import Shape
 
 Item = tuple[str, bytes, int]
@@ -85,7 +85,7 @@ def name_in_file(key: str, file_format: str) -> str:
 
 def _names_in_file(keys: values.Keys, file_format: str) -> dict[str, str]:
     if file_format == "properties":  # brackets depend on the folder's other keys
-        return property_names(keys)
+        return {key: property_key(name) for key, name in property_names(keys).items()}
     return {key: name_in_file(key, file_format) for key in keys}
 
 
@@ -273,7 +273,7 @@ def _follow(items: list[Item], comments: dict[str, _Comment], file_format: str) 
     for name, value, flags in items:
         tagged = values.tag_value(value, flags)
         if name in comments:
-            yield _restored(comments[name], tagged, is_text=file_format in FLAT_FORMATS)
+            yield _restored(comments[name], tagged, file_format)
         elif path := next((up for up in values.with_ancestors([name]) if up in documents), None):
             parts[path]["v" + name[len(path) :]] = tagged
         else:
@@ -282,14 +282,13 @@ def _follow(items: list[Item], comments: dict[str, _Comment], file_format: str) 
         yield _joined(comments[path], keys)
 
 
-def _restored(comment: _Comment, value: bytes, *, is_text: bool) -> Item:
-    """Apply a comment to a value, without undoing an edit that someone has made to the file.
-
-    :param is_text: whether the value is from a flat file, where only its text can be edited.
-    """
+def _restored(comment: _Comment, value: bytes, file_format: str) -> Item:
+    """Apply a comment to a value, without undoing an edit that someone has made to the file."""
+    is_text = file_format in FLAT_FORMATS  # only the value's text can be edited
     if comment.spelling is not None:
         stored = values.tag_value(comment.spelling.encode(), comment.flags)
-        is_unedited = is_text and property_text(comment.key, stored) == bytes(value)
+        text = property_text(comment.key, stored) if file_format == "properties" else bytes(stored)
+        is_unedited = is_text and text == bytes(value)
         if is_unedited or _is_same_scalar(stored, value):
             return comment.key, bytes(stored), comment.flags
     own = values.get_flags(value)

@@ -1,6 +1,7 @@
 """A ``.properties`` export reads the same in Java as in kvorum, and can be edited."""
 
 import random
+import re
 import shutil
 import subprocess
 from collections.abc import Callable
@@ -99,6 +100,27 @@ def test_a_new_property_joins_its_folder_or_list(node: Any, kvorum: Run, tmp_pat
         "log.level": "x",
         "log.file": "y",
     }
+
+
+def test_a_name_that_is_not_a_path_has_the_same_key_as_in_a_document(
+    node: Any, kvorum: Run, tmp_path: Path
+) -> None:
+    routes = {"/login": 2, "/admin": {"limit": 1}, "old": {"/": 0}}
+    path = export(node, kvorum, dict(to_keys(routes)), tmp_path)
+    path.write_text(path.read_text() + "/logout=3\n/admin.burst=4\n")
+    assert kvorum("kv", "import", str(path), "--prefix=p/").code == 0
+    added = {"/logout": 3, "/admin": {"limit": 1, "burst": 4}}
+    assert to_document(stored(node, "p/")) == routes | added
+
+
+def test_only_properties_spell_an_empty_list_as_a_blank(
+    node: Any, kvorum: Run, tmp_path: Path
+) -> None:
+    export(node, kvorum, dict(to_keys({"TAGS": []})), tmp_path)
+    assert kvorum("kv", "export", "p/", "--to", str(path := tmp_path / "app.env")).code == 0
+    path.write_text(re.sub("(?m)^TAGS=.+", "TAGS=", path.read_text()))
+    assert kvorum("kv", "import", str(path), "--prefix=p/").code == 0
+    assert to_document(stored(node, "p/")) == {"TAGS": None}
 
 
 @pytest.mark.parametrize(

@@ -84,7 +84,7 @@ _INPUT_OPTIONS = (
         is_flag=True,
         help="With --from, copy values despite conflicts, embedded settings, or TTLs."
         " With a file, also rewrite keys that have its data under another name, type, or layout,"
-        " and write keys without their TTLs."
+        " and write edited keys without their TTLs."
         " Implies --ignore-denied.",
     ),
 )
