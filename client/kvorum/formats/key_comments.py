@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 from kvorum.formats import values
 from kvorum.formats.env_folders import Folders, shapes, variable_name
 from kvorum.formats.json_source import decode_exactly, reject_constant, write_json
-from kvorum.formats.properties_file import property_key, property_names, property_text
+from kvorum.formats.properties_file import is_spring_name, property_names, property_text
 from kvorum.formats.shapes import Shape
 
 Item = tuple[str, bytes, int]
@@ -85,7 +85,7 @@ def name_in_file(key: str, file_format: str) -> str:
 
 def _names_in_file(keys: values.Keys, file_format: str) -> dict[str, str]:
     if file_format == "properties":  # brackets depend on the folder's other keys
-        return {key: property_key(name) for key, name in property_names(keys).items()}
+        return property_names(keys)
     return {key: name_in_file(key, file_format) for key in keys}
 
 
@@ -190,6 +190,8 @@ def follow_comments(
     names = _names_in_file(tags, file_format)
     if file_format == "env":  # unlike an export, other files can have names like db.ssl
         names |= {name: name for name, _, _ in items}
+    elif file_format == "properties":
+        names |= {name: name for name, _, _ in items if is_spring_name(name)}
     comments = {names[key]: comment for key, comment in by_key.items()}
     if file_format not in FLAT_FORMATS:
         return list(_follow(items, comments, file_format)), set(), deadlines

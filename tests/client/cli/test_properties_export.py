@@ -10,7 +10,9 @@ from typing import Any
 
 import pytest
 
-from kvorum.formats.values import get_flags, tag_value, to_document, to_keys
+from kvorum.formats.limits import Limits
+from kvorum.formats.properties_file import read_properties
+from kvorum.formats.values import TEXT, get_flags, tag_value, to_document, to_keys
 
 Run = Callable[..., Any]
 SEED = 1
@@ -102,22 +104,24 @@ def test_a_new_property_joins_its_folder_or_list(node: Any, kvorum: Run, tmp_pat
     }
 
 
-def test_a_name_that_is_not_a_path_has_the_same_key_as_in_a_document(
+def test_a_slash_in_a_bracketed_map_key_is_not_a_separator(
     node: Any, kvorum: Run, tmp_path: Path
 ) -> None:
-    routes = {"/login": 2, "/admin": {"limit": 1}, "old": {"/": 0}}
-    path = export(node, kvorum, dict(to_keys(routes)), tmp_path)
-    path.write_text(path.read_text() + "/logout=3\n/admin.burst=4\n")
-    assert kvorum("kv", "import", str(path), "--prefix=p/").code == 0
-    added = {"/logout": 3, "/admin": {"limit": 1, "burst": 4}}
-    assert to_document(stored(node, "p/")) == routes | added
+    keys = {"cors.[/**].methods[0]": b"GET", "hosts[https://a/b].on": tag_value(b"1", TEXT)}
+    path = export(node, kvorum, keys, tmp_path)
+    assert dict(read_properties(path.read_text(), Limits())).keys() == keys.keys()
+    path.write_text(path.read_text() + "cors.[/api].methods[0]=PUT\n")
+    assert kvorum("kv", "import", str(path), "--prefix=copy/").code == 0
+    assert stored(node, "copy/") == keys | {"cors.[/api].methods[0]": b"PUT"}
+    assert node.data[b"copy/hosts[https://a/b].on"].flags == TEXT
 
 
 def test_only_properties_spell_an_empty_list_as_a_blank(
     node: Any, kvorum: Run, tmp_path: Path
 ) -> None:
     export(node, kvorum, dict(to_keys({"TAGS": []})), tmp_path)
-    assert kvorum("kv", "export", "p/", "--to", str(path := tmp_path / "app.env")).code == 0
+    path = tmp_path / "app.env"
+    assert kvorum("kv", "export", "p/", "--to", str(path)).code == 0
     path.write_text(re.sub("(?m)^TAGS=.+", "TAGS=", path.read_text()))
     assert kvorum("kv", "import", str(path), "--prefix=p/").code == 0
     assert to_document(stored(node, "p/")) == {"TAGS": None}
