@@ -1,6 +1,7 @@
 """Requests customers' orders from a guide's sample application, and logs each result.
 
-Arguments: the number of customers, then one target per thread, either a local port or ``celery``.
+Arguments: the number of customers, the seconds between a thread's requests, and then one target per
+thread, either a local port or ``celery``.
 The output has the same format as the log of the service in ``docs/python/services.md``.
 """
 
@@ -39,8 +40,8 @@ def ask_worker(customer: str) -> object:
     return list_orders.delay(customer).get(timeout=TIMEOUT_SECONDS)
 
 
-def send_requests(target: str, customers: range) -> None:
-    """Send up to five requests per second."""
+def send_requests(target: str, customers: range, interval: float) -> None:
+    """Send up to one request per interval."""
     ask = ask_worker if target == "celery" else partial(ask_server, int(target))
     for number in itertools.cycle(customers):
         try:
@@ -50,15 +51,16 @@ def send_requests(target: str, customers: range) -> None:
         if result is not None:
             os.write(1, f"customer{number}: {result}\n".encode())
         # Send on a common beat, so that the threads' requests overlap.
-        time.sleep(0.2 - time.monotonic() % 0.2)
+        time.sleep(interval - time.monotonic() % interval)
 
 
 def main() -> None:
     """Give each thread its own customers, so that swapped responses can't go unnoticed."""
-    count, *targets = sys.argv[1:]
+    count, interval, *targets = sys.argv[1:]
     for offset, target in enumerate(targets):
         customers = range(offset, int(count), len(targets))
-        threading.Thread(target=send_requests, args=(target, customers), daemon=True).start()
+        arguments = target, customers, float(interval)
+        threading.Thread(target=send_requests, args=arguments, daemon=True).start()
     time.sleep(LIFETIME_SECONDS)
 
 
