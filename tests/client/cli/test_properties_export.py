@@ -108,6 +108,7 @@ def test_a_slash_in_a_bracketed_map_key_is_not_a_separator(
     node: Any, kvorum: Run, tmp_path: Path
 ) -> None:
     keys = {"cors.[/**].methods[0]": b"GET", "hosts[https://a/b].on": tag_value(b"1", TEXT)}
+    keys["cors.[/**].extra"] = b"{}"
     path = export(node, kvorum, keys, tmp_path)
     assert dict(read_properties(path.read_text(), Limits())).keys() == keys.keys()
     path.write_text(path.read_text() + "cors.[/api].methods[0]=PUT\n")
