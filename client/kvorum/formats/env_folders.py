@@ -40,8 +40,9 @@ class Folders:
 
     def guess(self, name: str) -> tuple[str, bool]:
         """Return the likeliest key for a name, and whether it's the only plausible one."""
-        flat, separator = self._flatten(name), self._separator
-        is_flat = flat == name if separator == "_" else "/" not in name
+        # An export turns separators into dots, so a slash is part of a name.
+        flat, separator = self._flatten(name.replace("/", "~2F")), self._separator
+        is_flat = separator == "." or flat == name
         for start in reversed(self._starts(flat)) if is_flat else ():
             if folders := self._by_start.get(start):
                 rest = flat[len(start) + 1 :]

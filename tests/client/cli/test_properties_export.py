@@ -117,6 +117,21 @@ def test_a_slash_in_a_bracketed_map_key_is_not_a_separator(
     assert node.data[b"copy/hosts[https://a/b].on"].flags == TEXT
 
 
+@pytest.mark.parametrize("name", ["/login", "[/**]", "https://id.example.com/roles"])
+def test_a_new_property_joins_a_folder_whose_name_has_a_slash(
+    node: Any, kvorum: Run, tmp_path: Path, name: str
+) -> None:
+    def document(items: list[str], **more: int) -> dict[str, Any]:
+        section = {name: {"methods": items, "limit": 1, **more}}
+        return {"paths": section} | ({} if name == "[/**]" else section)
+
+    path = export(node, kvorum, dict(to_keys(document(["GET"]))), tmp_path)
+    added = r"\g<0>\n\1.methods[1]=PUT\n\1.burst=2"
+    path.write_text(re.sub(r"(?m)^(.+)\.limit=1$", added, path.read_text()))
+    assert kvorum("kv", "import", str(path), "--prefix=p/").code == 0
+    assert to_document(stored(node, "p/")) == document(["GET", "PUT"], burst=2)
+
+
 def test_only_properties_spell_an_empty_list_as_a_blank(
     node: Any, kvorum: Run, tmp_path: Path
 ) -> None:
