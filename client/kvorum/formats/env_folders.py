@@ -40,11 +40,11 @@ class Folders:
 
     def guess(self, name: str) -> tuple[str, bool]:
         """Return the likeliest key for a name, and whether it's the only plausible one."""
-        # An export turns separators into dots, so a slash is part of a name.
         flat, separator = self._flatten(name.replace("/", "~2F")), self._separator
         is_flat = separator == "." or flat == name
         for start in reversed(self._starts(flat)) if is_flat else ():
-            if folders := self._by_start.get(start):
+            # A name with a slash is a path, unless it repeats a folder whose own name has one.
+            if (folders := self._by_start.get(start)) and ("/" not in name or "~2F" in start):
                 rest = flat[len(start) + 1 :]
                 position, _, field = rest.partition(separator)
                 has_items = f"{start}{separator}0" in self._by_start

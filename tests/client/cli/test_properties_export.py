@@ -132,6 +132,16 @@ def test_a_new_property_joins_a_folder_whose_name_has_a_slash(
     assert to_document(stored(node, "p/")) == document(["GET", "PUT"], burst=2)
 
 
+def test_any_other_new_property_with_a_slash_is_its_own_key(
+    node: Any, kvorum: Run, tmp_path: Path
+) -> None:
+    keys = {"cors/enabled": b"true", "cors.[/**].origins[0]": b"a"}
+    path = export(node, kvorum, keys, tmp_path)
+    path.write_text(path.read_text() + "cors.[/**].origins[1]=b\ncors.log/web=c\n")
+    assert kvorum("kv", "import", str(path), "--prefix=p/").code == 0
+    assert stored(node, "p/") == keys | {"cors.[/**].origins[1]": b"b", "cors.log/web": b"c"}
+
+
 def test_only_properties_spell_an_empty_list_as_a_blank(
     node: Any, kvorum: Run, tmp_path: Path
 ) -> None:
