@@ -43,8 +43,9 @@ class Folders:
         flat, separator = self._flatten(name.replace("/", "~2F")), self._separator
         is_flat = separator == "." or flat == name
         for start in reversed(self._starts(flat)) if is_flat else ():
-            # A name with a slash is a path, unless it repeats a folder whose own name has one.
-            if (folders := self._by_start.get(start)) and ("/" not in name or "~2F" in start):
+            # A name with a slash is a path, unless it repeats a top-level name such as /login.
+            folders = self._by_start.get(start)
+            if folders and ("/" not in name or "~2F" in min(folders).partition("/")[0]):
                 rest = flat[len(start) + 1 :]
                 position, _, field = rest.partition(separator)
                 has_items = f"{start}{separator}0" in self._by_start

@@ -117,13 +117,12 @@ def test_a_slash_in_a_bracketed_map_key_is_not_a_separator(
     assert node.data[b"copy/hosts[https://a/b].on"].flags == TEXT
 
 
-@pytest.mark.parametrize("name", ["/login", "[/**]", "https://id.example.com/roles"])
-def test_a_new_property_joins_a_folder_whose_name_has_a_slash(
+@pytest.mark.parametrize("name", ["/login", "https://id.example.com/roles"])
+def test_a_new_property_joins_a_top_level_folder_whose_name_has_a_slash(
     node: Any, kvorum: Run, tmp_path: Path, name: str
 ) -> None:
     def document(items: list[str], **more: int) -> dict[str, Any]:
-        section = {name: {"methods": items, "limit": 1, **more}}
-        return {"paths": section} | ({} if name == "[/**]" else section)
+        return {name: {"methods": items, "limit": 1, **more}}
 
     path = export(node, kvorum, dict(to_keys(document(["GET"]))), tmp_path)
     added = r"\g<0>\n\1.methods[1]=PUT\n\1.burst=2"
@@ -135,11 +134,11 @@ def test_a_new_property_joins_a_folder_whose_name_has_a_slash(
 def test_any_other_new_property_with_a_slash_is_its_own_key(
     node: Any, kvorum: Run, tmp_path: Path
 ) -> None:
-    keys = {"cors/enabled": b"true", "cors.[/**].origins[0]": b"a"}
+    keys = {"cors/~2Fapi/on": b"true", "cors.[/**].origins[0]": b"a"}
     path = export(node, kvorum, keys, tmp_path)
-    path.write_text(path.read_text() + "cors.[/**].origins[1]=b\ncors.log/web=c\n")
+    path.write_text(path.read_text() + "cors.[/**].origins[1]=b\ncors./api.a/b=c\n")
     assert kvorum("kv", "import", str(path), "--prefix=p/").code == 0
-    assert stored(node, "p/") == keys | {"cors.[/**].origins[1]": b"b", "cors.log/web": b"c"}
+    assert stored(node, "p/") == keys | {"cors.[/**].origins[1]": b"b", "cors./api.a/b": b"c"}
 
 
 def test_only_properties_spell_an_empty_list_as_a_blank(
