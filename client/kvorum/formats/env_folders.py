@@ -52,7 +52,9 @@ class Folders:
                 if field and values.POSITION.fullmatch(position) and has_items:
                     rest = f"{position}/{field}"
                 is_certain = len(folders) == 1 and start not in self._shared_starts
-                return f"{min(folders)}/{rest}", is_certain and bool(rest) and separator not in rest
+                is_certain = is_certain and bool(rest) and separator not in rest
+                # Spring nests at every dot, while an underscore is often part of a name.
+                return f"{min(folders)}/{rest.replace('.', '/')}", is_certain
         return name, True
 
     def _flatten(self, key: str) -> str:

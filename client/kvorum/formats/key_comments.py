@@ -133,7 +133,7 @@ def flat_comments(items: list[Item], file_format: str) -> Iterator[str]:
         elif names[key] != key or folders.guess(key)[0] != key:  # or it would join a folder
             yield comment_line(key=key) + "\n"
     for path, shape in shapes(keys).items():
-        if shape is Shape.LIST:
+        if shape is Shape.LIST or values.decode_value(keys.get(path, b"")) == []:
             yield comment_line(list=path) + "\n"
 
 

@@ -96,7 +96,7 @@ def test_a_new_property_joins_its_folder_or_list(node: Any, kvorum: Run, tmp_pat
     path.write_text(path.read_text() + ran.err.partition("key): ")[2])
     assert kvorum("kv", "import", str(path), "--prefix=p/").code == 0
     assert to_document(stored(node, "p/")) == {
-        "db": {"host": "other", "idle_time": 5, "tls.mode": "on"},
+        "db": {"host": "other", "idle_time": 5, "tls": {"mode": "on"}},
         "hosts": ["a", "b", "c"],
         "pools": [{"max-size": 1}, {"max-size": 2}],
         "log.level": "x",
@@ -139,6 +139,33 @@ def test_any_other_new_property_with_a_slash_is_its_own_key(
     path.write_text(path.read_text() + "cors.[/**].origins[1]=b\ncors./api.a/b=c\n")
     assert kvorum("kv", "import", str(path), "--prefix=p/").code == 0
     assert stored(node, "p/") == keys | {"cors.[/**].origins[1]": b"b", "cors./api.a/b": b"c"}
+
+
+@pytest.mark.parametrize(
+    ("name", "key"),
+    [("db.~2Fnew.limit", "db/~2Fnew/limit"), ("db.replicas[0]", "db/replicas/0")],
+)
+def test_the_suggested_comment_places_an_ambiguous_property(
+    node: Any, kvorum: Run, tmp_path: Path, name: str, key: str
+) -> None:
+    path = export(node, kvorum, {"db/host": b"h"}, tmp_path)
+    path.write_text(f"{path.read_text()}{name}=v\n")
+    error = kvorum("kv", "import", str(path), "--prefix=p/").err
+    path.write_text(path.read_text() + error.partition("key): ")[2])
+    assert kvorum("kv", "import", str(path), "--prefix=p/").code == 0
+    assert stored(node, "p/") == {"db/host": b"h", key: b"v"}
+
+
+@pytest.mark.parametrize("name", ["app.env", "app.properties"])
+def test_an_empty_list_is_not_mixed_with_stored_items(
+    node: Any, kvorum: Run, tmp_path: Path, name: str
+) -> None:
+    export(node, kvorum, dict(to_keys({"tags": []})), tmp_path)
+    path = str(tmp_path / name)
+    assert kvorum("kv", "export", "p/", "--to", path).code == 0
+    node.store("prod/tags/0", b"a")
+    ran = kvorum("kv", "import", path, "--prefix=prod/")
+    assert (ran.code, "kvorum kv delete prod/tags/0" in ran.err) == (1, True), ran.err
 
 
 def test_only_properties_spell_an_empty_list_as_a_blank(
