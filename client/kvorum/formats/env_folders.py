@@ -40,7 +40,8 @@ class Folders:
 
     def guess(self, name: str) -> tuple[str, bool]:
         """Return the likeliest key for a name, and whether it's the only plausible one."""
-        flat, separator = self._flatten(name.replace("/", "~2F")), self._separator
+        escaped = name.replace("/", "~2F")
+        flat, separator = self._flatten(escaped), self._separator
         is_flat = separator == "." or flat == name
         for start in reversed(self._starts(flat)) if is_flat else ():
             # A name with a slash is a path, unless it repeats a top-level name such as /login.
@@ -53,8 +54,8 @@ class Folders:
                     rest = f"{position}/{field}"
                 is_certain = len(folders) == 1 and start not in self._shared_starts
                 is_certain = is_certain and bool(rest) and separator not in rest
-                # Spring nests at every dot, while an underscore is often part of a name.
-                return f"{min(folders)}/{rest.replace('.', '/')}", is_certain
+                indexed = as_path(escaped)[len(start) + 1 :]  # tags/0 for tags[0]
+                return f"{min(folders)}/{indexed if '/' in indexed else rest}", is_certain
         return name, True
 
     def _flatten(self, key: str) -> str:

@@ -192,6 +192,8 @@ def follow_comments(
         names |= {name: name for name, _, _ in items}
     elif file_format == "properties":
         names |= {name: name for name, _, _ in items if is_spring_name(name)}
+        escaped = {name for name, _, _ in items if "~2F" in name}  # only in lines that were added
+        names |= {key: name for key in by_key if (name := key.replace("/", ".")) in escaped}
     comments = {names[key]: comment for key, comment in by_key.items()}
     if file_format not in FLAT_FORMATS:
         return list(_follow(items, comments, file_format)), set(), deadlines

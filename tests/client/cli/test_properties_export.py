@@ -96,7 +96,7 @@ def test_a_new_property_joins_its_folder_or_list(node: Any, kvorum: Run, tmp_pat
     path.write_text(path.read_text() + ran.err.partition("key): ")[2])
     assert kvorum("kv", "import", str(path), "--prefix=p/").code == 0
     assert to_document(stored(node, "p/")) == {
-        "db": {"host": "other", "idle_time": 5, "tls": {"mode": "on"}},
+        "db": {"host": "other", "idle_time": 5, "tls.mode": "on"},
         "hosts": ["a", "b", "c"],
         "pools": [{"max-size": 1}, {"max-size": 2}],
         "log.level": "x",
@@ -143,7 +143,13 @@ def test_any_other_new_property_with_a_slash_is_its_own_key(
 
 @pytest.mark.parametrize(
     ("name", "key"),
-    [("db.~2Fnew.limit", "db/~2Fnew/limit"), ("db.replicas[0]", "db/replicas/0")],
+    [
+        ("db.~2Fnew.limit", "db/~2Fnew.limit"),
+        ("db.replicas[0]", "db/replicas/0"),
+        ("db.read.only[0].a.b", "db/read.only/0/a.b"),
+        ("db.[10.0.0.1]", "db/[10.0.0.1]"),
+        ("db.sasl.jaas.config", "db/sasl.jaas.config"),
+    ],
 )
 def test_the_suggested_comment_places_an_ambiguous_property(
     node: Any, kvorum: Run, tmp_path: Path, name: str, key: str
