@@ -40,8 +40,7 @@ class Folders:
 
     def guess(self, name: str) -> tuple[str, bool]:
         """Return the likeliest key for a name, and whether it's the only plausible one."""
-        escaped = name.replace("/", "~2F")
-        flat, separator = self._flatten(escaped), self._separator
+        flat, separator = self._flatten(name.replace("/", "~2F")), self._separator
         is_flat = separator == "." or flat == name
         for start in reversed(self._starts(flat)) if is_flat else ():
             # A name with a slash is a path, unless it repeats a top-level name such as /login.
@@ -53,9 +52,7 @@ class Folders:
                 if field and values.POSITION.fullmatch(position) and has_items:
                     rest = f"{position}/{field}"
                 is_certain = len(folders) == 1 and start not in self._shared_starts
-                is_certain = is_certain and bool(rest) and separator not in rest
-                indexed = as_path(escaped)[len(start) + 1 :]  # tags/0 for tags[0]
-                return f"{min(folders)}/{indexed if '/' in indexed else rest}", is_certain
+                return f"{min(folders)}/{rest}", is_certain and bool(rest) and separator not in rest
         return name, True
 
     def _flatten(self, key: str) -> str:

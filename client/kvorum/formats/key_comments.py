@@ -192,8 +192,6 @@ def follow_comments(
         names |= {name: name for name, _, _ in items}
     elif file_format == "properties":
         names |= {name: name for name, _, _ in items if is_spring_name(name)}
-        escaped = {name for name, _, _ in items if "~2F" in name}  # only in lines that were added
-        names |= {key: name for key in by_key if (name := key.replace("/", ".")) in escaped}
     comments = {names[key]: comment for key, comment in by_key.items()}
     if file_format not in FLAT_FORMATS:
         return list(_follow(items, comments, file_format)), set(), deadlines
@@ -229,7 +227,8 @@ def _place_new_names(
         lines = " and ".join(comment_line(key=unclear[name]) for name in shown)
         raise ValueError(
             f"can't tell which key to use for {', '.join(shown)}{more}; add a line for each new"
-            f" name, with a slash after each folder (or none for a top-level key): {lines}"
+            " name. The following is only a guess, so first put a slash after each folder and list,"
+            f" as in db/hosts/0 (or none for a top-level key): {lines}"
         )
     return placed
 

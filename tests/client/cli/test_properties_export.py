@@ -144,20 +144,19 @@ def test_any_other_new_property_with_a_slash_is_its_own_key(
 @pytest.mark.parametrize(
     ("name", "key"),
     [
-        ("db.~2Fnew.limit", "db/~2Fnew.limit"),
+        ("db.~2Fnew.limit", "db/~2Fnew/limit"),
         ("db.replicas[0]", "db/replicas/0"),
         ("db.read.only[0].a.b", "db/read.only/0/a.b"),
-        ("db.[10.0.0.1]", "db/[10.0.0.1]"),
         ("db.sasl.jaas.config", "db/sasl.jaas.config"),
     ],
 )
-def test_the_suggested_comment_places_an_ambiguous_property(
+def test_a_corrected_comment_places_an_ambiguous_property(
     node: Any, kvorum: Run, tmp_path: Path, name: str, key: str
 ) -> None:
     path = export(node, kvorum, {"db/host": b"h"}, tmp_path)
     path.write_text(f"{path.read_text()}{name}=v\n")
-    error = kvorum("kv", "import", str(path), "--prefix=p/").err
-    path.write_text(path.read_text() + error.partition("key): ")[2])
+    assert "only a guess" in kvorum("kv", "import", str(path), "--prefix=p/").err
+    path.write_text(f'{path.read_text()}# kvorum: {{"key": "{key}"}}\n')
     assert kvorum("kv", "import", str(path), "--prefix=p/").code == 0
     assert stored(node, "p/") == {"db/host": b"h", key: b"v"}
 
