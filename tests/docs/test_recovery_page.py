@@ -22,6 +22,8 @@ from tests.support.cluster import Cluster, Node, running
 from tests.support.data_directories import data_directory
 from tests.support.polling import wait_until
 
+pytestmark = pytest.mark.timeout(900)
+
 PAGE = Path(__file__).parents[2] / "docs/operations/recovery.md"
 SECTION = re.compile(r"^## (.*?)\n(.*?)(?=^## |\Z)", re.MULTILINE | re.DOTALL)
 BLOCK = re.compile(r"^```(sh|text)\n(.*?)^```$", re.MULTILINE | re.DOTALL)

@@ -8,7 +8,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -17,6 +17,8 @@ import pytest
 
 from kvorum import Client
 from kvorum.errors import KvorumError
+from service.store.reader import Reader
+from service.store.rows.acl import read_mode
 from service.supervisor.dev_cluster import ClusterFailed, PlanInvalid, plan_cluster
 from service.supervisor.listening import AddressInUse
 from service.supervisor.processes import child_pids
@@ -387,8 +389,9 @@ def test_nodes_share_environment_settings_but_keep_their_own_names_and_sockets(
 
 def test_new_acl_settings_can_be_applied_while_the_cluster_waits(tmp_path: Path, port: int) -> None:
     """The advice appears while the nodes can still be reached, and before they're announced."""
-    with real_cluster(tmp_path, port):
-        pass
+    with real_cluster(tmp_path, port), closing(Reader(tmp_path / "n1")) as state:
+        # Until then, the cluster would adopt the new settings as its first mode.
+        wait_until(lambda: state.tables(read_mode)[0] is not None, "the ACL mode is stored")
     kvorum = [sys.executable, "-m", "kvorum"]
     with subprocess.Popen(
         [*kvorum, "dev", "--nodes", "2", "--port", str(port), "--data-dir", str(tmp_path)],
