@@ -18,7 +18,13 @@ COMMANDS = [
     "patroni --quick",
     "raft-wheel",
     pytest.param("test-image", marks=pytest.mark.docker),
-    "upgrade --history-mib 32",
+    # Each half installs its own releases, so they can run at the same time.
+    pytest.param("upgrade --scenario young --scenario leader-kill", id="upgrade-last"),
+    pytest.param(
+        "upgrade --scenario old-log --scenario skipped-release --scenario full-history"
+        " --history-mib 32",
+        id="upgrade-oldest",
+    ),
     # A release runs these for longer.
     pytest.param("chaos --minutes 2", marks=[pytest.mark.weekly, pytest.mark.docker]),
     pytest.param("explore --states 200000", marks=pytest.mark.weekly),
