@@ -4,10 +4,13 @@ import os
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from service.store.reader import Reader
+from service.store.rows.acl import read_mode
 from tests.support.cluster import running
 from tests.support.polling import wait_until
 
@@ -39,6 +42,9 @@ def test_only_a_lease_lets_a_frozen_leader_serve_an_overwritten_value(
     (tmp_path / "sitecustomize.py").write_text(STOPPABLE_CLOCK)
     with running(tmp_path, 3, {"PYTHONPATH": str(tmp_path), **settings}) as cluster:
         leader, follower = cluster.leader(), cluster.followers()[0]
+        # Workers need the agent while a change to the ACLs is waiting to be applied.
+        with closing(Reader(leader.data_dir)) as state:
+            wait_until(lambda: state.tables(read_mode)[0] is not None, "the ACL mode is stored")
         before = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
         leader.store("database", b"old")
         # A quorum confirms this read, which also renews the lease if there is one.
