@@ -82,7 +82,7 @@ class StateFile:
         frames and synced nothing. We therefore read the applied index first, and only treat it as
         durable if every frame was copied.
 
-        :returns: the number of frames in the WAL, or -1 if a reader prevented a full checkpoint.
+        :returns: the number of frames in the WAL, or -1 if the checkpoint was incomplete.
         """
         self.check_attached()  # Otherwise, we could overwrite another state file's checksums.
         self._wal_bytes_at_checkpoint = self.wal_bytes
@@ -94,7 +94,9 @@ class StateFile:
             index = engine.position(self._pin)[0]
             salts = self.pages.salts()
             self.frames.check_new()
-            _, frames, _ = self.checkpointer.execute("PRAGMA wal_checkpoint(NOOP)").fetchone()
+            busy, frames, _ = self.checkpointer.execute("PRAGMA wal_checkpoint(NOOP)").fetchone()
+            if busy:
+                continue  # SQLite can't count the frames in the middle of a commit.
             self.pages.prepare(salts, frames)
             with self.pages.expecting_writes():
                 busy, total, checkpointed = self.checkpointer.execute(

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import mmap
 import threading
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,6 +14,7 @@ from service.domain.commands import KvPut
 from service.store import statements
 from service.store.disk import engine, files, wal
 from service.store.disk.page_checksums import PageChecksums
+from service.store.disk.state_file import CHECKPOINT_ATTEMPTS
 from service.store.machine import KvMachine
 
 if TYPE_CHECKING:
@@ -20,6 +23,8 @@ if TYPE_CHECKING:
     from tests.support.state_node import Node
 
 LIMIT_MIB = wal.size_of(wal.FRAMES_MAX) / 2**20
+SECOND_CHANGE_COUNTER = 56
+"""An offset in the WAL index. See https://sqlite.org/walformat.html#the_wal_index_header."""
 
 
 def test_checkpoint_blocked_by_a_reader_reports_no_progress(node: Node) -> None:
@@ -53,6 +58,40 @@ def test_concurrent_checkpoint_reports_only_applied_entries(node: Node) -> None:
     assert all(durable <= applied for durable, applied in claims)
     assert [durable for durable, _ in claims] == sorted(durable for durable, _ in claims)
     assert node.machine.checkpoint() == 600
+
+
+@pytest.mark.parametrize("busy_attempts", range(1, CHECKPOINT_ATTEMPTS + 1))
+def test_checkpoint_survives_a_writer_that_stalls_in_its_commit(
+    node: Node, monkeypatch: pytest.MonkeyPatch, busy_attempts: int
+) -> None:
+    """A commit updates two copies of the WAL index's header, and SQLite is busy in between."""
+    node.apply(KvPut(b"k", b"1"))
+    state = node.machine._file
+    checkpointer = state.checkpointer
+    results = []
+
+    def execute(statement: str) -> Any:
+        if "NOOP" not in statement or len(results) == busy_attempts:
+            return checkpointer.execute(statement)
+        state.writer.execute("BEGIN IMMEDIATE")
+        index[SECOND_CHANGE_COUNTER] ^= 1
+        cursor = checkpointer.execute(statement)
+        results.append(cursor.fetchone())
+        index[SECOND_CHANGE_COUNTER] ^= 1
+        state.writer.execute("ROLLBACK")
+        return Mock(fetchone=lambda: results[-1])
+
+    with (
+        state.path.with_name(f"{state.path.name}-shm").open("r+b") as file,
+        mmap.mmap(file.fileno(), 0) as index,
+        monkeypatch.context() as patch,
+    ):
+        patch.setattr(state, "checkpointer", Mock(execute=execute))
+        assert node.machine.checkpoint() == (busy_attempts < CHECKPOINT_ATTEMPTS)
+    assert results == [(1, -1, -1)] * busy_attempts
+    node.apply(KvPut(b"k", b"2"))
+    assert node.machine.checkpoint() == 2
+    state.pages.check(repair=False)
 
 
 def test_long_wal_is_reset_under_load(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
