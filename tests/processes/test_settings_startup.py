@@ -320,8 +320,9 @@ def test_a_start_waits_for_an_empty_token_file(
         with monkeypatch.context() as patch:  # the token arrives after the first denial
             patch.setattr(first_read, "jitter", lambda *_: path.write_text(MANAGEMENT) and 0)
             assert load(QUICK).pool == 2
+        monkeypatch.setattr(first_read, "jitter", lambda *_: 5)  # no time for the last attempt
         with pytest.raises(ClientError, match="failed to load settings") as caught:
-            load(replace(QUICK, start_seconds=2))
+            load(replace(QUICK, start_seconds=5))
         assert caught.value.status == 403
 
 

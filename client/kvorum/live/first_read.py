@@ -42,11 +42,15 @@ class FirstRead:
         Transient failures are retried until the startup deadline.
         """
         credentials = self._remote.node.credentials
+        failures: list[ClientError] = []
         while True:
             awaits_token = isinstance(credentials, TokenFile) and not credentials.current().secret
+            denials = [failure for failure in failures if awaits_token and failure.status == 403]
             response, failures = self._read_from_any_node()
             if response is not None:
                 return response
+            # A denial stands until the token arrives, even if the last attempt runs out of time.
+            failures = denials or failures
             is_retryable = any(failure.status in {429, 500, 502, 503, 504} for failure in failures)
             is_retryable |= awaits_token
             if not is_retryable or _seconds_until(self._deadline) < _NEXT_NODE_SECONDS:
