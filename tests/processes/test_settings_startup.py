@@ -28,6 +28,7 @@ from kvorum import Client, ClientError, Invalid, PermissionDenied, Settings
 from kvorum.cli.main import run
 from kvorum.live import first_read
 from kvorum.live.pydantic_source import KvorumSource
+from kvorum.live.remote import Remote
 from tests.support.closed_port import CLOSED_ADDRESS
 from tests.support.cluster import Node, free_ports, running
 from tests.support.live_shop import ACL, MANAGEMENT, QUICK, Shop, kill_group
@@ -301,7 +302,7 @@ def test_a_similar_key_does_not_keep_a_deleted_one_in_effect(fleet: Fleet, other
 def test_a_start_waits_for_an_empty_token_file(
     fleet: Fleet, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If it stays empty, the denial stands, even with a disk cache."""
+    """The denial stands for as long as the file is empty, even with a disk cache."""
     with running(tmp_path, 1, ACL | {"KVORUM_ACL_DEFAULT_POLICY": "deny"}) as cluster:
         url, path = cluster.nodes[0].url, tmp_path / "token"
         admin = fleet.stack.enter_context(Client(url, MANAGEMENT, environ={}))
@@ -320,6 +321,21 @@ def test_a_start_waits_for_an_empty_token_file(
         with monkeypatch.context() as patch:  # the token arrives after the first denial
             patch.setattr(first_read, "jitter", lambda *_: path.write_text(MANAGEMENT) and 0)
             assert load(QUICK).pool == 2
+
+        def stall(*_: object) -> None:
+            path.write_text(MANAGEMENT)
+            has_started.wait()
+            raise ClientError("timed out")
+
+        with monkeypatch.context() as patch:  # the token arrives while a retry is stalled
+            has_started = threading.Event()
+            patch.setattr(
+                first_read, "jitter", lambda *_: patch.setattr(Remote, "read_from", stall) or 0
+            )
+            try:
+                assert load(replace(QUICK, start_seconds=5)).pool == 2
+            finally:
+                has_started.set()
         monkeypatch.setattr(first_read, "jitter", lambda *_: 5)  # no time for the last attempt
         with pytest.raises(ClientError, match="failed to load settings") as caught:
             load(replace(QUICK, start_seconds=5))

@@ -41,18 +41,18 @@ class FirstRead:
 
         Transient failures are retried until the startup deadline.
         """
-        credentials = self._remote.node.credentials
         failures: list[ClientError] = []
         while True:
-            awaits_token = isinstance(credentials, TokenFile) and not credentials.current().secret
-            denials = [failure for failure in failures if awaits_token and failure.status == 403]
+            lacked_token = self._lacks_token()
+            denials = [failure for failure in failures if failure.status == 403]
             response, failures = self._read_from_any_node()
             if response is not None:
                 return response
             # A denial stands until the token arrives, even if the last attempt runs out of time.
-            failures = denials or failures
+            if denials and self._lacks_token():
+                failures = denials
             is_retryable = any(failure.status in {429, 500, 502, 503, 504} for failure in failures)
-            is_retryable |= awaits_token
+            is_retryable |= lacked_token
             if not is_retryable or _seconds_until(self._deadline) < _NEXT_NODE_SECONDS:
                 error = max(failures, key=lambda each: (each.status == 403, each.status))
                 error.args = ("; ".join(map(str, failures)),)
@@ -77,6 +77,10 @@ class FirstRead:
                     return  # an error usually means that the history ends here
                 at = snapshot.revision - 1
                 yield snapshot
+
+    def _lacks_token(self) -> bool:
+        credentials = self._remote.node.credentials
+        return isinstance(credentials, TokenFile) and not credentials.current().secret
 
     def _read(self, responses: _Responses, url: str, at: int | None = None) -> None:
         try:
